@@ -123,3 +123,4 @@ nav:
           - internals/adr/0014-changing-shards.md
           - internals/adr/0016-state-copies.md
           - internals/adr/0017-store-and-forward.md
+          - internals/adr/0018-edits-are-log-records.md

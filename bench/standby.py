@@ -25,6 +25,7 @@ FULL = {
     "snapshots": 10,
     "state_mb": 100,
     "backlog_kills": 15,
+    "edits": 7,
     "pipelines": 1000,
     "mass_failover_rounds": 5,
 }
@@ -36,12 +37,14 @@ QUICK = {
     "snapshots": 3,
     "state_mb": 100,
     "backlog_kills": 7,
+    "edits": 3,
     "pipelines": 1000,
     "mass_failover_rounds": 2,
 }
 RATE, LATENCY_RATE, CPU_RATE = 2000, 5000, 10000
 PAD_BYTES = 100000
 BACKLOG_MB = 500
+EDIT_KEYS = 1000000
 TIMEOUT_S = 120
 RELAXED_TIMEOUTS = False  # Use the default failure detection timeouts where they affect the measurement.
 FAULTS = [
@@ -56,6 +59,10 @@ TOTAL = (
 )
 LARGE_WINDOW = 'stream Held = Big.from(mq, topic: "big").window(100000).select(size: len(pad)).to(mq, topic: "never")\n'
 LARGE_OUTPUTS = 'connector hook = http(url: "{url}")\nstream Queued = Big.from(mq, topic: "big").to(hook)\n'
+MANY_KEYS = (
+    'stream Keyed = Ids.from(mq, topic: "ids").unnest(ids).select(id: value).partition_by(id)'
+    '.aggregate(id, n: count(){call}).where(n > {threshold}).to(mq, topic: "never")\n'
+)
 
 
 def row(name, value, unit, n, gate=None):
@@ -145,6 +152,16 @@ class Bench:
         for _ in range(count):
             source.client.publish("big", event, qos=1).wait_for_publish(TIMEOUT_S)
         source.close()
+
+    def longest_latency_ms(self, begin):
+        """Returns the highest latency of the events that were sent from `begin` until now."""
+        self.load.wait_after([0], begin)  # Ensure that the interval contains at least one event.
+        end, sent = time.monotonic_ns(), self.load.sent_times
+        self.load.wait_after([0], end)
+        return max(latencies(self.load, lambda seq: begin <= sent[seq] < end)) / 1000
+
+    def operators(self, stream):
+        return [o for o in self.cluster.api().get("pipelines/g/p0").json["operators"] or [] if o["stream"] == stream]
 
     def counts(self, name):
         result = self.load.finish()
@@ -253,10 +270,7 @@ def snapshots(sizes):
     with running([TOTAL.format(number=0) + LARGE_WINDOW], 2, relaxed_timeouts=RELAXED_TIMEOUTS) as bench:
         bench.publish_large(count)
         wait_until(
-            lambda: any(
-                o["stream"] == "Held" and o["state_bytes"] >= count * PAD_BYTES
-                for o in bench.cluster.api().get("pipelines/g/p0").json["operators"] or []
-            ),
+            lambda: any(o["state_bytes"] >= count * PAD_BYTES for o in bench.operators("Held")),
             TIMEOUT_S,
             "the window to buffer all events",
         )
@@ -268,11 +282,8 @@ def snapshots(sizes):
             begin = time.monotonic_ns()
             standby.start()
             bench.wait_in_sync()
-            bench.load.wait_after([0], begin)  # Ensure that the interval contains at least one event.
-            end, sent = time.monotonic_ns(), bench.load.sent_times
-            bench.load.wait_after([0], end)
-            pauses.append(max(latencies(bench.load, lambda seq: begin <= sent[seq] < end)) / 1000)
-            sync_times.append((end - begin) / 1e6)
+            sync_times.append((time.monotonic_ns() - begin) / 1e6)
+            pauses.append(bench.longest_latency_ms(begin))
         counts = bench.counts("snapshot")
     name = f"snapshot_{sizes['state_mb']}_mb"
     return (
@@ -280,6 +291,33 @@ def snapshots(sizes):
         + quantiles(f"{name}.in_sync_after_ms", sync_times, "ms")
         + counts
     )
+
+
+def edits(sizes):
+    """Measures the highest output latency during edits of a pipeline with many keys. Adding or removing an aggregate
+    call converts the state of every key."""
+    pauses = {"threshold": [], "conversion": []}
+
+    def program(threshold, has_call):
+        return TOTAL.format(number=0) + MANY_KEYS.format(threshold=threshold, call=", top: max(id)" * has_call)
+
+    with running([program(1, False)], 2) as bench:
+        with contextlib.closing(Source(bench.cluster.broker.port, [])) as source:
+            for first in range(0, EDIT_KEYS, 1000):
+                event = json.dumps({"event_type": "Ids", "ids": list(range(first, first + 1000))})
+                source.client.publish("ids", event, qos=1).wait_for_publish(TIMEOUT_S)
+        wait_until(lambda: any(o["partitions"] == EDIT_KEYS for o in bench.operators("Keyed")), TIMEOUT_S, "all keys")
+        bench.load.rate(RATE)
+        for n in range(sizes["edits"]):
+            for kind, has_call in (("threshold", n % 2), ("conversion", 1 - n % 2)):
+                bench.load.run_for(1)
+                begin, pipelines = time.monotonic_ns(), [{"name": "p0", "source": program(2 + n, has_call)}]
+                response = bench.cluster.api().put("pipeline-groups/g", {"pipelines": pipelines})
+                assert response.status < 300, response
+                bench.wait_in_sync()
+                pauses[kind].append(bench.longest_latency_ms(begin))
+        counts = bench.counts("edit")
+    return [r for kind, values in pauses.items() for r in quantiles(f"edit.{kind}.pause_ms", values, "ms")] + counts
 
 
 def peak_memory_mb(worker):
@@ -366,7 +404,7 @@ def mass_failover_qos_2(sizes):
 
 def run(quick, only=None):
     rows, parts = [], {
-        part.__name__: part for part in (faults, costs, snapshots, backlog, mass_failover, mass_failover_qos_2)
+        part.__name__: part for part in (faults, costs, snapshots, edits, backlog, mass_failover, mass_failover_qos_2)
     }
     if unknown := set(only or ()) - set(parts):
         raise SystemExit(f"standby: unknown part {', '.join(sorted(unknown))}; choose from {', '.join(parts)}")

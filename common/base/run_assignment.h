@@ -17,7 +17,8 @@ struct run_dead_letter {
 
 /* The copy of the state that an assignment starts from (docs/internals/adr/0016-state-copies.md). */
 struct run_origin {
-    /* The copy must have been held at this epoch or a later one. With 0, the pipeline starts empty. */
+    /* The copy must have been held at this epoch or a later one. With 0, the pipeline starts empty. If it is the
+     * epoch of a standby on the assigned worker, that standby continues or takes over. */
     uint64_t epoch;
     /* The copy must be intact and of this generation. With 0, any copy is accepted and starts a new generation. */
     uint64_t generation;
@@ -75,10 +76,13 @@ enum run_claim {
 
 /* The standby, a second worker that replicates the pipeline's state and takes over if the primary fails. */
 struct run_standby {
-    uint64_t epoch; /* The epoch that the standby would use after a takeover. 0 if there is no standby. */
+    uint64_t epoch; /* The epoch at which the standby was first assigned. 0 if there is no standby. */
     /* The standby's replication endpoint, including the ticket. NULL if the standby has stopped. Its copy then stays
      * in sync until the primary reports it as lost. */
     const char *url;
+    /* The standby dates from an earlier epoch than the primary's, but now has the same program. Otherwise such a
+     * standby must be reported as in sync before an edit, or as lost before a restart. */
+    bool is_renewed;
 };
 
 /* An instance's part in a change of its pipeline's shards (docs/internals/adr/0014-changing-shards.md). The instances

@@ -170,7 +170,7 @@ static void put_masked_description(struct json_writer *w, const struct json *des
             json_field_array(w, "connectors");
             for (const struct json *at = json_first(field); at != NULL; at = json_next(at)) put_masked_connector(w, at);
             json_end_array(w);
-        } else if (strcmp(json_key(field), "source") == 0 && mask_source != NULL) {
+        } else if (strcmp(json_key(field), "source") == 0) {
             OWNED(text_builder) source = {0};
             mask_source(&source, text_of(json_text_or(description, "source", "")));
             json_field_text(w, "source", text_builder_view(&source));

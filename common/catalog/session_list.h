@@ -49,8 +49,7 @@ void session_list_remove_unused(char **list);
 /* Writes an element of a description's "connectors" array, whose parameters are not resolved. */
 void session_record_put_connector(struct json_writer *w, const struct connector_def *connector);
 
-/* Appends the list with CONNECTOR_DUMMY in place of each secret. `mask_source` masks the programs of release 0.2, which
- * stay unchanged if it is NULL. */
+/* Appends the list with CONNECTOR_DUMMY in place of each secret. `mask_source` masks the programs of release 0.2. */
 void session_list_append_masked(struct text_builder *out, const char *list,
                                 void (*mask_source)(struct text_builder *out, struct text source));
 

@@ -52,6 +52,11 @@ void schema_write(const struct schema *schema, struct bytes_buffer *out)
     bytes_buffer_append(out, &schema->header, sizeof schema->header);
     bytes_buffer_append(out, schema->columns, columns_bytes(schema));
 }
+bool schema_equal(const struct schema *a, const struct schema *b)
+{
+    return memcmp(&a->header, &b->header, sizeof a->header) == 0 &&
+           memcmp(a->columns, b->columns, columns_bytes(a)) == 0;
+}
 static bool is_size_valid(struct store_record size)
 {
     return size.values <= RECORD_SIZE_MAX && size.bytes <= RECORD_SIZE_MAX && size.bytes % WORD_BYTES == 0;
@@ -195,11 +200,8 @@ int conversion_read(struct pipeline *p, struct stage *stage, struct bytes *in)
 {
     struct conversion c = {.p = p, .stage = stage, .now_ms = clock_earlier(p->scheduler.clock_ms, stage->paused_ms)};
     int rc = ERR_CORRUPT;
-    if (read_schema(&c.old, in)) {
-        bool is_same = memcmp(&c.old.header, &stage->schema.header, sizeof c.old.header) == 0 &&
-                       memcmp(c.old.columns, stage->schema.columns, columns_bytes(&c.old)) == 0;
-        rc = is_same ? store_read(&stage->store, in) : convert_store(&c, in);
-    }
+    if (read_schema(&c.old, in))
+        rc = schema_equal(&c.old, &stage->schema) ? store_read(&stage->store, in) : convert_store(&c, in);
     schema_free(&c.old);
     return rc;
 }

@@ -36,6 +36,7 @@ void schema_add(struct schema *schema, struct column column);
 /* Returns the id of a column that `count` numbers identify. */
 uint64_t schema_id(const uint64_t *numbers, size_t count);
 #define SCHEMA_ID(...) schema_id((const uint64_t[]){__VA_ARGS__}, sizeof(uint64_t[]){__VA_ARGS__} / sizeof(uint64_t))
+bool schema_equal(const struct schema *a, const struct schema *b);
 void schema_write(const struct schema *schema, struct bytes_buffer *out);
 
 struct conversion {

@@ -202,6 +202,15 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     return 0;
 }
 
+struct pipeline *pipeline_create_like(const struct pipeline *like)
+{
+    OWNED(diag_list) why = {0};
+    struct pipeline *p;
+    INVARIANT(pipeline_create(&p, like->program, &like->options, &why) == 0);
+    routes_copy(p, like);
+    return p;
+}
+
 void pipeline_free(struct pipeline *p)
 {
     if (p == NULL) return;

@@ -106,6 +106,9 @@ struct pipeline_options {
  * caller owns *out. `program` must stay valid until pipeline_free(). */
 MUST_CHECK int pipeline_create(struct pipeline **out, const struct program *program,
                                const struct pipeline_options *options, struct diag_list *why);
+/* Returns a pipeline without state that has the same program, options and routes. Any thread may call this once the
+ * routes are set. */
+struct pipeline *pipeline_create_like(const struct pipeline *pipeline);
 void pipeline_free(struct pipeline *pipeline);
 
 /* ---- Subscriptions and routes ---- */
@@ -137,6 +140,10 @@ bool pipeline_accepts_leftovers(const struct pipeline *pipeline, const struct pr
 /* Assigns an origin id to each route. Routes to the same broker have the same id. Messages queued for a previous
  * program version then go only to sources with the same origin. The array is copied. */
 void pipeline_set_origins(struct pipeline *pipeline, const uint32_t *origins, uint32_t count);
+/* Serializes the results of the calls that route the messages of a previous program version. */
+void pipeline_write_routes(const struct pipeline *pipeline, struct bytes_buffer *out);
+/* Applies them to a pipeline with the same program and routes, and advances *in. Returns false if they do not fit. */
+MUST_CHECK bool pipeline_read_routes(struct pipeline *pipeline, struct bytes *in);
 /* Writes a form of the next message that a pipeline without decoder state, such as Sparkplug aliases, decodes in the
  * same way. Leaves `out` empty if the message needs no change. Returns false if the result would be too large. */
 MUST_CHECK bool pipeline_resolve_payload(struct pipeline *pipeline, uint32_t route, struct text topic,
@@ -290,6 +297,13 @@ void pipeline_write_state(const struct pipeline *pipeline, struct bytes_buffer *
  * pipeline is left without state. */
 MUST_CHECK int pipeline_read_state(struct pipeline *pipeline, struct bytes state, struct text_builder *reset_reason);
 
+/* Like pipeline_read_state() with a snapshot of `before`, which must afterwards only be freed. The state of an operator
+ * whose layout is unchanged moves in constant time. */
+MUST_CHECK int pipeline_take_state(struct pipeline *pipeline, struct pipeline *before,
+                                   struct text_builder *reset_reason);
+/* Returns the size of the state that pipeline_take_state() would have to convert. */
+uint64_t pipeline_conversion_bytes(const struct pipeline *pipeline, const struct pipeline *before);
+
 /* Replaces the state of a running pipeline. Returns ERR_INVALID if some of the snapshot would be discarded, or
  * ERR_CORRUPT if it is malformed. The state is unchanged on error. */
 MUST_CHECK int pipeline_replace_state(struct pipeline *pipeline, struct bytes state);
@@ -367,8 +381,6 @@ struct pipeline_counters {
     uint64_t last_event_ms; /* Arrival time of the last input, or 0 if there was none. */
 };
 extern const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS];
-/* Resets the counters. A standby calls this on takeover because the primary has already counted the replayed inputs. */
-void pipeline_reset_counters(struct pipeline *pipeline);
 const struct pipeline_counters *pipeline_counters(const struct pipeline *pipeline);
 /* Statistics of an operator that can filter or buffer events. The sources of a stream are reported together as one
  * operator. `bytes` includes the operator's reorder buffer. */

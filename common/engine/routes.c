@@ -154,6 +154,16 @@ void pipeline_set_route(struct pipeline *p, uint32_t subscription, uint32_t rout
     wall_clock_map_connections(p);
 }
 
+void routes_copy(struct pipeline *p, const struct pipeline *like)
+{
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        p->routes.sources[i].route = like->routes.sources[i].route;
+        p->routes.sources[i].broker = like->routes.sources[i].broker;
+    }
+    p->routes.is_explicit = like->routes.is_explicit;
+    wall_clock_map_connections(p);
+}
+
 void pipeline_set_previous_route(struct pipeline *p, uint32_t route, struct text filter, uint32_t previous_route)
 {
     for (uint32_t i = 0; i < p->routes.sources_count; i++) {
@@ -192,6 +202,37 @@ void pipeline_set_origins(struct pipeline *p, const uint32_t *origins, uint32_t 
     p->routes.origins =
         memcpy(mem_realloc_array(p->routes.origins, count + 1, sizeof *origins), origins, count * sizeof *origins);
     p->routes.origins_count = count;
+}
+
+struct stored_route { /* The serialized form of a source's previous routes. */
+    uint64_t excluded_routes, included_routes;
+    uint32_t previous_route, previous_routes_count;
+};
+
+void pipeline_write_routes(const struct pipeline *p, struct bytes_buffer *out)
+{
+    for (const struct source *s = p->routes.sources; s < p->routes.sources + p->routes.sources_count; s++) {
+        struct stored_route route = {s->excluded_routes, s->included_routes, s->previous_route,
+                                     s->previous_routes_count};
+        bytes_buffer_append(out, &route, sizeof route);
+    }
+    bytes_buffer_append(out, &p->routes.origins_count, sizeof p->routes.origins_count);
+    bytes_buffer_append(out, p->routes.origins, p->routes.origins_count * sizeof *p->routes.origins);
+}
+
+bool pipeline_read_routes(struct pipeline *p, struct bytes *in)
+{
+    struct stored_route route;
+    uint32_t count;
+    for (struct source *s = p->routes.sources; s < p->routes.sources + p->routes.sources_count; s++) {
+        if (!bytes_take(in, &route, sizeof route)) return false;
+        s->excluded_routes = route.excluded_routes;
+        s->included_routes = route.included_routes;
+        s->previous_route = route.previous_route;
+        s->previous_routes_count = route.previous_routes_count;
+    }
+    return bytes_take(in, &count, sizeof count) && count == p->routes.origins_count &&
+           bytes_take(in, p->routes.origins, count * sizeof *p->routes.origins);
 }
 
 bool pipeline_is_subscribed(const struct pipeline *p, uint32_t connector, struct text topic)

@@ -56,15 +56,25 @@ struct section {
     uint32_t role;
 };
 
+static struct section section_of(const struct stage *stage)
+{
+    return (struct section){
+        .paused_ms = stage->paused_ms, .identity = stage->op->identity->index, .role = role_of(stage)};
+}
+
+static void write_store(const struct stage *stage, struct bytes_buffer *out)
+{
+    schema_write(&stage->schema, out);
+    store_write(&stage->store, out);
+}
+
 static void write_section(const struct stage *stage, struct bytes_buffer *out)
 {
-    struct section section = {
-        .paused_ms = stage->paused_ms, .identity = stage->op->identity->index, .role = role_of(stage)};
+    struct section section = section_of(stage);
     size_t at = out->length;
     bytes_buffer_append(out, &section, sizeof section);
     size_t begin = out->length;
-    schema_write(&stage->schema, out);
-    store_write(&stage->store, out);
+    write_store(stage, out);
     section.bytes = out->length - begin;
     memcpy(out->data + at, &section, sizeof section);
 }
@@ -87,18 +97,23 @@ static void write_point_clock(const struct point_clock *clock, struct bytes_buff
     bytes_buffer_append(out, saved.data, saved.length);
 }
 
-void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
+static void write_state(const struct pipeline *p, bool has_stores, struct bytes_buffer *out)
 {
     size_t begin = out->length;
     bytes_buffer_append(out, &(uint64_t){STATE_MAGIC}, sizeof(uint64_t));
     wall_clock_write(p, out);
     bytes_buffer_append(out, &p->snapshots.partitioning_id, sizeof p->snapshots.partitioning_id);
     state_manifest_write(&p->program->manifest, out);
-    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+    for (uint32_t i = 0; has_stores && i < p->stages.stateful_count; i++)
         if (!store_is_empty(&p->stages.stateful[i]->store)) write_section(p->stages.stateful[i], out);
     if (formats_are_stateful(p)) write_decoders(p, out);
     write_point_clock(&p->output.encoding.clock, out);
     bytes_buffer_append_crc(out, begin);
+}
+
+void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
+{
+    write_state(p, true, out);
 }
 
 /* ---- Validating and restoring snapshots ---- */
@@ -173,6 +188,7 @@ struct snapshot { /* A snapshot that is being restored. */
     const struct state_change *changes; /* Indexed like manifest.operators. */
     bool keeps_clock;
     const struct pipeline_share *share; /* Set if only a share of the snapshot is imported. */
+    struct pipeline *before; /* If set, the stores are in this pipeline instead of in `sections`. */
     bool has_loss; /* Some state did not fit the program. */
     struct arena arena;
 };
@@ -234,10 +250,62 @@ static int read_decoders(struct pipeline *p, const struct snapshot *snapshot, st
     return 0;
 }
 
+static bool is_repartitioned_stage(const struct pipeline *p, const struct snapshot *snapshot, const struct stage *stage)
+{
+    if (stage == NULL || stage_is_replicated(stage)) return false;
+    return snapshot->share != NULL ? !repartition_is_supported(p, stage, *snapshot->share)
+                                   : snapshot->partitioning_id != p->snapshots.partitioning_id;
+}
+
+/* True if the cells of `from` are valid for `stage` as they are, so that they need neither conversion nor validation.
+ */
+static bool can_move(const struct snapshot *snapshot, const struct stage *stage, const struct stage *from)
+{
+    return snapshot->keeps_clock && snapshot->changes[from->op->identity->index].effect == STATE_KEPT &&
+           schema_equal(&stage->schema, &from->schema) &&
+           stage->store.layout.has_split_rows == from->store.layout.has_split_rows;
+}
+
+static int take_store(struct pipeline *p, const struct snapshot *snapshot, struct stage *stage, struct stage *from)
+{
+    OWNED(bytes_buffer) content = {0};
+    if (!can_move(snapshot, stage, from)) {
+        write_store(from, &content);
+        store_clear(&from->store);
+        return read_store(p, stage, from->paused_ms, bytes_buffer_view(&content));
+    }
+    if (!wall_clock_restore_pause(p, stage, from->paused_ms) || stage->store.count > 0) return ERR_CORRUPT;
+    store_move(&stage->store, &from->store);
+    return 0;
+}
+
+/* Restores the store of one stage, which is either the serialized `content` or that of `from`. */
+static int restore_stage(struct pipeline *p, struct snapshot *snapshot, struct section section, struct bytes content,
+                         struct stage *from, struct text_builder *reset_reason)
+{
+    const struct pipeline_share *share = snapshot->share;
+    const struct state_identity *old = snapshot->manifest.operators[section.identity];
+    enum state_effect effect = snapshot->changes[section.identity].effect;
+    struct stage *stage = successor_of(p, snapshot, section);
+    bool is_repartitioned = is_repartitioned_stage(p, snapshot, stage);
+    int rc = stage == NULL || is_repartitioned ? ERR_TYPE
+             : share != NULL                   ? import_stage_share(p, stage, section.paused_ms, content, *share)
+             : from != NULL                    ? take_store(p, snapshot, stage, from)
+                                               : read_store(p, stage, section.paused_ms, content);
+    if (rc != 0 && rc != ERR_TYPE) return rc;
+    if (rc == 0 && stage->op->identity->is_loaded_table && stage->op->identity->inputs_id != old->inputs_id)
+        table_unload(p, stage);
+    if ((rc == 0 && effect == STATE_KEPT) || old->is_rebuilt || section.role == ROLE_KEY_CLOCKS) return 0;
+    snapshot->has_loss = true;
+    if (share != NULL && stage != NULL && rc != 0) budget_mark_discarded(p, stage, p->scheduler.clock_ms);
+    if (effect != STATE_REMOVED || section.role == ROLE_REORDER_BUFFER)
+        report_reset(reset_reason, old->stream, is_repartitioned);
+    return 0;
+}
+
 /* Restores the next section. */
 static int read_section(struct pipeline *p, struct snapshot *snapshot, struct text_builder *reset_reason)
 {
-    const struct pipeline_share *from = snapshot->share;
     struct section section;
     struct bytes content;
     if (!bytes_take(&snapshot->sections, &section, sizeof section) ||
@@ -249,24 +317,7 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, struct te
         return 0;
     }
     if (section.identity >= snapshot->manifest.count) return ERR_CORRUPT;
-    const struct state_identity *old = snapshot->manifest.operators[section.identity];
-    enum state_effect effect = snapshot->changes[section.identity].effect;
-    struct stage *stage = successor_of(p, snapshot, section);
-    bool is_repartitioned = stage != NULL && !stage_is_replicated(stage) &&
-                            (from != NULL ? !repartition_is_supported(p, stage, *from)
-                                          : snapshot->partitioning_id != p->snapshots.partitioning_id);
-    int rc = stage == NULL || is_repartitioned ? ERR_TYPE
-             : from != NULL                    ? import_stage_share(p, stage, section.paused_ms, content, *from)
-                                               : read_store(p, stage, section.paused_ms, content);
-    if (rc != 0 && rc != ERR_TYPE) return rc;
-    if (rc == 0 && stage->op->identity->is_loaded_table && stage->op->identity->inputs_id != old->inputs_id)
-        table_unload(p, stage);
-    if ((rc == 0 && effect == STATE_KEPT) || old->is_rebuilt || section.role == ROLE_KEY_CLOCKS) return 0;
-    snapshot->has_loss = true;
-    if (from != NULL && stage != NULL && rc != 0) budget_mark_discarded(p, stage, p->scheduler.clock_ms);
-    if (effect != STATE_REMOVED || section.role == ROLE_REORDER_BUFFER)
-        report_reset(reset_reason, old->stream, is_repartitioned);
-    return 0;
+    return restore_stage(p, snapshot, section, content, NULL, reset_reason);
 }
 
 /* Restores all sections, and sets the clock to that of the snapshot if it still applies. Clears all state on error. */
@@ -275,6 +326,11 @@ static int read_sections(struct pipeline *p, struct snapshot *snapshot, struct t
     int64_t clock_ms = p->scheduler.clock_ms;
     int rc = 0;
     p->vm.now_ms = p->scheduler.clock_ms = snapshot->clocks.header.clock_ms;
+    for (uint32_t i = 0; rc == 0 && snapshot->before != NULL && i < snapshot->before->stages.stateful_count; i++) {
+        struct stage *from = snapshot->before->stages.stateful[i];
+        if (!store_is_empty(&from->store))
+            rc = restore_stage(p, snapshot, section_of(from), (struct bytes){0}, from, reset_reason);
+    }
     while (rc == 0 && snapshot->sections.length > 0) rc = read_section(p, snapshot, reset_reason);
     if (rc != 0) pipeline_clear_state(p);
     if (rc != 0 || !snapshot->keeps_clock) p->vm.now_ms = p->scheduler.clock_ms = clock_ms;
@@ -284,13 +340,7 @@ static int read_sections(struct pipeline *p, struct snapshot *snapshot, struct t
 void pipeline_clear_state(struct pipeline *p)
 {
     formats_read_state(p, (struct bytes){0});
-    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
-        struct store *store = &p->stages.stateful[i]->store;
-        struct store_layout layout = store->layout;
-        uint64_t seed = store->seed;
-        store_free(store);
-        store_init(store, &layout, seed);
-    }
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) store_clear(&p->stages.stateful[i]->store);
 }
 
 static int restore(struct pipeline *p, struct bytes state, struct snapshot *snapshot, struct text_builder *reset_reason)
@@ -351,6 +401,30 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     struct saved_clocks clocks;
     if (rc != 0 && wall_clock_read(&in, &clocks)) wall_clock_restore(p, &clocks);
     return rc;
+}
+
+/* ---- Passing the state to another version ---- */
+int pipeline_take_state(struct pipeline *p, struct pipeline *before, struct text_builder *reset_reason)
+{
+    OWNED(snapshot) snapshot = {.before = before};
+    OWNED(bytes_buffer) rest = {0};
+    write_state(before, false, &rest);
+    p->counters.last_event_ms = before->counters.last_event_ms;
+    if (program_fingerprint(p->program) == program_fingerprint(before->program)) rule_metrics_inherit(p, before);
+    return restore(p, bytes_buffer_view(&rest), &snapshot, reset_reason);
+}
+
+uint64_t pipeline_conversion_bytes(const struct pipeline *p, const struct pipeline *before)
+{
+    OWNED(snapshot) snapshot = {.partitioning_id = before->snapshots.partitioning_id};
+    uint64_t bytes = 0;
+    snapshot.changes = state_manifest_compare(&before->program->manifest, &p->program->manifest, &snapshot.arena);
+    snapshot.keeps_clock = state_manifest_keeps_clock(&before->program->manifest, &p->program->manifest);
+    for (uint32_t i = 0; i < before->stages.stateful_count; i++) {
+        const struct stage *from = before->stages.stateful[i], *stage = successor_of(p, &snapshot, section_of(from));
+        if (stage != NULL && !can_move(&snapshot, stage, from)) bytes += from->store.pool.logical_bytes;
+    }
+    return bytes;
 }
 
 /* ---- Changing shards ---- */

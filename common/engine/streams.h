@@ -319,8 +319,7 @@ struct pipeline {
     struct text_builder failure; /* Buffer for the pipeline_result.reason of a failed input. */
 };
 
-/* Detects a source that accepts no messages because they have another event type. The state only moves forward until
- * the counters are reset. */
+/* Detects a source that accepts no messages because they have another event type. The state only moves forward. */
 struct mismatch {
     enum { MISMATCH_WATCHING, MISMATCH_FOUND, MISMATCH_DONE } state;
     uint32_t routed_count; /* Messages that this source ignored but another stream accepted. */
@@ -395,7 +394,8 @@ void rule_metrics_open(struct pipeline *p);
 void rule_metrics_close(struct pipeline *p);
 /* Runs a `.tap` operator. Allocates only for a new series. */
 void rule_metrics_update(struct pipeline *p, const struct program_operator *op, const struct event *event);
-void rule_metrics_reset_counters(struct pipeline *p); /* Gauges keep their values. */
+/* Copies the series of a pipeline with the same program. Gauges keep their values, and counters start at 0. */
+void rule_metrics_inherit(struct pipeline *p, const struct pipeline *before);
 
 /* ---- prefetch.c ---- */
 void prefetch_free(struct prefetch *prefetch);
@@ -406,6 +406,7 @@ void prefetch_free(struct prefetch *prefetch);
 bool routes_tests_first_condition(const struct pipeline *p, uint32_t stream, uint32_t input);
 void routes_open(struct pipeline *p);
 void routes_close(struct pipeline *p);
+void routes_copy(struct pipeline *p, const struct pipeline *like); /* Repeats its calls of pipeline_set_route(). */
 /* Marks the sources that match the route and topic, and determines the default event type. */
 void routes_mark_sources(struct pipeline *p, uint32_t route, struct text topic);
 

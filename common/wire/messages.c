@@ -56,6 +56,7 @@ static const struct wire_fields origin_fields = WIRE_FIELDS(run_origin, origin_r
 static const struct wire_field standby_rows[] = {
     {.key = "epoch", WIRE_U64, AT(run_standby, epoch), WIRE_REQUIRED, .min = 1},
     {.key = "url", WIRE_STRING, AT(run_standby, url), .max = LIMIT_URL_BYTES_MAX},
+    {.key = "renewed", WIRE_BOOL, AT(run_standby, is_renewed)},
 };
 static const struct wire_fields standby_fields = WIRE_FIELDS(run_standby, standby_rows);
 

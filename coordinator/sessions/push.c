@@ -19,7 +19,7 @@ struct role {
     uint64_t coverage_version; /* The version of the group that run_assignment.history describes, or 0. */
     uint64_t sessions_hash;
     bool has_standby_url, is_local, is_primary, is_standby, is_paused, is_draining, is_group_paused, must_reach;
-    bool may_lack_journal;
+    bool may_lack_journal, is_standby_renewed, is_confirmed_standby;
 };
 
 /* The first filter shard of the current spec checks the coverage. Returns its pipeline, or NULL for other instances. */
@@ -46,11 +46,13 @@ static struct role role_of(const struct instance *instance, const struct worker 
         return role;
     }
     role.is_standby = epoch == instance->standby.epoch || instance_lacks_copy_on(instance, worker);
+    role.is_confirmed_standby = role.is_standby && copy_role_is(&instance->copies.standby, worker->id);
     role.is_paused = role.is_standby || (is_target && instance_is_target_paused(instance));
     role.is_draining = instance_program_at(instance, epoch).is_draining;
     role.must_reach = is_target && instance_must_reach(instance);
     role.has_standby_url = is_current && instance->standby.worker != NULL;
-    if (role.has_standby_url) role.standby = instance->standby.epoch;
+    if (role.has_standby_url) role.standby = instance_standby_link(instance);
+    role.is_standby_renewed = role.has_standby_url && role.standby < epoch && !instance_standby_is_outdated(instance);
     /* A primary must not continue without a stopped standby either, until it has reported the loss. */
     if (instance->standby.worker == NULL && is_local && !role.is_paused) role.standby = instance->copies.standby.epoch;
     if (is_current && instance_is_target_copying(instance)) role.target = instance->target.epoch;
@@ -68,7 +70,7 @@ static bool is_same(const struct role *a, const struct role *b)
            a->is_primary == b->is_primary && a->is_standby == b->is_standby && a->is_paused == b->is_paused &&
            a->is_draining == b->is_draining && a->is_group_paused == b->is_group_paused &&
            a->must_reach == b->must_reach && a->may_lack_journal == b->may_lack_journal &&
-           a->sessions_hash == b->sessions_hash;
+           a->sessions_hash == b->sessions_hash && a->is_standby_renewed == b->is_standby_renewed;
 }
 
 /* Appends the URL on `worker` for transferring the pipeline's state from epoch `from` to epoch `to`. */
@@ -198,7 +200,8 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .is_group_paused = role->is_group_paused,
         .has_run = instance->has_run,
         .sessions = instance->sessions,
-        .origin = {.epoch = instance->copies.primary.epoch,
+        .origin = {.epoch =
+                       role->is_confirmed_standby ? instance->copies.standby.epoch : instance->copies.primary.epoch,
                    .generation = instance->copies.generation,
                    .is_local = role->is_local,
                    .cleared_before = instance->cleared_before},
@@ -207,6 +210,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .standby = link_to(instance, instance->standby.worker, epoch, role->standby, arena),
         .target = link_to(instance, instance_next(instance)->worker, epoch, role->target, arena),
     };
+    assignment.standby.is_renewed = role->is_standby_renewed;
     return assignment;
 }
 

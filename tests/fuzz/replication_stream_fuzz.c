@@ -6,6 +6,8 @@
  * because they would hide the validation behind them. */
 #include "common/base/log.h"
 #include "worker/replication/standby.h"
+#include "worker/runtime/copy_program.h"
+#include "worker/runtime/feed.h"
 #include "worker/runtime/runtime.h"
 
 #define START_MS UINT64_C(1772359203123)
@@ -14,10 +16,13 @@
     "stream Sum = In.partition_by(k).aggregate(k, s: sum(v)).to(mq, topic: \"sum\", qos: 2)\n" \
     "stream Last = In.partition_by(k).debounce(1s).to(hook)\n" \
     "stream Beat = timer(5s).to(mq, topic: \"beat\")\n"
+#define EDITED_PROGRAM \
+    "stream In = A.from(mq, topic: \"in/+\")\n" \
+    "stream Sum = In.partition_by(k).aggregate(k, n: count(), s: sum(v)).to(mq, topic: \"sum\", qos: 2)\n"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static struct instance *create_standby(void)
+static void write_program(struct bytes_buffer *out, const char *source)
 {
     static const struct named_text host = {"host", "127.0.0.1"}, url = {"url", "http://127.0.0.1/"};
     static const struct connector_def connectors[] = {{"mq", "mqtt", &host, 1}, {"hook", "http", &url, 1}};
@@ -27,15 +32,32 @@ static struct instance *create_standby(void)
                                         .epoch = 1,
                                         .replicas = 2,
                                         .partition_key = "k",
-                                        .source = PROGRAM,
+                                        .source = source,
                                         .connectors = connectors,
                                         .connectors_count = 2};
-    struct instance_spec spec = {.spec = &assignment, .worker_id = "w", .workdir = "."};
-    struct instance *instance = NULL;
+    copy_program_write(out, &assignment, "");
+}
+
+static struct feed *create_standby(void)
+{
+    struct instance_spec environment = {.worker_id = "w", .workdir = "."};
+    struct feed *feed = NULL;
     OWNED(text_builder) why = {0};
-    INVARIANT(instance_create(&instance, &spec, &why) == 0);
-    standby_start(instance->replication);
-    return instance;
+    OWNED(bytes_buffer) program = {0};
+    write_program(&program, PROGRAM);
+    INVARIANT(feed_create_replay(&feed, environment, bytes_buffer_view(&program), &why) == 0);
+    standby_start(&feed->replication);
+    return feed;
+}
+
+static void append_edit(struct bytes_buffer *log)
+{
+    OWNED(bytes_buffer) program = {0};
+    write_program(&program, EDITED_PROGRAM);
+    input_record_write(log, &(struct input_record){.kind = INPUT_PROGRAM,
+                                                   .subscription = PROGRAM_KEEPS_STATE,
+                                                   .payload = bytes_buffer_view(&program)});
+    input_record_write(log, &(struct input_record){.kind = INPUT_CONVERTED});
 }
 
 static void append_inputs(struct bytes_buffer *log, uint64_t now_ms)
@@ -64,32 +86,33 @@ static void append_inputs(struct bytes_buffer *log, uint64_t now_ms)
     for (size_t i = 0; i < ARRAY_COUNT(records); i++) input_record_write(log, &records[i]);
 }
 
-static int apply(const struct instance *standby, struct bytes log, size_t piece_bytes)
+static int apply(struct feed *standby, struct bytes log, size_t piece_bytes)
 {
     OWNED(text_builder) why = {0};
     struct bytes piece;
     uint64_t applied;
     int rc = 0;
     while (rc == 0 && log.length > 0 && bytes_cut(&log, piece_bytes < log.length ? piece_bytes : log.length, &piece))
-        rc = standby_apply(standby->replication, piece, &applied, &why);
+        rc = standby_apply(&standby->replication, piece, &applied, &why);
     INVARIANT((rc == 0) == (why.length == 0));
     return rc;
 }
 
-/* Returns a log whose snapshot has state and undelivered outputs. It is built once. */
+/* Returns a log whose snapshot has state and undelivered outputs, and that ends with an edit. It is built once. */
 static struct bytes valid_log(void)
 {
     static struct bytes_buffer log;
     if (log.length > 0) return bytes_buffer_view(&log);
     log_configure(&(struct log_options){.level = LOG_ERROR, .node = "w", .fd = 2});
-    struct instance *instance = create_standby();
+    struct feed *feed = create_standby();
     for (uint64_t round = 0; round < 2; round++) {
         log.length = 0;
-        replication_write_snapshot(instance->replication, &log);
+        replication_write_snapshot(&feed->replication, &log);
         append_inputs(&log, START_MS + 6000 * round);
-        INVARIANT(apply(instance, bytes_buffer_view(&log), SIZE_MAX) == 0);
+        INVARIANT(apply(feed, bytes_buffer_view(&log), SIZE_MAX) == 0);
     }
-    instance_free(instance);
+    feed_discard(feed);
+    append_edit(&log);
     return bytes_buffer_view(&log);
 }
 
@@ -116,9 +139,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         if (record.kind == INPUT_STATE) bytes_buffer_append_crc(&log, begin + (size_t)(record.payload.data - at));
         bytes_buffer_append_crc(&log, begin);
     }
-    struct instance *standby = create_standby();
+    struct feed *standby = create_standby();
     INVARIANT(apply(standby, bytes_buffer_view(&log), 1 + 8 * (size_t)piece_bytes) == 0 || edits.length >= 4);
-    if (standby_unusable_reason(standby->replication) == NULL) replication_write_snapshot(standby->replication, &log);
-    instance_free(standby);
+    if (standby_unusable_reason(&standby->replication) == NULL) replication_write_snapshot(&standby->replication, &log);
+    feed_discard(standby);
     return 0;
 }

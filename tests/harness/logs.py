@@ -78,6 +78,10 @@ class LogScene(SinkScene):
     def configure(self, **changes):
         self.put_connector("log", self.log.kind, {**self.log.params(), **changes})
 
+    def reconnect(self):
+        """Replaces the source's connection, which discards the prefetched records."""
+        self.put_connector("log", self.log.kind, {**self.log.params(), "timeout_ms": 4000}, wait=9)
+
     def source(self, arguments=""):
         return f'stream Out = Reading.from(log, topic: "{self.log.filter(self.name)}"{arguments})'
 

@@ -82,6 +82,8 @@ def _port_block():
 
 
 def _is_free(port):
+    if port == 10080:  # Browsers refuse to connect to this port.
+        return False
     with socket.socket() as probe:
         try:
             probe.bind(("127.0.0.1", port))

@@ -26,12 +26,12 @@ class SinkScene(contextlib.ExitStack):
         self.callback(self.client.disconnect)
         self.put_connector("letters", "http", {"url": self.letters.url})
 
-    def put_connector(self, name, kind, params):
+    def put_connector(self, name, kind, params, wait=0):
         spec = {"name": name, "connector_type": kind, "params": {key: str(value) for key, value in params.items()}}
         if self.api.get(f"connectors/{name}").status == 404:
             self.api.post("connectors", spec).require_success()
         else:
-            self.api.put(f"connectors/{name}?wait=0", spec).require_success()
+            self.api.put(f"connectors/{name}?wait={wait}", spec).require_success()
 
     def deploy(self, operators):
         """Deploys a stream that applies `operators` to the events of `publish`."""

@@ -289,6 +289,11 @@ class Campaign:
             assert not reasons, f"{pipeline.name} was reset although a copy existed: {reasons[0]}"
         return None
 
+    def last_standby_sync(self):
+        """Returns the history's latest entry about a standby that has caught up."""
+        page = self.get("events?kind=standby_in_sync&last=1&consistency=strong") or {}
+        return [event["index"] for event in page.get("events", [])]
+
     def cluster_problem(self):
         problems = [self.node_problem(), *map(self.placement_problem, self.pipelines), self.reset_problem()]
         return next(filter(None, problems), None)
@@ -355,8 +360,12 @@ class Campaign:
         self.counts.update(names)
         pairs = [f"{pipeline.name} {' '.join(map('+'.join, pipeline.workers()))}" for pipeline in self.pipelines]
         self.note(f"== {' and '.join(names)} (leader {self.leader}; primary+standby: {', '.join(pairs)})")
+        synced = self.last_standby_sync()
         self.interleave(*[self.perform(action, Random(random.random())) for action in self.actions])
         self.interleave(self.verify())
+        # On real processes, a busy machine can cost a pipeline its standby at any time.
+        if self.cluster.is_simulated and set(names) <= {"edit", "rollback", "resetting_edit"}:
+            assert self.last_standby_sync() == synced, "an edit replaced the standby"
         self.is_draining = False
 
     def run(self):

@@ -12,6 +12,8 @@ from tests.operations.steps import NODES, WORKERS
 
 
 class ProcessCluster(contextlib.ExitStack):
+    is_simulated = False
+
     def __init__(self, folder, deployment):
         super().__init__()
         self.folder, self.deployment, self.on_output = folder, deployment, None

@@ -35,6 +35,7 @@ class RemoteBroker(mqtt.Broker):
 
 
 class SimulatedCluster(contextlib.ExitStack):
+    is_simulated = True
     connectors = {name: ("mqtt", {"host": HOSTS[SERVER_OF[name]], "port": 1883}) for name in ("mq", "far")}
 
     def __init__(self, folder, deployment):

@@ -5,6 +5,7 @@
 
 #include "common/base/mem.h"
 #include "common/json/value.h"
+#include "coordinator/control/state/copies.h"
 #include "tests/sim/cluster.h"
 #include "tests/sim/sim_wire.h"
 #include "tests/sim/system.h"
@@ -78,11 +79,14 @@ static void require_replicated(const struct system_broker *b, uint64_t number)
     const struct group *group = c == NULL ? NULL : control_group(c, "g");
     if (group == NULL) return;
     const struct instance *instance = group->instances.items[0];
-    bool is_promoted = instance->target.worker != NULL &&
-                       (instance->target_was_standby || instance->copies.primary.epoch == instance->target.epoch);
-    if (is_promoted) require_replicated_to(b, instance, instance->target.worker, instance->target.epoch, number);
+    const struct copies *copies = &instance->copies;
+    const struct worker *target = instance->target.worker;
+    if (target != NULL && copy_role_is(&copies->primary, target->id) && copies->previous.worker != NULL)
+        require_replicated_to(b, instance, target, copies->primary.epoch, number);
+    else if (target != NULL && instance->target_was_standby)
+        require_replicated_to(b, instance, target, copies->standby.epoch, number);
     if (instance->standby.is_in_sync && !instance_is_source_gone(instance))
-        require_replicated_to(b, instance, instance->standby.worker, instance->standby.epoch, number);
+        require_replicated_to(b, instance, instance->standby.worker, copies->standby.epoch, number);
 }
 static uint64_t field_of(struct bytes payload, const char *name)
 {

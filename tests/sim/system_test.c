@@ -84,6 +84,15 @@ static void kill_while_an_update_waits(struct cluster *cluster, const char *vict
     sim_run_ms(cluster->sim, 1000);
     update(cluster, "");
 }
+/* The crash can hit any step of the edit. */
+static void edit(struct cluster *cluster, const char *victim)
+{
+    struct rng *rng = sim_rng(cluster->sim);
+    update(cluster, rng_below(rng, 2) == 0 ? "" : "stream Added = Out.where(n < 0)\\n");
+    if (rng_below(rng, 2) == 0) return;
+    sim_run_ms(cluster->sim, rng_below(rng, 60));
+    sim_kill(cluster->sim, victim);
+}
 static void lose_broker_and_stop(struct cluster *cluster, const char *primary)
 {
     system_broker_disconnect(broker_of(cluster));
@@ -157,7 +166,7 @@ static void fault(struct cluster *cluster)
         sim_run_ms(sim, rng_below(sim_rng(sim), 40));
         sim_kill(sim, primary);
         return;
-    case 12: update(cluster, ""); return;
+    case 12: edit(cluster, victim); return;
     case 13: kill_while_an_update_waits(cluster, victim); return;
     case 14: lose_broker_and_stop(cluster, primary); return;
     case 15: connect_too_late(cluster, primary); return;

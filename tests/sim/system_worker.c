@@ -166,10 +166,12 @@ const struct sim_model system_model = {.create = create, .destroy = destroy};
 bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t epoch, uint64_t *count)
 {
     const struct pipeline_slot *entry = host_slot(((const struct node *)worker)->host, pipeline_id);
-    const struct instance *instance = entry == NULL                                                ? NULL
-                                      : entry->instance != NULL && entry->instance->epoch == epoch ? entry->instance
-                                                                                                   : entry->next;
-    if (instance == NULL || instance->epoch != epoch) return false;
-    *count = output_queue_last_number(channel_queue(&instance->channels[0])) + instance->data->backlog.records.count;
+    if (entry == NULL) return false;
+    const struct standby_session *session = entry->standby_session;
+    const struct instance *instance = session != NULL ? session->feed->instance : entry->instance;
+    /* A promoted instance has the state only once its data thread has opened it. */
+    if (instance == NULL || instance->replication->epoch < epoch) return false;
+    instance = instance->feed->instance;
+    *count = output_queue_last_number(channel_queue(instance->channels[0])) + instance->feed->backlog.records.count;
     return true;
 }

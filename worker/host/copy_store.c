@@ -5,7 +5,7 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/host/copy_program.h"
+#include "worker/runtime/copy_program.h"
 #include "worker/replication/journal_file.h"
 
 #define CACHE_MS 60000u /* The next assignment normally loads a savepoint at once. */

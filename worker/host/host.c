@@ -1,5 +1,5 @@
-/* The lifecycle of the host and its pipeline slots. A slot has at most one open instance. Its successor waits until the
- * old connections are closed, because both instances use the same session ids. */
+/* The lifecycle of the host and its pipeline slots. A slot has at most one open instance. Its successor either
+ * continues its feed in an edit, or waits until it has closed, because both instances use the same session ids. */
 
 #include <errno.h>
 
@@ -8,6 +8,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
+#include "worker/runtime/copy_program.h"
 #include "worker/runtime/tail.h"
 
 #define JOURNAL_RETRY_MS 1000u
@@ -17,7 +18,6 @@ static const struct host_callbacks callbacks;
 /* ---- Opening ---- */
 static void slot_free(struct pipeline_slot *slot)
 {
-    slot_metrics_drop(slot);
     slot_reset_restore(slot);
     instance_free(slot->previous);
     slot_trace_free(slot);
@@ -192,35 +192,54 @@ static void slot_list_stopped(struct pipeline_slot *slot)
 }
 static void slot_post_drain(const struct pipeline_slot *slot)
 {
+    slot->instance->status.is_draining = true;
     instance_post(slot->instance,
                   slot->reshard_phase == RUN_RESHARD_EXPORTING ? instance_drain_and_freeze : instance_drain);
+}
+/* Returns `next`, ready for its data thread. */
+static struct instance *slot_take_next(struct pipeline_slot *slot, struct slot_metrics *metrics)
+{
+    struct instance *instance = slot->next;
+    struct host *host = slot->host;
+    if (instance->is_state_dir_missing) log_event(EVENT_STATE_DIR_MISSING, "pipeline=%s", log_quote(instance->label));
+    slot->next = NULL;
+    instance_attach(instance, host->threads[slot->thread_index], host->mailbox);
+    host->instances++;
+    slot_metrics_create(host->metrics, metrics, instance);
+    instance->tail = slot->tail;
+    instance->handoff.is_paused = instance->status.is_paused = slot->is_group_paused;
+    instance->handoff.cleared_before = slot->origin.cleared_before;
+    instance->handoff.sessions_reported = slot->sessions_reported;
+    return instance;
+}
+static void slot_set_instance(struct pipeline_slot *slot, struct instance *instance)
+{
+    slot->instance = instance;
+    slot->is_instance_closing = false;
+    slot->started_wall_ms = clock_wall_ms();
+    slot_trace_resume(slot);
+}
+/* Passes on the parts of the assignment that can change within an epoch. */
+static void slot_configure_instance(struct pipeline_slot *slot)
+{
+    if (slot->coverage.checked_shards != NULL) instance_post_coverage(slot->instance, slot->coverage);
+    slot_configure_replication(slot);
+    if (slot->is_draining && slot->instance->epoch == slot->epoch) slot_post_drain(slot);
 }
 static void slot_open_next(struct pipeline_slot *slot)
 {
     slot_stop_preflight(slot);
-    if (slot->standby_session != NULL || slot_awaits_state(slot)) return;
+    if (slot_awaits_standby(slot) || slot_awaits_state(slot)) return;
     if (slot_request_permission(slot)) {
         slot_set_state(slot, RUN_STARTING, NULL, NULL, false);
         return;
     }
-    struct instance *instance = slot->next;
-    struct host *host = slot->host;
+    bool is_takeover = slot_take_standby(slot);
+    if (!is_takeover && slot->next->is_stateful) copy_program_store(slot->next);
     slot_finish_restore(slot);
-    if (instance->is_state_dir_missing) log_event(EVENT_STATE_DIR_MISSING, "pipeline=%s", log_quote(instance->label));
-    slot->next = NULL;
-    slot->instance = instance;
-    slot->is_instance_closing = false;
-    slot->started_wall_ms = clock_wall_ms();
-    instance_attach(instance, host->threads[slot->thread_index], host->mailbox);
-    host->instances++;
-    slot_metrics_create(slot, instance);
-    instance->tail = slot->tail;
-    slot_trace_resume(slot);
-    instance->status.is_paused = slot->is_group_paused;
-    instance_post(instance, slot->is_group_paused ? instance_open_paused : instance_open);
-    if (slot->coverage.checked_shards != NULL) instance_post_coverage(instance, slot->coverage);
-    slot_configure_replication(slot);
-    if (slot->is_draining) slot_post_drain(slot);
+    slot_set_instance(slot, slot_take_next(slot, &slot->metrics));
+    instance_post(slot->instance, is_takeover ? instance_promote : instance_open);
+    slot_configure_instance(slot);
     slot_refresh_state(slot);
 }
 static void slot_try_open(struct pipeline_slot *slot)
@@ -289,7 +308,14 @@ static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
 static void slot_replace_now(struct pipeline_slot *slot)
 {
     slot_stop_preflight(slot);
-    slot_close_instance(slot, false);
+    if (!slot_can_edit(slot)) {
+        slot_close_instance(slot, false);
+        return;
+    }
+    feed_join(slot->instance->feed, slot->next);
+    slot->successor = slot_take_next(slot, &slot->successor_metrics);
+    slot->is_instance_closing = true;
+    instance_post(slot->successor, instance_edit);
 }
 /* Transfers the broker sessions once the successor is built and the previous instance is closed. An open instance could
  * still change its subscriptions. */
@@ -306,14 +332,45 @@ static void slot_on_stopped(struct pipeline_slot *slot)
     slot_set_state(slot, slot->phase == SLOT_DRAINED ? RUN_DRAINED : RUN_STOPPED, NULL, NULL, false);
     slot_list_stopped(slot);
 }
+static void slot_end_instance(struct pipeline_slot *slot)
+{
+    struct host_counts counts;
+    instance_counts(slot->instance, &counts);
+    host_counts_add(&slot->host->ended, &counts);
+    slot_trace_end(slot, &counts);
+    slot_metrics_drop(slot->host->metrics, &slot->metrics, slot->instance);
+}
+/* The assignment may have changed while the data thread was replacing the instance. */
+void slot_on_replaced(struct pipeline_slot *slot)
+{
+    struct instance *before = slot->instance, *instance = slot->successor;
+    slot_end_instance(slot);
+    instance_disown_channels(before);
+    before->status.is_replaced = true;
+    slot->tasks++; /* Until REPORT_CLOSED. */
+    slot->successor = NULL;
+    slot->metrics = slot->successor_metrics;
+    slot->successor_metrics = (struct slot_metrics){0};
+    for (uint32_t i = 0; i < instance->channels_count; i++) instance->channels[i]->status.is_connected = false;
+    slot_set_instance(slot, instance);
+    if (slot->phase != SLOT_ACTIVE) {
+        slot_close_instance(slot, slot_is_deleted(slot));
+        return;
+    }
+    slot->needs_report = true;
+    if (instance->status.is_paused != slot->is_group_paused)
+        instance_post(instance, slot->is_group_paused ? instance_pause : instance_resume);
+    instance_post(instance, instance_connect);
+    slot_configure_instance(slot);
+    if (slot->next != NULL)
+        slot_replace(slot);
+    else
+        slot_refresh_state(slot);
+}
 void slot_on_instance_closed(struct pipeline_slot *slot)
 {
     struct host *host = slot->host;
-    struct host_counts counts;
-    instance_counts(slot->instance, &counts);
-    host_counts_add(&host->ended, &counts);
-    slot_trace_end(slot, &counts);
-    slot_metrics_drop(slot);
+    slot_end_instance(slot);
     slot->previous = slot->instance;
     slot->instance = NULL;
     slot->is_instance_closing = false;
@@ -327,6 +384,12 @@ void slot_on_instance_closed(struct pipeline_slot *slot)
     host_finish_if_closed(host);
 }
 
+/* True if the open instance should keep running although its update could not be built. */
+static bool slot_awaits_rollback(const struct pipeline_slot *slot)
+{
+    return slot->host->link != HOST_LINK_STANDALONE && slot->phase == SLOT_ACTIVE && !slot->was_failed &&
+           instance_is_working(slot->instance);
+}
 void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
 {
     slot->job = NULL;
@@ -337,7 +400,7 @@ void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
         slot->next->status.owner = slot;
     }
     slot_inherit(slot);
-    if (slot->instance != NULL)
+    if (slot->instance != NULL && (slot->next != NULL || !slot_awaits_rollback(slot)))
         slot_replace(slot);
     else if (slot->next != NULL)
         slot_next_is_ready(slot);
@@ -443,11 +506,13 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     mem_free_at(&slot->state_lost);
     slot->origin = spec->origin;
     slot_reset_restore(slot);
+    slot->was_failed = slot->state == RUN_FAILED;
     slot->state = RUN_STARTING;
     slot->started_wall_ms = clock_wall_ms();
     mem_replace(&slot->error, NULL);
     slot_stop_preflight(slot);
     slot_drop_next(slot); /* Discard a successor that was superseded before it opened. */
+    slot_check_standby(slot, &spec->origin);
 }
 void host_add_failed(struct host *host, const struct run_assignment *spec, const char *error)
 {
@@ -486,6 +551,7 @@ static void slot_stop(struct pipeline_slot *slot, enum slot_phase phase)
     slot_reset_restore(slot);
     slot_stop_preflight(slot);
     slot_drop_next(slot);
+    slot_drop_standby(slot);
     slot_close_instance(slot, slot_is_deleted(slot));
     if (slot->instance == NULL) slot_post(slot, on_stopped_task);
 }

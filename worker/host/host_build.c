@@ -6,7 +6,7 @@
 
 #include "common/base/mem.h"
 #include "worker/connectors/registry.h"
-#include "worker/host/copy_program.h"
+#include "worker/runtime/copy_program.h"
 #include "worker/host/host_internal.h"
 
 #define FIRST_START_BURST 16u
@@ -86,10 +86,8 @@ static void on_build(uv_work_t *work)
     from.is_replay = job->spec.is_paused && job->spec.target.epoch != 0; /* The instance only serves a stopped copy. */
     job->rc = instance_create_inheriting(&job->built, &from, &job->why);
     if (job->rc != 0) return;
-    struct replication *replication = job->built->replication;
-    replication->copy.generation = job->spec.origin.generation;
-    if (replication->state_dir != NULL)
-        copy_program_write(&replication->copy.program, &job->spec, job->built->sessions);
+    job->built->replication->copy.generation = job->spec.origin.generation;
+    copy_program_write(&job->built->assignment, &job->spec, job->built->sessions);
 }
 static void job_end(struct build_job *job)
 {

@@ -5,9 +5,9 @@
 #include "common/base/map.h"
 #include "worker/host/copy_store.h"
 #include "worker/host/host.h"
-#include "worker/runtime/instance.h"
+#include "worker/runtime/feed.h"
 
-struct standby_session;
+struct standby_link;
 struct build_job;
 struct preflight;
 struct state_job;
@@ -37,7 +37,7 @@ struct host_callbacks {
     void (*advance)(struct pipeline_slot *slot); /* Opens `next` if nothing blocks it. */
     void (*advance_later)(struct pipeline_slot *slot); /* Opens `next` or reports, after the current host call. */
     void (*resume)(struct pipeline_slot *slot); /* Lets a paused assignment connect. */
-    void (*replace)(struct pipeline_slot *slot); /* Closes `instance`, after which `next` opens. */
+    void (*replace)(struct pipeline_slot *slot); /* Edits or closes `instance`, after which `next` opens. */
     void (*on_idle)(void *host); /* A closing host has no work left. */
 };
 
@@ -103,10 +103,22 @@ struct restore {
     struct savepoint *savepoint; /* The copy being restored, or NULL. */
     struct state_job *download; /* The job that awaits host_take_share, or NULL. */
 };
-/* The control loop's record of one pipeline_id. It outlives a stop, so that stale epochs can be rejected. */
+/* Owns a standby's feed, which is on its data thread from the first tunnel until the stop task returns. */
+struct standby_session {
+    struct thread_task stop; /* Posted to the data thread, then back to the control loop. */
+    struct pipeline_slot *slot;
+    struct feed *feed;
+    struct data_thread *thread;
+    struct standby_link *link;
+    uint64_t epoch; /* The assignment under which the replication began. */
+    bool is_reset; /* The copy starts a generation, so it may lack inputs. */
+    uint32_t openings; /* Number of tunnels still being detached from the HTTP server. */
+    enum { STANDBY_REPLICATING, STANDBY_STOPPING, STANDBY_STOPPED } phase;
+};
 /* The coordinators must store the session record of pipeline_slot.next before that instance subscribes. */
 enum record_phase { RECORD_STORED, RECORD_UNREPORTED, RECORD_REPORTED };
 
+/* The control loop's record of one pipeline_id. It outlives a stop, so that stale epochs can be rejected. */
 struct pipeline_slot {
     struct host *host;
     struct list stopped; /* Node in host->stopped. */
@@ -137,10 +149,13 @@ struct pipeline_slot {
     uint32_t state_jobs; /* Jobs that use the pipeline's copies. No instance or standby starts until they end. */
     bool is_standby; /* The paused assignment may act as a standby. */
     bool may_lack_journal; /* See run_assignment. */
-    struct standby_session *standby_session; /* Non-NULL while `next` acts as a standby. See host_standby.c. */
+    struct standby_session *standby_session; /* Non-NULL from the first tunnel to a takeover. */
     uint64_t assigned_standby; /* Epoch of the standby that the coordinators assigned, or 0. */
     char *assigned_standby_url;
-    uint64_t previous_standby; /* Epoch of the standby of the instance that an update will replace, or 0. */
+    /* Epoch of a standby that has the program from before an update, or 0. The coordinators must renew or remove it. */
+    uint64_t previous_standby;
+    bool keeps_previous_standby; /* The update is an edit, and the worker has asked for the renewal. */
+    bool was_failed; /* The previous assignment had failed. */
     uint64_t standby, standby_lost; /* See struct run_report. */
     struct {
         uint64_t epoch; /* 0 if there is none. */
@@ -156,6 +171,8 @@ struct pipeline_slot {
     /* Non-NULL while `next` waits for its brokers. The old instance keeps running in the meantime. */
     struct preflight *preflight;
     bool is_instance_closing;
+    struct instance *successor; /* During an edit, the instance that the data thread is putting in its place. */
+    struct slot_metrics successor_metrics;
     struct instance *previous; /* The closed instance, retained until its successor inherits its broker sessions. */
     uint64_t sessions_reported; /* Lost sessions that were already reported under the previous epoch. */
     struct tail *tail;
@@ -207,13 +224,17 @@ static inline bool is_same_text(const char *a, const char *b)
 /* slot.c */
 void slot_enter(struct pipeline_slot *slot, enum slot_phase phase);
 struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id); /* NULL if unknown. */
-/* Returns true if `next` must wait until the coordinators have removed the previous standby and stored its session
- * record. The next report requests both, and slot_on_permission follows. */
+/* True if the open instance has the copy that the coordinators regard as the primary. */
+bool slot_is_primary(const struct pipeline_slot *slot);
+bool slot_can_edit(const struct pipeline_slot *slot); /* True if `next` can continue the feed of `instance`. */
+/* Returns true if `next` must wait until the coordinators have renewed or removed the previous standby, and stored its
+ * session record. The next report requests both, and slot_on_permission follows. */
 bool slot_request_permission(struct pipeline_slot *slot);
 void host_finish_if_closed(struct host *host);
 
 /* host.c */
 void slot_on_instance_closed(struct pipeline_slot *slot);
+void slot_on_replaced(struct pipeline_slot *slot);
 struct build_result {
     struct instance *instance; /* Ownership passes to slot_on_built. NULL on error. */
     const char *why; /* The error message if rc is not 0. */
@@ -238,6 +259,7 @@ void slot_replace(
 void slot_prepare(struct pipeline_slot *slot);
 /* Continues a start that was waiting in slot_request_permission. */
 void slot_on_permission(struct pipeline_slot *slot);
+bool instance_is_working(const struct instance *instance); /* True if it processes its inputs. */
 void slot_stop_preflight(struct pipeline_slot *slot); /* Call before dropping `next` or closing `instance`. */
 /* Reports why the preflight check is waiting and whether `instance` needs confirmation to reconnect. */
 void slot_report_waiting(struct pipeline_slot *slot);
@@ -251,6 +273,7 @@ struct state_job { /* Work on a copy of the state, which would block the control
     uint64_t epoch; /* The slot's epoch when the job was created. */
     state_job_fn run, done; /* `run` is called on the thread pool, and `done` on the control loop. */
     struct instance *instance;
+    struct feed *feed;
     struct savepoint *savepoint; /* Released after `done`. */
     uint64_t started_ms; /* Monotonic time at which a replay was requested. */
     bool is_claim;
@@ -265,8 +288,8 @@ struct stored_copy *slot_copy(const struct pipeline_slot *slot); /* NULL if ther
 struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot);
 /* Saves the state of the closed instance if needed, then calls on_saved, possibly asynchronously. */
 void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipeline_slot *slot));
-/* Frees an instance that has replicated but never opened. Keeps its state if it was a standby. */
-void slot_save_standby(struct pipeline_slot *slot, struct instance *instance);
+/* Discards a feed that has replicated, but whose instance never opened. Keeps its state if it was a standby. */
+void slot_save_standby(struct pipeline_slot *slot, struct feed *feed);
 void slot_read_journal(struct pipeline_slot *slot); /* Turns a journal into a savepoint. */
 void slot_delete_if_undeployed(const struct pipeline_slot *slot);
 
@@ -275,13 +298,21 @@ void slot_reset_restore(struct pipeline_slot *slot); /* Call when the assignment
 /* Continues to get the state. Returns true if `next` must wait for a later callbacks->advance. */
 bool slot_awaits_state(struct pipeline_slot *slot);
 void slot_finish_restore(struct pipeline_slot *slot); /* Call just before `next` opens. */
+void slot_record_loss(struct pipeline_slot *slot, const struct instance *instance, const char *why);
 /* Reports that this epoch will not run. The worker keeps its copy. */
 void slot_decline(struct pipeline_slot *slot, enum run_claim claim, const char *why);
 
 /* host_standby.c */
 void slot_drop_next(struct pipeline_slot *slot); /* Frees the successor and stops its replication. */
-void slot_stop_standby(
-    struct pipeline_slot *slot); /* Stops acknowledging replicated records. callbacks->advance follows. */
+void slot_drop_standby(struct pipeline_slot *slot); /* Stops this worker's standby, if any, and stores its state. */
+/* Drops this worker's standby, unless a new assignment with this origin continues it. */
+void slot_check_standby(struct pipeline_slot *slot, const struct run_origin *origin);
+/* Stops acknowledging replicated records. callbacks->advance follows. */
+void slot_stop_standby(struct pipeline_slot *slot);
+/* Returns true if `next` must wait for this worker's standby, or has declined because of it. */
+bool slot_awaits_standby(struct pipeline_slot *slot);
+/* Lets `next` join the feed of the stopped standby. Returns false if there is none. */
+bool slot_take_standby(struct pipeline_slot *slot);
 /* Records the standby of a new assignment. */
 void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *standby);
 void slot_assign_target(struct pipeline_slot *slot, const struct run_standby *target);
@@ -303,8 +334,8 @@ bool slot_is_sink_down(const struct pipeline_slot *slot);
 void slot_refresh_state(struct pipeline_slot *slot);
 
 /* host_view.c */
-void slot_metrics_create(struct pipeline_slot *slot, struct instance *instance);
-void slot_metrics_drop(struct pipeline_slot *slot);
+void slot_metrics_create(struct metrics *registry, struct slot_metrics *m, struct instance *instance);
+void slot_metrics_drop(struct metrics *registry, struct slot_metrics *m, struct instance *instance);
 void host_counts_add(struct host_counts *sum, const struct host_counts *counts);
 
 /* host_inject.c */

@@ -62,9 +62,9 @@ void slot_report_waiting(struct pipeline_slot *slot)
     const struct preflight *check = slot->preflight;
     bool needs_confirm = false;
     for (uint32_t i = 0; slot->instance != NULL && i < slot->instance->channels_count; i++)
-        needs_confirm |= slot->instance->channels[i].status.is_waiting;
+        needs_confirm |= slot->instance->channels[i]->status.is_waiting;
     slot_set_state(slot, RUN_STARTING, check->why,
-                   check->why == NULL ? NULL : slot->next->channels[check->channel].name,
+                   check->why == NULL ? NULL : slot->next->channels[check->channel]->name,
                    needs_confirm && slot->host->link == HOST_LINK_UP);
 }
 
@@ -81,7 +81,7 @@ static bool is_connected_to(const struct instance *instance, const char *address
     bool is_found = false;
     for (uint32_t i = 0; instance != NULL && i < instance->channels_count && !is_found; i++) {
         OWNED(text_builder) other = {0};
-        is_found = channel_server(&other, &instance->channels[i]) && strcmp(text_builder_cstr(&other), address) == 0;
+        is_found = channel_server(&other, instance->channels[i]) && strcmp(text_builder_cstr(&other), address) == 0;
     }
     return is_found;
 }
@@ -101,7 +101,7 @@ static void try_next(struct preflight *check)
 {
     struct pipeline_slot *slot = check->slot;
     for (; check->channel < slot->next->channels_count; check->channel++) {
-        const struct channel *channel = &slot->next->channels[check->channel];
+        const struct channel *channel = slot->next->channels[check->channel];
         OWNED(text_builder) address = {0};
         if (!channel_server(&address, channel) || is_connected_to(slot->instance, text_builder_cstr(&address)))
             continue;
@@ -138,18 +138,17 @@ void slot_prepare(struct pipeline_slot *slot)
         finish_preflight(slot);
 }
 
-/* True if the instance processes its inputs. Otherwise there is nothing to protect, and the check is skipped. */
-static bool is_working(const struct instance *instance)
+bool instance_is_working(const struct instance *instance)
 {
     if (instance->status.is_sink_down) return true;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (!instance->channels[i].status.is_connected && !instance->channels[i].is_retired) return false;
+        if (!instance->channels[i]->status.is_connected && !instance->channels[i]->is_retired) return false;
     return true;
 }
 void slot_replace(struct pipeline_slot *slot)
 {
     if (slot->next == NULL || slot->is_instance_closing || slot->phase == SLOT_PAUSED)
         slot->host->callbacks->replace(slot);
-    else
-        begin(slot, is_working(slot->instance) ? 0 : slot->next->channels_count);
+    else /* An instance that is not working needs no protection, so the check is skipped. */
+        begin(slot, instance_is_working(slot->instance) ? 0 : slot->next->channels_count);
 }

@@ -12,7 +12,8 @@
 /* ---- Reconnecting ---- */
 static void slot_allow_reconnect(struct pipeline_slot *slot)
 {
-    for (uint32_t i = 0; i < slot->instance->channels_count; i++) slot->instance->channels[i].status.is_waiting = false;
+    for (uint32_t i = 0; i < slot->instance->channels_count; i++)
+        slot->instance->channels[i]->status.is_waiting = false;
     instance_post(slot->instance, instance_allow_reconnect);
 }
 /* Reconnects unless a coordinator must confirm the epoch or a session may have been taken over. Without a coordinator,
@@ -23,7 +24,7 @@ static void slot_try_reconnect(struct pipeline_slot *slot)
     const struct host *host = slot->host;
     bool is_waiting = false, is_unreachable = false;
     for (uint32_t i = 0; i < slot->instance->channels_count; i++) {
-        const struct channel *channel = &slot->instance->channels[i];
+        const struct channel *channel = slot->instance->channels[i];
         if (!channel->status.is_waiting) continue;
         if (host->link == HOST_LINK_UP || channel_may_be_taken_over(host, channel)) return;
         is_waiting = true;
@@ -49,7 +50,7 @@ void host_confirm(struct host *host, const char *pipeline_id, uint64_t epoch)
     if (!slot_is_live(slot)) return;
     bool is_waiting = false;
     for (uint32_t i = 0; i < slot->instance->channels_count; i++)
-        is_waiting |= slot->instance->channels[i].status.is_waiting;
+        is_waiting |= slot->instance->channels[i]->status.is_waiting;
     if (!is_waiting) return;
     slot->needs_confirm = false;
     slot_allow_reconnect(slot);
@@ -81,20 +82,20 @@ void host_set_link(struct host *host, enum host_link link)
 
 /* ---- Reports from data threads ---- */
 /* Errors are warnings only in local runs. In a cluster, a coordinator warns once for all affected pipelines. */
-static void log_channel(const struct host *host, const struct channel *channel, const char *error)
+static void log_channel(const struct host *host, const struct instance_report *report, const char *error)
 {
     log_event_at(error == NULL    ? LOG_DEBUG
                  : host->is_local ? LOG_WARN
                                   : LOG_INFO,
                  EVENT_CONNECTOR_STATE, "pipeline=%s connector=%s connected=%s error=%s",
-                 log_quote(channel->instance->label), channel->name, error == NULL ? "true" : "false",
+                 log_quote(report->instance->label), report->channel->name, error == NULL ? "true" : "false",
                  log_quote(error));
 }
 static void on_channel_report(struct pipeline_slot *slot, struct instance_report *report)
 {
-    struct channel *channel = &report->instance->channels[report->channel];
+    struct channel *channel = report->channel;
     const char *error = report->kind == REPORT_READY ? NULL : text_builder_cstr(&report->text);
-    if (!is_same_text(channel->status.last_error, error)) log_channel(slot->host, channel, error);
+    if (!is_same_text(channel->status.last_error, error)) log_channel(slot->host, report, error);
     channel->status.is_connected = report->kind == REPORT_READY;
     mem_replace(&channel->status.last_error, error);
     if (slot->instance != report->instance || slot->is_instance_closing) return;
@@ -116,7 +117,7 @@ static void on_channel_report(struct pipeline_slot *slot, struct instance_report
 }
 static void on_broker_status(struct pipeline_slot *slot, const struct instance_report *report)
 {
-    struct channel *channel = &report->instance->channels[report->channel];
+    struct channel *channel = report->channel;
     if (slot->instance != report->instance || slot->is_instance_closing) return;
     channel->status.broker_status = report->kind;
     slot_try_reconnect(slot);
@@ -125,12 +126,12 @@ static void on_broker_status(struct pipeline_slot *slot, const struct instance_r
 /* Reports a slow attempt, unless the channel already has a more informative error. */
 static void on_channel_slow(struct pipeline_slot *slot, struct instance_report *report)
 {
-    struct channel *channel = &report->instance->channels[report->channel];
+    struct channel *channel = report->channel;
     if (channel->status.last_error != NULL || channel->status.is_connected || slot->instance != report->instance ||
         slot->is_instance_closing)
         return;
     mem_replace(&channel->status.last_error, text_builder_cstr(&report->text));
-    log_channel(slot->host, channel, channel->status.last_error);
+    log_channel(slot->host, report, channel->status.last_error);
     slot_refresh_state(slot);
 }
 static void on_drained(struct pipeline_slot *slot, const struct instance *instance)
@@ -150,20 +151,6 @@ static bool is_current(const struct pipeline_slot *slot, const struct instance *
 {
     return slot->instance == instance && instance->epoch == slot->epoch && !slot->is_instance_closing;
 }
-/* Fails the standby, so that the coordinators choose another worker without waiting for the sync to time out. */
-static void on_standby_failed(struct pipeline_slot *slot, const struct instance_report *report)
-{
-    int error = report->instance->replication->journal_errno;
-    if (slot->next != report->instance || !slot->is_standby || slot->phase != SLOT_PAUSED) return;
-    OWNED(text_builder) why = {0};
-    if (report->kind == REPORT_STANDBY_BUFFER_FULL)
-        text_append_format(&why, "worker %s cannot hold the backlog; give it a state directory with enough free space",
-                           slot->host->worker_id);
-    else if (error != 0)
-        text_append_format(&why, "worker %s cannot write to its state directory: %s", slot->host->worker_id,
-                           strerror(error));
-    if (why.length > 0) slot_set_state(slot, RUN_FAILED, text_builder_cstr(&why), NULL, false);
-}
 static void on_input_waiting(struct pipeline_slot *slot, const struct instance *instance)
 {
     if (!is_current(slot, instance) || slot->state == RUN_RUNNING) return;
@@ -179,7 +166,7 @@ static void on_pause_changed(struct pipeline_slot *slot, const struct instance_r
 }
 static void on_retired_finished(struct pipeline_slot *slot, const struct instance_report *report)
 {
-    report->instance->channels[report->channel].status.is_finished = true;
+    report->channel->status.is_finished = true;
     slot->needs_report = true;
     slot_refresh_state(slot);
 }
@@ -187,6 +174,24 @@ static void on_backlogs(struct instance_report *report)
 {
     backlog_list_free(&report->instance->status.backlogs);
     report->instance->status.backlogs = report->backlogs;
+}
+static void on_converted(struct pipeline_slot *slot, struct instance_report *report)
+{
+    bool was_converting = report->instance->status.is_converting;
+    report->instance->status.is_converting = false;
+    if (report->text.length > 0) slot_record_loss(slot, report->instance, text_builder_cstr(&report->text));
+    if (was_converting) slot_refresh_state(slot);
+}
+static void on_closed(struct pipeline_slot *slot, struct instance *instance)
+{
+    if (!instance->status.is_replaced) {
+        slot_save_state(slot, slot_on_instance_closed);
+        return;
+    }
+    instance_free(instance);
+    slot->tasks--;
+    slot->host->instances--;
+    host_finish_if_closed(slot->host);
 }
 void host_on_report(struct thread_task *task)
 {
@@ -206,15 +211,16 @@ void host_on_report(struct thread_task *task)
     case REPORT_HAS_STATE: on_has_state(slot, report->instance); break;
     case REPORT_STANDBY_IN_SYNC:
     case REPORT_STANDBY_LOST: slot_on_standby(slot, report); break;
-    case REPORT_STANDBY_BUFFER_FULL:
-    case REPORT_STANDBY_DISK_FAILED: on_standby_failed(slot, report); break;
     case REPORT_INPUT_WAITING: on_input_waiting(slot, report->instance); break;
     case REPORT_PAUSED:
     case REPORT_RESUMED: on_pause_changed(slot, report); break;
     case REPORT_CONDITION:
     case REPORT_CONDITION_CLEARED: host_on_condition(slot->host, report); break;
     case REPORT_BACKLOGS: on_backlogs(report); break;
-    case REPORT_CLOSED: slot_save_state(slot, slot_on_instance_closed); break;
+    case REPORT_CONVERTING: report->instance->status.is_converting = true; break;
+    case REPORT_CONVERTED: on_converted(slot, report); break;
+    case REPORT_REPLACED: slot_on_replaced(slot); break;
+    case REPORT_CLOSED: on_closed(slot, report->instance); break;
     }
     text_builder_free(&report->text);
     free(report);

@@ -36,12 +36,18 @@ void slot_decline(struct pipeline_slot *slot, enum run_claim claim, const char *
     slot_set_state(slot, RUN_STALE, why, NULL, false);
 }
 
-static void record_loss(struct pipeline_slot *slot, const char *why)
+void slot_record_loss(struct pipeline_slot *slot, const struct instance *instance, const char *why)
 {
+    log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch,
+              log_quote(why));
+    if (instance->epoch != slot->epoch) return;
     slot->needs_report = true;
     mem_replace(&slot->state_lost, why);
-    log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(slot->next->label), slot->epoch,
-              log_quote(why));
+}
+
+static void record_loss(struct pipeline_slot *slot, const char *why)
+{
+    slot_record_loss(slot, slot->next, why);
 }
 
 /* Returns false if the pipeline must not start, because it would replace a journal that could not be set aside. */

@@ -111,16 +111,17 @@ void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipelin
 
 static void save_standby(struct state_job *job)
 {
-    const struct replication *replication = job->instance->replication;
+    const struct replication *replication = feed_replication(job->feed);
     bool has_journal = replication->state_dir != NULL && replication->journal_errno == 0;
-    if (!has_journal && standby_unusable_reason(replication) == NULL) job->savepoint = savepoint_take(job->instance);
+    if (!has_journal && standby_unusable_reason(replication) == NULL)
+        job->savepoint = savepoint_take(feed_instance(job->feed));
 }
 
 static void on_standby_saved(struct state_job *job)
 {
     struct stored_copy *copy = slot_touch_copy(job->slot);
     if (job->savepoint != NULL) stored_copy_set(copy, job->savepoint);
-    instance_free(job->instance);
+    feed_discard(job->feed);
 }
 
 static void on_standby_detached(struct thread_task *task)
@@ -130,19 +131,19 @@ static void on_standby_detached(struct thread_task *task)
 
 static void detach_standby(struct thread_task *task) /* Runs on the data thread. */
 {
-    struct instance *instance = container_of(task, struct state_job, task)->instance;
-    primary_close(instance->replication);
-    journal_close(instance->replication);
+    const struct state_job *job = container_of(task, struct state_job, task);
+    primary_close(feed_replication(job->feed));
+    journal_close(feed_replication(job->feed));
     task->run = on_standby_detached;
-    mailbox_post(instance->control, &task->item);
+    mailbox_post(job->slot->host->mailbox, &task->item);
 }
 
-void slot_save_standby(struct pipeline_slot *slot, struct instance *instance)
+void slot_save_standby(struct pipeline_slot *slot, struct feed *feed)
 {
     struct state_job *job = state_job_new(slot, save_standby, on_standby_saved);
-    job->instance = instance;
+    job->feed = feed;
     job->task.run = detach_standby;
-    data_thread_post(instance->thread, &job->task);
+    data_thread_post(feed_replication(feed)->thread, &job->task);
 }
 
 /* ---- Journals ---- */

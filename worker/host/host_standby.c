@@ -1,6 +1,6 @@
 /* The control loop's part of replication (docs/internals/adr/0013). For a primary, it passes the assigned standby to
  * the data thread and reports the replication status. For a standby, it accepts the replication tunnel. A standby's
- * engine is already on its data thread, so a takeover only has to open the instance. */
+ * feed is already on its data thread, so a takeover only has to put the assigned instance on it. */
 
 #include "common/base/mem.h"
 #include "worker/replication/standby.h"
@@ -8,6 +8,7 @@
 #include "worker/host/host_internal.h"
 #include "worker/replication/journal_file.h"
 #include "worker/replication/primary.h"
+#include "worker/runtime/copy_program.h"
 
 /* ---- Primaries on this worker ---- */
 struct standby_task {
@@ -24,17 +25,12 @@ static void on_standby_task(struct thread_task *task)
     free(request->target_url);
     free(request);
 }
-/* True if the open instance has the copy that the coordinators regard as the primary. */
-static bool is_primary(const struct pipeline_slot *slot)
-{
-    return run_origin_is_primary(&slot->origin) && slot->instance->epoch >= slot->origin.epoch;
-}
 /* True if an instance that awaits replacement by an update should run without a standby. This does not apply if it
  * still has its standby, or if another worker has run the pipeline since. */
 static bool should_run_alone(const struct pipeline_slot *slot)
 {
-    return slot->instance->epoch != slot->epoch && is_primary(slot) &&
-           (slot->previous_standby == 0 || slot->assigned_standby == 0);
+    return slot->instance->epoch != slot->epoch && slot_is_primary(slot) &&
+           (slot->assigned_standby == 0 || slot->assigned_standby > slot->epoch);
 }
 static void post_links(const struct pipeline_slot *slot, struct instance *instance, bool has_standby)
 {
@@ -50,7 +46,7 @@ static void post_links(const struct pipeline_slot *slot, struct instance *instan
 void slot_configure_replication(struct pipeline_slot *slot)
 {
     if (slot->instance == NULL || slot->is_instance_closing || slot_is_serving(slot)) return;
-    if (is_primary(slot)) instance_post(slot->instance, instance_open_gate);
+    if (slot_is_primary(slot)) instance_post(slot->instance, instance_open_gate);
     bool is_alone = should_run_alone(slot);
     if (is_alone || slot->instance->epoch == slot->epoch) post_links(slot, slot->instance, !is_alone);
 }
@@ -64,6 +60,7 @@ void slot_serve(struct pipeline_slot *slot)
         slot_set_state(slot, RUN_PREPARED, NULL, NULL, false);
         return;
     }
+    copy_program_store(slot->next);
     instance_attach(slot->next, slot->host->threads[slot->thread_index], slot->host->mailbox);
     post_links(slot, slot->next, false);
 }
@@ -77,6 +74,7 @@ static void note_standby(struct pipeline_slot *slot, const struct run_standby *s
  * valid. */
 void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *standby)
 {
+    slot->keeps_previous_standby = false;
     if (standby->epoch != 0 && standby->epoch < slot->epoch)
         slot->previous_standby = standby->epoch;
     else
@@ -87,6 +85,7 @@ void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *s
 static void on_standby_stopped(struct pipeline_slot *slot, uint64_t standby)
 {
     if (slot->instance == NULL || slot->instance->epoch != slot->epoch) slot->previous_standby = standby;
+    slot->keeps_previous_standby = false;
     if (slot->instance == NULL || slot->standby_lost == standby) return;
     slot->standby = 0;
     slot->standby_lost = standby;
@@ -99,6 +98,11 @@ void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch
     if (slot == NULL || slot->epoch != epoch || slot_is_stopped(slot)) return;
     if (standby->epoch != 0 && standby->url == NULL) {
         on_standby_stopped(slot, standby->epoch);
+        return;
+    }
+    if (standby->is_renewed && standby->epoch == slot->previous_standby && slot->keeps_previous_standby) {
+        slot->previous_standby = 0;
+        slot_on_permission(slot);
         return;
     }
     bool ends_previous = slot->previous_standby != 0 && standby->epoch != slot->previous_standby;
@@ -151,53 +155,45 @@ void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *r
 }
 
 /* ---- Standbys on this worker ---- */
-/* Lends slot->next to its data thread, from the first tunnel until the stop task returns. */
-struct standby_session {
-    struct thread_task stop; /* Posted to the data thread, then back to the control loop. */
-    struct pipeline_slot *slot;
-    struct instance *instance;
-    struct standby_link *link;
-    uint32_t openings; /* Number of tunnels still being detached from the HTTP server. */
-    enum { STANDBY_REPLICATING, STANDBY_STOPPING, STANDBY_STOPPED } phase;
-    bool is_dropped; /* The instance will be freed instead of taking over. */
-};
 struct tunnel_task {
     struct thread_task task;
     struct standby_link *link;
     struct http_tunnel tunnel;
 };
+static bool is_dropped(const struct standby_session *session)
+{
+    return session->slot->standby_session != session;
+}
 static void standby_session_free_when_done(struct standby_session *session)
 {
     struct host *host = session->slot->host;
-    if (session->phase != STANDBY_STOPPED || session->openings > 0) return;
+    if (session->phase != STANDBY_STOPPED || session->openings > 0 || !is_dropped(session)) return;
     session->slot->tasks--;
     host->jobs--;
     free(session);
     host_finish_if_closed(host);
 }
+static void save_dropped(struct standby_session *session)
+{
+    slot_save_standby(session->slot, session->feed);
+    session->slot->state_jobs--;
+    standby_session_free_when_done(session);
+}
 static void on_stopped(struct thread_task *task)
 {
     struct standby_session *session = container_of(task, struct standby_session, stop);
-    struct pipeline_slot *slot = session->slot;
     session->phase = STANDBY_STOPPED;
-    if (session->is_dropped) {
-        slot_save_standby(slot, session->instance);
-        slot->state_jobs--;
-    } else {
-        const char *reason = standby_unusable_reason(session->instance->replication);
-        slot->standby_session = NULL;
-        slot->restore.phase = RESTORE_DONE;
-        if (!run_origin_is_primary(&slot->origin)) reason = "the standby's copy is no longer in sync";
-        if (reason != NULL) slot_decline(slot, RUN_CLAIM_NOT_IN_SYNC, reason);
-        slot->host->callbacks->advance(slot);
-    }
-    standby_session_free_when_done(session);
+    if (is_dropped(session))
+        save_dropped(session);
+    else
+        session->slot->host->callbacks->advance(session->slot);
 }
 static void on_link_closed(void *arg) /* Runs on the data thread. */
 {
     struct standby_session *session = arg;
+    feed_stop_following(session->feed);
     session->stop.run = on_stopped;
-    mailbox_post(session->instance->control, &session->stop.item);
+    mailbox_post(session->slot->host->mailbox, &session->stop.item);
 }
 static void on_stop(struct thread_task *task) /* Runs on the data thread. */
 {
@@ -210,21 +206,93 @@ void slot_stop_standby(struct pipeline_slot *slot)
     if (session == NULL || session->phase != STANDBY_REPLICATING) return;
     session->phase = STANDBY_STOPPING;
     session->stop.run = on_stop;
-    data_thread_post(session->instance->thread, &session->stop);
+    data_thread_post(session->thread, &session->stop);
+}
+void slot_drop_standby(struct pipeline_slot *slot)
+{
+    struct standby_session *session = slot->standby_session;
+    if (session == NULL) return;
+    slot->state_jobs++; /* Until save_dropped. */
+    slot_stop_standby(slot);
+    slot->standby_session = NULL;
+    if (session->phase == STANDBY_STOPPED) save_dropped(session);
+}
+void slot_check_standby(struct pipeline_slot *slot, const struct run_origin *origin)
+{
+    const struct standby_session *session = slot->standby_session;
+    if (session == NULL) return;
+    if (session->epoch != origin->epoch || session->phase != STANDBY_REPLICATING || slot_is_serving(slot))
+        slot_drop_standby(slot);
+    else if (slot->phase != SLOT_PAUSED)
+        slot_stop_standby(slot);
 }
 void slot_drop_next(struct pipeline_slot *slot)
 {
     struct instance *next = slot->next;
-    slot->state_jobs += slot->standby_session != NULL; /* Until on_stopped saves the state. */
-    if (slot->standby_session != NULL)
-        slot->standby_session->is_dropped = true;
-    else if (next != NULL && next->thread != NULL)
-        slot_save_standby(slot, next);
+    if (next != NULL && next->thread != NULL)
+        slot_save_standby(slot, feed_retain(next->feed));
     else
         instance_free(next);
-    slot_stop_standby(slot);
-    slot->standby_session = NULL;
     slot->next = NULL;
+}
+bool slot_awaits_standby(struct pipeline_slot *slot)
+{
+    const struct standby_session *session = slot->standby_session;
+    if (session == NULL) return false;
+    if (session->phase != STANDBY_STOPPED || slot->restore.phase == RESTORE_DECLINED) return true;
+    const char *reason = standby_unusable_reason(feed_replication(session->feed));
+    if (!run_origin_is_primary(&slot->origin)) reason = "the standby's copy is no longer in sync";
+    if (reason != NULL) {
+        slot_decline(slot, RUN_CLAIM_NOT_IN_SYNC, reason);
+        return true;
+    }
+    if (feed_fits(session->feed, slot->next)) {
+        slot->restore.phase = RESTORE_DONE;
+        return false;
+    }
+    slot_drop_standby(slot); /* The next instance starts from the stored copy. */
+    return true;
+}
+bool slot_take_standby(struct pipeline_slot *slot)
+{
+    struct standby_session *session = slot->standby_session;
+    if (session == NULL) return false;
+    slot->next->handoff.is_state_outdated = session->is_reset;
+    feed_join(session->feed, slot->next);
+    feed_release(session->feed);
+    slot->standby_session = NULL;
+    standby_session_free_when_done(session);
+    return true;
+}
+
+struct failure_task {
+    struct thread_task task;
+    struct standby_session *session;
+    enum replication_status status;
+};
+/* Fails the standby, so that the coordinators choose another worker without waiting for the sync to time out. */
+static void on_failure_task(struct thread_task *task)
+{
+    struct failure_task failure = *container_of(task, struct failure_task, task);
+    struct pipeline_slot *slot = failure.session->slot;
+    free(container_of(task, struct failure_task, task));
+    if (is_dropped(failure.session) || !slot->is_standby || slot->phase != SLOT_PAUSED) return;
+    int error = feed_replication(failure.session->feed)->journal_errno;
+    OWNED(text_builder) why = {0};
+    if (failure.status == STANDBY_BUFFER_FULL)
+        text_append_format(&why, "worker %s cannot hold the backlog; give it a state directory with enough free space",
+                           slot->host->worker_id);
+    else if (error != 0)
+        text_append_format(&why, "worker %s cannot write to its state directory: %s", slot->host->worker_id,
+                           strerror(error));
+    if (why.length > 0) slot_set_state(slot, RUN_FAILED, text_builder_cstr(&why), NULL, false);
+}
+static void on_failed(void *self, enum replication_status status) /* Runs on the data thread. */
+{
+    struct standby_session *session = self;
+    struct failure_task *failure = mem_alloc(sizeof *failure);
+    *failure = (struct failure_task){.task.run = on_failure_task, .session = session, .status = status};
+    mailbox_post(session->slot->host->mailbox, &failure->task.item);
 }
 
 static void on_tunnel_task(struct thread_task *task) /* Runs on the data thread. */
@@ -244,19 +312,20 @@ static void on_tunnel(void *self, struct http_tunnel tunnel)
     }
     struct tunnel_task *task = mem_zalloc(sizeof *task);
     *task = (struct tunnel_task){.task.run = on_tunnel_task, .link = session->link, .tunnel = tunnel};
-    data_thread_post(session->instance->thread, &task->task);
+    data_thread_post(session->thread, &task->task);
 }
 static struct standby_session *standby_session_new(struct pipeline_slot *slot)
 {
     struct standby_session *session = mem_zalloc(sizeof *session);
-    *session = (struct standby_session){
-        .slot = slot, .instance = slot->next, .link = standby_link_new(slot->next->replication)};
-    instance_attach(session->instance, slot->host->threads[slot->thread_index], slot->host->mailbox);
-    instance_make_stateful(session->instance);
-    session->instance->replication->may_lack_journal = slot->may_lack_journal;
-    /* After a reset, the copy that this standby receives starts a generation. */
-    bool is_reset = session->instance->handoff.is_state_outdated = slot->origin.generation == 0;
-    session->instance->replication->copy.generation = is_reset ? slot->epoch : slot->origin.generation;
+    *session = (struct standby_session){.slot = slot,
+                                        .thread = slot->host->threads[slot->thread_index],
+                                        .epoch = slot->epoch,
+                                        .is_reset = slot->origin.generation == 0};
+    session->feed = feed_follow(slot->next, session->thread, (struct standby_failure_events){on_failed, session});
+    struct replication *replication = feed_replication(session->feed);
+    replication->may_lack_journal = slot->may_lack_journal;
+    replication->copy.generation = session->is_reset ? slot->epoch : slot->origin.generation;
+    session->link = standby_link_new(replication);
     (void)slot_touch_copy(slot);
     /* An update has turned the pipeline's disk off. */
     if (slot->next->replication->state_dir == NULL && slot->host->state_dir != NULL)
@@ -275,6 +344,9 @@ int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot->epoch != epoch || !slot->is_standby) return ERR_NOT_FOUND;
+    /* The primary starts again, and the standby of an earlier epoch would store the copy under that epoch. */
+    if (slot->phase == SLOT_PAUSED && slot->standby_session != NULL && slot->standby_session->epoch != epoch)
+        slot_drop_standby(slot);
     if (host->is_closing || slot->phase != SLOT_PAUSED || slot->next == NULL || slot->state != RUN_PREPARED ||
         slot->state_jobs > 0)
         return ERR_BUSY;

@@ -31,7 +31,7 @@ static bool awaits_tables(const struct pipeline_slot *slot)
     if (slot->host->link == HOST_LINK_STANDALONE || slot->origin.epoch != 0 || !has_current_instance(slot))
         return false;
     for (uint32_t i = 0; i < slot->instance->channels_count; i++) {
-        const struct channel *channel = &slot->instance->channels[i];
+        const struct channel *channel = slot->instance->channels[i];
         bool is_unreachable = channel->status.last_error != NULL && channel->status.end == CONNECTION_UNREACHABLE;
         if (channel->targets.tables_count > 0 && !channel->is_retired && !channel->status.is_connected &&
             !is_unreachable)
@@ -52,7 +52,7 @@ static const char *session_record(const struct pipeline_slot *slot)
 static bool has_retired_sessions(const struct instance *instance)
 {
     for (uint32_t i = 0; instance != NULL && i < instance->channels_count; i++)
-        if (instance->channels[i].is_retired && !instance->channels[i].status.is_finished) return true;
+        if (instance->channels[i]->is_retired && !instance->channels[i]->status.is_finished) return true;
     return false;
 }
 static void log_state(const struct pipeline_slot *slot)
@@ -81,6 +81,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
     mem_replace(&slot->error, error);
     if (!is_logged) log_state(slot);
     if (host->is_closing || host->events.on_state == NULL) return;
+    uint64_t standby = slot->previous_standby == 0 || slot->keeps_previous_standby ? slot->standby : 0;
     struct run_report report = {.pipeline_id = slot->pipeline_id,
                                 .epoch = slot->epoch,
                                 .state = state,
@@ -95,7 +96,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .is_previous_running = is_previous_running,
                                 .is_paused = slot->instance != NULL && slot->instance->status.is_paused,
                                 .has_retired_sessions = has_retired_sessions(slot->instance),
-                                .standby = slot->target.is_in_sync ? slot->target.epoch : slot->standby,
+                                .standby = slot->target.is_in_sync ? slot->target.epoch : standby,
                                 .standby_lost = slot->target.is_lost ? slot->target.epoch : slot->standby_lost};
     host->events.on_state(host->events.self, &report, needs_confirm);
 }
@@ -128,7 +129,7 @@ static const char *channel_error(const struct host *host, const struct channel *
 static bool are_sources_connected(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[i];
+        const struct channel *channel = instance->channels[i];
         if (channel->has_inputs && !channel->is_retired && !channel->status.is_connected) return false;
     }
     return true;
@@ -150,8 +151,9 @@ void slot_refresh_state(struct pipeline_slot *slot)
     if (instance == NULL || slot->is_instance_closing || slot_is_stopped(slot) || instance->epoch != slot->epoch)
         return;
     if (slot->restore.phase == RESTORE_DECLINED) return;
+    if (instance->status.is_converting) state = RUN_STARTING;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[i];
+        const struct channel *channel = instance->channels[i];
         enum run_state candidate = channel_state(slot->host, channel);
         is_waiting |= channel->status.is_waiting;
         if (ranks[candidate] <= ranks[state] || (channel->is_retired && channel->status.last_error != NULL)) continue;

@@ -27,17 +27,20 @@ static void channel_add_to(const struct channel *channel, struct host_connection
     out->window_exceeded += stat_read(&channel->shared.stats.window_exceeded);
 }
 /* A connector is shown once, even if its filters need several connections. */
-static bool channel_is_shown(const struct channel *channel)
+static bool channel_is_shown(const struct instance *instance, uint32_t index)
 {
-    return channel->first == channel->index && !channel->is_retired;
+    for (uint32_t i = 0; i < index; i++)
+        if (strcmp(instance->channels[i]->name, instance->channels[index]->name) == 0) return false;
+    return !instance->channels[index]->is_retired;
 }
-static struct host_connection_view channel_view(const struct channel *channel)
+static struct host_connection_view channel_view(const struct instance *instance, uint32_t index)
 {
-    const struct instance *instance = channel->instance;
+    const struct channel *first = instance->channels[index];
     struct host_connection_view view = {
-        .connector_name = channel->name, .connector_type = channel->class->type, .is_connected = true};
-    for (uint32_t i = channel->index; i < instance->channels_count; i++)
-        if (instance->channels[i].first == channel->index) channel_add_to(&instance->channels[i], &view);
+        .connector_name = first->name, .connector_type = first->class->type, .is_connected = true};
+    for (uint32_t i = index; i < instance->channels_count; i++)
+        if (!instance->channels[i]->is_retired && strcmp(instance->channels[i]->name, first->name) == 0)
+            channel_add_to(instance->channels[i], &view);
     return view;
 }
 static enum run_state shown_state(const struct pipeline_slot *slot)
@@ -63,8 +66,7 @@ static void slot_view(struct pipeline_slot *slot, struct host_view *out)
         host->views = mem_realloc_array(host->views, host->views_capacity, sizeof *host->views);
     }
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (channel_is_shown(&instance->channels[i]))
-            host->views[out->connections_count++] = channel_view(&instance->channels[i]);
+        if (channel_is_shown(instance, i)) host->views[out->connections_count++] = channel_view(instance, i);
     out->pipeline = instance->pipeline;
     out->streams_count = instance->program->streams_count;
     out->sessions_lost = instance_sessions_lost(instance);
@@ -211,7 +213,7 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
 }
 static void state_series(struct series *s, struct slot_metrics *m, struct instance *instance)
 {
-    struct state_series *own = &instance->replication->series;
+    struct state_series *own = &instance->series;
     if (!instance->is_stateful) return;
     m->in_sync = gauge(s, "perun_pipeline_standby_in_sync", "1 if a standby has the complete state of the pipeline");
     m->state_bytes = gauge(s, "perun_pipeline_state_bytes", "Size of the pipeline's operator state in bytes");
@@ -229,10 +231,11 @@ static void state_series(struct series *s, struct slot_metrics *m, struct instan
                                           "Time from sending records to the standby until it acknowledges them",
                                           labels_with(s, NULL, NULL), METRIC_BUCKETS_SHORT));
 }
-static void channel_series(struct series *s, const struct channel *channel, struct channel_metrics *m)
+static void channel_series(struct series *s, const struct instance *instance, uint32_t index, struct channel_metrics *m)
 {
+    const struct channel *channel = instance->channels[index];
     const struct connection_metrics *names = channel->class->metrics;
-    if (names == NULL || !channel_is_shown(channel)) return;
+    if (names == NULL || !channel_is_shown(instance, index)) return;
     const char *labels = labels_with(s, "connector", channel->name);
     m->connected = visit_metric(s, metrics_gauge(s->metrics, names->connected.name, names->connected.help, labels));
     m->inflight = visit_metric(s, metrics_gauge(s->metrics, names->inflight.name, names->inflight.help, labels));
@@ -244,34 +247,30 @@ static void channel_series(struct series *s, const struct channel *channel, stru
     m->window_exceeded =
         visit_metric(s, metrics_counter(s->metrics, names->window_exceeded.name, names->window_exceeded.help, labels));
 }
-void slot_metrics_create(struct pipeline_slot *slot, struct instance *instance)
+void slot_metrics_create(struct metrics *registry, struct slot_metrics *m, struct instance *instance)
 {
-    struct slot_metrics *m = &slot->metrics;
     struct series series;
-    if (slot->host->metrics == NULL) return;
-    series_init(&series, slot->host->metrics, instance, metric_retain);
+    if (registry == NULL) return;
+    series_init(&series, registry, instance, metric_retain);
     pipeline_series(&series, m);
     state_series(&series, m, instance);
     instance->processing_seconds = m->processing;
     m->channels_count = instance->channels_count;
     m->channels = mem_zalloc_array(instance->channels_count + 1, sizeof *m->channels);
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        channel_series(&series, &instance->channels[i], &m->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) channel_series(&series, instance, i, &m->channels[i]);
     text_builder_free(&series.labels);
 }
-void slot_metrics_drop(struct pipeline_slot *slot)
+void slot_metrics_drop(struct metrics *registry, struct slot_metrics *m, struct instance *instance)
 {
-    struct slot_metrics *m = &slot->metrics;
     struct series series;
     if (m->up == NULL) return;
-    series_init(&series, slot->host->metrics, slot->instance, metric_release);
+    series_init(&series, registry, instance, metric_release);
     pipeline_series(&series, m);
-    state_series(&series, m, slot->instance);
-    for (uint32_t i = 0; i < m->channels_count; i++)
-        channel_series(&series, &slot->instance->channels[i], &m->channels[i]);
+    state_series(&series, m, instance);
+    for (uint32_t i = 0; i < m->channels_count; i++) channel_series(&series, instance, i, &m->channels[i]);
     text_builder_free(&series.labels);
     free(m->channels);
-    slot->metrics = (struct slot_metrics){0};
+    *m = (struct slot_metrics){0};
 }
 static void export_counts(const struct slot_metrics *m, const struct host_counts *c)
 {
@@ -477,7 +476,7 @@ void host_collect_metrics(struct host *host)
         if (m->in_sync != NULL) export_state(slot);
         for (uint32_t i = 0; i < m->channels_count; i++) {
             if (m->channels[i].connected == NULL) continue;
-            struct host_connection_view view = channel_view(&slot->instance->channels[i]);
+            struct host_connection_view view = channel_view(slot->instance, i);
             metric_set(m->channels[i].connected, view.is_connected ? 1 : 0);
             metric_set(m->channels[i].inflight, (double)view.inflight_messages);
             metric_set(m->channels[i].reconnects, (double)view.reconnects);

@@ -7,8 +7,9 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/host/copy_program.h"
+#include "worker/runtime/copy_program.h"
 #include "worker/replication/journal.h"
+#include "worker/runtime/feed.h"
 
 struct savepoint *savepoint_adopt(struct bytes_buffer *bytes)
 {
@@ -74,7 +75,7 @@ bool savepoint_is_valid(const struct savepoint *savepoint)
 struct savepoint *savepoint_take(struct instance *instance)
 {
     const struct state_copy *copy = &instance->replication->copy;
-    struct savepoint_head head = {.held_epoch = instance->epoch,
+    struct savepoint_head head = {.held_epoch = instance->replication->epoch,
                                   .generation = copy->generation,
                                   .version = copy->version,
                                   .name_hash = run_name_hash(instance->group, instance->name),
@@ -125,7 +126,7 @@ void savepoint_write(const struct savepoint *savepoint, const struct instance *i
     OWNED(arena) arena = {0};
     struct run_assignment assignment;
     if (replication->state_dir == NULL) return;
-    INVARIANT(copy_program_read(&assignment, &arena, bytes_buffer_view(&replication->copy.program)));
+    INVARIANT(copy_program_read(&assignment, &arena, bytes_buffer_view(&instance->assignment)));
     struct journal_file *file = store(savepoint, &assignment, replication->state_dir, name);
     install(file, instance->label, replication->state_dir);
     journal_file_free(file);
@@ -162,18 +163,15 @@ static void read_stored(struct reading *r)
     r->savepoint = savepoint_adopt(&bytes);
 }
 
-static void replay(struct reading *r, struct instance_spec spec)
+static void replay(struct reading *r, struct instance_spec environment, struct bytes program)
 {
-    struct instance *instance;
-    spec.spec = &r->assignment;
-    spec.is_replay = true;
-    if (instance_create_inheriting(&instance, &spec, &r->refusal) != 0) return;
-    instance_make_stateful(instance);
-    int rc = journal_read(instance->replication, r->state_dir, &r->verdict, &r->refusal);
+    struct feed *feed;
+    if (feed_create_replay(&feed, environment, program, &r->refusal) != 0) return;
+    int rc = journal_read(feed_replication(feed), r->state_dir, &r->verdict, &r->refusal);
     r->error = errno;
-    if (rc == 0) r->savepoint = savepoint_take(instance);
+    if (rc == 0) r->savepoint = savepoint_take(feed_instance(feed));
     if (rc == ERR_UNSUPPORTED && r->refusal.length == 0) text_append_cstr(&r->refusal, "a record is incomplete");
-    instance_free(instance);
+    feed_discard(feed);
 }
 
 /* Sets the damaged journal aside, and stores the savepoint in its place. */
@@ -206,8 +204,9 @@ int savepoint_read(struct savepoint **out, struct instance_spec environment, con
     else if (has_program && r.assignment.source == NULL)
         read_stored(&r);
     else if (has_program)
-        replay(&r, environment);
+        replay(&r, environment, bytes_buffer_view(&info.program));
     if (r.savepoint != NULL) {
+        savepoint_head(r.savepoint)->held_epoch = info.status.held_epoch;
         savepoint_head(r.savepoint)->generation = info.status.generation;
         savepoint_head(r.savepoint)->verdict = (uint16_t)r.verdict;
         if (r.verdict == JOURNAL_DAMAGED) salvage(&r);

@@ -23,16 +23,36 @@ struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id
     return map_get_cstr(&host->slots, pipeline_id);
 }
 
-/* The old standby must be removed first, or it could take over with state from before the update. */
+bool slot_is_primary(const struct pipeline_slot *slot)
+{
+    return run_origin_is_primary(&slot->origin) && slot->instance->epoch >= slot->origin.epoch;
+}
+
+bool slot_can_edit(const struct pipeline_slot *slot)
+{
+    const struct instance *instance = slot->instance, *next = slot->next;
+    if (instance == NULL || next == NULL || slot->is_instance_closing || slot->phase != SLOT_ACTIVE) return false;
+    if (slot->host->link != HOST_LINK_STANDALONE && !slot_is_primary(slot)) return false;
+    return instance_is_editable(instance) && instance_is_editable(next) && feed_fits(instance->feed, next) &&
+           !instance->status.is_draining;
+}
+
+/* After an edit, a standby must not take over with the previous program. After a restart, it must not take over at all,
+ * because it would lack the later inputs. */
 bool slot_request_permission(struct pipeline_slot *slot)
 {
+    bool is_edit = slot_can_edit(slot);
     if (slot->record == RECORD_UNREPORTED) {
         slot->record = RECORD_REPORTED;
         slot->needs_report = true;
     }
+    /* A renewed standby also dates from before this epoch. */
+    if (!is_edit && slot->previous_standby == 0 && slot->assigned_standby < slot->epoch)
+        slot->previous_standby = slot->assigned_standby;
     if (slot->previous_standby != 0) {
-        slot->standby = 0;
-        slot->standby_lost = slot->previous_standby;
+        slot->keeps_previous_standby = is_edit && slot->standby == slot->previous_standby;
+        slot->standby = slot->keeps_previous_standby ? slot->previous_standby : 0;
+        slot->standby_lost = slot->keeps_previous_standby ? 0 : slot->previous_standby;
         slot->needs_report = true;
     }
     /* A paused assignment does not subscribe yet. */

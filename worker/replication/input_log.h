@@ -62,7 +62,13 @@ enum input_kind {
     INPUT_SINK_POSITIONS = 25, /* `payload` replaces the channel's sink positions from byte `position.offset` on. */
     /* Like INPUT_RESTART, for inputs that are missing from the backlog up to the sequence number `position.offset`. */
     INPUT_GAP = 26,
+    /* `payload` replaces state_copy.program, and `subscription` is an enum program_effect. Later records refer to the
+     * channels of that program. On a replication link, one such record precedes the snapshot. */
+    INPUT_PROGRAM = 27,
+    /* The engine has the state for the last INPUT_PROGRAM. `number` is 1 if that needed a long conversion. */
+    INPUT_CONVERTED = 28,
 };
+enum program_effect { PROGRAM_KEEPS_STATE = 0, PROGRAM_RESETS_STATE = 1, PROGRAM_STARTS_LOG = 2 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
 {
     return kind == INPUT_MESSAGE || kind == INPUT_CLOCK || kind == INPUT_EVENT || kind == INPUT_LISTENING ||
@@ -115,7 +121,7 @@ struct state_version {
 struct state_copy { /* Describes this worker's copy of the state. The journal stores all of it. */
     uint64_t generation;
     struct state_version version;
-    struct bytes_buffer program; /* Set by the host, which needs it to rebuild the pipeline that wrote a journal. */
+    struct bytes_buffer program; /* Opaque. A standby or a replay builds its pipeline from it. */
 };
 static inline struct text state_version_encode(const struct state_version *version) /* Borrows *version. */
 {

@@ -150,6 +150,10 @@ static void abandon(struct journal *j)
 /* Replaces the journal with a snapshot, and blocks until that is durable. */
 static void rewrite(struct journal *j)
 {
+    if (replication_is_converting(j->replication)) {
+        schedule_tick(j);
+        return;
+    }
     thread_activity.is_writing_snapshot = true;
     struct journal_file *file = journal_prepare(j->replication);
     thread_activity.is_writing_snapshot = false;
@@ -201,6 +205,7 @@ static void compact_if_larger(struct journal *j, uint64_t bytes_min)
     uint64_t freed_bytes = bytes + j->replication->buffer.obsolete_bytes;
     if (freed_bytes < bytes_min || freed_bytes / COMPACT_FACTOR < j->file->snapshot_bytes) return;
     if (j->compaction != NULL || j->block.length > 0) return; /* Buffered records would be applied twice. */
+    if (replication_is_converting(j->replication)) return;
     struct compaction *compaction = j->compaction = mem_zalloc(sizeof *compaction);
     struct fork_snapshot_events events = {
         .self = j, .done = on_compacted, .store = compaction_store, .drop = compaction_free, .target = compaction};
@@ -278,6 +283,7 @@ void journal_flush(struct replication *replication)
     struct journal *j = replication->journal;
     if (j->block.length == 0) return;
     j->file->status.generation = replication->copy.generation;
+    j->file->status.held_epoch = replication->epoch;
     j->file->status.version = replication->copy.version;
     if (!journal_file_append(j->file, &j->block)) {
         abandon(j);

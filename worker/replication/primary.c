@@ -57,6 +57,8 @@ struct primary {
     uint64_t acked_at_check; /* Value of `acked` when the timeout started. */
     /* Record count and send time of the current latency sample. `timed` is 0 if there is no sample. */
     uint64_t timed, timed_ns;
+    /* The value of `sent` after the last long conversion, and the loop time until which the standby may finish it. */
+    uint64_t converted, convert_until_ms;
     uint64_t seeded_serial; /* The last segment file that was sent. */
     size_t snapshot_bytes;
     struct fork_snapshot *snapshot; /* The forked snapshot in progress, or NULL. */
@@ -143,12 +145,21 @@ static bool is_snapshot_pending(const struct primary *p)
 {
     return p->snapshot != NULL || p->state.length > 0;
 }
+static uint64_t load_timeout_ms(const struct replication *replication)
+{
+    return SNAPSHOT_TIMEOUT_MS +
+           (replication_state_bytes(replication) + replication->buffer.disk_bytes) / LOAD_BYTES_PER_MS;
+}
 void primary_replicate(struct replication *replication, const struct input_record *record)
 {
     replication->records++;
     EACH_LINK (p, replication) {
         p->sent++; /* Count the record even if the standby is lost, so that its effects stay deferred. */
         if (!is_replicating(p)) continue;
+        if (UNLIKELY(record->kind == INPUT_CONVERTED) && record->number != 0) {
+            p->converted = p->sent;
+            p->convert_until_ms = uv_now(p->timer.loop) + load_timeout_ms(replication);
+        }
         struct bytes_buffer *out = is_snapshot_pending(p) ? &p->backlog : tcp_link_out(p->link);
         size_t before = out->length;
         input_record_write(out, record);
@@ -179,7 +190,7 @@ static void drop_link(struct primary *p)
     tcp_link_drop(p->link);
     p->link = NULL;
     p->in.length = 0;
-    p->scanned = p->timed = 0;
+    p->scanned = p->timed = p->converted = 0;
     (void)uv_timer_stop(&p->chunk_timer);
     (void)uv_timer_stop(&p->timer);
 }
@@ -219,18 +230,10 @@ static void fail_link(struct primary *p, const char *why)
     replication_notify(p->replication,
                        is_target(p) && p->failures > FAILURES_REPORTED ? TARGET_LOST : PRIMARY_RETRYING);
 }
-void primary_interrupt(struct replication *replication)
-{
-    EACH_LINK (p, replication) {
-        const char *busy_reason = p->link == NULL ? NULL : replication->events->busy_reason(replication->self);
-        if (busy_reason != NULL) fail_link(p, busy_reason);
-    }
-}
 static uint64_t timeout_ms(const struct primary *p)
 {
     if (p->phase != REPLICATION_COPYING) return p->silence_ms;
-    uint64_t bytes = replication_state_bytes(p->replication) + p->replication->buffer.disk_bytes;
-    return SNAPSHOT_TIMEOUT_MS + (p->state.length > 0 ? 0 : bytes / LOAD_BYTES_PER_MS);
+    return p->state.length > 0 ? SNAPSHOT_TIMEOUT_MS : load_timeout_ms(p->replication);
 }
 /* This timer runs only while an acknowledgement is outstanding. */
 static void on_silence_timer(uv_timer_t *timer);
@@ -243,7 +246,8 @@ static void arm_timeout(struct primary *p)
 static void on_last_check(uv_timer_t *timer)
 {
     struct primary *p = container_of(timer, struct primary, timer);
-    if (p->acked == p->acked_at_check)
+    bool may_convert = p->acked + 1 == p->converted && uv_now(timer->loop) < p->convert_until_ms;
+    if (p->acked == p->acked_at_check && !may_convert)
         fail_link(p, "no response");
     else
         arm_timeout(p);
@@ -382,6 +386,19 @@ static bool send_file(struct primary *p, const struct segment *segment)
         &(struct input_record){.kind = INPUT_SEGMENT, .number = segment->id, .payload = bytes_buffer_view(&content)});
     return true;
 }
+/* Precedes each snapshot. Returns false after failing the link. */
+static bool send_program(struct primary *p)
+{
+    if (replication_is_converting(p->replication)) {
+        fail_link(p, "the primary is converting its state");
+        return false;
+    }
+    input_record_write(tcp_link_out(p->link),
+                       &(struct input_record){.kind = INPUT_PROGRAM,
+                                              .subscription = PROGRAM_STARTS_LOG,
+                                              .payload = bytes_buffer_view(&p->replication->copy.program)});
+    return true;
+}
 static void send_inline_snapshot(struct primary *p)
 {
     /* After a failed child process, the snapshot also refers to the files that were written since the fork. */
@@ -401,7 +418,7 @@ static void on_snapshot_done(void *self, struct bytes_buffer *bytes)
     primary_replicate_hash(p->replication); /* The hash must not span an inline snapshot. */
     p->snapshot = NULL;
     if (bytes == NULL) {
-        send_inline_snapshot(p);
+        if (send_program(p)) send_inline_snapshot(p); /* An edit may have followed the fork. */
         return;
     }
     p->state = *bytes;
@@ -410,6 +427,7 @@ static void on_snapshot_done(void *self, struct bytes_buffer *bytes)
 }
 static void start_snapshot(struct primary *p)
 {
+    if (!send_program(p)) return;
     primary_replicate_hash(p->replication); /* The new standby's first hash starts at its snapshot. */
     p->phase = REPLICATION_COPYING;
     p->sent = 1;
@@ -522,11 +540,6 @@ static void connect_to_standby(struct primary *p)
     struct url url;
     const struct tls_files *files = p->replication->peers;
     p->phase = REPLICATION_CONNECTING;
-    const char *busy_reason = p->replication->events->busy_reason(p->replication->self);
-    if (busy_reason != NULL) {
-        fail_link(p, busy_reason);
-        return;
-    }
     if (url_parse(&url, p->url, URL_HTTP, NULL) != 0) {
         fail_link(p, "the standby's address is not a valid URL");
         return;

@@ -29,8 +29,6 @@ struct standby_config {
 
 /* Replaces or removes the standby and the target if their epochs differ. Effects stop waiting for the previous ones. */
 void primary_configure(struct replication *replication, const struct standby_config *config);
-/* Disconnects the standby if replication_events.busy_reason now returns a reason. */
-void primary_interrupt(struct replication *replication);
 void primary_close(struct replication *replication);
 enum replication_phase primary_phase(const struct replication *replication); /* The later phase of the two links. */
 uint64_t primary_standby_epoch(const struct replication *replication); /* 0 without a standby. */

@@ -8,8 +8,8 @@
 
 void replication_open(struct replication *replication)
 {
-    (void)uv_timer_init(&replication->thread->loop, &replication->group_timer);
-    replication->group_timer.data = replication->self;
+    if (replication->grouping == GROUPING_CLOSED)
+        (void)uv_timer_init(&replication->thread->loop, &replication->group_timer);
     replication->grouping = GROUPING_ON;
 }
 
@@ -63,8 +63,9 @@ void replication_stop_grouping(struct replication *replication)
     replication_flush(replication);
 }
 
-void replication_close(struct replication *replication, uv_close_cb on_closed)
+void replication_close(struct replication *replication, uv_close_cb on_closed, void *arg)
 {
+    replication->group_timer.data = arg;
     primary_close(replication);
     replication->grouping = GROUPING_CLOSED;
     uv_close((uv_handle_t *)&replication->group_timer, on_closed);
@@ -83,5 +84,6 @@ void replication_free(struct replication *replication)
     standby_stop(replication);
     bytes_buffer_free(&replication->copy.program);
     buffer_free(&replication->buffer);
-    free(replication);
+    free(replication->pipeline_id);
+    free(replication->label);
 }

@@ -1,4 +1,4 @@
-/* The copies of one instance's state: its standby and its journal. Both consume the input log (input_log.h). This
+/* The copies of one feed's state: its standby and its journal. Both consume the input log (input_log.h). This
  * folder reaches the instance only through struct replication_events.
  *
  * A record is committed once the journal has written it, including the sync in sync mode, and every standby that has
@@ -37,7 +37,8 @@ struct replication_events {
     /* Appends the records that start a log. May run on the thread pool or in a forked child. */
     void (*write_snapshot)(void *self, struct bytes_buffer *out);
     size_t (*state_bytes)(void *self); /* Estimates the size of a snapshot. */
-    const char *(*busy_reason)(void *self); /* The reason that a standby cannot be initialized now, or NULL. */
+    bool (*is_converting)(void *self); /* While this is true, no snapshot can be written. */
+    /* Returns ERR_BUSY if the record must wait for standby_link_continue. */
     int (*apply)(void *self, const struct input_record *record, struct text_builder *why);
     /* The first `count` records are committed, so their effects may leave. May run inside replication_flush. */
     void (*on_committed)(void *self, uint64_t count);
@@ -49,22 +50,23 @@ struct state_series { /* Metrics of a stateful pipeline. The pointers are NULL i
 };
 
 struct replication {
-    /* Constant once the instance is attached to a thread. All pointers are borrowed. */
+    /* Constant once the instance is attached to a thread. */
     const struct replication_events *events;
     void *self;
-    const char *pipeline_id, *label;
-    uint64_t epoch;
+    char *pipeline_id; /* Owned. The other pointers of this group are borrowed. */
     bool is_stateful;
     const char *state_dir; /* Directory of the journal, or NULL. */
     bool is_state_synced; /* Sync the journal after every write. */
     bool may_lack_journal; /* A standby accepts a snapshot that it cannot write to disk. */
     const struct tls_files *peers; /* TLS files for connections to other workers, or NULL. */
     struct data_thread *thread;
-    struct state_series series;
 
     _Atomic int journal_errno; /* Why the journal cannot be written, or 0. Any thread may read it. */
 
     /* Owned by the thread that runs the engine. */
+    char *label; /* Owned. */
+    uint64_t epoch; /* The assignment under which this worker holds the copy. */
+    struct state_series series;
     struct state_copy copy;
     struct buffer buffer; /* The segments of the runtime's queues. Snapshots refer to its files. */
     struct primary *primary; /* NULL until a standby is first assigned. */
@@ -75,6 +77,7 @@ struct replication {
     enum grouping grouping;
     uv_timer_t group_timer; /* Active while a group is open. */
     struct standby_state *standby; /* Non-NULL while the instance is a standby or replays a journal. */
+    struct standby_link *standby_link; /* NULL unless the records come from a primary. */
     struct journal *journal; /* NULL if the state is not stored on disk. */
     bool is_journal_stalled; /* Nothing may be committed or sent. See journal.h. */
     uint64_t outputs_hash; /* Hash of all outputs since the last INPUT_HASH or the snapshot. */
@@ -91,6 +94,11 @@ static inline void replication_write_snapshot(const struct replication *replicat
 static inline size_t replication_state_bytes(const struct replication *replication)
 {
     return replication->events->state_bytes(replication->self);
+}
+
+static inline bool replication_is_converting(const struct replication *replication)
+{
+    return replication->events->is_converting(replication->self);
 }
 
 static inline void replication_notify(const struct replication *replication, enum replication_status status)
@@ -116,15 +124,16 @@ static inline void replication_expedite(struct replication *replication)
     replication->group.is_urgent = true;
 }
 
-void replication_open(struct replication *replication); /* Call when the instance becomes the primary. */
+void replication_open(struct replication *replication); /* Call whenever an instance starts as the primary. */
 /* Buffers a record for the standby and the journal, if present. Call before the engine processes the record. */
 void replication_append(struct replication *replication, const struct input_record *record);
 /* Ends the current group if it is due, and otherwise starts its timeout. Call after appending records or inputs. */
 void replication_flush(struct replication *replication);
 void replication_end_group(struct replication *replication); /* Expedites and flushes. */
 void replication_stop_grouping(struct replication *replication); /* Ends the current group and enters GROUPING_OFF. */
-/* Closes the links to the standbys. The journal stays open. `on_closed` receives a handle whose data is `self`. */
-void replication_close(struct replication *replication, uv_close_cb on_closed);
+/* Closes the links to the standbys. The journal stays open. `on_closed` receives a handle whose data is `arg`. */
+void replication_close(struct replication *replication, uv_close_cb on_closed, void *arg);
 /* Gives the state's version this instance's epoch. */
 void replication_claim_state(struct replication *replication);
-void replication_free(struct replication *replication); /* Call after replication_close, if it was opened. */
+/* Frees the contents. Call after replication_close, if it was opened. */
+void replication_free(struct replication *replication);

@@ -7,7 +7,7 @@
 #include "worker/replication/journal.h"
 
 struct standby_state {
-    struct bytes_buffer in; /* An incomplete record. */
+    struct bytes_buffer in; /* An incomplete record, or the records that wait for a conversion. */
     uint64_t applied;
     bool has_journal;
     const char *unusable_reason; /* NULL while the state matches a prefix of the log. */
@@ -50,7 +50,8 @@ static int apply_hash(struct replication *replication, const struct input_record
 }
 static int apply_record(struct replication *replication, const struct input_record *record, struct text_builder *why)
 {
-    if (replication->standby->applied == 0 && record->kind != INPUT_STATE) return ERR_PROTOCOL;
+    if (replication->standby->applied == 0 && record->kind != INPUT_STATE && record->kind != INPUT_PROGRAM)
+        return ERR_PROTOCOL;
     if (record->kind == INPUT_HASH) return apply_hash(replication, record, why);
     return replication->events->apply(replication->self, record, why);
 }
@@ -68,8 +69,9 @@ static int apply_records(struct replication *replication, struct bytes *in, stru
         if (rc != 0) break;
         if (record.kind == INPUT_STATE) buffer_end_receiving(&replication->buffer);
         state_version_apply(&replication->copy.version, &record);
-        standby->applied += record.kind != INPUT_PENDING;
+        standby->applied += record.kind != INPUT_PENDING && (standby->applied > 0 || record.kind == INPUT_STATE);
     }
+    if (rc == ERR_BUSY) return 0;
     bool is_within_snapshot = in->length > 0 && in->data < snapshot_end;
     if (is_within_snapshot) standby->unusable_reason = "the standby had received an invalid snapshot";
     return rc == 0 && (found == INPUT_CORRUPT || is_within_snapshot) ? ERR_PROTOCOL : rc;

@@ -11,14 +11,14 @@
 struct standby_state;
 
 /* Prepares the instance for the records of a new replication connection or a journal. The first record must be a
- * snapshot. */
+ * snapshot, unless its program precedes it. */
 void standby_start(struct replication *replication);
 /* Marks the instance as a live standby, which writes its own journal and compares its output hash with the
  * primary's. */
 void standby_enable_journal(struct replication *replication);
-/* Applies a stream of records and buffers an incomplete last record. Sets *applied to the total number of applied
- * records. On error, *why contains a message. ERR_STALE means that the outputs diverged from the primary's. Must run on
- * the data thread once the journal is enabled. */
+/* Applies a stream of records and buffers those that are incomplete or must wait. Sets *applied to the total number of
+ * applied records. On error, *why contains a message. ERR_STALE means that the outputs diverged from the primary's.
+ * Must run on the data thread once the journal is enabled. */
 MUST_CHECK int standby_apply(struct replication *replication, struct bytes bytes, uint64_t *applied,
                              struct text_builder *why);
 bool standby_has_partial_record(const struct replication *replication); /* True if an incomplete record is buffered. */

@@ -89,6 +89,7 @@ static void link_free(struct standby_link *link)
 }
 static void finish(struct standby_link *link)
 {
+    link->replication->standby_link = NULL;
     link->on_closed(link->arg);
     link_free(link);
 }
@@ -114,9 +115,20 @@ static void receive_snapshot(struct standby_link *link, struct bytes bytes)
     struct input_record record;
     bytes_buffer_append(&link->snapshot, bytes.data, bytes.length);
     struct bytes all = bytes_buffer_view(&link->snapshot), rest = all;
-    enum input_found found;
-    for (; (found = input_record_read(&rest, &record)) == INPUT_FOUND && record.kind == INPUT_SEGMENT; all = rest)
-        buffer_receive(&link->replication->buffer, record.number, record.payload);
+    enum input_found found = INPUT_INCOMPLETE;
+    for (; link->rc == 0 && (found = input_record_read(&rest, &record)) == INPUT_FOUND; all = rest) {
+        if (record.kind == INPUT_SEGMENT)
+            buffer_receive(&link->replication->buffer, record.number, record.payload);
+        else if (record.kind == INPUT_PROGRAM)
+            link->rc = standby_apply(link->replication, bytes_of(all.data, all.length - rest.length), &link->applied,
+                                     &link->why);
+        else
+            break;
+    }
+    if (link->rc != 0) {
+        send_ack(link);
+        return;
+    }
     bytes_buffer_consume(&link->snapshot, link->snapshot.length - all.length);
     all = bytes_buffer_view(&link->snapshot);
     if (refuse_if_full(link) || found == INPUT_INCOMPLETE) return;
@@ -158,17 +170,24 @@ static void on_end(void *self, const char *reason UNUSED)
 }
 static const struct tcp_link_events tcp_events = {.on_bytes = on_bytes, .on_end = on_end};
 
+/* True while the thread pool uses the state. */
+static bool is_busy(const struct standby_link *link)
+{
+    return link->is_reading || replication_is_converting(link->replication);
+}
+
 struct standby_link *standby_link_new(struct replication *replication)
 {
     struct standby_link *link = mem_zalloc(sizeof *link);
     link->replication = replication;
+    replication->standby_link = link;
     return link;
 }
 void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel)
 {
     static const char upgrade_response[] = HTTP_TUNNEL_RESPONSE(REPLICATION_PROTOCOL);
     drop(link);
-    if (link->is_reading || tunnel.fd < 0) { /* Reject the tunnel. The primary will reconnect. */
+    if (is_busy(link) || tunnel.fd < 0) { /* Reject the tunnel. The primary will reconnect. */
         http_tunnel_close(tunnel);
         return;
     }
@@ -190,5 +209,13 @@ void standby_link_close(struct standby_link *link, void (*done)(void *arg), void
     drop(link);
     link->on_closed = done;
     link->arg = arg;
-    if (!link->is_reading) finish(link);
+    if (!is_busy(link)) finish(link);
+}
+void standby_link_continue(struct replication *replication)
+{
+    struct standby_link *link = replication->standby_link;
+    if (link->on_closed != NULL)
+        finish(link);
+    else if (link->tcp != NULL)
+        on_bytes(link, (struct bytes){0});
 }

@@ -32,13 +32,13 @@ static bool awaits_responses(const struct channel *source, uint32_t sink)
 /* Returns the value that delivered_mark reaches after all current outputs of `sink`. */
 static uint64_t published_mark(const struct channel *source, uint32_t sink)
 {
-    const struct channel_data *data = source->instance->channels[sink].data;
+    const struct channel_data *data = source->instance->channels[sink]->data;
     return awaits_responses(source, sink) ? outbox_end(data->connection->outbox) : data->published;
 }
 
 static uint64_t delivered_mark(const struct channel *source, uint32_t sink)
 {
-    const struct channel_data *data = source->instance->channels[sink].data;
+    const struct channel_data *data = source->instance->channels[sink]->data;
     return awaits_responses(source, sink) ? data->responded : data->settled;
 }
 
@@ -56,7 +56,7 @@ static bool has_unordered_outputs(const struct channel *channel)
 {
     const struct instance *instance = channel->instance;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (must_wait_for(channel, i) && instance->channels[i].data->published_for == instance->data->cause)
+        if (must_wait_for(channel, i) && instance->channels[i]->data->published_for == instance->data->cause)
             return true;
     return false;
 }
@@ -74,7 +74,7 @@ static void channel_defer_ack(struct channel *channel, uint64_t ack, bool awaits
     bytes_buffer_append(waiting, &ack, sizeof ack);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         bool is_needed = must_wait_for(channel, i) &&
-                         (awaits_all || instance->channels[i].data->published_for == instance->data->cause);
+                         (awaits_all || instance->channels[i]->data->published_for == instance->data->cause);
         uint64_t needed = is_needed ? published_mark(channel, i) : 0;
         bytes_buffer_append(waiting, &needed, sizeof needed);
     }
@@ -120,19 +120,19 @@ static void channel_release_acks(struct channel *channel)
 void instance_release_acks(struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].data->waiting_acks.length > 0 && instance->channels[i].data->connection != NULL)
-            channel_release_acks(&instance->channels[i]);
+        if (instance->channels[i]->data->waiting_acks.length > 0 && instance->channels[i]->data->connection != NULL)
+            channel_release_acks(instance->channels[i]);
 }
 
 void channel_acks_wait_for(const struct channel *refusing, const struct channel *dead_letters)
 {
     const struct instance *instance = refusing->instance;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct bytes_buffer *waiting = &instance->channels[i].data->waiting_acks;
-        for (size_t at = 0; !is_ordered(&instance->channels[i], dead_letters->index) && at < waiting->length;
+        struct bytes_buffer *waiting = &instance->channels[i]->data->waiting_acks;
+        for (size_t at = 0; !is_ordered(instance->channels[i], dead_letters->index) && at < waiting->length;
              at += record_bytes(instance)) {
             uint8_t *record = waiting->data + at;
-            if (word_at(record, 1 + refusing->index) <= delivered_mark(&instance->channels[i], refusing->index))
+            if (word_at(record, 1 + refusing->index) <= delivered_mark(instance->channels[i], refusing->index))
                 continue;
             memcpy(record + (1 + dead_letters->index) * sizeof(uint64_t), &dead_letters->data->published,
                    sizeof dead_letters->data->published);
@@ -143,7 +143,7 @@ void channel_acks_wait_for(const struct channel *refusing, const struct channel 
 bool instance_has_waiting_acks(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].data->waiting_acks.length > 0) return true;
+        if (instance->channels[i]->data->waiting_acks.length > 0) return true;
     return false;
 }
 

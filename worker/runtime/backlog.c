@@ -25,11 +25,11 @@ static bool has_channel(const struct input_record *record)
 
 void backlog_append(struct instance *instance, const struct input_record *record)
 {
-    struct input_backlog *backlog = &instance->data->backlog;
+    struct input_backlog *backlog = &instance->feed->backlog;
     struct backlog_head head = {.sequence = ++backlog->position.last};
     if (has_channel(record) && record->channel < instance->channels_count) {
-        head.session = session_hash(&instance->channels[record->channel]);
-        head.address = instance->channels[record->channel].data->session.address;
+        head.session = session_hash(instance->channels[record->channel]);
+        head.address = instance->channels[record->channel]->data->session.address;
     }
     if (backlog->position.cursor + 1 == head.sequence) backlog->position.cursor_ms = record->number;
     backlog->scratch.length = 0;
@@ -48,7 +48,7 @@ void backlog_add(struct instance *instance, struct input_record record)
 
 bool backlog_remove_first(struct instance *instance, uint64_t time_ms)
 {
-    struct input_backlog *backlog = &instance->data->backlog;
+    struct input_backlog *backlog = &instance->feed->backlog;
     if (backlog->records.count == 0) return false;
     queue_remove(&backlog->records, 0, 1);
     backlog->position.cursor++;
@@ -58,9 +58,8 @@ bool backlog_remove_first(struct instance *instance, uint64_t time_ms)
     return true;
 }
 
-void backlog_clear(struct instance *instance)
+void backlog_clear(struct input_backlog *backlog)
 {
-    struct input_backlog *backlog = &instance->data->backlog;
     queue_free(&backlog->records);
     bytes_buffer_free(&backlog->scratch);
     backlog->position = (struct backlog_position){0};
@@ -73,7 +72,7 @@ static uint32_t find_channel(const struct instance *instance, const struct backl
 {
     uint32_t found = PROGRAM_NONE;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[i];
+        const struct channel *channel = instance->channels[i];
         if (channel->class->source == NULL || session_hash(channel) != head->session) continue;
         if (found == PROGRAM_NONE || channel->data->session.address == head->address) found = i;
     }
@@ -90,7 +89,7 @@ int backlog_read(struct instance *instance, uint64_t index, struct input_record 
 {
     struct queue_record stored;
     struct backlog_head head;
-    int rc = queue_read(&instance->data->backlog.records, index, &stored);
+    int rc = queue_read(&instance->feed->backlog.records, index, &stored);
     if (rc != 0) return rc;
     if (!bytes_take(&stored.content, &head, sizeof head) || input_record_read(&stored.content, out) != INPUT_FOUND)
         return ERR_CORRUPT;
@@ -126,21 +125,21 @@ void backlog_discard(struct instance *instance, struct queue_range range, const 
     if (messages > 0) condition_observe(instance, CONDITION_INPUTS_LOST, fix, "%s", cause);
     /* The engine stops listening at the gap. The next clock reading queues the current states again. */
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        instance->channels[i].data->listening.applied = PIPELINE_NOT_LISTENING;
+        instance->channels[i]->data->listening.applied = PIPELINE_NOT_LISTENING;
 }
 
 /* ---- Snapshots ---- */
 
 void backlog_write(const struct instance *instance, struct bytes_buffer *out)
 {
-    const struct input_backlog *backlog = &instance->data->backlog;
+    const struct input_backlog *backlog = &instance->feed->backlog;
     bytes_buffer_append(out, &backlog->position, sizeof backlog->position);
     queue_write(&backlog->records, out);
 }
 
 bool backlog_load(struct instance *instance, struct bytes in)
 {
-    struct input_backlog *backlog = &instance->data->backlog;
+    struct input_backlog *backlog = &instance->feed->backlog;
     return bytes_take(&in, &backlog->position, sizeof backlog->position) &&
            backlog->position.cursor_ms <= CLOCK_MS_MAX && queue_load(&backlog->records, in);
 }

@@ -42,8 +42,9 @@ static struct candidate candidate_at(struct instance *instance, uint32_t index)
 {
     struct instance_data *data = instance->data;
     if (index == data->queues.count)
-        return (struct candidate){
-            .queue = &data->backlog.records, .watch = &data->backlog.watch, .is_stopped = data->is_paused};
+        return (struct candidate){.queue = &instance->feed->backlog.records,
+                                  .watch = &instance->feed->backlog.watch,
+                                  .is_stopped = data->is_paused};
     struct output_queue *queue = &data->queues.items[index];
     struct candidate candidate = {.connector = queue->connector, .queue = &queue->records, .watch = &queue->watch};
     const struct channel *channel = output_queue_channel(instance, queue);

@@ -19,11 +19,11 @@ static bool channel_has_capacity(const struct channel *channel)
 
 static bool instance_has_capacity(const struct instance *instance)
 {
-    if (instance->data->is_frozen || instance->data->loads.is_active) return false;
-    if (instance_is_settling(instance) || !deferred_has_capacity(&instance->data->deferred)) return false;
+    if (instance->data->is_frozen || instance->data->loads.is_active || instance->feed->is_converting) return false;
+    if (instance_is_settling(instance) || !deferred_has_capacity(&instance->feed->deferred)) return false;
     if (instance_has_queues(instance)) return instance_queues_have_capacity(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (!channel_has_capacity(&instance->channels[i])) return false;
+        if (!channel_has_capacity(instance->channels[i])) return false;
     return true;
 }
 
@@ -50,7 +50,7 @@ static bool backlog_can_take(const struct instance *instance)
     struct instance_data *data = instance->data;
     if (data->is_frozen || instance_is_settling(instance) || !instance->reads_ahead) return false;
     if (instance_is_closing(instance)) return true;
-    return !data->slice.is_yielding && !data->suspended.needs_ack && deferred_has_capacity(&data->deferred) &&
+    return !data->slice.is_yielding && !data->suspended.needs_ack && deferred_has_capacity(&instance->feed->deferred) &&
            instance_queues_have_capacity(instance);
 }
 
@@ -58,6 +58,7 @@ bool channel_can_take(void *self)
 {
     const struct channel *channel = self;
     struct instance *instance = channel->instance;
+    if (UNLIKELY(instance_is_closing(instance)) && channel_is_continued(channel)) return false;
     if (UNLIKELY(instance_is_behind(instance)) ? !backlog_can_take(instance) : !engine_can_take(channel)) return false;
     /* The input may precede the subscription's acknowledgement, so the claim cannot wait for the running state. */
     if (instance->handoff.input_gate == GATE_CLOSED) {
@@ -105,8 +106,9 @@ static void schedule_catch_up(struct instance *instance)
     struct instance_data *data = instance->data;
     /* Only the timer may end a yield, because it also resumes the inputs. */
     data->slice.is_yielding |= primary_is_ahead(instance->replication, 0);
-    if (data->slice.is_yielding || (data->is_paused ? data->pending_injection != NULL
-                                                    : cursor_can_advance(instance) && data->backlog.read_error == 0))
+    if (data->slice.is_yielding ||
+        (data->is_paused ? data->pending_injection != NULL
+                         : cursor_can_advance(instance) && instance->feed->backlog.read_error == 0))
         instance_set_due(instance, 0);
     else
         instance_set_due(instance, data->is_paused ? UINT64_MAX : timekeeping_peek(instance) + DUE_RETRY_MS);
@@ -135,7 +137,7 @@ void instance_resume_inputs(struct instance *instance)
     }
     /* Resume the sources round-robin, because the first one may use up all the capacity. */
     for (uint32_t i = 0, first = instance->data->last_source + 1; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[(first + i) % instance->channels_count];
+        const struct channel *channel = instance->channels[(first + i) % instance->channels_count];
         if (channel->data->connection != NULL && channel->class->source != NULL)
             channel->class->source->resume(channel->data->connection);
     }
@@ -173,7 +175,7 @@ void instance_inject(struct instance *instance, struct injection *injection)
 static bool has_retired_connection(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].is_retired && instance->channels[i].data->connection != NULL) return true;
+        if (instance->channels[i]->is_retired && instance->channels[i]->data->connection != NULL) return true;
     return false;
 }
 

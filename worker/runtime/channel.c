@@ -40,7 +40,7 @@ static void channel_report(struct channel *channel, enum report_kind kind, enum 
     struct instance_report *report = mem_zalloc(sizeof *report);
     report->is_worker_independent = is_worker_independent(channel, end);
     report->kind = kind;
-    report->channel = channel->index;
+    report->channel = channel;
     report->end = end;
     text_append_cstr(&report->text, text);
     instance_report(channel->instance, report);
@@ -109,7 +109,7 @@ static void on_timer(uv_timer_t *timer)
     struct instance *instance = timer->data;
     uint64_t now_ms = uv_now(&instance->thread->loop);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
+        struct channel *channel = instance->channels[i];
         bool is_due = channel->data->retry_at_ms != 0 && channel->data->retry_at_ms <= now_ms;
         bool has_expired = channel->is_retired && now_ms > channel->data->retired_until_ms;
         if (is_due && has_expired && !channel_has_queued_outputs(channel))
@@ -125,7 +125,7 @@ static void arm_timer(struct instance *instance)
     uint64_t now_ms = uv_now(&instance->thread->loop), at_ms = UINT64_MAX;
     if (instance_is_closing(instance)) return; /* The close uses the timer for its own timeout. */
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[i];
+        const struct channel *channel = instance->channels[i];
         if (channel->data->retry_at_ms != 0 && channel->data->retry_at_ms < at_ms) at_ms = channel->data->retry_at_ms;
         if (channel->data->slow_at_ms != 0 && channel->data->slow_at_ms < at_ms) at_ms = channel->data->slow_at_ms;
     }
@@ -198,7 +198,7 @@ void instance_allow_reconnect(struct instance *instance)
 {
     if (instance_is_closing(instance)) return;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
+        struct channel *channel = instance->channels[i];
         if (channel->data->permission != CONNECT_ALLOWED && channel->data->phase == CHANNEL_DOWN &&
             channel->data->connection != NULL)
             channel_reconnect(channel);
@@ -225,20 +225,20 @@ void channel_report_if_finished(struct channel *channel)
 {
     bool is_open = channel->data->connection != NULL && channel->data->phase != CHANNEL_CLOSING;
     if (channel->is_retired && channel->data->drain == DRAIN_DONE && !is_open && !channel_has_queued_outputs(channel) &&
-        channel->instance->data->backlog.records.count == 0)
+        channel->instance->feed->backlog.records.count == 0)
         channel_report(channel, REPORT_RETIRED_FINISHED, CONNECTION_LOST, "");
 }
 
 /* ---- Connection callbacks ---- */
 
-/* Opens the retired channels once all current channels are ready. Until then, a rollback may need the old sessions. The
- * order also leaves no gap between the old and new subscriptions. */
-static void instance_open_retired(struct instance *instance)
+void instance_open_retired(struct instance *instance)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (!instance->channels[i].is_retired && instance->channels[i].data->phase != CHANNEL_READY) return;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
+        const struct channel *channel = instance->channels[i];
+        if (!channel->is_retired && (channel->data->phase != CHANNEL_READY || channel->data->is_new_address)) return;
+    }
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel *channel = instance->channels[i];
         if (channel->is_retired && channel->data->drain != DRAIN_DONE && channel->data->connection == NULL &&
             channel->data->phase == CHANNEL_DOWN)
             channel_open(channel);
@@ -310,7 +310,7 @@ static void channel_adopt_retired(struct channel *channel, bool has_session)
 {
     struct source_session *session = &channel->data->session;
     for (uint32_t i = 0; channel->data->is_new_address && i < channel->instance->channels_count; i++) {
-        struct channel *retired = &channel->instance->channels[i];
+        struct channel *retired = channel->instance->channels[i];
         const struct source_session *old = &retired->data->session;
         if (!retired->is_retired || !channel_has_session_id(retired, text_of(session->id))) continue;
         if (!has_session && session->is_persistent && old->is_persistent) continue;
@@ -319,6 +319,16 @@ static void channel_adopt_retired(struct channel *channel, bool has_session)
         channel_skip_retired(retired);
     }
     channel->data->is_new_address = false;
+}
+void channel_continue(struct channel *channel)
+{
+    channel_adopt_retired(channel, true);
+    if (channel->data->must_subscribe) {
+        channel_subscribe(channel);
+        return;
+    }
+    channel_report(channel, REPORT_READY, CONNECTION_LOST, "");
+    listening_on_ready(channel);
 }
 static void channel_check_delivery(struct channel *channel)
 {
@@ -350,7 +360,6 @@ void channel_on_connected(void *self, bool has_session)
     channel->data->has_been_up = true;
     tables_on_connected(channel, has_session);
     channel_subscribe(channel);
-    if (channel_is_retired_source(channel)) primary_interrupt(channel->instance->replication);
 }
 /* Handles the end of an established connection and checks for a session takeover. */
 static void channel_on_disconnect(struct channel *channel, enum connection_end end, const char *reason)
@@ -448,7 +457,7 @@ void instance_await_brokers(struct instance *instance)
 {
     if (instance_is_closing(instance)) return;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
+        struct channel *channel = instance->channels[i];
         if (channel->data->permission != CONNECT_WITHHELD || channel->data->phase != CHANNEL_DOWN ||
             channel->data->connection == NULL)
             continue;
@@ -483,12 +492,6 @@ void channel_on_subscribed(struct channel *channel, int result, const char *reas
     channel_on_ended(channel, result == ERR_BUSY ? CONNECTION_BUSY : CONNECTION_REFUSED, reason);
 }
 /* ---- Opening and closing ---- */
-static bool has_shared_filter(const struct source_session *session)
-{
-    for (uint32_t i = 0; i < session->filters_count; i++)
-        if (session->filters[i].topic_at > 0) return true;
-    return false;
-}
 static int channel_make_connection(struct channel *channel, struct text_builder *why)
 {
     struct instance *instance = channel->instance;
@@ -504,7 +507,7 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .awaits_predecessors = instance->reshard.phase == RUN_RESHARD_WAITING,
                                          .epoch = instance->epoch,
                                          .is_stateful = instance->is_stateful,
-                                         .has_shared_filter = has_shared_filter(&channel->data->session),
+                                         .has_shared_filter = source_session_is_shared(&channel->data->session),
                                          .saves_outputs = instance->is_stateful && !instance->is_local,
                                          .has_dead_letters = channel->outputs_dead_letter != NULL,
                                          .has_batching_sink =
@@ -529,14 +532,15 @@ void channel_open(struct channel *channel)
     channel->data->channel = channel;
     channel->data->permit.on_granted = channel_connect;
     if (channel_make_connection(channel, &why) == 0) {
-        channel->data->connection->recovery_hint = takeover_recovery_hint(channel);
+        const struct output_queue *queue = channel_queue(channel);
+        channel->data->connection->recovery_hint = queue == NULL ? 0 : queue->recovery_hint;
         channel->data->connection->may_reuse_numbers =
             instance->handoff.is_state_new || instance->handoff.is_state_outdated;
         channel->data->breaker = (struct breaker_member){.on_allowed = on_breaker_allowed,
                                                          .on_probe = on_breaker_probe,
                                                          .on_check_liveness = on_breaker_check_liveness};
         breaker_join(&instance->thread->breakers, &channel->data->breaker, channel->data->connection->address);
-        if (channel->is_retired && channel->is_sink) takeover_resume_queue(channel);
+        if (queue != NULL) takeover_resume_queue(channel);
         channel_request_connect(channel);
     } else {
         channel_enter(channel,

@@ -36,8 +36,8 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                 .state_rejected = instance->data->rejected,
                                 .watermark_forced = c->watermark_forced,
                                 .timer_periods_skipped = c->timer_periods_skipped,
-                                .clock_steps = instance->data->time.steps,
-                                .listening_pauses = instance->data->time.pauses,
+                                .clock_steps = instance->feed->time.steps,
+                                .listening_pauses = instance->feed->time.pauses,
                                 .errors_eval = c->errors_eval,
                                 .errors_publish = instance->data->errors_publish + c->outputs_dropped_format +
                                                   c->outputs_dropped_topic + c->outputs_dropped_size,
@@ -45,12 +45,12 @@ static void counts_collect(const struct instance *instance, struct host_counts *
     for (uint32_t i = 0; i < HOST_DEAD_LETTERS; i++) out->dead_letters[i] = c->rejected_by_reason[i];
     for (uint32_t i = 0; i < TIME_PROBLEM_KINDS; i++) out->invalid_times += instance->data->time_problems.of[i].count;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel_listening *listening = &instance->channels[i].data->listening;
+        const struct channel_listening *listening = &instance->channels[i]->data->listening;
         out->sources_not_listening +=
             !instance->data->is_paused && listening->is_tracked && listening->applied == PIPELINE_NOT_LISTENING;
-        const struct gap_counts *numbers = &instance->channels[i].data->sequence.counts;
+        const struct gap_counts *numbers = &instance->channels[i]->data->sequence.counts;
         out->input_gaps += numbers->missing;
-        out->input_repeats += numbers->repeated + instance->channels[i].data->redelivered;
+        out->input_repeats += numbers->repeated + instance->channels[i]->data->redelivered;
         out->input_restarts += numbers->restarts;
         out->input_unnumbered += numbers->unnumbered;
     }
@@ -84,11 +84,18 @@ static uint64_t counts_read(struct shared_counts *shared, uint64_t words[SHARED_
     } while (before != after || (before & 1u) != 0);
     return consumed;
 }
+static uint64_t growth_of(const _Atomic uint64_t *counter, const _Atomic uint64_t *before)
+{
+    uint64_t base = *before; /* Reading it first keeps the result from being negative. */
+    return *counter - base;
+}
 uint64_t instance_inputs_dropped(const struct instance *instance)
 {
     uint64_t dropped = 0;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        dropped += atomic_load_explicit(&instance->channels[i].shared.stats.messages_dropped, memory_order_relaxed);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel_shared *shared = &instance->channels[i]->shared;
+        dropped += growth_of(&shared->stats.messages_dropped, &shared->dropped_before);
+    }
     return dropped;
 }
 void instance_counts(struct instance *instance, struct host_counts *out)
@@ -98,9 +105,9 @@ void instance_counts(struct instance *instance, struct host_counts *out)
     memcpy(out, words, sizeof words);
     uint64_t dropped = instance_inputs_dropped(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct connection_stats *stats = &instance->channels[i].shared.stats;
+        const struct connection_stats *stats = &instance->channels[i]->shared.stats;
         received += atomic_load_explicit(&stats->messages_received, memory_order_relaxed);
-        out->outputs_expired += atomic_load_explicit(&stats->outputs_expired, memory_order_relaxed);
+        out->outputs_expired += growth_of(&stats->outputs_expired, &instance->channels[i]->shared.expired_before);
     }
     out->events_in_flight = received > consumed + dropped ? received - consumed - dropped : 0;
     out->events_failed += dropped;
@@ -113,7 +120,7 @@ uint64_t instance_sessions_lost(const struct instance *instance)
 {
     uint64_t sum = 0;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        sum += atomic_load_explicit(&instance->channels[i].shared.sessions_lost, memory_order_relaxed);
+        sum += atomic_load_explicit(&instance->channels[i]->shared.sessions_lost, memory_order_relaxed);
     return sum;
 }
 
@@ -171,8 +178,8 @@ static void log_dropped(struct instance *instance)
     if (!should_log(instance, &instance->data->dropped_log, dropped)) return;
     const char *fix = NULL;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (atomic_load_explicit(&instance->channels[i].shared.stats.messages_dropped, memory_order_relaxed) > 0)
-            fix = instance->channels[i].class->source->dropped_fix;
+        if (atomic_load_explicit(&instance->channels[i]->shared.stats.messages_dropped, memory_order_relaxed) > 0)
+            fix = instance->channels[i]->class->source->dropped_fix;
     log_event(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(instance->label), dropped,
               log_quote(fix));
 }
@@ -181,7 +188,7 @@ static void log_late_redeliveries(struct instance *instance)
 {
     uint64_t count = 0;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        count += atomic_load_explicit(&instance->channels[i].shared.stats.late_redeliveries, memory_order_relaxed);
+        count += atomic_load_explicit(&instance->channels[i]->shared.stats.late_redeliveries, memory_order_relaxed);
     if (!should_log(instance, &instance->data->redelivery_log, count)) return;
     log_event(EVENT_LATE_REDELIVERY, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(instance->label), count,
               log_quote("use a broker that redelivers as soon as a client reconnects"));

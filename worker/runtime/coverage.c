@@ -19,7 +19,7 @@ static void coverage_free(struct coverage *coverage)
 void coverage_stop(struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel_health *health = &instance->channels[i].data->health;
+        struct channel_health *health = &instance->channels[i]->data->health;
         log_coverage_close(health->coverage);
         health->coverage = NULL;
     }

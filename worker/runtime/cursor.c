@@ -13,8 +13,8 @@ static void cross_gap(struct instance *instance, const struct input_record *next
     struct input_record gap = {.kind = INPUT_GAP, .position.offset = sequence - 1, .number = next->number};
     replication_append(instance->replication, &gap);
     (void)timekeeping_apply(instance, &gap);
-    instance->data->backlog.must_restart = false;
-    for (uint32_t i = 0; i < instance->channels_count; i++) instance->channels[i].data->listening.is_in_gap = true;
+    instance->feed->backlog.must_restart = false;
+    for (uint32_t i = 0; i < instance->channels_count; i++) instance->channels[i]->data->listening.is_in_gap = true;
     tables_start(instance, TABLES_LOADABLE);
 }
 
@@ -33,7 +33,7 @@ static void resume_listening(struct channel *channel, uint64_t time_ms)
 /* Fires the next timer before `next`, and returns false if there is none. A single jump would skip timer periods. */
 static bool fire_timer(struct instance *instance, const struct input_record *next)
 {
-    uint64_t *cursor_ms = &instance->data->backlog.position.cursor_ms;
+    uint64_t *cursor_ms = &instance->feed->backlog.position.cursor_ms;
     if (next->kind == INPUT_RESTART) return false;
     uint64_t until_ms = next->kind == INPUT_CLOCK_STEP ? next->position.offset : next->number;
     if (!pipeline_is_behind(instance->pipeline)) {
@@ -49,7 +49,7 @@ static bool fire_timer(struct instance *instance, const struct input_record *nex
 /* The record is removed last, because it points into the backlog. */
 static void process(struct instance *instance, struct input_record *record)
 {
-    struct channel *channel = &instance->channels[record->channel];
+    struct channel *channel = instance->channels[record->channel];
     if (record->kind == INPUT_MESSAGE && channel->data->listening.is_in_gap) resume_listening(channel, record->number);
     record->queuing = INPUT_DEQUEUED;
     replication_append(instance->replication, record);
@@ -61,7 +61,7 @@ static void process(struct instance *instance, struct input_record *record)
 /* Returns false if the backlog cannot be read now. */
 static bool step(struct instance *instance)
 {
-    struct input_backlog *backlog = &instance->data->backlog;
+    struct input_backlog *backlog = &instance->feed->backlog;
     struct input_record record;
     uint64_t sequence;
     int rc = backlog_read(instance, 0, &record, &sequence);
@@ -81,7 +81,8 @@ static bool step(struct instance *instance)
 bool cursor_can_advance(const struct instance *instance)
 {
     struct instance_data *data = instance->data;
-    return !data->is_paused && !data->is_frozen && !data->loads.is_active && deferred_has_capacity(&data->deferred) &&
+    return !instance_is_halted(instance) && !data->is_frozen && !data->loads.is_active &&
+           deferred_has_capacity(&instance->feed->deferred) &&
            (instance_queues_have_capacity(instance) || instance_queued_outputs(instance) <= SEND_WINDOW);
 }
 
@@ -89,19 +90,20 @@ void cursor_advance(struct instance *instance)
 {
     struct instance_data *data = instance->data;
     uint64_t first_step = pipeline_steps(instance->pipeline);
-    for (uint32_t i = 0; i < SLICE_RECORDS && data->backlog.records.count > 0 && cursor_can_advance(instance); i++) {
+    for (uint32_t i = 0; i < SLICE_RECORDS && instance->feed->backlog.records.count > 0 && cursor_can_advance(instance);
+         i++) {
         if (pipeline_steps(instance->pipeline) - first_step >= SLICE_STEPS) return;
         if (data->suspended.channel != NULL)
             instance_advance(instance, data->suspended.now_ms);
         else if (!step(instance))
             return;
         /* A damaged file can end the backlog with a gap. The added record then reveals it. */
-        const struct backlog_position *position = &data->backlog.position;
+        const struct backlog_position *position = &instance->feed->backlog.position;
         bool is_lagging =
             position->cursor != position->last || timekeeping_peek(instance) > position->cursor_ms + CAUGHT_UP_MS;
-        if (data->backlog.records.count > 0 || !is_lagging) continue;
+        if (instance->feed->backlog.records.count > 0 || !is_lagging) continue;
         uint64_t cursor_ms = position->cursor_ms;
         timekeeping_queue_clock(instance);
-        data->backlog.position.cursor_ms = cursor_ms;
+        instance->feed->backlog.position.cursor_ms = cursor_ms;
     }
 }

@@ -202,7 +202,7 @@ void instance_on_invalid_output(void *self, uint32_t connector, struct text topi
                                 const char *cause)
 {
     struct instance *instance = self;
-    struct channel *channel = &instance->channels[instance->channel_of_connector[connector]];
+    struct channel *channel = instance->channels[instance->channel_of_connector[connector]];
     struct connection_publication output = {
         .topic = topic.length == 0 ? TEXT("") : text_prefix(topic, SHOWN_TOPIC_BYTES), .payload = payload};
     bool is_lost = channel->outputs_dead_letter == NULL;
@@ -219,7 +219,7 @@ void instance_on_invalid_output(void *self, uint32_t connector, struct text topi
 static void channel_send_dead_letters(struct channel *channel)
 {
     struct instance *instance = channel->instance;
-    const struct channel *to = &instance->channels[channel->outputs_dead_letter->channel];
+    const struct channel *to = instance->channels[channel->outputs_dead_letter->channel];
     OWNED(bytes_buffer) letters = channel->data->dead_letters;
     channel->data->dead_letters = (struct bytes_buffer){0};
     struct connection_publication letter;
@@ -240,7 +240,7 @@ void instance_send_dead_letters(struct instance *instance)
 {
     instance->data->has_dead_letters = false;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].data->dead_letters.length > 0) channel_send_dead_letters(&instance->channels[i]);
+        if (instance->channels[i]->data->dead_letters.length > 0) channel_send_dead_letters(instance->channels[i]);
 }
 
 /* The output of a direct pipeline is lost only if its input was acknowledged on arrival. */
@@ -249,7 +249,7 @@ void channel_on_undelivered(void *self, const struct connection_publication *pub
     struct instance *instance = ((const struct channel *)self)->instance;
     bool is_lost = false;
     for (uint32_t i = 0; !instance_has_queues(instance) && i < instance->channels_count; i++)
-        is_lost |= instance->channels[i].class->source != NULL && instance->channels[i].class->source->acks_early;
+        is_lost |= instance->channels[i]->class->source != NULL && instance->channels[i]->class->source->acks_early;
     instance->data->outputs_undelivered += is_lost;
 }
 

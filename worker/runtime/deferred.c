@@ -15,9 +15,9 @@ enum deferred_kind {
 struct deferred {
     uint64_t after; /* The action runs when this many records are committed. */
     enum deferred_kind kind;
-    uint32_t channel;
+    struct channel *channel; /* NULL for a response. */
     union {
-        uint64_t number; /* The output number, the acknowledgement token or channel_data.connections. */
+        uint64_t number; /* An output number or count, the acknowledgement token or channel_data.connections. */
         struct {
             struct thread_task *response;
             int *result;
@@ -34,23 +34,23 @@ bool deferred_has_capacity(struct deferred_queue *queue)
 
 static void defer(struct instance *instance, struct deferred action)
 {
-    struct deferred_queue *queue = &instance->data->deferred;
+    struct deferred_queue *queue = &instance->feed->deferred;
     action.after = instance->replication->records;
     bytes_buffer_append(&queue->actions, &action, sizeof action);
     queue->count++;
 }
 
-void defer_output(const struct channel *channel)
+void defer_outputs(struct channel *channel, uint64_t count)
 {
-    channel_queue(channel)->uncommitted++;
+    channel_queue(channel)->uncommitted += count;
     replication_expedite(channel->instance->replication);
-    defer(channel->instance, (struct deferred){.kind = DEFERRED_OUTPUT, .channel = channel->index});
+    defer(channel->instance, (struct deferred){.kind = DEFERRED_OUTPUT, .channel = channel, .number = count});
 }
 
-void defer_commit(const struct channel *channel, uint64_t number)
+void defer_commit(struct channel *channel, uint64_t number)
 {
     if (channel->has_exactly_once_sink) replication_expedite(channel->instance->replication);
-    defer(channel->instance, (struct deferred){.kind = DEFERRED_COMMIT, .channel = channel->index, .number = number});
+    defer(channel->instance, (struct deferred){.kind = DEFERRED_COMMIT, .channel = channel, .number = number});
 }
 
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate)
@@ -59,13 +59,13 @@ void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate)
     commit_group_add_input(&instance->replication->group, ack == ACK_NONE ? NULL : &channel->data->window,
                            uv_now(&instance->thread->loop));
     enum deferred_kind kind = is_duplicate ? DEFERRED_DUPLICATE_ACK : DEFERRED_ACK;
-    defer(instance, (struct deferred){.kind = kind, .channel = channel->index, .number = ack});
+    defer(instance, (struct deferred){.kind = kind, .channel = channel, .number = ack});
 }
 
-void defer_unmute(const struct channel *channel)
+void defer_unmute(struct channel *channel)
 {
     defer(channel->instance,
-          (struct deferred){.kind = DEFERRED_UNMUTE, .channel = channel->index, .number = channel->data->connections});
+          (struct deferred){.kind = DEFERRED_UNMUTE, .channel = channel, .number = channel->data->connections});
     replication_end_group(channel->instance->replication);
 }
 
@@ -115,9 +115,9 @@ static void release_ack(struct channel *channel, const struct deferred *action)
 
 static void run_action(struct instance *instance, const struct deferred *action)
 {
-    struct channel *channel = &instance->channels[action->channel];
+    struct channel *channel = action->channel;
     switch (action->kind) {
-    case DEFERRED_OUTPUT: channel_queue(channel)->uncommitted--; break;
+    case DEFERRED_OUTPUT: channel_queue(channel)->uncommitted -= action->number; break;
     case DEFERRED_COMMIT: channel_commit(channel, action->number); break;
     case DEFERRED_ACK:
     case DEFERRED_DUPLICATE_ACK: release_ack(channel, action); break;
@@ -128,7 +128,7 @@ static void run_action(struct instance *instance, const struct deferred *action)
 
 bool deferred_release(struct instance *instance, uint64_t count)
 {
-    struct deferred_queue *queue = &instance->data->deferred;
+    struct deferred_queue *queue = &instance->feed->deferred;
     struct deferred action;
     bool is_too_late = instance_is_closing(instance) && instance->data->channels_open == 0;
     queue->committed = count;
@@ -151,9 +151,26 @@ bool deferred_regained_capacity(struct deferred_queue *queue)
     return true;
 }
 
+void deferred_continue(struct instance *instance)
+{
+    struct deferred_queue *queue = &instance->feed->deferred;
+    OWNED(bytes_buffer) kept = {0};
+    struct deferred action;
+    for (size_t at = queue->from; next_action(queue, &at, &action);)
+        if (action.channel == NULL || (action.channel->instance == instance && action.kind != DEFERRED_OUTPUT))
+            bytes_buffer_append(&kept, &action, sizeof action);
+    queue->actions.length = queue->from = 0;
+    bytes_buffer_append(&queue->actions, kept.data, kept.length);
+    queue->count = (uint32_t)(kept.length / sizeof action);
+    for (uint32_t i = 0; replication_is_deferring(instance->replication) && i < instance->channels_count; i++) {
+        const struct output_queue *outputs = channel_queue(instance->channels[i]);
+        if (outputs != NULL) defer_outputs(instance->channels[i], outputs->records.count - outputs->sent);
+    }
+}
+
 void deferred_close(struct instance *instance)
 {
-    struct deferred_queue *queue = &instance->data->deferred;
+    struct deferred_queue *queue = &instance->feed->deferred;
     struct deferred action;
     while (next_action(queue, &queue->from, &action)) {
         if (action.kind != DEFERRED_RESPONSE) continue;

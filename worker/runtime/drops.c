@@ -93,8 +93,10 @@ static bool was_busy(const struct channel *channel, bool has_backlog)
 
 static bool is_first_source(const struct channel *channel)
 {
-    for (const struct channel *other = channel->instance->channels; other < channel; other++)
+    for (uint32_t i = 0; i < channel->index; i++) {
+        const struct channel *other = channel->instance->channels[i];
         if (other->has_inputs && !other->is_retired && other->class->source->drops_topic != NULL) return false;
+    }
     return true;
 }
 

@@ -194,7 +194,7 @@ void instance_apply_input(struct instance *instance, const struct input_record *
     instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
     struct connection_message message = input_record_message(record);
     if (record->kind == INPUT_MESSAGE)
-        start_message(&instance->channels[record->channel], &message, record->number);
+        start_message(instance->channels[record->channel], &message, record->number);
     else
         (void)timekeeping_apply(instance, record);
 }

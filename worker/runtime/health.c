@@ -177,7 +177,7 @@ static struct flow check_channels(struct instance *instance)
 {
     struct flow flow = {0};
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
+        struct channel *channel = instance->channels[i];
         if (!instance_is_closing(instance)) channel_finish_retired(channel);
         if (channel->data->connection == NULL || (channel->is_retired && !channel_has_queued_outputs(channel)))
             continue;
@@ -211,7 +211,7 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
     else if (data->slice.is_yielding && flow->wait_checks == 0)
         cause = "evaluating the rules takes too long";
     else if (flow->slowest == NULL || (flow->wait_checks == 0 && !instance_has_waiting_acks(instance)))
-        cause = data->deferred.count > 0 && primary_awaits_standby(instance->replication)
+        cause = instance->feed->deferred.count > 0 && primary_awaits_standby(instance->replication)
                     ? "outputs are waiting for the standby"
                     : "the window of inputs in flight is full";
     if (cause != NULL)
@@ -224,7 +224,7 @@ static void check_progress(struct instance *instance, const struct flow *flow, u
 {
     struct health *health = &instance->data->health;
     bool has_progress = growth(&health->steps, pipeline_steps(instance->pipeline)) + inputs + flow->settled > 0;
-    bool is_deferring = instance->data->deferred.count > 0;
+    bool is_deferring = instance->feed->deferred.count > 0;
     bool is_blocked = flow->is_buffer_full && !instance_queues_have_capacity(instance); /* See buffer_full. */
     if ((!has_progress && ((flow->has_waiting_inputs && !is_blocked) || is_deferring)) ||
         (is_deferring && primary_phase(instance->replication) == REPLICATION_LOST))
@@ -382,7 +382,7 @@ static void check_disk(struct instance *instance)
                           "available; until then, the backlog can grow to 64 MiB in memory",
                           "the backlog cannot be written: %s (worker %s)", strerror(replication->buffer.error),
                           instance->worker_id);
-    int error = instance->data->backlog.read_error;
+    int error = instance->feed->backlog.read_error;
     for (uint32_t i = 0; error == 0 && i < instance->data->queues.count; i++)
         error = instance->data->queues.items[i].read_error;
     if (error != 0)
@@ -417,7 +417,7 @@ static void count_discards(struct instance *instance, enum condition_type type, 
 static void count_committed_discards(struct instance *instance)
 {
     const struct output_queues *queues = &instance->data->queues;
-    if (replication_is_logging(instance->replication) && instance->data->deferred.committed < queues->last_discard)
+    if (replication_is_logging(instance->replication) && instance->feed->deferred.committed < queues->last_discard)
         return;
     count_discards(instance, CONDITION_OUTPUTS_LOST, queues->discards.outputs);
     count_discards(instance, CONDITION_INPUTS_LOST, queues->discards.inputs);
@@ -451,7 +451,7 @@ static void count_losses(struct instance *instance, const struct pipeline_counte
                      now->outputs_dropped_incomplete - last->outputs_dropped_incomplete,
                      "the results are incomplete because of the state budget", "raise state.budget");
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[i];
+        const struct channel *channel = instance->channels[i];
         const struct connection_stats *stats = &channel->shared.stats;
         struct channel_health *seen = &channel->data->health;
         if (condition_count(instance, CONDITION_INPUTS_LOST, growth(&seen->dropped, stats->messages_dropped)))
@@ -508,13 +508,13 @@ void health_start(struct instance *instance)
     health->rejected = instance->data->rejected + health->counters.watermark_forced;
     health->has_usable_input = pipeline_has_state(instance->pipeline);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel_data *data = instance->channels[i].data;
+        struct channel_data *data = instance->channels[i]->data;
         bool expects_durable = data->session.is_persistent && data->session.filters_count > 0 &&
-                               !instance->channels[i].class->source->acks_early;
+                               !instance->channels[i]->class->source->acks_early;
         for (uint32_t f = 0; f < data->session.filters_count; f++)
             expects_durable &= data->session.filters[f].delivery > DELIVERY_AT_MOST_ONCE;
-        data->health.expects_durable = expects_durable && !requests_lost_inputs(&instance->channels[i]);
-        data->health.drops.total = drops_total(&instance->channels[i]);
+        data->health.expects_durable = expects_durable && !requests_lost_inputs(instance->channels[i]);
+        data->health.drops.total = drops_total(instance->channels[i]);
     }
     field_watch_sample(instance->pipeline);
     value_watch_sample(instance->pipeline);
@@ -532,6 +532,12 @@ void health_stop(struct instance *instance, uv_close_cb on_closed)
                          "use at-least-once delivery for the inputs");
     conditions_report(instance, 0, 0);
     coverage_stop(instance);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        if (!channel_is_continued(instance->channels[i]) || instance->channels[i]->data->health.drops_watch == NULL)
+            continue;
+        health->drops_watches--;
+        instance->data->successor->data->health.drops_watches++;
+    }
     health->on_closed = on_closed;
     if (health->drops_watches == 0) uv_close((uv_handle_t *)&health->timer, on_closed);
     free(health->operators_mistyped);
@@ -539,12 +545,15 @@ void health_stop(struct instance *instance, uv_close_cb on_closed)
         mem_free_at(&health->conditions[type].cause);
         mem_free_at(&health->conditions[type].fix);
     }
-    for (uint32_t i = 0; i < instance->channels_count; i++) mem_free_at(&instance->channels[i].data->health.error);
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        for (struct channel_problem *next, *p = instance->channels[i].data->health.problems; p != NULL; p = next) {
-            next = p->next;
-            free(p->cause);
-            free(p->fix);
-            free(p);
-        }
+}
+
+void channel_health_free(struct channel_health *health)
+{
+    free(health->error);
+    for (struct channel_problem *next, *p = health->problems; p != NULL; p = next) {
+        next = p->next;
+        free(p->cause);
+        free(p->fix);
+        free(p);
+    }
 }

@@ -76,7 +76,9 @@ struct health {
 /* Reports the discard totals of the restored state. Must precede the first discard of this instance. */
 void health_inherit_discards(struct instance *instance);
 void health_start(struct instance *instance); /* The timer must be open. */
-/* Reports the last losses, frees the data of the checks and closes the timer. The channels must be closed. */
+/* Reports the last losses, frees the data of the checks and closes the timer. The channels must be closed,
+ * except for those that an edit passes on. */
 void health_stop(struct instance *instance, uv_close_cb on_closed);
+void channel_health_free(struct channel_health *health);
 void health_on_problem(void *self, const struct connection_problem *problem); /* See connection_events.on_problem. */
 void health_on_volatile_input(struct channel *channel, struct text topic);

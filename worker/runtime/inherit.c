@@ -13,7 +13,7 @@ static struct channel *channel_at_only_address(const struct instance *instance, 
     struct channel *found = NULL;
     uint32_t address = 0;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
+        struct channel *channel = instance->channels[i];
         if (!channel->has_inputs) continue;
         if (address != 0 && address != channel->data->session.address) return NULL;
         address = channel->data->session.address;
@@ -55,7 +55,7 @@ static bool has_filter(const struct channel *channel, const struct connection_fi
 static bool has_subscribed(const struct instance *instance, const struct connection_filter *filter)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (has_filter(&instance->channels[i], filter)) return true;
+        if (has_filter(instance->channels[i], filter)) return true;
     return false;
 }
 
@@ -83,7 +83,7 @@ static bool has_queued_for(const struct channel *from, const struct connection_f
 static void inherit_queued(struct instance *next, const struct channel *channel, const struct channel *from)
 {
     for (uint32_t k = 0; k < next->channels_count; k++) {
-        const struct source_session *successor = &next->channels[k].data->session;
+        const struct source_session *successor = &next->channels[k]->data->session;
         for (uint32_t i = 0; i < successor->filters_count; i++)
             if (has_queued_for(from, &successor->filters[i]))
                 pipeline_set_previous_route(next->pipeline, k, topic_of(&successor->filters[i]), channel->index);
@@ -94,8 +94,8 @@ static void inherit_queued(struct instance *next, const struct channel *channel,
 static const struct channel *find_source(const struct instance *instance, uint32_t broker, const char *name)
 {
     const struct channel *named = NULL;
-    for (const struct channel *channel = instance->channels, *end = channel + instance->channels_count; channel < end;
-         channel++) {
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = instance->channels[i];
         if (channel->data->session.filters_count == 0) continue;
         if (channel->data->session.broker == broker) return channel;
         if (named == NULL && strcmp(channel->name, name) == 0) named = channel;
@@ -105,7 +105,7 @@ static const struct channel *find_source(const struct instance *instance, uint32
 
 static uint32_t broker_of(const struct instance *instance, const struct source_input *input)
 {
-    return instance->channels[input->channel].data->session.broker;
+    return instance->channels[input->channel]->data->session.broker;
 }
 
 /* Returns the input of `next` that has the place of an earlier version's input, or NULL. */
@@ -124,7 +124,7 @@ static const struct channel *find_replacement_source(const struct instance *next
     for (uint32_t i = 0; i < before->inputs_count; i++) {
         const struct source_input *was = &before->inputs[i];
         const struct source_input *input = broker_of(before, was) == origin ? find_input(next, was) : NULL;
-        if (input != NULL) return &next->channels[input->channel];
+        if (input != NULL) return next->channels[input->channel];
     }
     return NULL;
 }
@@ -139,11 +139,12 @@ static uint32_t origin_of(const struct instance *next, const struct instance *be
     const struct channel *owner = find_source(before, from->origin, from->name);
     const struct channel *successor = find_source(next, from->origin, owner == NULL ? from->name : owner->name);
     if (successor == NULL) successor = find_replacement_source(next, before, from->origin);
-    for (const struct channel *channel = next->channels, *end = channel + next->channels_count;
-         successor == NULL && channel < end; channel++)
+    for (uint32_t i = 0; successor == NULL && i < next->channels_count; i++) {
+        const struct channel *channel = next->channels[i];
         if (channel->data->session.filters_count > 0 && channel->data->session.address == from->data->session.address &&
             find_source(before, channel->data->session.broker, channel->name) == NULL)
             successor = channel;
+    }
     return successor == NULL ? from->origin : successor->data->session.broker;
 }
 
@@ -192,7 +193,7 @@ static void include_moved_sources(struct instance *next, const struct channel *f
 static void mark_overlaps(struct instance *next, const struct channel *from, const struct connection_filter *removed)
 {
     for (uint32_t k = 0; k < next->channels_count; k++) {
-        struct channel_data *data = next->channels[k].data;
+        struct channel_data *data = next->channels[k]->data;
         if (data->session.broker != from->data->session.broker) continue;
         const struct channel *was =
             instance_find_session(from->instance, text_of(data->session.id), data->session.address);
@@ -222,10 +223,10 @@ static void inherit_subscribed(struct channel *channel, const struct channel *fr
 static void mark_new_addresses(struct instance *next, const struct instance *before)
 {
     for (uint32_t i = 0; i < next->channels_count; i++) {
-        struct channel_data *data = next->channels[i].data;
+        struct channel_data *data = next->channels[i]->data;
         const struct channel *from = instance_find_session(before, text_of(data->session.id), data->session.address);
         data->is_other_broker |= from != NULL && from->is_retired && from->data->has_been_up;
-        if (!next->channels[i].is_retired)
+        if (!next->channels[i]->is_retired)
             data->is_new_address |= from == NULL || from->is_retired || from->data->is_new_address;
     }
 }
@@ -238,7 +239,7 @@ static struct channel *channel_for_queue(struct instance *next, const struct cha
     struct channel *session = is_source ? channel_with_session(next, sink) : NULL;
     if (session != NULL) return session;
     uint32_t same = sink->has_exactly_once_sink ? PROGRAM_NONE : channel_find(next, sink->class, &sink->params);
-    return same != PROGRAM_NONE && !next->channels[same].is_retired ? &next->channels[same] : add_retired(next, sink);
+    return same != PROGRAM_NONE && !next->channels[same]->is_retired ? next->channels[same] : add_retired(next, sink);
 }
 
 /* The newest version with a sink provides its settings. A retired sink has a session record of its own. */
@@ -254,7 +255,7 @@ static void inherit_sink(struct instance *next, const struct channel *sink)
     channel->is_sink = true;
     channel->has_exactly_once_sink = sink->has_exactly_once_sink;
     channel->targets = targets_copy(&sink->targets);
-    channel->outputs_dead_letter = next->channels[0].outputs_dead_letter;
+    channel->outputs_dead_letter = next->channels[0]->outputs_dead_letter;
     channel->data->retired_queue = (uint32_t)(queue - next->data->queues.items);
 }
 
@@ -262,10 +263,10 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
 {
     uint64_t lost = instance_sessions_lost(before);
     if (lost > sessions_reported && next->channels_count > 0)
-        atomic_fetch_add_explicit(&next->channels[0].shared.sessions_lost, lost - sessions_reported,
+        atomic_fetch_add_explicit(&next->channels[0]->shared.sessions_lost, lost - sessions_reported,
                                   memory_order_relaxed);
     for (uint32_t k = 0; k < before->channels_count; k++) {
-        const struct channel *from = &before->channels[k];
+        const struct channel *from = before->channels[k];
         if (from->data->session.filters_count + from->data->session.previous_filters_count == 0 ||
             (from->is_retired && from->data->drain == DRAIN_DONE))
             continue;
@@ -290,7 +291,7 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         for (uint32_t i = 0; i < from->data->session.previous_filters_count; i++)
             source_session_add_previous_filter(&channel->data->session, from->data->session.previous_filters[i]);
     }
-    for (uint32_t k = 0; k < before->channels_count; k++) inherit_sink(next, &before->channels[k]);
+    for (uint32_t k = 0; k < before->channels_count; k++) inherit_sink(next, before->channels[k]);
     mark_new_addresses(next, before);
     instance_set_origins(next);
 }
@@ -322,7 +323,7 @@ static void inherit_record(struct instance *next, const struct instance_spec *fr
 static int refuse_retired_sessions(struct instance **instance, struct text_builder *why)
 {
     for (uint32_t i = 0; i < (*instance)->channels_count; i++) {
-        const struct channel *channel = &(*instance)->channels[i];
+        const struct channel *channel = (*instance)->channels[i];
         if (!channel->is_retired || !channel->data->has_session) continue;
         text_append_format(why,
                            "connector %s: the update closes a broker session that queues messages for the paused "
@@ -350,7 +351,7 @@ int instance_create_inheriting(struct instance **out, const struct instance_spec
 bool instance_is_recorded(const struct instance *instance, const struct run_assignment *spec)
 {
     bool has_sinks = false;
-    for (uint32_t i = 0; i < instance->channels_count; i++) has_sinks |= instance->channels[i].is_sink;
+    for (uint32_t i = 0; i < instance->channels_count; i++) has_sinks |= instance->channels[i]->is_sink;
     return (instance->inputs_count == 0 && !has_sinks) || instance_ran_last(instance, spec) ||
            session_list_contains(spec->sessions, instance->sessions);
 }

@@ -54,7 +54,7 @@ static int resume(const struct instance *instance, struct injection *injection, 
 /* An injection normally waits for the input backlog, but not during a pause or a close. */
 static uint64_t event_time_ms(struct instance *instance)
 {
-    const struct input_backlog *backlog = &instance->data->backlog;
+    const struct input_backlog *backlog = &instance->feed->backlog;
     return backlog->records.count > 0 ? backlog->position.cursor_ms : timekeeping_read(instance);
 }
 

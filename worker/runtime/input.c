@@ -17,6 +17,7 @@ void channel_on_message(void *self, const struct connection_message *message)
     bool is_closing = instance_is_closing(instance), is_queued = instance_is_behind(instance);
     if (is_closing && (!is_queued || instance->data->suspended.needs_ack)) instance_finish_input(instance);
     instance->data->cause = ++instance->data->consumed;
+    channel->data->consumed++;
     bool is_new = channel_process(channel, message, channel->data->received_wall_ms);
     if (is_new && !message->is_durable) health_on_volatile_input(channel, message->topic);
     if (is_new && instance->processing_seconds != NULL)

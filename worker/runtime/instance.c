@@ -22,7 +22,7 @@ static bool is_busy(const struct channel *channel)
 static bool has_busy_sink(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (is_busy(&instance->channels[i])) return true;
+        if (is_busy(instance->channels[i])) return true;
     return false;
 }
 /* The successors start from the state alone, so every output must be delivered and the standby must know that. */
@@ -36,15 +36,16 @@ static void freeze(struct instance *instance)
         instance->data->is_frozen = true;
         instance_batch_end(instance);
     }
-    if (!has_busy_sink(instance) && instance->data->deferred.count == 0 && !primary_has_unacked(instance->replication))
+    if (!has_busy_sink(instance) && instance->feed->deferred.count == 0 && !primary_has_unacked(instance->replication))
         instance_report_kind(instance, REPORT_DRAINED);
 }
 static void instance_check_drained(struct instance *instance)
 {
-    if (instance->data->phase != INSTANCE_DRAINING || instance->data->backlog.records.count > 0) return;
+    if (instance->data->phase != INSTANCE_DRAINING || instance->feed->backlog.records.count > 0) return;
+    if (instance->feed->is_converting) return;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].data->session.previous_filters_count > 0 &&
-            instance->channels[i].data->drain != DRAIN_DONE)
+        if (instance->channels[i]->data->session.previous_filters_count > 0 &&
+            instance->channels[i]->data->drain != DRAIN_DONE)
             return;
     if (instance->data->must_freeze) {
         freeze(instance);
@@ -69,7 +70,7 @@ void instance_drain(struct instance *instance)
     if (instance->data->phase != INSTANCE_RUNNING) return;
     instance_enter(instance, INSTANCE_DRAINING);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
+        struct channel *channel = instance->channels[i];
         source_session_retire_filters(&channel->data->session);
         if (channel->data->phase == CHANNEL_READY && channel->data->session.previous_filters_count > 0)
             channel_subscribe(channel);
@@ -80,7 +81,7 @@ void instance_drain_and_freeze(struct instance *instance)
 {
     /* A promoted standby was built before the drain, which its primary may have finished. See reshard_init. */
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (!instance->channels[i].data->has_been_up) instance->channels[i].data->has_session = false;
+        if (!instance->channels[i]->data->has_been_up) instance->channels[i]->data->has_session = false;
     instance->data->must_freeze = true;
     instance_drain(instance);
 }
@@ -124,20 +125,33 @@ static bool awaits_queue(const struct channel *channel)
            (channel->class->source != NULL && channel->data->settled < channel->data->published);
 }
 
+/* An edit waits only for the connections that it closes. The standby stays, so it need not catch up otherwise. */
+static bool has_settled_for_edit(const struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = instance->channels[i];
+        if (channel->data->phase == CHANNEL_READY && !channel_is_continued(channel) &&
+            (awaits_queue(channel) || primary_has_unacked(instance->replication)))
+            return false;
+    }
+    return true;
+}
+
 /* True if a close has nothing left to wait for. The standby must acknowledge the final delivery records, or it would
  * publish those outputs again. */
 static bool has_settled(const struct instance *instance)
 {
+    if (instance->data->successor != NULL) return has_settled_for_edit(instance);
     if (has_input_to_finish(instance) || primary_has_unacked(instance->replication)) return false;
     for (uint32_t i = 0; instance->data->channels_open > 0 && i < instance->channels_count; i++)
-        if (awaits_queue(&instance->channels[i])) return false;
+        if (awaits_queue(instance->channels[i])) return false;
     return instance->data->channels_open == 0 || !instance_has_waiting_acks(instance);
 }
 
 static bool is_any_channel_down(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (!instance->channels[i].is_retired && instance->channels[i].data->phase != CHANNEL_READY) return true;
+        if (!instance->channels[i]->is_retired && instance->channels[i]->data->phase != CHANNEL_READY) return true;
     return false;
 }
 
@@ -155,10 +169,18 @@ static void on_journal_finished(void *instance)
     instance_report_kind(instance, REPORT_CLOSED); /* The control loop may free the instance after this line. */
 }
 
+void instance_release(struct instance *instance)
+{
+    if (--instance->data->holds > 0) return;
+    if (instance->data->successor != NULL)
+        instance_report_kind(instance, REPORT_CLOSED);
+    else
+        journal_finish(instance->replication, on_journal_finished, instance);
+}
+
 static void on_timer_closed(uv_handle_t *handle)
 {
-    struct instance *instance = handle->data;
-    if (--instance->data->timers_open == 0) journal_finish(instance->replication, on_journal_finished, instance);
+    instance_release(handle->data);
 }
 
 static bool has_other_copy(const struct instance *instance)
@@ -169,14 +191,8 @@ static bool has_other_copy(const struct instance *instance)
             (replication->journal != NULL || primary_phase(replication) >= REPLICATION_IN_SYNC));
 }
 
-static void instance_end(struct instance *instance)
+static void close_timers(struct instance *instance)
 {
-    instance_enter(instance, INSTANCE_CLOSED);
-    deferred_close(instance);
-    if (!has_other_copy(instance)) instance->data->outputs_undelivered += instance_queued_outputs(instance);
-    replication_close(instance->replication, on_timer_closed);
-    instance_log_undelivered(instance);
-    instance_batch_end(instance);
     health_stop(instance, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->listening.timer, on_timer_closed);
@@ -184,20 +200,53 @@ static void instance_end(struct instance *instance)
     tables_stop(instance, on_timer_closed);
 }
 
+/* The edit releases the hold that otherwise belongs to the log's timer. */
+static void end_for_edit(struct instance *instance)
+{
+    instance_enter(instance, INSTANCE_CLOSED);
+    instance_log_undelivered(instance);
+    instance_batch_end(instance);
+    close_timers(instance);
+    instance->data->on_ready_for_edit(instance);
+}
+
+static void instance_end(struct instance *instance)
+{
+    if (instance->data->successor != NULL) {
+        end_for_edit(instance);
+        return;
+    }
+    instance_enter(instance, INSTANCE_CLOSED);
+    deferred_close(instance);
+    if (!has_other_copy(instance)) instance->data->outputs_undelivered += instance_queued_outputs(instance);
+    replication_close(instance->replication, on_timer_closed, instance);
+    instance_log_undelivered(instance);
+    instance_batch_end(instance);
+    close_timers(instance);
+}
+
+static bool must_close(const struct channel *channel)
+{
+    return channel->data->connection != NULL && !channel_is_continued(channel);
+}
+
 /* Closes the sources before the sinks, because a closing source may still deliver inputs. */
 static void instance_close_step(struct instance *instance)
 {
-    uint32_t sources_open = 0;
+    uint32_t closing = 0;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[i];
-        if (channel->data->connection == NULL || (channel->data->session.filters_count == 0 && !channel->is_retired))
-            continue;
-        sources_open++;
-        channel_close(&instance->channels[i], instance->handoff.how);
+        struct channel *channel = instance->channels[i];
+        if (!must_close(channel) || (channel->data->session.filters_count == 0 && !channel->is_retired)) continue;
+        closing++;
+        channel_close(channel, instance->handoff.how);
     }
-    for (uint32_t i = 0; sources_open == 0 && i < instance->channels_count; i++)
-        channel_close(&instance->channels[i], instance->handoff.how);
-    if (instance->data->channels_open > 0) return;
+    if (closing > 0) return;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        if (!must_close(instance->channels[i])) continue;
+        closing++;
+        channel_close(instance->channels[i], instance->handoff.how);
+    }
+    if (closing > 0) return;
     if (has_settled(instance))
         instance_end(instance);
     else
@@ -222,14 +271,29 @@ static void on_backlog_timer(uv_timer_t *timer)
     instance_check_settled(instance);
 }
 
+/* The suspended input is logged, and the next instance finishes it. */
+static void start_edit(struct instance *instance)
+{
+    struct suspended_input *input = &instance->data->suspended;
+    if (input->needs_ack && input->channel->data->connection != NULL)
+        channel_ack_when_safe(input->channel, input->message.ack, false);
+    input->needs_ack = false;
+    instance->data->leaves_backlog = true;
+}
+
 void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance_is_closing(instance)) return;
+    instance->handoff.how = how;
+    instance->data->is_close_pending = instance->feed->is_converting;
+    if (instance->data->is_close_pending) return;
     instance_finish_injection(instance);
-    if (how == CONNECTION_KEEP_SESSION) timekeeping_stop(instance);
+    if (instance->data->successor != NULL)
+        start_edit(instance);
+    else if (how == CONNECTION_KEEP_SESSION)
+        timekeeping_stop(instance);
     /* Release the deferred outputs, because no successor will publish them. */
     if (how == CONNECTION_DELETE_SESSION) instance_set_standby(instance, &(struct standby_config){0});
-    instance->handoff.how = how;
     replication_stop_grouping(instance->replication);
     start_settling(instance, INSTANCE_SETTLING);
     if (has_input_to_finish(instance)) (void)uv_timer_start(&instance->data->due, on_closing_slice, 1, 0);
@@ -321,7 +385,7 @@ static const struct connection_events channel_events = {
 
 static void on_caught_up(struct instance *instance)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++) channel_report_if_finished(&instance->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) channel_report_if_finished(instance->channels[i]);
     instance_check_drained(instance);
 }
 
@@ -329,10 +393,16 @@ static void open_timer(struct instance *instance, uv_timer_t *timer)
 {
     (void)uv_timer_init(&instance->thread->loop, timer);
     timer->data = instance;
-    instance->data->timers_open++;
+    instance->data->holds++;
 }
 
-void instance_open(struct instance *instance)
+static void load_tables(struct instance *instance)
+{
+    if (instance->feed->is_converting) return;
+    tables_start(instance, instance->handoff.is_state_outdated ? TABLES_LOADABLE : TABLES_UNLOADED);
+}
+
+static void start(struct instance *instance)
 {
     struct instance_data *data = instance->data;
     instance_enter(instance, INSTANCE_RUNNING);
@@ -341,26 +411,70 @@ void instance_open(struct instance *instance)
     open_timer(instance, &data->health.timer);
     open_timer(instance, &data->listening.timer);
     open_timer(instance, &data->loads.timer);
+    instance->replication->series = instance->series;
     replication_open(instance->replication);
-    data->timers_open++;
+    data->holds++;
+    data->is_paused = instance->handoff.is_paused;
     data->due_ms = UINT64_MAX;
     data->slice.first_step = pipeline_steps(instance->pipeline);
     data->channel_events = &channel_events;
     data->on_caught_up = on_caught_up;
+    load_tables(instance);
+    takeover_promote(instance);
+    health_inherit_discards(instance);
+}
+
+static void open_channels(struct instance *instance)
+{
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
+        struct channel *channel = instance->channels[i];
+        if (channel->data->connection != NULL || channel->data->phase != CHANNEL_DOWN) continue;
         if (!channel->is_retired)
             channel_open(channel);
         else if (channel->is_sink && !channel_is_retired_source(channel))
             channel_open_retired_sink(channel);
     }
-    tables_start(instance, instance->handoff.is_state_outdated ? TABLES_LOADABLE : TABLES_UNLOADED);
-    takeover_promote(instance);
-    health_inherit_discards(instance);
-    data->time_problems = (struct time_problems){0}; /* The previous primary has reported the replayed inputs. */
+}
+
+void instance_open(struct instance *instance)
+{
+    start(instance);
+    open_channels(instance);
     timekeeping_start(instance);
     instance_batch_end(instance); /* Publish the counters of the restored state. */
     health_start(instance);
+}
+
+void instance_continue(struct instance *instance)
+{
+    start(instance);
+    timekeeping_continue(instance);
+    instance_batch_end(instance);
+    health_start(instance);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i]->data->connection != NULL) channel_continue(instance->channels[i]);
+    instance_resume_inputs(instance);
+}
+
+void instance_connect(struct instance *instance)
+{
+    if (instance_is_closing(instance)) return;
+    open_channels(instance);
+    instance_open_retired(instance);
+    instance_batch_end(instance);
+}
+
+void instance_on_converted(struct instance *instance)
+{
+    if (instance->data->is_close_pending) {
+        instance_close(instance, instance->handoff.how);
+        return;
+    }
+    load_tables(instance);
+    (void)timekeeping_read(instance);
+    instance_batch_end(instance);
+    instance_resume_inputs(instance);
+    instance_check_drained(instance);
 }
 
 /* ---- Discarding a queue ---- */
@@ -401,12 +515,6 @@ int instance_discard_queue(struct instance *instance, struct text connector, str
  * A paused instance has a nonempty input backlog, which receives its inputs. Without one, the engine treats the pause
  * as downtime, so that it does not count as silence of the devices. */
 
-void instance_open_paused(struct instance *instance)
-{
-    instance->data->is_paused = true;
-    instance_open(instance);
-}
-
 void instance_pause(struct instance *instance)
 {
     if (instance_is_closing(instance)) return;
@@ -426,7 +534,7 @@ void instance_resume(struct instance *instance)
 {
     if (instance_is_closing(instance)) return;
     instance->data->is_paused = false;
-    if (instance->data->backlog.records.count == 0) timekeeping_start(instance);
+    if (instance->feed->backlog.records.count == 0) timekeeping_start(instance);
     instance_batch_end(instance);
     instance_resume_inputs(instance);
     instance_report_kind(instance, REPORT_RESUMED);

@@ -16,12 +16,14 @@
 #include "worker/runtime/reshard.h"
 #include "worker/runtime/results.h"
 
+struct feed;
 struct standby_config;
 
 /* ---- Channels ---- */
 
 struct channel_shared { /* Any thread. */
     struct connection_stats stats;
+    _Atomic uint64_t dropped_before, expired_before; /* The parts of `stats` that belong to earlier instances. */
     _Atomic uint64_t reconnects;
     _Atomic uint64_t takeovers;
     _Atomic uint64_t sessions_lost; /* Sessions that the broker lost while the channel was disconnected. */
@@ -39,20 +41,23 @@ struct channel_status { /* Control loop only. Derived from reports. */
     char *last_error;
 };
 
-struct channel { /* One connection of an instance. Connectors with the same connection parameters share a channel. */
-    struct instance *instance;
-    uint32_t index;
-    uint32_t first; /* Index of the first channel that differs from this one only in its filters. */
+/* One connection of an instance. Connectors with the same connection parameters share a channel. */
+struct channel {
     bool has_inputs; /* False if the channel is only a sink. */
-    bool is_sink; /* The channel is the destination of a `.to` or of dead letters. */
     bool is_retired; /* The channel drains a broker session or the queue of an earlier version, and then closes. */
     char *name; /* Name of the first connector that uses the channel. */
     const struct connection_class *class;
     struct connector_params params;
     struct targets targets; /* Empty unless the peer is a database. */
-    const struct dead_letter_target *outputs_dead_letter; /* Destination of refused outputs, or NULL. */
-    bool has_at_least_once_sink; /* An at-least-once `.to` publishes on this channel. */
     bool has_exactly_once_sink; /* An exactly-once `.to` publishes on this channel. */
+
+    /* An edit can pass the channel to the next instance, so the control loop must not read these fields. */
+    struct instance *instance;
+    uint32_t index;
+    uint32_t first; /* Index of the first channel that differs from this one only in its filters. */
+    bool is_sink; /* The channel is the destination of a `.to` or of dead letters. */
+    bool has_at_least_once_sink; /* An at-least-once `.to` publishes on this channel. */
+    const struct dead_letter_target *outputs_dead_letter; /* Destination of refused outputs, or NULL. */
     /* Hash of the broker whose streams receive this channel's messages. May differ from session.broker for a retired
      * channel. */
     uint32_t origin;
@@ -114,6 +119,9 @@ struct instance_shared { /* Any thread. */
 struct instance_status { /* Control loop only. */
     void *owner; /* The instance's pipeline slot. */
     bool is_paused; /* As last reported by the data thread. */
+    bool is_draining; /* A drain was requested. */
+    bool is_converting; /* See REPORT_CONVERTING. */
+    bool is_replaced; /* See REPORT_REPLACED. */
     bool is_sink_down; /* See slot_is_sink_down. */
     struct backlog_list backlogs; /* As of the last health check. */
 };
@@ -124,6 +132,9 @@ enum input_gate { GATE_OPEN, GATE_CLOSED, GATE_REPORTED };
 /* Belongs to the data thread from instance_open until REPORT_CLOSED, and otherwise to the control loop. */
 struct instance_handoff {
     enum input_gate input_gate;
+    bool is_paused; /* The instance opens as if instance_pause had been called. */
+    uint64_t cleared_before; /* For an instance that joins a feed. See run_origin. */
+    uint64_t sessions_reported; /* For an edit. See instance_inherit. */
     bool is_state_new; /* No state was restored. */
     bool is_state_outdated; /* The restored state may lack inputs that were already acknowledged. */
     bool skips_engine_state; /* instance_read_state loads everything except the state of the operators. */
@@ -135,7 +146,7 @@ struct instance_handoff {
 struct instance {
     char *pipeline_id, *group, *name;
     char *label; /* "group/pipeline", for log lines and dead letters. */
-    char *worker_id, *workdir;
+    const char *worker_id, *workdir; /* Borrowed. */
     uint32_t replica, replicas;
     char *partition_key; /* May be NULL. */
     uint32_t partition_replicas; /* Number of replicas to partition messages among, or 0 without a partition key. */
@@ -144,6 +155,7 @@ struct instance {
     uint32_t *channel_of_connector; /* Indexed like program->connectors. */
     uint32_t *channel_of_subscription; /* Indexed like the result of pipeline_subscriptions. */
     char *sessions; /* The session record of this version (common/catalog/session_list.h). */
+    struct bytes_buffer assignment; /* The result of copy_program_write. Empty unless the host has set it. */
     struct source_input *inputs;
     uint32_t inputs_count;
     struct dead_letter_target *dead_letters; /* Indexed like program->connectors. */
@@ -151,12 +163,13 @@ struct instance {
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
     bool is_local; /* The instance belongs to `perun run`, which saves no state. */
     uint32_t terminal_channel; /* The channel that prints terminal streams in local runs, or PROGRAM_NONE. */
-    struct channel *channels;
+    struct channel **channels;
     uint32_t channels_count;
     struct data_thread *thread;
     struct mailbox *control;
     void (*on_report)(struct thread_task *task);
     struct metric *processing_seconds; /* NULL if metrics are disabled. */
+    struct state_series series;
     bool is_stateful; /* The pipeline has a feed (vpl/program/feed.h), or instance_make_stateful was called. */
     uint64_t buffer_bytes; /* The limit for the queues. */
     bool blocks_when_full; /* A full buffer stops the inputs, and nothing is discarded. */
@@ -164,7 +177,8 @@ struct instance {
     bool has_placeholders; /* A replay could not resolve a reference, so a session's address may be wrong. */
     bool is_state_dir_missing; /* The pipeline requests a journal, but the worker has no state directory. */
     struct pipeline *pipeline; /* The engine. See pipeline.h for the functions that other threads may call. */
-    struct replication *replication;
+    struct feed *feed; /* See feed.h. A direct pipeline has one too, but without a log. */
+    struct replication *replication; /* The log of the feed. */
     struct tail *tail; /* Borrowed from the pipeline slot. NULL until the instance opens, and so on a standby. */
 
     struct instance_data *data;
@@ -175,13 +189,13 @@ struct instance {
 };
 
 /* ---- Building (any thread) ---- */
-struct instance_spec {
+struct instance_spec { /* The pointers after `spec` are borrowed for the lifetime of the instance's feed. */
     const struct run_assignment *spec;
     const char *worker_id;
     const char *workdir, *secrets_dir;
     bool is_state_synced;
-    const char *state_dir; /* Borrowed for the lifetime of the instance. */
-    const struct tls_files *peers; /* Borrowed for the lifetime of the instance. */
+    const char *state_dir;
+    const struct tls_files *peers;
     const struct vpl_files *files;
     bool is_local;
     bool is_replay; /* The instance never connects, so a reference that cannot be resolved is not an error. */
@@ -197,6 +211,8 @@ bool instance_is_recorded(const struct instance *instance, const struct run_assi
 /* Gives the instance a journal and a standby even if its program is stateless. Its state then consists of the pending
  * outputs and the progress of its sources. Call before loading a snapshot. */
 void instance_make_stateful(struct instance *instance);
+/* True if the instance has queues, so that instance_edit can replace it and keep its feed. */
+bool instance_is_editable(const struct instance *instance);
 /* Starts a probe of the channel's peer. Fills in the parameters and the session id. Requires class->probe. */
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request);
 /* Returns the number of times that a broker session was missing on connect. Thread-safe. */
@@ -204,7 +220,7 @@ uint64_t instance_sessions_lost(const struct instance *instance);
 /* Makes `next` inherit the broker sessions of `before`. It will unsubscribe from obsolete filters, and drain and delete
  * obsolete sessions. Lost sessions in excess of `sessions_reported` are carried over. Call before instance_open. */
 void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported);
-void instance_free(struct instance *instance); /* Call before instance_open or after REPORT_CLOSED. Accepts NULL. */
+void instance_free(struct instance *instance); /* Call before it opens or after REPORT_CLOSED. Accepts NULL. */
 
 /* ---- Control loop ---- */
 
@@ -220,7 +236,7 @@ void instance_counts(struct instance *instance, struct host_counts *out);
 /* ---- Data thread ---- */
 
 void instance_open(struct instance *instance);
-void instance_open_paused(struct instance *instance);
+void instance_connect(struct instance *instance); /* Opens the connections that an edit has not passed on. */
 /* Stops inputs and timers. The connections, the standby and the delivery of earlier outputs are unaffected. */
 void instance_pause(struct instance *instance);
 void instance_resume(struct instance *instance);

@@ -100,8 +100,11 @@ static int make_program(struct build_context *build)
 }
 
 /* ---- Channels ---- */
-static void channel_free(struct channel *channel)
+void channel_free(struct channel *channel)
 {
+    if (channel == NULL) return;
+    channel_health_free(&channel->data->health);
+    free(channel->data->load.error);
     if (channel->data->progress != NULL) channel->class->source->progress->free(channel->data->progress);
     source_session_free(&channel->data->session);
     bytes_buffer_free(&channel->data->dead_letters);
@@ -113,14 +116,14 @@ static void channel_free(struct channel *channel)
     free(channel->name);
     free(channel->status.last_error);
     connector_params_free(&channel->params);
+    free(channel);
 }
 struct channel *channel_add(struct instance *instance, const struct connection_class *class,
                             struct connector_params params, struct text name)
 {
     char *copy = mem_strndup(name.data, name.length);
-    instance->channels =
-        mem_realloc_array(instance->channels, instance->channels_count + 1, sizeof *instance->channels);
-    struct channel *channel = &instance->channels[instance->channels_count];
+    instance->channels = mem_realloc_array(instance->channels, instance->channels_count + 1, sizeof(struct channel *));
+    struct channel *channel = instance->channels[instance->channels_count] = mem_alloc(sizeof *channel);
     *channel = (struct channel){.instance = instance,
                                 .index = instance->channels_count,
                                 .first = instance->channels_count,
@@ -140,8 +143,8 @@ uint32_t channel_find(const struct instance *instance, const struct connection_c
 {
     static const char *const topic_params[] = {PROGRAM_TOPIC_PARAMS, NULL};
     for (uint32_t i = 0; class->query == NULL && i < instance->channels_count; i++)
-        if (instance->channels[i].class == class &&
-            connector_params_equal(&instance->channels[i].params, params, topic_params))
+        if (instance->channels[i]->class == class &&
+            connector_params_equal(&instance->channels[i]->params, params, topic_params))
             return i;
     return PROGRAM_NONE;
 }
@@ -221,13 +224,13 @@ static void mark_sinks(struct instance *instance)
             const struct program_operator *operator= & program->streams[i].operators[k];
             if (operator->kind != OPERATOR_TO) continue;
             uint32_t first = instance->channel_of_connector[operator->sink.connector];
-            add_target(&instance->channels[first], operator->sink.pieces[0].literal, operator->sink.fields,
-                                                                                     operator->sink.fields_count);
-            instance->channels[first].is_sink = true;
-            instance->channels[first].has_at_least_once_sink |= operator->sink.delivery == DELIVERY_AT_LEAST_ONCE;
+            add_target(instance->channels[first], operator->sink.pieces[0].literal, operator->sink.fields,
+                                                                                    operator->sink.fields_count);
+            instance->channels[first]->is_sink = true;
+            instance->channels[first]->has_at_least_once_sink |= operator->sink.delivery == DELIVERY_AT_LEAST_ONCE;
             if (operator->sink.delivery != DELIVERY_EXACTLY_ONCE) continue;
             for (uint32_t j = first; j < instance->channels_count; j++)
-                instance->channels[j].has_exactly_once_sink |= instance->channels[j].first == first;
+                instance->channels[j]->has_exactly_once_sink |= instance->channels[j]->first == first;
         }
 }
 
@@ -247,10 +250,10 @@ static void append_group(struct text_builder *group, bool is_one_of_many, const 
 /* Returns the channel for the next session of a connection, or NULL if that connection has too many. */
 static struct channel *channel_for_session(struct instance *instance, uint32_t first)
 {
-    struct channel *like = &instance->channels[first];
+    struct channel *like = instance->channels[first];
     uint32_t count = 0;
     if (like->data->session.filters_count == 0) return like;
-    for (uint32_t i = first; i < instance->channels_count; i++) count += instance->channels[i].first == first;
+    for (uint32_t i = first; i < instance->channels_count; i++) count += instance->channels[i]->first == first;
     if (count >= LIMIT_OVERLAPPING_FILTERS_MAX) return NULL;
     struct channel *channel =
         channel_add(instance, like->class, connector_params_copy(&like->params), text_of(like->name));
@@ -299,7 +302,7 @@ static int describe_subscription(const struct build_context *build, const struct
                                  struct layout_subscription *out)
 {
     const struct instance *instance = build->instance;
-    const struct channel *channel = &instance->channels[instance->channel_of_connector[subscription->connector]];
+    const struct channel *channel = instance->channels[instance->channel_of_connector[subscription->connector]];
     if (channel->class->source == NULL) {
         text_append_format(build->why, "connector %s cannot be a source", channel->name);
         return ERR_UNSUPPORTED;
@@ -319,7 +322,7 @@ static int describe_subscription(const struct build_context *build, const struct
 static void make_query_channel(struct instance *instance, uint32_t subscription, const struct program_from *from)
 {
     uint32_t first = instance->channel_of_connector[from->connector];
-    const struct channel *like = &instance->channels[first];
+    const struct channel *like = instance->channels[first];
     struct channel *channel =
         channel_add(instance, like->class, connector_params_copy(&like->params), text_of(like->name));
     struct text_builder id = {0};
@@ -372,7 +375,7 @@ static void identify_sessions(const struct instance *instance, const struct chan
     }
     struct session_request *requests = mem_zalloc_array(instance->channels_count, sizeof *requests);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *other = &instance->channels[i];
+        const struct channel *other = instance->channels[i];
         if (session_ops_of(other) == ops)
             requests[i] = (struct session_request){&other->data->session, &other->params, other->name};
     }
@@ -389,7 +392,7 @@ static void channel_expect_session(struct channel *channel)
 void instance_identify_sessions(struct instance *instance, bool has_run)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
+        struct channel *channel = instance->channels[i];
         if (channel->data->session.id == NULL) identify_sessions(instance, channel);
         channel->origin = channel->data->session.broker;
         channel->has_inputs = channel->data->session.filters_count > 0;
@@ -413,7 +416,7 @@ static void collect_inputs(struct instance *instance)
         for (uint32_t i = 0; i < stream->inputs_count; i++) {
             if (stream->inputs[i].kind != PROGRAM_INPUT_FROM) continue;
             uint32_t channel = pipeline_route_of(instance->pipeline, &stream->inputs[i].from);
-            if (instance->channels[channel].has_inputs)
+            if (instance->channels[channel]->has_inputs)
                 instance_add_input(instance, stream->name, i, channel, &stream->inputs[i].from);
         }
 }
@@ -447,7 +450,7 @@ bool instance_ran_last(const struct instance *instance, const struct run_assignm
 void instance_set_origins(struct instance *instance)
 {
     uint32_t *origins = mem_zalloc_array(instance->channels_count + 1, sizeof *origins);
-    for (uint32_t i = 0; i < instance->channels_count; i++) origins[i] = instance->channels[i].origin;
+    for (uint32_t i = 0; i < instance->channels_count; i++) origins[i] = instance->channels[i]->origin;
     pipeline_set_origins(instance->pipeline, origins, instance->channels_count);
     free(origins);
 }
@@ -497,7 +500,7 @@ static const struct dead_letter_target *outputs_dead_letter(const struct instanc
     for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
         const struct dead_letter_target *target = &instance->dead_letters[i];
         if (target->channel == PROGRAM_NONE) continue;
-        if (instance->channel_of_connector[i] == instance->channels[channel].first) return target;
+        if (instance->channel_of_connector[i] == instance->channels[channel]->first) return target;
         if (found == NULL) found = target;
     }
     return found;
@@ -510,7 +513,7 @@ static int make_dead_letters(struct build_context *build)
     if (spec->dead_letter.connector != NULL && spec->dead_letter.topic != NULL) {
         int rc = make_group_dead_letter(build, &group_channel);
         if (rc != 0) return rc;
-        add_target(&instance->channels[group_channel], text_of(spec->dead_letter.topic), NULL, 0);
+        add_target(instance->channels[group_channel], text_of(spec->dead_letter.topic), NULL, 0);
     }
     instance->dead_letters = mem_zalloc_array(instance->program->connectors_count + 1, sizeof *instance->dead_letters);
     for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
@@ -523,10 +526,10 @@ static int make_dead_letters(struct build_context *build)
             target->channel = instance->channel_of_connector[i];
             target->topic = mem_strndup(topic.data, topic.length);
         }
-        if (target->channel != PROGRAM_NONE) instance->channels[target->channel].is_sink = true;
+        if (target->channel != PROGRAM_NONE) instance->channels[target->channel]->is_sink = true;
     }
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        instance->channels[i].outputs_dead_letter = outputs_dead_letter(instance, i);
+        instance->channels[i]->outputs_dead_letter = outputs_dead_letter(instance, i);
     return 0;
 }
 
@@ -538,8 +541,8 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->pipeline_id = mem_strdup(spec->pipeline_id);
     instance->group = mem_strdup(spec->group);
     instance->name = mem_strdup(spec->name);
-    instance->worker_id = mem_strdup(from->worker_id);
-    instance->workdir = mem_strdup(from->workdir);
+    instance->worker_id = from->worker_id;
+    instance->workdir = from->workdir;
     instance->replica = spec->replica;
     instance->replicas = spec->replicas;
     instance->partition_key = spec->partition_key == NULL ? NULL : mem_strdup(spec->partition_key);
@@ -550,23 +553,12 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     text_append_format(&label, "%s%s%s", spec->group, spec->group[0] == '\0' ? "" : "/", spec->name);
     instance->label = text_builder_take(&label);
     instance->data->owner = (struct activity_owner){instance->pipeline_id, instance->label, spec->epoch};
-    *instance->replication = (struct replication){.events = &instance_replication_events,
-                                                  .self = instance,
-                                                  .pipeline_id = instance->pipeline_id,
-                                                  .label = instance->label,
-                                                  .epoch = spec->epoch,
-                                                  .peers = from->peers};
-    buffer_init(&instance->replication->buffer, from->state_dir, spec->pipeline_id,
-                !text_is(text_of(spec->state_disk), "off"));
 }
-/* The pipeline's state_disk setting overrides the worker's default. */
 static void configure_journal(struct instance *instance, const struct instance_spec *from)
 {
     struct text disk = text_of(from->spec->state_disk);
     bool is_requested = text_is(disk, "lazy") || text_is(disk, "sync");
     instance->replication->is_stateful = instance->is_stateful;
-    instance->replication->state_dir = text_is(disk, "off") ? NULL : from->state_dir;
-    instance->replication->is_state_synced = is_requested ? text_is(disk, "sync") : from->is_state_synced;
     instance->is_state_dir_missing = is_requested && from->state_dir == NULL && instance->is_stateful;
 }
 /* A log retains its own records, so its pipeline waits instead of discarding. */
@@ -577,7 +569,7 @@ static void make_queues(struct instance *instance, const struct run_assignment *
     instance->blocks_when_full = spec->blocks_when_full;
     bool reads_log = false;
     for (uint32_t i = 0; i < instance->inputs_count; i++)
-        reads_log |= instance->channels[instance->inputs[i].channel].class->log != NULL;
+        reads_log |= instance->channels[instance->inputs[i].channel]->class->log != NULL;
     instance->blocks_when_full |= reads_log;
     instance->reads_ahead = instance->inputs_count > 0 && !reads_log;
     /* The broker's queue is too small for a pause, so even a direct pipeline then needs an input backlog. */
@@ -587,14 +579,19 @@ void instance_make_stateful(struct instance *instance)
 {
     instance->is_stateful = instance->replication->is_stateful = true;
 }
+bool instance_is_editable(const struct instance *instance)
+{
+    return instance_has_queues(instance);
+}
 struct instance *instance_create_empty(const struct instance_spec *spec)
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
     instance->data = mem_zalloc(sizeof *instance->data);
     injection_keys_init(&instance->data->injection_keys);
-    instance->replication = mem_zalloc(sizeof *instance->replication);
     make_identity(instance, spec);
-    instance->data->backlog.records.buffer = &instance->replication->buffer;
+    instance->feed = feed_create(spec, &instance_replication_events);
+    instance->replication = &instance->feed->replication;
+    feed_set_instance(instance);
     return instance;
 }
 int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why)
@@ -623,16 +620,16 @@ void instance_free(struct instance *instance)
     if (instance == NULL) return;
     backlog_list_free(&instance->status.backlogs);
     output_queues_free(instance);
-    backlog_clear(instance);
-    replication_free(instance->replication);
+    feed_release(instance->feed);
     if (instance->dead_letters != NULL)
         for (uint32_t i = 0; i < instance->program->connectors_count; i++) free(instance->dead_letters[i].topic);
     free(instance->dead_letters);
-    for (uint32_t i = 0; i < instance->channels_count; i++) channel_free(&instance->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) channel_free(instance->channels[i]);
     free(instance->channels);
     free(instance->channel_of_connector);
     free(instance->channel_of_subscription);
     free(instance->sessions);
+    bytes_buffer_free(&instance->assignment);
     for (uint32_t i = 0; i < instance->inputs_count; i++) free(instance->inputs[i].stream);
     free(instance->inputs);
     reshard_free(&instance->reshard);
@@ -647,8 +644,6 @@ void instance_free(struct instance *instance)
     free(instance->group);
     free(instance->name);
     free(instance->label);
-    free(instance->worker_id);
-    free(instance->workdir);
     free(instance->partition_key);
     free(instance->data);
     free(instance);

@@ -29,18 +29,18 @@ static void record_idle_time(struct instance *instance, uint64_t now_ms)
 static void on_ping_timer(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
-    uint64_t now_ms = clock_monotonic_ms(), next_ms = UINT64_MAX, records = instance->data->time.records;
+    uint64_t now_ms = clock_monotonic_ms(), next_ms = UINT64_MAX, records = instance->feed->time.records;
     if (instance_is_closing(instance)) return;
     (void)timekeeping_read(instance);
-    if (instance->data->time.records != records) instance_batch_end(instance);
+    if (instance->feed->time.records != records) instance_batch_end(instance);
     record_idle_time(instance, now_ms);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel_data *data = instance->channels[i].data;
+        struct channel_data *data = instance->channels[i]->data;
         if (!data->listening.is_tracked || data->phase != CHANNEL_READY) continue;
         if (data->listening.ping_at_ms <= now_ms) {
             /* A response would advance the clock, but timers must wait for the lookup tables. */
             bool is_sent = (!instance->data->loads.is_active || instance_is_behind(instance)) &&
-                           instance->channels[i].class->source->ping(data->connection);
+                           instance->channels[i]->class->source->ping(data->connection);
             data->listening.ping_at_ms = now_ms + (is_sent ? PING_MS : PING_RETRY_MS);
         }
         if (data->listening.ping_at_ms < next_ms) next_ms = data->listening.ping_at_ms;
@@ -58,16 +58,16 @@ void listening_on_ready(struct channel *channel)
 uint64_t listening_on_input(struct channel *channel)
 {
     uint64_t wall_ms = timekeeping_observe(channel, PIPELINE_LISTENING);
-    channel->data->listening.ping_at_ms = channel->instance->data->time.monotonic_ms + PING_MS;
+    channel->data->listening.ping_at_ms = channel->instance->feed->time.monotonic_ms + PING_MS;
     return wall_ms;
 }
 
 static void observe(struct channel *channel, enum pipeline_listening state)
 {
-    uint64_t records = channel->instance->data->time.records;
+    uint64_t records = channel->instance->feed->time.records;
     if (!channel->data->listening.is_tracked) return;
     (void)timekeeping_observe(channel, state);
-    if (channel->instance->data->time.records != records) instance_batch_end(channel->instance);
+    if (channel->instance->feed->time.records != records) instance_batch_end(channel->instance);
 }
 
 void listening_on_quiet(void *self)

@@ -25,7 +25,7 @@ void instance_publish(struct instance *instance, uint32_t channel_index, struct 
     struct instance_data *data = instance->data;
     bool follows_input = !instance_has_queues(instance) || data->queues.is_replaying_release_0_2;
     bool is_own = follows_input && data->input != NULL && data->input->first == channel_index;
-    struct channel *channel = &instance->channels[is_own ? data->input->index : channel_index];
+    struct channel *channel = instance->channels[is_own ? data->input->index : channel_index];
     if (!instance->is_stateful) {
         channel_publish(channel, publication);
         return;
@@ -38,7 +38,7 @@ void instance_publish(struct instance *instance, uint32_t channel_index, struct 
         return;
     }
     output_queue_append(channel_queue(channel), publication, data->logged_ms);
-    if (replication_is_deferring(instance->replication)) defer_output(channel);
+    if (replication_is_deferring(instance->replication)) defer_outputs(channel, 1);
 }
 static void instance_log_line(const struct instance *instance, const struct pipeline_output *output)
 {
@@ -103,7 +103,7 @@ void instance_flush(struct instance *instance)
     do {
         if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
         for (uint32_t i = 0; i < instance->channels_count; i++) {
-            struct channel *channel = &instance->channels[i];
+            struct channel *channel = instance->channels[i];
             if (instance_has_queues(instance)) channel_send(channel);
             if (channel->data->connection != NULL) channel->class->sink->flush(channel->data->connection);
         }

@@ -90,7 +90,7 @@ static struct output_queue *add_queue(struct instance *instance, struct text con
 void output_queues_create(struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        (void)add_queue(instance, text_of(instance->channels[i].name));
+        (void)add_queue(instance, text_of(instance->channels[i]->name));
     instance->data->queues.channels_count = instance->channels_count;
 }
 
@@ -137,7 +137,7 @@ struct output_queue *output_queue_named(struct instance *instance, struct text c
 struct channel *output_queue_channel(const struct instance *instance, const struct output_queue *queue)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (channel_queue(&instance->channels[i]) == queue) return &instance->channels[i];
+        if (channel_queue(instance->channels[i]) == queue) return instance->channels[i];
     return NULL;
 }
 
@@ -190,7 +190,7 @@ bool instance_apply_discard(struct instance *instance, const struct input_record
 {
     struct output_queue *queue = output_queue_of_record(instance, record);
     if (queue == NULL && record->channel != BACKLOG_QUEUE) return false;
-    struct queue *records = queue == NULL ? &instance->data->backlog.records : &queue->records;
+    struct queue *records = queue == NULL ? &instance->feed->backlog.records : &queue->records;
     if (record->position.offset > records->count || record->number > records->count - record->position.offset)
         return false;
     queue_remove(records, record->position.offset, record->number);
@@ -220,6 +220,33 @@ void output_queue_write(const struct output_queue *queue, struct bytes_buffer *o
     queue_write(&queue->records, out);
 }
 
+/* The outputs that the channel's session has numbered keep their numbers. Those of another connector follow. */
+static void add_outputs(struct instance *instance, struct text connector, uint64_t settled_number, struct queue *from)
+{
+    struct output_queue *queue = output_queue_named(instance, connector);
+    bool is_removed = queue >= instance->data->queues.items + instance->data->queues.channels_count;
+    if (is_removed || settled_number + from->count == queue->settled_number) {
+        queue->settled_number = settled_number;
+        queue_concatenate(from, &queue->records);
+    }
+    queue_concatenate(&queue->records, from);
+}
+
+void output_queues_take(struct instance *instance, struct instance *before)
+{
+    instance->data->queues.discards = before->data->queues.discards;
+    instance->data->queues.last_discard = before->data->queues.last_discard;
+    for (uint32_t i = 0; i < before->data->queues.count; i++) {
+        struct output_queue *from = &before->data->queues.items[i];
+        uint64_t removed = from->records.removed;
+        if (from->records.count == 0) continue;
+        add_outputs(instance, text_of(from->connector), from->settled_number, &from->records);
+        struct output_queue *queue = output_queue_named(instance, text_of(from->connector));
+        queue->watch = from->watch;
+        queue->records.removed = removed;
+    }
+}
+
 bool output_queue_read(struct instance *instance, struct bytes in)
 {
     uint32_t length;
@@ -228,15 +255,8 @@ bool output_queue_read(struct instance *instance, struct bytes in)
     if (!bytes_take(&in, &length, sizeof length) || !bytes_cut(&in, length, &name) ||
         !bytes_take(&in, &settled_number, sizeof settled_number))
         return false;
-    struct output_queue *queue = output_queue_named(instance, text_slice((const char *)name.data, length));
-    struct queue loaded = {.buffer = queue->records.buffer};
+    struct queue loaded = {.buffer = &instance->replication->buffer};
     bool is_valid = queue_load(&loaded, in);
-    /* The outputs that the channel's session has numbered keep their numbers. Those of another connector follow. */
-    bool is_removed = queue >= instance->data->queues.items + instance->data->queues.channels_count;
-    if (is_removed || settled_number + loaded.count == queue->settled_number) {
-        queue->settled_number = settled_number;
-        queue_concatenate(&loaded, &queue->records);
-    }
-    queue_concatenate(&queue->records, &loaded);
+    add_outputs(instance, text_slice((const char *)name.data, length), settled_number, &loaded);
     return is_valid;
 }

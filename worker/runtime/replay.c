@@ -1,24 +1,14 @@
-/* Connects an instance to worker/replication. Applies the records of a primary or a journal, and writes the records
+/* Connects a feed to worker/replication. Applies the records of a primary or a journal, and writes the records
  * that start a log. */
 #include "common/base/clock.h"
 #include "worker/runtime/runtime.h"
 
 /* ---- Applying records ---- */
 
-/* Returns a hash that identifies the program. */
-static uint64_t program_id(const struct instance *instance)
-{
-    uint64_t id = BYTES_HASH_SEED;
-    for (uint32_t i = 0; i < instance->program->streams_count; i++)
-        id = bytes_hash(id, &instance->program->streams[i].fingerprint,
-                        sizeof instance->program->streams[i].fingerprint);
-    return id;
-}
-
 static int apply_state(struct instance *instance, const struct input_record *record, struct text_builder *why)
 {
     OWNED(text_builder) reset_streams = {0};
-    if (record->number != program_id(instance)) {
+    if (record->number != program_fingerprint(instance->program)) {
         text_append_cstr(why, "the state belongs to a different program");
         return ERR_CONFLICT;
     }
@@ -68,14 +58,14 @@ static int apply_input(struct instance *instance, const struct input_record *rec
     if (!is_message && (record->subscription > PIPELINE_QUIET || record->position.offset > CLOCK_MS_MAX))
         return ERR_PROTOCOL;
     if (is_message && record->queuing != INPUT_DEQUEUED) {
-        const struct channel *channel = &instance->channels[record->channel];
+        const struct channel *channel = instance->channels[record->channel];
         struct connection_message message = input_record_message(record);
         if (!channel->class->source->progress->advance(channel->data->progress, &message)) return 0;
     }
     if (record->queuing == INPUT_DEQUEUED && !backlog_remove_first(instance, record->number)) return ERR_PROTOCOL;
     /* A timer between two queued inputs moves the cursor's time, as it does on the primary. */
     if (record->queuing == INPUT_IMMEDIATE && record->kind == INPUT_CLOCK)
-        instance->data->backlog.position.cursor_ms = record->number;
+        instance->feed->backlog.position.cursor_ms = record->number;
     if (record->queuing == INPUT_QUEUED)
         backlog_append(instance, record);
     else
@@ -83,9 +73,8 @@ static int apply_input(struct instance *instance, const struct input_record *rec
     return 0;
 }
 
-static int apply_record(void *self, const struct input_record *record, struct text_builder *why)
+static int apply_to_instance(struct instance *instance, const struct input_record *record, struct text_builder *why)
 {
-    struct instance *instance = self;
     uint64_t now_ms = record->number;
     bool has_source =
         record->kind == INPUT_MESSAGE || record->kind == INPUT_ACKS_CONFIRMED || record->kind == INPUT_PROGRESS;
@@ -93,7 +82,7 @@ static int apply_record(void *self, const struct input_record *record, struct te
     bool has_channel = has_source || (has_sink && record->topic.length == 0) || record->kind == INPUT_PENDING ||
                        record->kind == INPUT_LETTER || record->kind == INPUT_STAGED;
     if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
-    struct channel *channel = has_channel ? &instance->channels[record->channel] : NULL;
+    struct channel *channel = has_channel ? instance->channels[record->channel] : NULL;
     if (has_source && channel->class->source == NULL) return ERR_PROTOCOL;
     if ((record->kind == INPUT_PENDING || record->kind == INPUT_LETTER) && channel->is_retired) return ERR_PROTOCOL;
     if (UNLIKELY(instance->data->queues.is_replaying_release_0_2) && record->kind != INPUT_PENDING)
@@ -102,12 +91,14 @@ static int apply_record(void *self, const struct input_record *record, struct te
     switch (record->kind) {
     case INPUT_SETTLED: apply_settled(instance, record); return 0;
     case INPUT_DISCARD: return instance_apply_discard(instance, record) ? 0 : ERR_PROTOCOL;
+    case INPUT_PROGRAM: return instance->feed->apply_program(instance->feed, record, why);
     case INPUT_SEGMENT: return ERR_PROTOCOL;
     case INPUT_ACKS_CONFIRMED:
         channel->class->source->progress->trim(channel->data->progress, record->number);
         return 0;
     case INPUT_PROGRESS:
         return channel->class->source->progress->load(channel->data->progress, record->payload) ? 0 : ERR_PROTOCOL;
+    case INPUT_CONVERTED:
     case INPUT_VERSION:
     case INPUT_HASH:
     case INPUT_RETIRED_17:
@@ -136,13 +127,24 @@ static int apply_record(void *self, const struct input_record *record, struct te
     UNREACHABLE();
 }
 
+static int apply_record(void *self, const struct input_record *record, struct text_builder *why)
+{
+    struct feed *feed = self;
+    if (UNLIKELY(feed->instance == NULL))
+        return record->kind == INPUT_PROGRAM ? feed->apply_program(feed, record, why) : ERR_PROTOCOL;
+    /* The primary does not run its engine before INPUT_CONVERTED, so the records until then need no state. */
+    if (UNLIKELY(feed->is_converting) && (record->kind == INPUT_CONVERTED || record->kind == INPUT_PROGRAM))
+        return ERR_BUSY;
+    return apply_to_instance(feed->instance, record, why);
+}
+
 /* ---- Writing snapshots ---- */
 /* Returns an INPUT_STATE record without its payload. */
 static struct input_record state_record(const struct instance *instance)
 {
     return (struct input_record){.kind = INPUT_STATE,
                                  .subscription = 1,
-                                 .number = program_id(instance),
+                                 .number = program_fingerprint(instance->program),
                                  .topic = state_version_encode(&instance->replication->copy.version)};
 }
 static void replicate_state(struct instance *instance)
@@ -159,7 +161,7 @@ int instance_restore_checkpoint(struct instance *instance, struct bytes state)
     if (rc != 0) return rc;
     instance->replication->copy.version.index++;
     replicate_state(instance);
-    instance->data->backlog.must_restart = instance->data->backlog.records.count > 0;
+    instance->feed->backlog.must_restart = instance->feed->backlog.records.count > 0;
     timekeeping_start(instance);
     tables_start(instance, TABLES_LOADABLE);
     instance_batch_end(instance); /* Reschedule the timer for the restored state. */
@@ -167,7 +169,7 @@ int instance_restore_checkpoint(struct instance *instance, struct bytes state)
 }
 static void write_snapshot(void *self, struct bytes_buffer *out)
 {
-    const struct instance *instance = self;
+    const struct instance *instance = feed_instance(self);
     struct input_record record = state_record(instance);
     size_t begin = input_record_begin(out, &record);
     instance_write_state(instance, out);
@@ -176,49 +178,46 @@ static void write_snapshot(void *self, struct bytes_buffer *out)
 
 static size_t state_bytes(void *self)
 {
-    const struct instance *instance = self;
+    const struct instance *instance = feed_instance(self);
     return pipeline_memory_bytes(instance->pipeline) + instance->replication->buffer.memory_bytes;
 }
 
-static bool may_deliver_inputs(const struct channel *channel)
+static bool is_converting(void *self)
 {
-    enum channel_phase phase = channel->data->phase;
-    return phase == CHANNEL_SUBSCRIBING || phase == CHANNEL_READY || phase == CHANNEL_CLOSING;
-}
-
-/* Replication waits while a retired source is connected, because the standby has no matching channel. It does not wait
- * for a retired channel that is down, because a removed broker may never return. */
-static const char *busy_reason(void *self)
-{
-    const struct instance *instance = self;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (channel_is_retired_source(&instance->channels[i]) && may_deliver_inputs(&instance->channels[i]))
-            return "broker sessions of an earlier version are still draining";
-    return NULL;
+    const struct feed *feed = self;
+    return feed->is_converting;
 }
 
 /* ---- Notifications ---- */
 
 static void on_committed(void *self, uint64_t count)
 {
-    bool is_released = deferred_release(self, count);
-    if (is_released) instance_flush(self);
-    bool must_resume = is_released && deferred_regained_capacity(&((struct instance *)self)->data->deferred);
-    if (instance_queues_regained_capacity(self) || must_resume) instance_resume_inputs(self);
-    if (((struct instance *)self)->data->is_frozen) instance_check_settled(self);
+    struct instance *instance = feed_instance(self);
+    bool is_released = deferred_release(instance, count);
+    if (is_released && !instance_is_closing(instance) && instance_limit_queues(instance))
+        replication_flush(instance->replication);
+    if (is_released) instance_flush(instance);
+    bool must_resume = is_released && deferred_regained_capacity(&instance->feed->deferred);
+    if (instance_queues_regained_capacity(instance) || must_resume) instance_resume_inputs(instance);
+    if (instance->data->is_frozen) instance_check_settled(instance);
 }
 
 static void on_status(void *self, enum replication_status status)
 {
-    struct instance *instance = self;
+    struct feed *feed = self;
+    struct instance *instance = feed->instance;
     switch (status) {
     case STANDBY_STARTED:
-        output_queues_clear(instance);
-        backlog_clear(instance);
+        if (instance != NULL) output_queues_clear(instance);
+        backlog_clear(&feed->backlog);
         return;
-    case STANDBY_BUFFER_FULL: instance_report_kind(instance, REPORT_STANDBY_BUFFER_FULL); return;
-    case STANDBY_DISK_FAILED: instance_report_kind(instance, REPORT_STANDBY_DISK_FAILED); return;
-    case STANDBY_BATCH_END: pipeline_batch_end(instance->pipeline); return;
+    case STANDBY_BUFFER_FULL:
+    case STANDBY_DISK_FAILED:
+        if (feed->failure_events.on_failed != NULL) feed->failure_events.on_failed(feed->failure_events.self, status);
+        return;
+    case STANDBY_BATCH_END:
+        if (instance != NULL) pipeline_batch_end(instance->pipeline);
+        return;
     case PRIMARY_IN_SYNC: takeover_on_in_sync(instance, primary_standby_epoch(instance->replication)); return;
     case TARGET_IN_SYNC: takeover_on_in_sync(instance, primary_target_epoch(instance->replication)); return;
     case PRIMARY_LOST: takeover_on_lost(instance, primary_standby_epoch(instance->replication)); break;
@@ -232,7 +231,7 @@ static void on_status(void *self, enum replication_status status)
 const struct replication_events instance_replication_events = {
     .write_snapshot = write_snapshot,
     .state_bytes = state_bytes,
-    .busy_reason = busy_reason,
+    .is_converting = is_converting,
     .apply = apply_record,
     .on_committed = on_committed,
     .on_status = on_status,

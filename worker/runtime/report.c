@@ -4,7 +4,8 @@
 
 void instance_attach(struct instance *instance, struct data_thread *thread, struct mailbox *control)
 {
-    instance->thread = instance->replication->thread = thread;
+    instance->thread = thread;
+    if (instance->replication->thread == NULL) instance->replication->thread = thread;
     instance->control = control;
 }
 

@@ -5,6 +5,7 @@
 #include "common/base/condition.h"
 #include "worker/connectors/api/connector.h"
 
+struct channel;
 struct instance;
 
 enum report_kind {
@@ -24,8 +25,6 @@ enum report_kind {
     REPORT_STANDBY_IN_SYNC, /* The standby with epoch `number` is in sync. */
     /* The standby with epoch `number` was lost. Outputs are deferred until it is removed. */
     REPORT_STANDBY_LOST,
-    REPORT_STANDBY_BUFFER_FULL, /* This instance is a standby and cannot hold the backlog. */
-    REPORT_STANDBY_DISK_FAILED, /* This instance is a standby and could not write to its disk. */
     REPORT_INPUT_WAITING, /* The first input has arrived while the input gate is closed. */
     REPORT_PAUSED, /* instance_pause has taken effect. */
     REPORT_RESUMED, /* instance_resume has taken effect. */
@@ -33,6 +32,10 @@ enum report_kind {
     REPORT_CONDITION,
     REPORT_CONDITION_CLEARED, /* Sets `condition` and `number`. */
     REPORT_BACKLOGS, /* `backlogs` replaces the previous list. */
+    REPORT_CONVERTING, /* The engine has no state until REPORT_CONVERTED. */
+    /* The engine has the state of the previous instance. Unless `text` is empty, it describes what was discarded. */
+    REPORT_CONVERTED,
+    REPORT_REPLACED, /* The edit has taken effect, so the next instance is open. See instance_edit. */
     REPORT_CLOSED, /* The data thread no longer uses the instance. */
 };
 
@@ -46,7 +49,7 @@ struct instance_report {
     struct thread_task task;
     enum report_kind kind;
     struct instance *instance;
-    uint32_t channel;
+    struct channel *channel; /* NULL unless the report concerns one. */
     enum connection_end end;
     enum condition_type condition;
     struct drop_readings drops;

@@ -84,7 +84,7 @@ void reshard_init(struct instance *instance, const struct run_assignment *spec)
     for (uint32_t i = 0; reshard->phase == RUN_RESHARD_IMPORTING && i < spec->reshard.predecessors_count; i++)
         add_share(instance, spec, &spec->reshard.predecessors[i]);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel_data *data = instance->channels[i].data;
+        struct channel_data *data = instance->channels[i]->data;
         adapt_session(instance, spec, &data->session);
         /* An earlier epoch may have drained and deleted the session. The successors notice a loss at the broker. */
         if (reshard->phase == RUN_RESHARD_EXPORTING) data->has_session = false;

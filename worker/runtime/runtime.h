@@ -11,6 +11,7 @@
 #include "common/engine/time/time_field.h"
 #include "worker/replication/primary.h"
 #include "worker/runtime/circuit_breaker.h"
+#include "worker/runtime/feed.h"
 #include "worker/runtime/health.h"
 #include "worker/runtime/instance.h"
 #include "worker/runtime/listening.h"
@@ -66,7 +67,8 @@ struct output_queue { /* The undelivered outputs of one channel, in the format o
     uint64_t release_0_2_number; /* See release_0_2_queue_output. */
     /* The index of the queue that takes the outputs of this renamed connector, or PROGRAM_NONE. */
     uint32_t successor;
-    uint64_t recovery_hint; /* Standby only. The last value received from the primary. */
+    /* A standby's last value from the primary. After a takeover, the first connection uses it. */
+    uint64_t recovery_hint;
     /* The remaining fields are used only by the primary. */
     uint64_t sent; /* How many of the oldest outputs were passed to the connection. */
     uint64_t uncommitted; /* How many of the newest outputs wait for their input to be committed. */
@@ -106,6 +108,20 @@ struct input_backlog { /* See backlog.c. */
     bool must_restart; /* The engine's state was replaced by an older one. */
     int read_error; /* The errno of the last attempt to read a segment file, or 0. */
     struct backlog_watch watch;
+};
+
+struct feed { /* See feed.h. */
+    _Atomic uint32_t references;
+    struct instance_spec environment; /* Has no assignment. */
+    struct instance *instance;
+    struct replication replication;
+    struct input_backlog backlog;
+    struct deferred_queue deferred;
+    struct timekeeping time;
+    bool is_converting; /* The thread pool has the state, and the instance's engine is empty. See edit.c. */
+    /* These are set while the feed follows a log. */
+    int (*apply_program)(struct feed *feed, const struct input_record *record, struct text_builder *why);
+    struct standby_failure_events failure_events;
 };
 
 /* Evaluation steps after which a pipeline yields to the others on its thread. This takes about 10 ms. */
@@ -165,6 +181,7 @@ struct table_load { /* The loading of table rows from one channel. See tables.c.
 struct table_loads {
     bool is_active; /* Inputs and timers are paused. */
     uv_timer_t timer;
+    uint32_t loaders; /* The number of channels that have a loader. */
     uv_close_cb on_closed; /* Set while the timer waits for loaders before it is closed. */
     uint64_t rejected; /* Invalid stored messages since the loads started. */
     uint64_t deleted; /* Rows that the loads have deleted since they started. */
@@ -174,6 +191,9 @@ struct table_loads {
 struct channel_data {
     struct channel *channel; /* Set by channel_open. */
     struct connection *connection; /* NULL before opening and after closing. */
+    struct channel *heir; /* During an edit, the next instance's channel that can use this connection, or NULL. */
+    bool must_subscribe; /* An edit has changed the filters of the connection. */
+    uint64_t consumed; /* The number of inputs since the channel was opened. */
     enum channel_phase phase; /* Changed only by channel_enter. */
     enum connect_permission permission;
     enum drain_phase drain;
@@ -233,18 +253,18 @@ struct instance_data {
     bool leaves_backlog; /* A closing instance passes no more outputs to its connections. */
     bool must_freeze; /* See instance_drain_and_freeze. */
     const struct connection_events *channel_events;
-    uint32_t timers_open;
+    uint32_t holds; /* The handles and jobs that delay REPORT_CLOSED. */
+    bool is_close_pending; /* instance_close waits for a conversion. */
+    struct instance *successor; /* Set by instance_edit. */
+    void (*on_ready_for_edit)(struct instance *instance); /* Replaces the end of the close in that case. */
     uv_timer_t timer; /* Fires for connection retries, or for the timeout of a close. */
     uv_timer_t due; /* Fires when the pipeline has time-driven work. */
     uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
     struct output_queues queues;
-    struct input_backlog backlog;
     void (*on_caught_up)(struct instance *instance); /* Called when the input backlog becomes empty. */
     struct output_id last_output_id;
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
-    struct deferred_queue deferred;
-    struct timekeeping time;
     struct listening listening;
     struct health health;
     struct time_problems time_problems;
@@ -306,8 +326,20 @@ static inline bool instance_can_queue_inputs(const struct instance *instance)
 /* True if new inputs go to the input backlog instead of the engine. */
 static inline bool instance_is_behind(const struct instance *instance)
 {
-    const struct instance_data *data = instance->data;
-    return data->backlog.records.count > 0 || (data->loads.is_active && instance_can_queue_inputs(instance));
+    return instance->feed->backlog.records.count > 0 ||
+           (instance->data->loads.is_active && instance_can_queue_inputs(instance));
+}
+
+/* True if neither inputs nor timers may reach the engine. The input backlog is then not empty, if there is one. */
+static inline bool instance_is_halted(const struct instance *instance)
+{
+    return instance->data->is_paused || instance->feed->is_converting;
+}
+
+/* True if an edit that takes effect now passes the channel's connection to the next instance. */
+static inline bool channel_is_continued(const struct channel *channel)
+{
+    return channel->data->heir != NULL && channel->data->phase == CHANNEL_READY && channel->data->load.loader == NULL;
 }
 
 /* Returns NULL for a retired channel that is only a source. */
@@ -337,6 +369,11 @@ static inline uint64_t output_queue_last_number(const struct output_queue *queue
 
 void instance_enter(struct instance *instance, enum instance_phase phase);
 void channel_enter(struct channel *channel, enum channel_phase phase);
+
+/* ---- feed.c ---- */
+
+struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events);
+void feed_set_instance(struct instance *instance); /* Makes it the one that runs on its feed. */
 
 /* ---- sessions.c ---- */
 bool channel_has_session_id(const struct channel *channel, struct text id);
@@ -416,13 +453,15 @@ void instance_log_discard(struct instance *instance, const struct input_record *
 void output_queue_write(const struct output_queue *queue, struct bytes_buffer *out);
 /* Adds a result of output_queue_write, after the channels were restored. Returns false if it is malformed. */
 bool output_queue_read(struct instance *instance, struct bytes in);
+/* Moves the outputs of the previous instance of the same feed, after the channels were restored. */
+void output_queues_take(struct instance *instance, struct instance *before);
 
 /* ---- backlog.c ---- */
 
 void backlog_add(struct instance *instance, struct input_record record); /* Logs an input as queued, and appends it. */
 void backlog_append(struct instance *instance, const struct input_record *record);
 bool backlog_remove_first(struct instance *instance, uint64_t time_ms); /* Returns false if the backlog is empty. */
-void backlog_clear(struct instance *instance);
+void backlog_clear(struct input_backlog *backlog);
 /* Reads an input, with the index of its channel in this version. The errors are those of queue_read. */
 MUST_CHECK int backlog_read(struct instance *instance, uint64_t index, struct input_record *out, uint64_t *sequence);
 /* Logs and counts a discard. `fix` must be static. */
@@ -439,8 +478,9 @@ void instance_publish(struct instance *instance, uint32_t channel_index, struct 
 /* Passes an output to the connection. */
 void channel_publish(struct channel *channel, const struct connection_publication *publication);
 void channel_send(struct channel *channel); /* Passes committed outputs from the queue until the connection is full. */
-void channel_settle_outputs(const struct channel *channel); /* Logs the deliveries, and removes them from the queue. */
-void instance_limit_queues(struct instance *instance); /* Discards outputs if the buffer is full. */
+void channel_settle_outputs(struct channel *channel); /* Logs the deliveries, and removes them from the queue. */
+/* Discards committed outputs if the buffer is full, and returns true if there were any. */
+bool instance_limit_queues(struct instance *instance);
 /* Discards the committed outputs from the index `from` on, at the user's request. Returns their number. */
 uint64_t output_queue_discard(struct instance *instance, struct output_queue *queue, uint64_t from);
 bool instance_queues_have_capacity(const struct instance *instance);
@@ -453,14 +493,16 @@ void channel_commit(const struct channel *channel, uint64_t number); /* Calls si
 void channel_replicate_hint(const struct channel *channel);
 
 /* These queue an action until all records so far are committed. They require replication_is_deferring. */
-void defer_output(const struct channel *channel); /* Applies to the newest output of the queue. */
-void defer_commit(const struct channel *channel, uint64_t number);
+void defer_outputs(struct channel *channel, uint64_t count); /* Applies to the newest outputs of the queue. */
+void defer_commit(struct channel *channel, uint64_t number);
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
-void defer_unmute(const struct channel *channel);
+void defer_unmute(struct channel *channel);
 bool deferred_has_capacity(struct deferred_queue *queue);
 /* Runs the actions that depend only on the first `count` records. Returns true if a flush is needed. */
 bool deferred_release(struct instance *instance, uint64_t count);
 bool deferred_regained_capacity(struct deferred_queue *queue); /* True once after the queue was full. */
+/* Drops the actions of the channels that an edit has closed, and defers all unsent outputs until it is committed. */
+void deferred_continue(struct instance *instance);
 void deferred_close(struct instance *instance);
 
 /* Handles a rejected or late input. `connector` is the index of its source connector. */
@@ -528,15 +570,18 @@ bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint
 
 void takeover_on_in_sync(struct instance *instance, uint64_t epoch);
 void takeover_on_lost(struct instance *instance, uint64_t epoch);
-uint64_t takeover_recovery_hint(const struct channel *channel); /* For the channel's first connection. */
 /* Commits the outputs that the previous instance delivered. The queued ones that it sent are sent again. */
 void takeover_resume_queue(struct channel *channel);
-void takeover_promote(struct instance *instance); /* Call after opening the channels. */
+void takeover_promote(struct instance *instance);
 void takeover_on_connected(struct channel *channel); /* Call on every connect. */
 
 /* ---- channel.c ---- */
 
 void channel_open(struct channel *channel);
+void channel_continue(struct channel *channel); /* Reports a connection that an edit has passed on. */
+/* Opens the retired channels once all current channels are ready. Until then, a rollback may need the old sessions. The
+ * order also leaves no gap between the old and new subscriptions. */
+void instance_open_retired(struct instance *instance);
 void channel_report_if_finished(struct channel *channel); /* Reports a retired channel that is no longer needed. */
 void channel_on_connected(void *self, bool has_session);
 void channel_subscribe(struct channel *channel);
@@ -555,6 +600,10 @@ void channel_on_progress(void *self, struct bytes saved);
 void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count);
 void instance_check_settled(struct instance *instance); /* Continues a drain or a close if nothing is outstanding. */
 
+void instance_continue(struct instance *instance); /* Like instance_open, but after an edit. */
+void instance_on_converted(struct instance *instance);
+void instance_release(struct instance *instance); /* Ends one of instance_data.holds. */
+
 /* ---- replay.c ---- */
 
 extern const struct replication_events instance_replication_events;
@@ -568,7 +617,8 @@ void session_record_describe(struct text_builder *out, const struct instance *in
 
 struct instance *
 instance_create_empty(const struct instance_spec *spec); /* Returns an instance without a program or channels. */
-/* Appends a channel and takes ownership of `params`. This reallocates the array, so call it before instance_open. */
+void channel_free(struct channel *channel); /* Accepts NULL. */
+/* Appends a channel and takes ownership of `params`. Call before the instance opens. */
 struct channel *channel_add(struct instance *instance, const struct connection_class *class,
                             struct connector_params params, struct text name);
 /* Returns the index of a channel that a connector with these parameters would share, or PROGRAM_NONE. */

@@ -70,7 +70,7 @@ static bool evict(struct instance *instance)
         victim_bytes = bytes;
         victim_index = i;
     }
-    const struct queue *inputs = &instance->data->backlog.records;
+    const struct queue *inputs = &instance->feed->backlog.records;
     struct queue_range oldest = queue_find_evictable(inputs, 0, is_memory_full(instance));
     if (oldest.count > 0 && queue_bytes(inputs) > victim_bytes) {
         backlog_discard(instance, oldest, "the buffer is full, so the oldest queued inputs were discarded",
@@ -84,9 +84,11 @@ static bool evict(struct instance *instance)
     return victim.count > 0;
 }
 
-void instance_limit_queues(struct instance *instance)
+bool instance_limit_queues(struct instance *instance)
 {
-    while (UNLIKELY(is_buffer_full(instance)) && !instance->blocks_when_full && evict(instance)) continue;
+    bool has_discarded = false;
+    while (UNLIKELY(is_buffer_full(instance)) && !instance->blocks_when_full && evict(instance)) has_discarded = true;
+    return has_discarded;
 }
 
 uint64_t output_queue_discard(struct instance *instance, struct output_queue *queue, uint64_t from)
@@ -142,7 +144,7 @@ void channel_replicate_hint(const struct channel *channel)
 
 /* The delivery is logged before it is committed at the sink. Otherwise the standby would publish these outputs again
  * after a takeover. */
-void channel_settle_outputs(const struct channel *channel)
+void channel_settle_outputs(struct channel *channel)
 {
     struct instance *instance = channel->instance;
     const struct connection *connection = channel->data->connection;

@@ -17,8 +17,8 @@
 static bool has_channel_named(const struct instance *instance, struct text connector)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if ((instance->channels[i].has_inputs || instance->channels[i].is_sink) &&
-            text_is(connector, instance->channels[i].name))
+        if ((instance->channels[i]->has_inputs || instance->channels[i]->is_sink) &&
+            text_is(connector, instance->channels[i]->name))
             return true;
     return false;
 }
@@ -56,7 +56,7 @@ static void put_session(struct json_writer *w, const struct channel *channel)
 static void put_input(struct json_writer *w, const struct instance *instance, const struct source_input *input)
 {
     uint32_t session = 0;
-    for (uint32_t i = 0; i < input->channel; i++) session += instance->channels[i].has_inputs;
+    for (uint32_t i = 0; i < input->channel; i++) session += instance->channels[i]->has_inputs;
     json_begin_object(w);
     json_field_cstr(w, "stream", input->stream);
     if (input->index != 0) json_field_u64(w, "index", input->index);
@@ -99,14 +99,14 @@ void session_record_describe(struct text_builder *out, const struct instance *in
     json_end_array(&w);
     json_field_array(&w, "sessions");
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].has_inputs) put_session(&w, &instance->channels[i]);
+        if (instance->channels[i]->has_inputs) put_session(&w, instance->channels[i]);
     json_end_array(&w);
     json_field_array(&w, "inputs");
     for (uint32_t i = 0; i < instance->inputs_count; i++) put_input(&w, instance, &instance->inputs[i]);
     json_end_array(&w);
     json_field_array(&w, "sinks");
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].is_sink) put_sink(&w, &instance->channels[i]);
+        if (instance->channels[i]->is_sink) put_sink(&w, instance->channels[i]);
     json_end_array(&w);
     json_end_object(&w);
 }
@@ -190,7 +190,7 @@ static void read_sink(struct instance *instance, const struct json *description,
     struct channel *channel = NULL;
     struct text table;
     for (uint32_t i = 0; channel == NULL && i < instance->channels_count; i++)
-        if (strcmp(instance->channels[i].name, name) == 0) channel = &instance->channels[i];
+        if (strcmp(instance->channels[i]->name, name) == 0) channel = instance->channels[i];
     if (channel == NULL) channel = add_channel(instance, description, name, secrets_dir);
     if (channel == NULL) return;
     channel->is_sink = true;

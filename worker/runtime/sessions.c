@@ -10,8 +10,8 @@ bool channel_has_session_id(const struct channel *channel, struct text id)
 struct channel *instance_find_session(const struct instance *instance, struct text id, uint32_t address)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct source_session *session = &instance->channels[i].data->session;
-        if (text_is(id, session->id) && session->address == address) return &instance->channels[i];
+        const struct source_session *session = &instance->channels[i]->data->session;
+        if (text_is(id, session->id) && session->address == address) return instance->channels[i];
     }
     return NULL;
 }
@@ -24,7 +24,7 @@ static bool is_sibling(const struct channel *channel, const struct channel *othe
 void channel_mark_siblings(const struct channel *disconnected)
 {
     for (uint32_t i = 0; !disconnected->is_retired && i < disconnected->instance->channels_count; i++) {
-        const struct channel *other = &disconnected->instance->channels[i];
+        const struct channel *other = disconnected->instance->channels[i];
         other->data->has_lost_sibling |= other->data->connection != NULL && is_sibling(disconnected, other);
     }
 }

@@ -61,7 +61,7 @@ bool instance_add_positions(const struct instance *instance, struct bytes in)
     struct bytes name;
     if (!bytes_take(&in, &name_bytes, sizeof name_bytes) || !bytes_cut(&in, name_bytes, &name)) return false;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[i];
+        const struct channel *channel = instance->channels[i];
         if (channel->first == i && text_is(text_slice((const char *)name.data, name.length), channel->name))
             bytes_buffer_append(&channel->data->sink_positions, in.data, in.length);
     }

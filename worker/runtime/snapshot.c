@@ -154,24 +154,29 @@ static void write_queues(struct bytes_buffer *out, const struct instance *instan
         output_queue_write(&queues->items[i], out);
         end_section(out, body_at);
     }
-    if (instance->data->backlog.records.count == 0) return;
+    if (instance->feed->backlog.records.count == 0) return;
     size_t body_at = begin_section(out, SECTION_BACKLOG);
     backlog_write(instance, out);
     end_section(out, body_at);
 }
 
-static void write_state(const struct instance *instance, bool has_queues, struct bytes_buffer *out)
+static void write_runtime(const struct instance *instance, bool has_queues, struct bytes_buffer *out)
 {
-    size_t begin = out->length;
     write_section(out, SECTION_OUTPUT_ID, bytes_of(&instance->data->last_output_id, sizeof(struct output_id)));
-    for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, &instance->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, instance->channels[i]);
     if (has_queues) write_queues(out, instance);
-    for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, &instance->channels[i]);
-    for (uint32_t i = 0; i < instance->channels_count; i++) write_positions(out, &instance->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, instance->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) write_positions(out, instance->channels[i]);
     write_keys(out, &instance->data->injection_keys);
     write_number(out, SECTION_UNVERIFIED, instance->replication->is_unverified);
     if (instance->is_stateful && instance->data->suspended.channel != NULL)
         write_suspended(out, &instance->data->suspended);
+}
+
+static void write_state(const struct instance *instance, bool has_queues, struct bytes_buffer *out)
+{
+    size_t begin = out->length;
+    write_runtime(instance, has_queues, out);
     size_t body_at = begin_section(out, SECTION_ENGINE);
     pipeline_write_state(instance->pipeline, out);
     end_section(out, body_at);
@@ -199,7 +204,7 @@ static bool load_progress(const struct channel *channel, struct bytes saved)
 static void adopt_address(const struct instance *instance, struct text session_id, uint32_t address)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel_data *data = instance->channels[i].data;
+        struct channel_data *data = instance->channels[i]->data;
         if (data->has_own_snapshot || !text_is(session_id, data->session.id)) continue;
         data->session.address = address;
         return;
@@ -223,7 +228,7 @@ static bool read_channel(struct instance *instance, struct bytes body)
     const struct channel *owner = instance_find_session(instance, session_id, address);
     if (owner != NULL) owner->data->has_own_snapshot = true;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[i];
+        const struct channel *channel = instance->channels[i];
         bool may_continue = (owner == NULL || owner->is_retired) && !channel->data->has_own_snapshot &&
                             channel_has_session_id(channel, session_id);
         if (channel != owner && !may_continue) continue;
@@ -248,7 +253,7 @@ static bool read_suspended(struct instance *instance, struct bytes body)
                                          .payload = body,
                                          .is_retained = head.is_retained != 0};
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
+        struct channel *channel = instance->channels[i];
         if (channel->class->source != NULL &&
             text_is(text_slice((const char *)id.data, id.length), channel->data->session.id))
             channel_suspend(channel, &message, head.now_ms, head.bookmark);
@@ -262,7 +267,7 @@ static bool read_staged(const struct instance *instance, struct bytes body)
     struct staged_head head;
     if (!bytes_take(&body, &head, sizeof head)) return false;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[i];
+        const struct channel *channel = instance->channels[i];
         if (channel->targets.query != NULL && query_id(channel) == head.query_id &&
             !tables_restore_staged(channel, head.staging, 0, body))
             return false;
@@ -312,8 +317,19 @@ static bool read_sections(struct instance *instance, struct bytes *in)
 static void clear_inheritable(struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        bytes_buffer_free(&instance->channels[i].data->sink_positions);
+        bytes_buffer_free(&instance->channels[i]->data->sink_positions);
     injection_keys_clear(&instance->data->injection_keys);
+}
+
+void snapshot_copy_runtime(struct instance *instance, const struct instance *before)
+{
+    OWNED(bytes_buffer) sections = {0};
+    struct section_head head;
+    struct bytes body;
+    write_runtime(before, false, &sections);
+    struct bytes in = bytes_buffer_view(&sections);
+    while (bytes_take(&in, &head, sizeof head) && bytes_cut(&in, head.length, &body))
+        (void)read_section(instance, (enum section_kind)head.kind, body);
 }
 
 void snapshot_inherit(struct instance *instance, struct bytes snapshot, bool is_heir)
@@ -350,7 +366,7 @@ int instance_read_state(struct instance *instance, struct bytes in, struct text_
 {
     instance_drop_input(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        (void)tables_restore_staged(&instance->channels[i], STAGED_NONE, 0, (struct bytes){0});
+        (void)tables_restore_staged(instance->channels[i], STAGED_NONE, 0, (struct bytes){0});
     clear_inheritable(instance);
     activity_begin(&instance->data->owner);
     struct bytes outputs = find_section(in, SECTION_PENDING_OUTPUTS);
@@ -364,9 +380,9 @@ int instance_read_state(struct instance *instance, struct bytes in, struct text_
     clear_inheritable(instance);
     instance_drop_input(instance);
     output_queues_clear(instance);
-    backlog_clear(instance);
+    backlog_clear(&instance->feed->backlog);
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        (void)load_progress(&instance->channels[i], (struct bytes){0});
+        (void)load_progress(instance->channels[i], (struct bytes){0});
     return rc;
 }
 

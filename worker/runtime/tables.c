@@ -107,7 +107,7 @@ static uint64_t offset_of(const struct table_load *load)
 /* A row must not be newer than the queued inputs that look it up. */
 static uint64_t engine_time_ms(const struct instance *instance)
 {
-    const struct input_backlog *backlog = &instance->data->backlog;
+    const struct input_backlog *backlog = &instance->feed->backlog;
     return backlog->records.count > 0 ? backlog->position.cursor_ms : timekeeping_peek(instance);
 }
 
@@ -209,10 +209,7 @@ static void apply_slice(struct channel *channel)
 static void close_if_idle(struct instance *instance)
 {
     struct table_loads *loads = &instance->data->loads;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].data->load.loader != NULL) return;
-    for (uint32_t i = 0; i < instance->channels_count; i++) mem_free_at(&instance->channels[i].data->load.error);
-    uv_close((uv_handle_t *)&loads->timer, loads->on_closed);
+    if (loads->loaders == 0) uv_close((uv_handle_t *)&loads->timer, loads->on_closed);
 }
 
 static void on_message(void *self, const struct connection_message *message)
@@ -253,6 +250,7 @@ static void on_done(void *self, const char *error)
     const struct channel *channel = self;
     struct table_load *load = &channel->data->load;
     bool is_refresh = load->phase == LOAD_REFRESHING;
+    channel->instance->data->loads.loaders -= load->loader != NULL;
     load->loader = NULL;
     load->phase = LOAD_APPLYING;
     load->retry_at_ms = uv_now(&channel->instance->thread->loop) + RETRY_MS;
@@ -280,6 +278,7 @@ static void start_attempt(struct channel *channel, bool is_refresh)
     if (request.filters_count > 0)
         load->loader =
             load->refresh_ms > 0 ? channel->class->query(&request, &why) : channel->class->source->load(&request, &why);
+    channel->instance->data->loads.loaders += load->loader != NULL;
     if (load->loader == NULL) on_done(channel, why.length > 0 ? text_builder_cstr(&why) : NULL);
     free(filters);
 }
@@ -292,7 +291,7 @@ static void finish_table(struct instance *instance, uint32_t index)
     const char *error = NULL;
     bool was_loading = false;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct table_load *load = &instance->channels[i].data->load;
+        const struct table_load *load = &instance->channels[i]->data->load;
         if (!pipeline_table_reads(instance->pipeline, index, load->scope, i)) continue;
         if (load->phase != LOAD_IDLE) return;
         was_loading = true;
@@ -369,7 +368,7 @@ static void finish(struct instance *instance)
     struct table_loads *loads = &instance->data->loads;
     for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++) finish_table(instance, i);
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        finish_load(&instance->channels[i], uv_now(&instance->thread->loop));
+        finish_load(instance->channels[i], uv_now(&instance->thread->loop));
     loads->rejected = loads->deleted = 0;
     loads->is_active = false;
     instance_batch_end(instance);
@@ -381,13 +380,13 @@ static void on_timer(uv_timer_t *timer)
     struct instance *instance = timer->data;
     bool is_done = true, has_applied = false, has_loads = false;
     if (instance_is_closing(instance)) return;
-    if (instance->data->is_paused && instance_is_behind(instance)) {
+    if ((instance->data->is_paused && instance_is_behind(instance)) || instance->feed->is_converting) {
         (void)uv_timer_start(timer, on_timer, POSTPONED_POLL_MS, 0);
         return;
     }
     bool may_apply = !primary_is_ahead(instance->replication, 0);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
+        struct channel *channel = instance->channels[i];
         const struct table_load *load = &channel->data->load;
         if (may_apply && channel->data->phase == CHANNEL_READY && !instance->data->is_frozen) {
             has_applied |= stage_slice(channel);
@@ -435,7 +434,7 @@ static void request_load(struct channel *channel, enum table_scope scope)
 
 void tables_start(struct instance *instance, enum table_scope scope)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++) request_load(&instance->channels[i], scope);
+    for (uint32_t i = 0; i < instance->channels_count; i++) request_load(instance->channels[i], scope);
 }
 
 void tables_on_connected(struct channel *channel, bool has_session)
@@ -451,7 +450,7 @@ void tables_stop(struct instance *instance, uv_close_cb on_closed)
 {
     instance->data->loads.on_closed = on_closed;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct loader *loader = instance->channels[i].data->load.loader;
+        struct loader *loader = instance->channels[i]->data->load.loader;
         if (loader != NULL) loader->cancel(loader, "the pipeline stopped");
     }
     close_if_idle(instance);

@@ -3,12 +3,11 @@
  *
  * 1. The standby catches up. From then on, the effects of each input wait for its acknowledgement (deferred.c).
  * 2. The primary loses the standby. The effects stay deferred until the coordinators have removed the standby.
- * 3. If the coordinators promote the standby instead, the host stops its acknowledgements. The instance opens and
- *    sends the queued outputs whose delivery the primary did not report.
+ * 3. If the coordinators promote the standby instead, the host stops its acknowledgements. An instance takes over
+ *    the feed (edit.c), and sends the queued outputs whose delivery the primary did not report.
  * 4. The instance connects, which takes the sessions from the previous primary. */
 #include "common/base/mem.h"
 #include "worker/replication/journal.h"
-#include "worker/replication/standby.h"
 #include "worker/runtime/runtime.h"
 
 static void report_standby(struct instance *instance, enum report_kind kind, uint64_t epoch)
@@ -29,7 +28,7 @@ void instance_set_standby(struct instance *instance, const struct standby_config
 void takeover_on_in_sync(struct instance *instance, uint64_t epoch)
 {
     report_standby(instance, REPORT_STANDBY_IN_SYNC, epoch);
-    for (uint32_t i = 0; i < instance->channels_count; i++) channel_replicate_hint(&instance->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) channel_replicate_hint(instance->channels[i]);
 }
 
 /* ---- 2. The primary loses its standby ---- */
@@ -41,32 +40,16 @@ void takeover_on_lost(struct instance *instance, uint64_t epoch)
 
 /* ---- 3. The promoted standby opens ---- */
 
-/* A live standby opens only if the Raft log promoted it while it was in sync. The primary has then published and
- * released no output that the standby does not know of, so the hint still holds. A journal may have lost its last
- * records. */
-uint64_t takeover_recovery_hint(const struct channel *channel)
-{
-    const struct output_queue *queue = channel_queue(channel);
-    return queue != NULL && standby_is_live(channel->instance->replication) ? queue->recovery_hint : 0;
-}
-
 void takeover_resume_queue(struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
-    struct replication *replication = channel->instance->replication;
-    if (channel->data->connection != NULL) channel->data->connection->sink_state = channel->data->sink_state;
+    channel->data->connection->sink_state = channel->data->sink_state;
     channel_commit(channel, queue->settled_number);
-    if (replication->standby != NULL && replication->series.outputs_repeated != NULL)
-        metric_add(replication->series.outputs_repeated,
-                   queue->records.count < SEND_WINDOW ? queue->records.count : SEND_WINDOW);
 }
 
 /* Every instance starts here. */
 void takeover_promote(struct instance *instance)
 {
-    for (uint32_t i = 0; i < instance->data->queues.channels_count; i++) takeover_resume_queue(&instance->channels[i]);
-    if (instance->replication->standby != NULL) pipeline_reset_counters(instance->pipeline);
-    standby_stop(instance->replication);
     instance_start_series(instance);
     instance->replication->is_unverified = false;
     replication_claim_state(instance->replication);

@@ -20,8 +20,8 @@ int64_t timekeeping_apply(struct instance *instance, const struct input_record *
     if (record->kind == INPUT_LISTENING) {
         pipeline_set_listening(instance->pipeline, record->channel, record->subscription, record->number);
     } else if (record->kind == INPUT_GAP) {
-        instance->data->backlog.position.cursor = record->position.offset;
-        instance->data->backlog.position.cursor_ms = record->number;
+        instance->feed->backlog.position.cursor = record->position.offset;
+        instance->feed->backlog.position.cursor_ms = record->number;
         step_ms = pipeline_restart(instance->pipeline, record->number);
     } else if (record->kind == INPUT_RESTART) {
         step_ms = pipeline_restart(instance->pipeline, record->number);
@@ -35,16 +35,16 @@ int64_t timekeeping_apply(struct instance *instance, const struct input_record *
 
 static void submit(struct instance *instance, struct input_record record)
 {
-    instance->data->time.records++;
+    instance->feed->time.records++;
     /* The downtime precedes the lookup tables that a starting instance loads. */
-    if (instance_is_behind(instance) && (record.kind != INPUT_RESTART || instance->data->backlog.records.count > 0)) {
+    if (instance_is_behind(instance) && (record.kind != INPUT_RESTART || instance->feed->backlog.records.count > 0)) {
         backlog_add(instance, record);
         return;
     }
     replication_append(instance->replication, &record);
     int64_t step_ms = timekeeping_apply(instance, &record);
     if (step_ms == 0) return;
-    instance->data->time.steps++;
+    instance->feed->time.steps++;
     instance->data->due_ms = DUE_UNKNOWN;
     log_event(EVENT_CLOCK_STEPPED, "pipeline=%s by_ms=%" PRId64 " cause=%s fix=%s", log_quote(instance->label), step_ms,
               log_quote(record.kind == INPUT_RESTART ? "the state was written by a clock that was ahead of this one"
@@ -57,7 +57,8 @@ static bool accepts_changes(const struct instance *instance)
 {
     const struct instance_data *data = instance->data;
     if (data->is_frozen || instance_is_closing(instance)) return false;
-    return data->backlog.records.count > 0 || (data->suspended.channel == NULL && !data->is_paused);
+    return instance->feed->backlog.records.count > 0 ||
+           (data->suspended.channel == NULL && !instance_is_halted(instance));
 }
 
 /* ---- Listening ---- */
@@ -69,12 +70,12 @@ static void submit_listening(struct channel *channel)
     submit(channel->instance, (struct input_record){.kind = INPUT_LISTENING,
                                                     .channel = (uint16_t)channel->index,
                                                     .subscription = (uint16_t)listening->observed,
-                                                    .number = channel->instance->data->time.wall_ms});
+                                                    .number = channel->instance->feed->time.wall_ms});
 }
 
 static void report_pause(struct channel *channel)
 {
-    struct timekeeping *time = &channel->instance->data->time;
+    struct timekeeping *time = &channel->instance->feed->time;
     bool is_connected = channel->data->phase == CHANNEL_READY;
     time->pauses++;
     if (time->monotonic_ms < time->next_pause_log_ms) return;
@@ -96,7 +97,7 @@ static void update_listening(struct channel *channel)
     } else if (listening->logged_pause_ms != 0) {
         log_event(EVENT_LISTENING_RESUMED, "pipeline=%s connector=%s paused_ms=%" PRIu64,
                   log_quote(channel->instance->label), channel->name,
-                  channel->instance->data->time.monotonic_ms - listening->logged_pause_ms);
+                  channel->instance->feed->time.monotonic_ms - listening->logged_pause_ms);
         listening->logged_pause_ms = 0;
     }
     submit_listening(channel);
@@ -114,12 +115,12 @@ static void read_clocks(uint64_t *monotonic_ms, uint64_t *wall_ms)
 
 uint64_t timekeeping_peek(const struct instance *instance)
 {
-    return instance->data->time.wall_ms + (clock_monotonic_ms() - instance->data->time.monotonic_ms);
+    return instance->feed->time.wall_ms + (clock_monotonic_ms() - instance->feed->time.monotonic_ms);
 }
 
 uint64_t timekeeping_read(struct instance *instance)
 {
-    struct timekeeping *time = &instance->data->time;
+    struct timekeeping *time = &instance->feed->time;
     uint64_t monotonic_ms, wall_ms;
     if (!accepts_changes(instance)) return timekeeping_peek(instance);
     read_clocks(&monotonic_ms, &wall_ms);
@@ -128,9 +129,9 @@ uint64_t timekeeping_read(struct instance *instance)
     time->has_restarted = true;
     /* A pause starts at the previous reading, which is the last time that this thread is known to have run. */
     for (uint32_t i = 0; time->tracked_count > 0 && i < instance->channels_count; i++) {
-        struct channel_listening *listening = &instance->channels[i].data->listening;
+        struct channel_listening *listening = &instance->channels[i]->data->listening;
         if (monotonic_ms > listening->until_ms) listening->observed = PIPELINE_NOT_LISTENING;
-        update_listening(&instance->channels[i]);
+        update_listening(instance->channels[i]);
     }
     time->monotonic_ms = monotonic_ms;
     time->wall_ms = wall_ms;
@@ -143,7 +144,7 @@ uint64_t timekeeping_read(struct instance *instance)
 uint64_t timekeeping_observe(struct channel *channel, enum pipeline_listening state)
 {
     struct channel_listening *listening = &channel->data->listening;
-    const struct timekeeping *time = &channel->instance->data->time;
+    const struct timekeeping *time = &channel->instance->feed->time;
     uint64_t wall_ms = timekeeping_read(channel->instance);
     if (!listening->is_tracked) return wall_ms;
     /* A quiet source only lets other sources advance the watermark, so a single source needs no such records. */
@@ -158,36 +159,70 @@ void timekeeping_queue_clock(struct instance *instance)
     backlog_add(instance, (struct input_record){.kind = INPUT_CLOCK, .number = timekeeping_peek(instance)});
 }
 
-void timekeeping_start(struct instance *instance)
+/* A source that was not tracked so far starts with `state`. */
+static void track_sources(struct instance *instance, enum pipeline_listening state)
 {
-    struct timekeeping *time = &instance->data->time;
+    struct timekeeping *time = &instance->feed->time;
     bool needs_listening = instance->is_stateful && pipeline_needs_listening(instance->pipeline);
-    read_clocks(&time->monotonic_ms, &time->wall_ms);
-    time->has_restarted = !instance->is_stateful;
     time->tracked_count = 0;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[i];
-        channel->data->listening.is_tracked = needs_listening && channel->has_inputs && !channel->is_retired;
-        channel->data->listening.applied = channel->data->listening.observed = PIPELINE_NOT_LISTENING;
-        time->tracked_count += channel->data->listening.is_tracked;
+        const struct channel *channel = instance->channels[i];
+        struct channel_listening *listening = &channel->data->listening;
+        bool was_tracked = listening->is_tracked;
+        listening->is_tracked = needs_listening && channel->has_inputs && !channel->is_retired;
+        time->tracked_count += listening->is_tracked;
+        if (was_tracked && listening->is_tracked) continue;
+        bool is_up = listening->is_tracked && channel->data->phase == CHANNEL_READY;
+        listening->applied = listening->observed = is_up ? state : PIPELINE_NOT_LISTENING;
+        listening->until_ms = clock_monotonic_ms() + LISTENING_MS;
     }
-    if (instance->data->is_paused && instance_can_queue_inputs(instance) && !instance->data->is_frozen) {
+}
+
+static bool must_queue_inputs(const struct instance *instance)
+{
+    return instance_is_halted(instance) && instance_can_queue_inputs(instance) && !instance->data->is_frozen;
+}
+
+void timekeeping_start(struct instance *instance)
+{
+    struct timekeeping *time = &instance->feed->time;
+    read_clocks(&time->monotonic_ms, &time->wall_ms);
+    time->has_restarted = !instance->is_stateful;
+    for (uint32_t i = 0; i < instance->channels_count; i++) instance->channels[i]->data->listening.is_tracked = false;
+    track_sources(instance, PIPELINE_NOT_LISTENING);
+    if (must_queue_inputs(instance)) {
         backlog_add(instance, (struct input_record){.kind = INPUT_RESTART, .number = time->wall_ms});
         time->has_restarted = true;
     }
     (void)timekeeping_read(instance);
 }
 
+void timekeeping_continue(struct instance *instance)
+{
+    instance->feed->time.steps = instance->feed->time.pauses = 0;
+    track_sources(instance, PIPELINE_LISTENING);
+    if (must_queue_inputs(instance)) timekeeping_queue_clock(instance);
+    (void)timekeeping_read(instance);
+    /* The engine has a default state for each source that the edit has changed, so every state is repeated. */
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel_listening *listening = &instance->channels[i]->data->listening;
+        if (!listening->is_tracked) continue;
+        listening->applied =
+            listening->observed == PIPELINE_NOT_LISTENING ? PIPELINE_LISTENING : PIPELINE_NOT_LISTENING;
+        if (accepts_changes(instance)) submit_listening(instance->channels[i]);
+    }
+}
+
 void timekeeping_stop(struct instance *instance)
 {
     /* The close would wait in vain for a lost standby to acknowledge the records. */
-    if (instance->data->time.tracked_count == 0 || !accepts_changes(instance) ||
+    if (instance->feed->time.tracked_count == 0 || !accepts_changes(instance) ||
         primary_phase(instance->replication) == REPLICATION_LOST)
         return;
     (void)timekeeping_read(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        instance->channels[i].data->listening.observed = PIPELINE_NOT_LISTENING;
-        submit_listening(&instance->channels[i]);
+        instance->channels[i]->data->listening.observed = PIPELINE_NOT_LISTENING;
+        submit_listening(instance->channels[i]);
     }
     replication_end_group(instance->replication);
 }

@@ -30,6 +30,8 @@ struct timekeeping {
 
 /* Call when the instance opens or its state is replaced. The time since the state was written counts as downtime. */
 void timekeeping_start(struct instance *instance);
+/* Call instead after an edit, which is no downtime for the connections that it passes on. */
+void timekeeping_continue(struct instance *instance);
 /* Ends the listening time before a graceful close. */
 void timekeeping_stop(struct instance *instance);
 /* Returns the wall-clock time for the next call into the engine, after applying any clock step and listening change.

@@ -84,7 +84,7 @@ int tracer_start(struct instance *instance)
     (void)pipeline_subscriptions(tracer->pipeline, &subscriptions);
     for (uint32_t i = 0; i < subscriptions; i++) {
         uint32_t channel = instance->channel_of_subscription[i];
-        pipeline_set_route(tracer->pipeline, i, channel, instance->channels[channel].first);
+        pipeline_set_route(tracer->pipeline, i, channel, instance->channels[channel]->first);
     }
     tracer->instance = instance;
     tracer->task.run = on_start;

@@ -66,7 +66,7 @@ void trace_delivery_poll(struct instance *instance)
         if (output->is_overdue || uv_now(&instance->thread->loop) < output->since_ms + OVERDUE_MS) continue;
         output->is_overdue = true;
         const char *fix;
-        report(instance, output, "pending", channel_sink_error(&instance->channels[output->channel], &fix));
+        report(instance, output, "pending", channel_sink_error(instance->channels[output->channel], &fix));
     }
 }
 

@@ -71,24 +71,6 @@ const struct pipeline_counters *pipeline_counters(const struct pipeline *p)
     return &p->counters;
 }
 
-void pipeline_reset_counters(struct pipeline *p)
-{
-    p->counters = (struct pipeline_counters){.last_event_ms = p->counters.last_event_ms};
-    p->vm.work.faults = p->vm.work.mistyped_total = 0;
-    rule_metrics_reset_counters(p);
-    for (uint32_t i = 0; i < p->stats.entries_count; i++) {
-        struct stage *stage = p->stats.entries[i].stage;
-        if (stage != NULL)
-            stage->events_in = stage->events_out = stage->events_late = stage->mistyped.count = stage->store.rejected =
-                0;
-    }
-    for (uint32_t i = 0; i < p->routes.sources_count; i++) p->routes.sources[i].events_out = 0;
-    for (uint32_t i = 0; i < p->routes.sources_count; i++) p->routes.sources[i].mismatch = (struct mismatch){0};
-    for (uint32_t i = 0; i < p->program->types_count; i++) p->routes.types[i].events = 0;
-    for (uint32_t i = 0; i < p->program->streams_count; i++)
-        p->stats.merges[i].events_in = p->stats.merges[i].events_out = p->stats.merges[i].mistyped.count = 0;
-}
-
 static struct pipeline_mismatch mismatch_of(const struct pipeline *p, const struct source *source)
 {
     return (struct pipeline_mismatch){.stream = p->program->streams[source->stream].name,

@@ -55,12 +55,16 @@ void rule_metrics_close(struct pipeline *p)
     free(p->metrics);
 }
 
-void rule_metrics_reset_counters(struct pipeline *p)
+void rule_metrics_inherit(struct pipeline *p, const struct pipeline *before)
 {
-    for (uint32_t i = 0; i < p->program->metrics_count; i++) {
-        p->metrics[i].overflows = 0;
-        if (p->program->metrics[i].is_gauge) continue;
-        for (struct series *series = p->metrics[i].first; series != NULL; series = series->next) series->value = 0;
+    for (uint32_t i = 0; i < p->program->metrics_count && i < before->program->metrics_count; i++) {
+        struct rule_metric *metric = &p->metrics[i];
+        MAP_EACH (entry, &before->metrics[i].by_labels) {
+            const struct series *series = entry->value;
+            if (map_get_cstr(&metric->by_labels, series->labels) != NULL) continue;
+            double value = p->program->metrics[i].is_gauge ? series->value : 0;
+            map_put_cstr(&metric->by_labels, series->labels, append_series(metric, series->labels, value));
+        }
     }
 }
 

@@ -103,6 +103,26 @@ void store_free(struct store *store)
     free_indexes(store);
     *store = (struct store){0};
 }
+void store_clear(struct store *store)
+{
+    struct store_layout layout = store->layout;
+    uint64_t seed = store->seed;
+    store_free(store);
+    store_init(store, &layout, seed);
+}
+void store_move(struct store *store, struct store *from)
+{
+    struct store_layout layout = store->layout, from_layout = from->layout;
+    size_t bytes = from->pool.logical_bytes;
+    pool_refund(&from->pool, bytes);
+    store_free(store);
+    *store = *from;
+    store->layout = layout;
+    store->rejected = 0;
+    store->pool.budget = layout.budget;
+    pool_charge(&store->pool, bytes);
+    store_init(from, &from_layout, store->seed);
+}
 
 /* ---- Hash table with linear probing and backward-shift deletion ---- */
 __attribute__((always_inline)) static inline uint32_t slot_of(const struct store *store, struct key key, uint32_t hash)

@@ -85,6 +85,10 @@ struct store {
 
 void store_init(struct store *store, const struct store_layout *layout, uint64_t seed);
 void store_free(struct store *store);
+void store_clear(struct store *store);
+/* Moves the contents of `from` to `store` in constant time, and leaves `from` empty. The layouts may differ only in
+ * their budgets. */
+void store_move(struct store *store, struct store *from);
 /* Returns true if a snapshot can omit the store. */
 static inline bool store_is_empty(const struct store *store)
 {

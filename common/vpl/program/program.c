@@ -92,6 +92,14 @@ bool program_connector_has(const struct program_connector *connector, enum conne
     return connector_has_capability(connector->kind, &params, capability);
 }
 
+uint64_t program_fingerprint(const struct program *program)
+{
+    uint64_t hash = BYTES_HASH_SEED;
+    for (uint32_t i = 0; i < program->streams_count; i++)
+        hash = bytes_hash(hash, &program->streams[i].fingerprint, sizeof program->streams[i].fingerprint);
+    return hash;
+}
+
 bool program_has_sink_with(const struct program *program, enum connector_capability capability)
 {
     for (uint32_t s = 0; s < program->streams_count; s++)

@@ -795,6 +795,7 @@ const struct zone *program_zone_find(const struct program *program, struct text 
 /* Returns NULL if there is no such stream. */
 const struct program_stream *program_stream_find(const struct program *program, struct text name);
 bool program_stream_is_stateful(const struct program_stream *stream); /* True if the stream has a stateful operator. */
+uint64_t program_fingerprint(const struct program *program); /* Combines the fingerprints of all streams. */
 /* True if a .to uses a connector that has this capability. */
 bool program_has_sink_with(const struct program *program, enum connector_capability capability);
 bool program_connector_has(const struct program_connector *connector, enum connector_capability capability);

@@ -25,16 +25,18 @@ static bool is_switching_to_standby(const struct instance *instance)
 }
 
 /* True if the standby took over after this move was planned. A new epoch would only delay the takeover. */
-static bool has_been_taken_over(const struct instance *instance, enum move_reason reason)
+static bool has_been_taken_over(const struct control *c, const struct instance *instance, enum move_reason reason)
 {
     bool predates_takeover =
         reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_FAILOVER;
     /* If the target has reported no error, the connector failure occurred on the lost worker. */
     bool has_not_tried = instance->target.waiting.error == NULL;
     predates_takeover |= reason == MOVE_CONNECTOR_FAILURE && has_not_tried;
-    bool is_arriving = instance->target.worker != NULL && instance_is_source_gone(instance) &&
-                       instance->copies.primary.epoch == instance->target.epoch;
-    return predates_takeover && is_arriving && !worker_is_lost(instance->target.worker);
+    if (!predates_takeover || instance->target.worker == NULL || !instance_is_source_gone(instance)) return false;
+    bool is_promoted = c->format >= CONTROL_FORMAT_EDITS_IN_PLACE
+                           ? copy_role_is(&instance->copies.primary, instance->target.worker->id)
+                           : instance->copies.primary.epoch == instance->target.epoch;
+    return is_promoted && !worker_is_lost(instance->target.worker);
 }
 
 /* Applies one move and returns false if it was skipped. In a failover, an in-sync standby overrides the planned target
@@ -44,7 +46,7 @@ static bool move_apply(struct change *change, struct instance *instance, const s
     struct worker *target = control_worker(change->c, move->worker_id);
     if (move->reason == MOVE_STANDBY) return standby_begin(change, instance, target);
     if (move->reason == MOVE_FAILOVER && is_switching_to_standby(instance)) return false;
-    if (has_been_taken_over(instance, move->reason)) return false;
+    if (has_been_taken_over(change->c, instance, move->reason)) return false;
     if (move->reason == MOVE_FAILOVER && standby_take_over(change, instance, move->migration_id)) return true;
     if (standby_switch(change, instance, target, move->reason, move->migration_id)) return true;
     if (!target_fits(instance, target) || is_unnecessary(instance, target)) return false;
@@ -88,7 +90,7 @@ int apply_migration_finished(struct change *change, const struct command_migrati
 static void mark_subscribed(struct change *change, struct instance *instance)
 {
     instance->was_down = instance->was_buffering = false;
-    if (instance_standby_has_previous(instance)) standby_end(change, instance, NULL, false);
+    if (instance_standby_is_outdated(instance)) standby_end(change, instance, NULL, false);
     program_list_free(&instance->previous);
     instance->has_run = true;
     rollout_running(change, instance);

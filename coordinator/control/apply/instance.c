@@ -219,6 +219,7 @@ void instance_assign(struct change *change, struct instance *instance, struct wo
     bool moves_state = target != instance->current.worker && standby_moves_state(change->c, instance, reason);
     bool is_standby = moves_state && instance->standby.is_in_sync && instance->standby.worker == target;
     bool keeps_standby = moves_state ? instance->standby.is_in_sync : standby_stays(instance, target, reason);
+    keeps_standby |= standby_stays_for_edit(change->c, instance, target, reason);
     if (!keeps_standby) standby_end(change, instance, NULL, false);
     uint64_t epoch = is_standby ? instance->standby.epoch : ++instance->last_epoch;
     const struct worker *source = copies_source(change->c, instance);

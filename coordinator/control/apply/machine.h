@@ -79,6 +79,7 @@ void quarantine_reset(struct change *change, struct instance *instance);
 void quarantine_clear(struct quarantine *quarantine);
 
 /* ---- standby.c ---- */
+void standby_place(struct change *change, struct instance *instance, struct worker *worker);
 /* Detaches the standby from its worker, either to drop it or to promote it. */
 void standby_release(struct change *change, struct instance *instance);
 /* Makes `worker` the standby. Returns false if the instance needs none or the worker is not eligible. */
@@ -96,12 +97,11 @@ void standby_end_all(struct change *change, struct worker *worker, const char *w
 void standby_evict_excess(struct change *change, struct worker *worker);
 /* True if the instance keeps its standby during a planned move whose source stops before it serves `target`. */
 bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason);
-/* An update drops the standby, like any new assignment. These two functions save the standby and restore it within the
- * same log entry if the previous program keeps running. The saved struct has no worker if there is nothing to
- * restore. */
-struct standby standby_before_update(const struct instance *instance);
-void standby_after_update(struct change *change, struct instance *instance, const struct standby *before,
-                          const struct worker *source);
+/* True if the instance keeps its standby because the new assignment is an update on the same worker. */
+bool standby_stays_for_edit(const struct control *c, const struct instance *instance, const struct worker *target,
+                            enum move_reason reason);
+/* Gives an in-sync standby an epoch with the desired program and the current sessions. Its replication continues. */
+void standby_renew(struct change *change, struct instance *instance);
 /* True if the source of this planned move keeps running while it replicates to the target. */
 bool standby_moves_state(const struct control *c, const struct instance *instance, enum move_reason reason);
 /* Handles RUN_PREPARED from a target in TARGET_SYNC_CHECKING. */
@@ -300,6 +300,12 @@ void rescale_repeat_switch(struct change *change, struct instance *instance);
 void rescale_abandon_holders(const struct control *c, const struct instance *instance); /* Ends a wait for state. */
 bool rescale_is_switching(const struct instance *instance);
 bool rescale_is_pending(const struct instance *instance); /* True if the instance's pipeline is being rescaled. */
+
+/* In release 0.2, an update dropped the standby, and restored it within the same log entry if the previous program kept
+ * running. The saved struct has no worker if there is nothing to restore. */
+struct standby release_0_2_save_standby(const struct control *c, const struct instance *instance);
+void release_0_2_restore_standby(struct change *change, struct instance *instance, const struct standby *before,
+                                 const struct worker *source);
 
 /* ---- draining.c ---- */
 void draining_begin(struct change *change, struct instance *instance); /* Requires instance->program to be set. */

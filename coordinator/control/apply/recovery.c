@@ -165,4 +165,6 @@ void instance_reassign(struct change *change, struct instance *instance, struct 
         instance_assign(change, instance, preferred, MOVE_DEPLOY, NULL);
     else
         await_target(change, instance);
+    /* The current worker keeps its program, so a standby would not be outdated. */
+    if (instance->current.program != NULL) standby_end(change, instance, NULL, false);
 }

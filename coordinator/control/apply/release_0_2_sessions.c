@@ -3,6 +3,7 @@
 #include "common/base/mem.h"
 #include "common/catalog/session_list.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/format.h"
 
 /* Pins all connector settings, so that the connectors can be changed or deleted. */
 static void retire_program(const struct control *c, struct instance *instance, const struct program_copy *previous)
@@ -69,4 +70,33 @@ void release_0_2_record_programs(const struct control *c, struct instance *insta
     program_list_free(&instance->retired);
     while (instance->previous.count > 1)
         fields_free(program_copy_fields(), &instance->previous.items[--instance->previous.count]);
+}
+
+/* ---- The standby during an update ---- */
+
+struct standby release_0_2_save_standby(const struct control *c, const struct instance *instance)
+{
+    const struct standby *standby = &instance->standby;
+    bool is_settled = instance->target.worker == NULL && instance->current.program == NULL;
+    bool has_running_program = instance_standby_is_outdated(instance) || instance->status == INSTANCE_RUNNING;
+    if (c->format >= CONTROL_FORMAT_EDITS_IN_PLACE || !standby->is_in_sync || !is_settled || !has_running_program)
+        return (struct standby){0};
+    return (struct standby){
+        .worker = standby->worker, .epoch = standby->epoch, .seq = standby->seq, .since_ms = standby->since_ms};
+}
+
+void release_0_2_restore_standby(struct change *change, struct instance *instance, const struct standby *before,
+                                 const struct worker *source)
+{
+    struct standby *standby = &instance->standby;
+    bool is_settled =
+        instance->current.worker == source && instance->target.worker == NULL && instance->current.program == NULL;
+    if (before->worker == NULL || !is_settled || instance_previous_program(instance) == NULL) return;
+    INVARIANT(standby->worker == NULL && before->epoch < instance->current.epoch);
+    standby->epoch = before->epoch;
+    standby->seq = before->seq;
+    standby->since_ms = before->since_ms;
+    standby->is_in_sync = true;
+    standby_place(change, instance, before->worker);
+    holders_confirm_standby(change, instance, standby->worker, standby->epoch);
 }

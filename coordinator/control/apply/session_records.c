@@ -17,13 +17,19 @@ void session_records_add(struct change *change, struct instance *instance, struc
 
 void session_records_running(struct change *change, struct instance *instance, const struct command_report *report)
 {
+    uint64_t hash = text_hash(BYTES_HASH_SEED, text_of(instance->sessions));
     bool had_retired = session_list_has_retired(instance->sessions);
     /* The target of a move may subscribe at any time, and its source has no information about those sessions. */
     enum session_list_others others = report->epoch != instance_next(instance)->epoch ? SESSION_LIST_KEEP
                                       : report->has_retired_sessions                  ? SESSION_LIST_RETIRE
                                                                                       : SESSION_LIST_REMOVE;
     session_list_set_running(&instance->sessions, report->sessions, others);
-    /* The standby was built with the retired records, and would connect to their brokers after a takeover. */
-    if (had_retired && others == SESSION_LIST_REMOVE && instance_runs_undisturbed(instance))
+    /* The standby was built with the earlier records, and would connect to their brokers after a takeover. */
+    bool has_changed = text_hash(BYTES_HASH_SEED, text_of(instance->sessions)) != hash;
+    bool is_settled = instance->target.worker == NULL && instance->current.program == NULL;
+    if (!has_changed || !is_settled || instance_standby_is_outdated(instance)) return;
+    if (instance->standby.is_in_sync)
+        standby_renew(change, instance);
+    else if (had_retired && others == SESSION_LIST_REMOVE)
         standby_end(change, instance, NULL, false);
 }

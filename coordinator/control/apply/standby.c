@@ -6,7 +6,7 @@
  *
  * A new assignment drops the standby, with two exceptions:
  * - During a planned move, the standby stays in sync until the target replaces it.
- * - During an in-place update, the standby replicates the previous program until the worker is ready to replace it. */
+ * - During an in-place update, the standby stays, unless the worker must restart the pipeline. */
 #include "common/base/mem.h"
 #include "coordinator/control/state/format.h"
 #include "coordinator/control/apply/machine.h"
@@ -30,7 +30,7 @@ static bool may_get_standby(const struct instance *instance)
            !list_is_empty(&instance->standby.wanted);
 }
 
-static void place(struct change *change, struct instance *instance, struct worker *worker)
+void standby_place(struct change *change, struct instance *instance, struct worker *worker)
 {
     instance->standby.worker = worker;
     list_append(&worker->standbys, &instance->standby.node);
@@ -48,7 +48,7 @@ bool standby_begin(struct change *change, struct instance *instance, struct work
     standby->seq = 0;
     standby->since_ms = change->cmd->at_ms;
     (void)holders_add(instance, worker);
-    place(change, instance, worker);
+    standby_place(change, instance, worker);
     return true;
 }
 
@@ -189,32 +189,24 @@ void standby_promote_served(struct change *change, struct instance *instance)
     worker_mark_desired_changed(change, next->worker);
 }
 
-/* ---- Updates ---- */
+/* ---- Updates ----
+ *
+ * The standby keeps replicating while its primary prepares the update. When the primary is ready to edit its feed, the
+ * standby gets an epoch with the new program. From that entry on, no worker runs the previous program again. */
 
-struct standby standby_before_update(const struct instance *instance)
+bool standby_stays_for_edit(const struct control *c, const struct instance *instance, const struct worker *target,
+                            enum move_reason reason)
 {
-    const struct standby *standby = &instance->standby;
-    bool is_settled = instance->target.worker == NULL && instance->current.program == NULL;
-    bool has_running_program = instance_standby_has_previous(instance) || instance->status == INSTANCE_RUNNING;
-    if (!standby->is_in_sync || !is_settled || !has_running_program) return (struct standby){0};
-    return (struct standby){
-        .worker = standby->worker, .epoch = standby->epoch, .seq = standby->seq, .since_ms = standby->since_ms};
+    bool is_in_place = reason == MOVE_DEPLOY && target == instance->current.worker && instance->target.worker == NULL &&
+                       !instance_is_source_gone(instance) && !instance->is_unsubscribed;
+    return c->format >= CONTROL_FORMAT_EDITS_IN_PLACE && is_in_place && instance->standby.is_in_sync;
 }
 
-void standby_after_update(struct change *change, struct instance *instance, const struct standby *before,
-                          const struct worker *source)
+void standby_renew(struct change *change, struct instance *instance)
 {
-    struct standby *standby = &instance->standby;
-    bool is_settled =
-        instance->current.worker == source && instance->target.worker == NULL && instance->current.program == NULL;
-    if (before->worker == NULL || !is_settled || instance_previous_program(instance) == NULL) return;
-    INVARIANT(standby->worker == NULL && before->epoch < instance->current.epoch);
-    standby->epoch = before->epoch;
-    standby->seq = before->seq;
-    standby->since_ms = before->since_ms;
-    standby->is_in_sync = true;
-    place(change, instance, before->worker);
-    holders_confirm_standby(change, instance, standby->worker, standby->epoch);
+    instance->standby.epoch = ++instance->last_epoch;
+    instance->standby.seq = 0;
+    notify_workers(change, instance);
 }
 
 /* ---- Reports ---- */
@@ -230,14 +222,19 @@ void standby_primary_reported(struct change *change, struct instance *instance, 
 {
     struct standby *standby = &instance->standby;
     if (!instance_standby_report_is_new(instance, worker, report->epoch, report->standby, report->standby_lost)) return;
-    if (standby->worker == NULL || report->standby_lost == standby->epoch) {
+    if (standby->worker == NULL || report->standby_lost == instance_standby_link(instance)) {
         holders_drop_standby(change, instance);
-        /* During an update, a report without an error means that the worker is ready to replace the previous
-         * program. */
-        if (instance_standby_has_previous(instance) && report->error == NULL)
+        /* During an update, a report without an error means that the worker is ready to restart the pipeline. */
+        if (instance_standby_is_outdated(instance) && report->error == NULL)
             standby_end(change, instance, NULL, false);
         else
             standby_end(change, instance, "the standby did not respond to the primary", true);
+        return;
+    }
+    if (instance_standby_is_outdated(instance)) {
+        if (change->c->format < CONTROL_FORMAT_EDITS_IN_PLACE) return;
+        instance->current.is_running = false;
+        standby_renew(change, instance);
         return;
     }
     standby->is_in_sync = true;

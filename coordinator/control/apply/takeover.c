@@ -2,14 +2,17 @@
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/format.h"
 
 void standby_force_takeover(struct change *change, struct instance *instance, const char *migration_id)
 {
     struct worker *worker = instance->standby.worker;
     uint64_t epoch = instance->standby.epoch;
-    bool has_previous = instance_standby_has_previous(instance);
+    bool is_outdated = instance_standby_is_outdated(instance);
     standby_release(change, instance);
-    if (has_previous) rollout_postpone(change, instance);
+    if (is_outdated) rollout_postpone(change, instance);
+    /* The worker builds the program that is now desired, and continues from the standby's state. */
+    if (is_outdated && change->c->format >= CONTROL_FORMAT_EDITS_IN_PLACE) epoch = ++instance->last_epoch;
     holders_promote_standby(instance);
     instance_fail_over(change, instance, worker, epoch, migration_id);
 }
@@ -18,8 +21,10 @@ void standby_force_takeover(struct change *change, struct instance *instance, co
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id)
 {
     if (!instance->standby.is_in_sync || instance_is_source_gone(instance)) return false;
-    /* The standby has a previous program that can no longer be restored. */
-    if (instance_standby_has_previous(instance) && instance_previous_program(instance) == NULL) return false;
+    /* A standby of release 0.2 could take over only with its own program. */
+    if (change->c->format < CONTROL_FORMAT_EDITS_IN_PLACE && instance_standby_is_outdated(instance) &&
+        instance_previous_program(instance) == NULL)
+        return false;
     standby_force_takeover(change, instance, migration_id);
     return true;
 }
@@ -41,7 +46,7 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
     if (target == NULL || instance->standby.worker != target || !instance->standby.is_in_sync ||
         !worker_is_ready(target))
         return false;
-    if (!may_switch(change->c, instance, reason)) return false;
+    if (instance_standby_is_outdated(instance) || !may_switch(change->c, instance, reason)) return false;
     standby_release(change, instance);
     instance_switch(change, instance, target, epoch, reason, migration_id);
     return true;

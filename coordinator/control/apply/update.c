@@ -19,7 +19,7 @@ void update_add_previous(const struct control *c, struct instance *instance)
 void update_pin_current_program(struct change *change, struct instance *instance)
 {
     if (instance->current.program != NULL || instance->current.worker == NULL) return;
-    standby_end(change, instance, NULL, false);
+    if (change->c->format < CONTROL_FORMAT_EDITS_IN_PLACE) standby_end(change, instance, NULL, false);
     instance->current.program = program_copy_of(instance_program(instance));
 }
 
@@ -38,7 +38,7 @@ static bool is_failing(const struct instance *instance)
 void update_assign(struct change *change, struct instance *instance)
 {
     const struct worker *source = instance->current.worker;
-    struct standby standby = standby_before_update(instance);
+    struct standby standby = release_0_2_save_standby(change->c, instance);
     if (instance->program != NULL) {
         instance->was_down |= instance->previous.count == 0 && is_failing(instance);
         instance->was_buffering |= change->c->format >= CONTROL_FORMAT_QUEUES_INPUTS && instance_is_buffering(instance);
@@ -51,7 +51,7 @@ void update_assign(struct change *change, struct instance *instance)
     struct worker *preferred = control_worker(change->c, instance->preferred_worker);
     mem_replace(&instance->preferred_worker, NULL);
     instance_reassign(change, instance, preferred);
-    standby_after_update(change, instance, &standby, source);
+    release_0_2_restore_standby(change, instance, &standby, source);
 }
 
 /* True if the instance is about to start again after a failover, worker restart or move. */
@@ -79,6 +79,7 @@ void rollout_postpone(struct change *change, struct instance *instance)
 {
     if (instance_previous_program(instance) == NULL) return;
     update_add_previous(change->c, instance);
+    if (instance->current.program == NULL) standby_end(change, instance, NULL, false);
     update_pin_current_program(change, instance);
     update_unpin_program(instance);
     instance->program = program_copy_of(program_view_of(&instance->previous.items[0]));

@@ -187,7 +187,7 @@ static bool may_probe(const struct search *s)
     uint64_t stuck_ms = s->planner->in->policy->stuck_ms;
     const struct standby *standby = &s->instance->standby;
     if (standby->worker != NULL && !standby->is_in_sync) return false; /* A probe would cancel the initial sync. */
-    return !instance_standby_has_previous(s->instance) ||
+    return !instance_standby_is_outdated(s->instance) ||
            planner_is_past(s->planner, s->instance->rolled_at_ms + stuck_ms * 2 / 3, 2 * stuck_ms);
 }
 

@@ -26,6 +26,8 @@
 #define CONTROL_FORMAT_QUEUES_INPUTS 9u
 /* From this format on, a quarantine for crashes pauses the instance instead of stopping it. */
 #define CONTROL_FORMAT_PAUSES_IN_QUARANTINE 9u
+/* From this format on, an in-sync standby stays through an update on the same worker. */
+#define CONTROL_FORMAT_EDITS_IN_PLACE 9u
 
 static inline bool control_format_is_obsolete(uint32_t format)
 {

@@ -123,10 +123,15 @@ bool instance_target_report_is_new(const struct instance *instance, const struct
             (standby == instance->target.epoch && instance->handover == HANDOVER_PREPARING));
 }
 
-bool instance_standby_has_previous(const struct instance *instance)
+bool instance_standby_is_outdated(const struct instance *instance)
 {
-    return instance->standby.worker != NULL && instance->standby.epoch < instance->current.epoch &&
-           instance->previous.count > 0;
+    return instance->standby.worker != NULL && instance->standby.epoch < instance->current.epoch;
+}
+
+uint64_t instance_standby_link(const struct instance *instance)
+{
+    bool is_confirmed = instance->standby.worker == NULL || instance->standby.is_in_sync;
+    return is_confirmed ? instance->copies.standby.epoch : instance->standby.epoch;
 }
 
 bool instance_session_record_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
@@ -161,8 +166,9 @@ bool instance_standby_report_is_new(const struct instance *instance, const struc
         return standby_lost != 0 && standby_lost == instance->copies.standby.epoch &&
                copy_role_is(&instance->copies.primary, worker->id) && instance_desired_epoch(instance, worker) == epoch;
     bool is_from_primary = instance->current.worker == worker && instance->current.epoch == epoch;
-    return is_from_primary && (standby_lost == instance->standby.epoch ||
-                               (standby == instance->standby.epoch && !instance->standby.is_in_sync));
+    bool is_awaited = !instance->standby.is_in_sync || instance_standby_is_outdated(instance);
+    uint64_t link = instance_standby_link(instance);
+    return is_from_primary && (standby_lost == link || (standby == link && is_awaited));
 }
 
 static bool has_another_worker(const struct control *c, const struct worker *excluded)

@@ -189,8 +189,6 @@ const struct assignment *instance_next(const struct instance *instance)
 
 struct program_view instance_program_at(const struct instance *instance, uint64_t epoch)
 {
-    if (epoch == instance->standby.epoch && instance_standby_has_previous(instance))
-        return program_view_of(&instance->previous.items[0]);
     bool is_previous = instance->current.program != NULL && epoch == instance->current.epoch;
     return is_previous ? program_view_of(instance->current.program) : instance_program(instance);
 }

@@ -593,8 +593,10 @@ bool instance_standby_report_is_new(const struct instance *instance, const struc
 /* True if COMMAND_WORKER_SILENT would have an effect. This requires the worker to host a standby, or a primary with an
  * in-sync standby, for an instance that is not being moved or updated. */
 bool worker_is_in_standby_pair(const struct worker *worker);
-/* True if an update is pending and the standby still replicates the previous program. */
-bool instance_standby_has_previous(const struct instance *instance);
+/* True if an update is pending, and the standby's epoch still has the previous program. */
+bool instance_standby_is_outdated(const struct instance *instance);
+/* Returns the epoch by which the primary knows its standby, or 0. A renewal changes standby.epoch, but not this one. */
+uint64_t instance_standby_link(const struct instance *instance);
 /* True if the instance is stateful and therefore needs a standby. */
 bool instance_is_stateful(const struct instance *instance);
 /* Returns the reason why a stateful instance has no standby. Returns NULL if it has one or needs none. */

@@ -367,7 +367,7 @@ def test_lost_position_stops_the_source_until_the_loss_is_accepted(scene, log, d
     scene.send(30)
     getattr(log, damage)(scene.name)
     scene.send(6)
-    scene.update(scene.source() + ".where(seq > -1)" + rule)  # Discards the prefetched records.
+    scene.reconnect()
     scene.act("resume")
     condition = scene.wait_condition("position_lost")
     assert cause in condition["cause"] and "on_data_loss" in condition["fix"]

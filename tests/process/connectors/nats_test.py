@@ -116,10 +116,10 @@ def test_retention_that_overtakes_a_connected_reader_is_detected(scene):
 
 
 def pause_with_backlog(scene, subjects):
-    """The update starts a source that prefetches nothing."""
+    """A source that connects during a pause prefetches nothing."""
     scene.deploy_program(f'stream Out = Reading.from(log, topic: "{scene.name}.{subjects}")' + COUNTER)
     scene.act("pause")
-    scene.update(f'stream Out = Reading.from(log, topic: "{scene.name}.{subjects}").where(true)' + COUNTER)
+    scene.reconnect()
     records = [(1, "other")] * 5 + [(0, "a"), *[(0, "b")] * 3, (1, "other"), (0, "c")]
     scene.log.produce(scene.name, [Record(b'{"seq": %d}' % n, *at) for n, at in enumerate(records)])
     scene.wait_lag(11 if subjects == ">" else 5)

@@ -170,8 +170,6 @@ def test_pipeline_moves_while_it_drains_a_removed_broker():
         bridge.to_target = lambda data: b"" if data[0] == 0x40 else data  # Without PUBACKs, the drain cannot finish.
         bridge.open()
         assert sink.wait_distinct(5)
-        primary.process.wait_line("broker sessions of an earlier version are still draining")
-        wait_until(lambda: cluster.api().get("events?kind=standby_failed").json["events"])
         assert cluster.api().post("pipelines/g/p/migrate", {"target_worker_id": other.id}).status == 202
         wait_until(lambda: placement_of(cluster)[0] == other.id)
         bridge.cut()

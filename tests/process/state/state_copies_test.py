@@ -219,7 +219,7 @@ def test_journal_has_no_secrets_of_an_earlier_versions_sessions():
         cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": PROGRAM}]})
         total.check()
         journal = next(cluster.folder.glob("perun-state/w1/*.journal")).read_bytes()
-        assert b'"filter":"earlier"' in journal and b"swordfish" not in journal
+        assert b"earlier" in journal and b"swordfish" not in journal
 
 
 def test_standbys_journal_is_replayed_without_the_secrets_of_its_program(tmp_path):

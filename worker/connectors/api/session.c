@@ -38,6 +38,26 @@ void source_session_retire_filters(struct source_session *session)
     free(filters);
 }
 
+static bool filters_equal(const struct connection_filter *a, const struct connection_filter *b)
+{
+    return strcmp(a->filter, b->filter) == 0 && a->delivery == b->delivery && a->skips_stored == b->skips_stored &&
+           a->shard == b->shard && a->shards == b->shards && a->start_ms == b->start_ms;
+}
+
+bool source_session_has_same_filters(const struct source_session *a, const struct source_session *b)
+{
+    bool is_same = a->filters_count == b->filters_count;
+    for (uint32_t i = 0; is_same && i < a->filters_count; i++) is_same = filters_equal(&a->filters[i], &b->filters[i]);
+    return is_same;
+}
+
+bool source_session_is_shared(const struct source_session *session)
+{
+    for (uint32_t i = 0; i < session->filters_count; i++)
+        if (session->filters[i].topic_at > 0) return true;
+    return false;
+}
+
 void source_session_free(struct source_session *session)
 {
     for (uint32_t i = 0; i < session->filters_count; i++) free(session->filters[i].filter);

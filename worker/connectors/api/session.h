@@ -38,6 +38,8 @@ void source_session_add_filter(struct source_session *session, struct connection
 void source_session_add_previous_filter(struct source_session *session, const char *filter);
 void source_session_mark_subscribed(struct source_session *session); /* Sets was_subscribed of all filters. */
 void source_session_retire_filters(struct source_session *session); /* Marks all current filters for unsubscription. */
+bool source_session_has_same_filters(const struct source_session *a, const struct source_session *b);
+bool source_session_is_shared(const struct source_session *session); /* True if it has a shared subscription. */
 void source_session_free(struct source_session *session);
 
 struct session_request {

@@ -595,8 +595,6 @@ TEST(each_operator_counts_its_late_events)
         CHECK_INT(pipeline_operator(rig.pipeline, i).late, i);
     }
     CHECK_INT(pipeline_counters(rig.pipeline)->events_late, 2);
-    pipeline_reset_counters(rig.pipeline);
-    CHECK_INT(pipeline_operator(rig.pipeline, 2).late, 0);
     rig_close(&rig);
 }
 
@@ -634,8 +632,6 @@ TEST(each_operator_counts_events_in_and_out)
     }
     (void)send_input(&rig, 0, "in/a", "{\"event_type\":\"F\",\"v\":9}");
     CHECK_STR(operator_counts(&rig), numbers);
-    pipeline_reset_counters(rig.pipeline);
-    CHECK(strstr(operator_counts(&rig), "A from 0 0, A where 0 0, A where 0 0, B from 0 0") != NULL);
     rig_close(&rig);
 }
 

@@ -71,15 +71,27 @@ static struct program *compile(const struct rig *rig, bool is_edited)
 /* Replaces the pipeline with one that runs `program` on the same state. Returns true if it reports a reset. */
 static bool restart(struct rig *rig, const struct program *program)
 {
-    OWNED(bytes_buffer) state = {0};
-    OWNED(text_builder) reason = {0};
+    OWNED(bytes_buffer) state = {0}, loaded = {0}, taken = {0};
+    OWNED(text_builder) reason = {0}, taken_reason = {0};
     OWNED(diag_list) why = {0};
-    if (rig->pipeline != NULL) pipeline_write_state(rig->pipeline, &state);
-    pipeline_free(rig->pipeline);
+    struct pipeline *before = rig->pipeline;
     struct pipeline_options options = {.on_output = on_output, .self = rig};
     INVARIANT(pipeline_create(&rig->pipeline, program, &options, &why) == 0);
-    if (state.length > 0 && pipeline_read_state(rig->pipeline, bytes_buffer_view(&state), &reason) != 0)
-        text_append_cstr(&rig->output, " (the snapshot was rejected)");
+    if (before == NULL) return false;
+    /* Taking the state directly must have the same result as loading a snapshot. */
+    struct pipeline *restored = pipeline_create_like(rig->pipeline);
+    pipeline_write_state(before, &state);
+    if (pipeline_read_state(restored, bytes_buffer_view(&state), &reason) != 0 ||
+        pipeline_take_state(rig->pipeline, before, &taken_reason) != 0)
+        text_append_cstr(&rig->output, " (the state was rejected)");
+    pipeline_write_state(restored, &loaded);
+    pipeline_write_state(rig->pipeline, &taken);
+    if (loaded.length != taken.length || memcmp(loaded.data, taken.data, taken.length) != 0 ||
+        pipeline_memory_bytes(restored) != pipeline_memory_bytes(rig->pipeline) ||
+        !text_equal(text_builder_view(&reason), text_builder_view(&taken_reason)))
+        text_append_cstr(&rig->output, " (the taken state differs)");
+    pipeline_free(restored);
+    pipeline_free(before);
     return reason.length > 0;
 }
 

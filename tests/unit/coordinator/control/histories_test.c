@@ -37,7 +37,7 @@ struct last_run { /* The program that a pipeline last ran and is expected to kee
     bool is_unplaceable; /* True if no other worker could run the program when the last plan started. */
 };
 struct standby_model { /* The most recent standby of a pipeline. */
-    uint64_t epoch;
+    uint64_t epoch, link; /* See instance_standby_link. */
     const char *worker, *source; /* Worker ids of the standby and the primary. */
     uint64_t incarnation, source_incarnation;
     bool is_in_sync; /* True if the primary reported the standby as in sync and has not continued without it. */
@@ -113,6 +113,8 @@ static void check_assignment(void *arg, const struct instance *instance, uint64_
 {
     struct history *h = arg;
     char key[64];
+    /* An outdated standby never runs under its epoch. */
+    if (epoch == instance->standby.epoch && instance_standby_is_outdated(instance)) return;
     uint64_t hash = hash_of(h, instance_program_at(instance, epoch)), *assigned;
     (void)snprintf(key, sizeof key, "%s %" PRIu64, instance->pipeline_id, epoch);
     assigned = map_get_cstr(&h->assigned, key);
@@ -329,7 +331,7 @@ static bool missed_takeover(const struct history *h, const struct instance *inst
                             const struct standby_model *standby_model)
 {
     /* A later command of the same plan may have given the promoted standby a new epoch. */
-    if (!standby_model->is_in_sync || instance->copies.primary.epoch == standby_model->epoch) return false;
+    if (!standby_model->is_in_sync || instance->copies.primary.epoch == standby_model->link) return false;
     const struct worker *worker = control_worker(h->world.control, standby_model->worker),
                         *source = control_worker(h->world.control, standby_model->source);
     bool is_source_gone = worker_is_lost(source) || source->incarnation != standby_model->source_incarnation;
@@ -343,6 +345,8 @@ static void check_standby(struct history *h, const struct instance *instance)
     const struct standby *standby = &instance->standby;
     const struct assignment *now = connecting(instance);
     const char *violation = NULL;
+    if (standby->worker != NULL && instance_standby_link(instance) == standby_model->link)
+        standby_model->epoch = standby->epoch;
     bool took_over = now != NULL && standby_model->epoch != 0 && now->epoch == standby_model->epoch;
     bool is_same_process = took_over && strcmp(now->worker->id, standby_model->worker) == 0 &&
                            now->worker->incarnation == standby_model->incarnation;
@@ -357,6 +361,7 @@ static void check_standby(struct history *h, const struct instance *instance)
     if (is_over) standby_model->is_in_sync = false; /* The primary continues without this standby. */
     if (standby->worker != NULL && standby->epoch != standby_model->epoch)
         *standby_model = (struct standby_model){.epoch = standby->epoch,
+                                                .link = standby->epoch,
                                                 .worker = id_of(standby->worker),
                                                 .incarnation = standby->worker->incarnation,
                                                 .source = id_of(instance->current.worker),
@@ -377,9 +382,9 @@ static void report_standby_status(struct history *h, const struct instance *inst
                        instance->group->name, instance->name, (unsigned)standby_model->epoch,
                        is_lost ? "is lost" : "is in sync");
     standby_model->is_in_sync = !is_lost;
-    if (!is_lost) note_complete(h, instance, standby_model->epoch);
+    if (!is_lost) note_complete(h, instance, standby_model->link);
     (void)!world_report_stateful(&h->world, standby_model->source, instance, instance->current.epoch,
-                                 is_lost ? 0 : standby_model->epoch, is_lost ? standby_model->epoch : 0);
+                                 is_lost ? 0 : standby_model->link, is_lost ? standby_model->link : 0);
 }
 
 static void check(struct history *h)
@@ -429,7 +434,10 @@ static void report_running(struct history *h, const struct instance *instance, c
     }
     if (instance_report_changes_state(instance, worker, (struct report_view){.epoch = epoch, .state = RUN_RUNNING}))
         note_running(h, instance, worker, epoch);
-    if (strcmp(instance_program_at(instance, epoch).pipeline->source, "s0") == 0)
+    bool has_state = strcmp(instance_program_at(instance, epoch).pipeline->source, "s0") != 0;
+    if (has_state && worker == instance->current.worker && instance_standby_is_outdated(instance) && epoch % 4 != 0)
+        (void)!world_report_edit(&h->world, instance);
+    if (!has_state)
         (void)!world_report(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, RUN_RUNNING);
     else
         (void)!world_report_stateful(&h->world, worker->id, instance, epoch, 0,
@@ -445,7 +453,7 @@ static void report_waiting(struct history *h, const struct instance *instance, c
     /* The last program has either lost its broker or been replaced by the prepared program. */
     if (program == last_run->program || program == last_run->prepared) last_run->program = 0;
     /* A worker replaces the previous program only after that program's standby was removed. */
-    bool has_standby = instance_standby_has_previous(instance) && worker == instance->current.worker;
+    bool has_standby = instance_standby_is_outdated(instance) && worker == instance->current.worker;
     if (has_standby || (last_run->program != 0 && is_process_of(last_run, worker)))
         (void)!world_report_update_waiting(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch,
                                            "away");
@@ -547,6 +555,13 @@ static void report_standby(struct history *h, struct rng *r)
     if (instance == NULL) return;
     if (instance_awaits_copy(instance) || instance_is_target_copying(instance)) {
         report_target_status(h, instance, rng_below(r, 3) == 0);
+        return;
+    }
+    if (instance_standby_is_outdated(instance) && !worker_is_lost(instance->current.worker) && rng_below(r, 2) == 0) {
+        text_append_format(&h->trace, "%s edits %s/%s\n", instance->current.worker->id, instance->group->name,
+                           instance->name);
+        last_run_of(h, instance)->program = 0;
+        (void)!world_report_edit(&h->world, instance);
         return;
     }
     if (rng_below(r, 2) == 0) {

@@ -143,7 +143,7 @@ TEST(masking_keeps_what_identifies_a_session)
     session_list_append_masked(&masked,
                                "0a\n-0b{\"connectors\":[{\"name\":\"mq\",\"type\":\"mqtt\",\"params\":"
                                "{\"host\":\"h\",\"password\":\"hunter2\"}}],\"inputs\":[]}\n",
-                               NULL);
+                               text_append);
     CHECK_STR(text_builder_cstr(&masked), "0a\n-0b{\"connectors\":[{\"name\":\"mq\",\"type\":\"mqtt\",\"params\":"
                                           "{\"host\":\"h\",\"password\":\"xxx\"}}],\"inputs\":[]}\n");
 }

@@ -304,7 +304,6 @@ static void setup_updating(struct world *w)
     CHECK_INT(world_put(w, "{'name':'g','pipelines':[{'name':'p0','source':'t'}]}", NULL), 0);
     CHECK_INT(world_report_update_waiting(w, "w1", "g", "p0", 3, "away"), 0);
     CHECK_STR(world_show(w, "p0"), "p0 Deploying w1@3+w2@2");
-    CHECK(strcmp(instance_program_at(world_instance(w, "p0"), 2).pipeline->source, "t") != 0);
 }
 
 TEST(standby_takes_over_with_the_previous_program_during_a_waiting_update)
@@ -313,11 +312,41 @@ TEST(standby_takes_over_with_the_previous_program_during_a_waiting_update)
     setup_updating(&w);
     world_close(&w, "w1");
     CHECK_INT(world_run(&w), 1);
-    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@3>w2@2");
-    CHECK(strcmp(instance_program_at(world_instance(&w, "p0"), 2).pipeline->source, "t") != 0);
-    CHECK_INT(world_report_stateful(&w, "w2", world_instance(&w, "p0"), 2, 0, 0), 0);
-    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w2@4");
+    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@3>w2@4");
+    CHECK(strcmp(instance_program_at(world_instance(&w, "p0"), 4).pipeline->source, "t") != 0);
+    CHECK_INT(world_instance(&w, "p0")->copies.primary.epoch, 2);
+    CHECK_INT(world_report_stateful(&w, "w2", world_instance(&w, "p0"), 4, 0, 0), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w2@5");
+    CHECK_STR(instance_program_at(world_instance(&w, "p0"), 5).pipeline->source, "t");
+    teardown(&w);
+}
+
+TEST(standby_takes_over_with_the_new_program_once_its_primary_may_edit)
+{
+    struct world w;
+    setup_updating(&w);
+    CHECK_INT(world_report_edit(&w, world_instance(&w, "p0")), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3+w2@4");
+    world_close(&w, "w1");
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@3>w2@4");
     CHECK_STR(instance_program_at(world_instance(&w, "p0"), 4).pipeline->source, "t");
+    CHECK_INT(world_instance(&w, "p0")->copies.primary.epoch, 2);
+    teardown(&w);
+}
+
+TEST(renewed_standby_stays_through_a_rollback_and_is_lost_under_its_first_epoch)
+{
+    struct world w;
+    setup_updating(&w);
+    CHECK_INT(world_report_edit(&w, world_instance(&w, "p0")), 0);
+    CHECK_INT(world_report(&w, "w1", "g", "p0", 3, RUN_FAILED), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@5+w2@4");
+    CHECK_INT(world_report_edit(&w, world_instance(&w, "p0")), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@5+w2@6");
+    CHECK_INT(world_report_primary(&w, "p0", 0, 2), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@5");
     teardown(&w);
 }
 
@@ -332,7 +361,7 @@ TEST(waiting_update_with_a_standby_probes_another_worker_only_near_its_timeout)
     teardown(&w);
 }
 
-TEST(completed_update_removes_the_old_standby)
+TEST(update_that_restarts_the_pipeline_removes_the_old_standby)
 {
     struct world w;
     setup_updating(&w);

@@ -310,6 +310,16 @@ int world_report_stateful(struct world *w, const char *worker, const struct inst
     return world_apply(w, cmd);
 }
 
+int world_report_edit(struct world *w, const struct instance *instance)
+{
+    struct command *cmd = world_command(w, COMMAND_REPORTED);
+    struct command_report *report =
+        one_report(cmd, instance->current.worker->id, instance->pipeline_id, instance->current.epoch, RUN_STARTING);
+    report->is_previous_running = true;
+    report->standby = instance_standby_link(instance);
+    return world_apply(w, cmd);
+}
+
 int world_report_primary(struct world *w, const char *name, uint64_t standby, uint64_t standby_lost)
 {
     const struct instance *instance = world_instance(w, name);

@@ -92,3 +92,5 @@ const char *world_show(struct world *w, const char *name);
 bool world_survives_snapshot(const struct world *w);
 /* Returns the types of the history events that the last command added, separated by spaces. */
 const char *world_events(struct world *w);
+/* Reports that the current worker is ready to edit its feed, and keeps its standby. */
+int world_report_edit(struct world *w, const struct instance *instance);

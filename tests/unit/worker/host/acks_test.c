@@ -20,8 +20,9 @@ TEST(ack_waits_for_its_output_unless_the_sink_orders_them)
                                          .sink = &(struct sink_ops){.flush = flush, .orders_acks = orders_acks}};
         struct channel_data data = {.connection = &(struct connection){0}, .published = 1, .published_for = 1};
         struct channel channel = {.class = &class, .data = &data};
-        struct instance instance = {
-            .channels = &channel, .channels_count = 1, .data = &(struct instance_data){.cause = 1}};
+        struct instance instance = {.channels = (struct channel *[]){&channel},
+                                    .channels_count = 1,
+                                    .data = &(struct instance_data){.cause = 1}};
         channel.instance = &instance;
         acks = 0;
         channel_acknowledge(&channel, 7);
@@ -40,7 +41,8 @@ TEST(inputs_without_an_ack_share_a_record_that_waits_for_all_their_outputs)
                                      .sink = &(struct sink_ops){.flush = flush}};
     struct channel_data data = {.connection = &(struct connection){0}, .published = 1, .published_for = 1};
     struct channel channel = {.class = &class, .data = &data};
-    struct instance instance = {.channels = &channel, .channels_count = 1, .data = &(struct instance_data){.cause = 1}};
+    struct instance instance = {
+        .channels = (struct channel *[]){&channel}, .channels_count = 1, .data = &(struct instance_data){.cause = 1}};
     channel.instance = &instance;
     channel_acknowledge(&channel, ACK_NONE);
     size_t record_bytes = data.waiting_acks.length;

@@ -60,7 +60,7 @@ static int replicate(struct instance *standby, struct input_record record, uint6
 }
 static bool read_output(const struct instance *instance, uint64_t index, struct connection_publication *out)
 {
-    struct queue *records = &channel_queue(&instance->channels[0])->records;
+    struct queue *records = &channel_queue(instance->channels[0])->records;
     struct queue_record record;
     return index < records->count && queue_read(records, index, &record) == 0 &&
            pending_output_read(&record.content, NULL, out);

@@ -1,10 +1,13 @@
-/* One traversal of the assignment both writes and reads, which keeps the two directions consistent. */
-#include "worker/host/copy_program.h"
+/* One traversal both writes and reads, which keeps the two directions consistent. */
+#include "worker/runtime/copy_program.h"
 
 #include "common/base/map.h"
+#include "common/base/mem.h"
 #include "common/base/url.h"
 #include "common/catalog/connector_params.h"
 #include "common/catalog/session_list.h"
+#include "worker/connectors/registry.h"
+#include "worker/runtime/runtime.h"
 
 #define NO_STRING UINT32_MAX
 
@@ -161,29 +164,13 @@ static void code_assignment(struct codec *c, struct run_assignment *a)
     if (c->out == NULL && programs_count > 0) read_release_0_2_programs(c, a, programs_count);
 }
 
-/* A replay cannot recognize its own record without the secrets, so that record is reduced to its layout. */
-static void append_sessions(struct text_builder *out, const char *list, const char *own_line)
-{
-    OWNED(text_builder) others = {0};
-    struct session_record own = session_list_first(own_line), record;
-    struct text rest = text_of(list);
-    struct text last = session_list_first(list).description;
-    if (last.length == 0 || text_equal(last, own.description)) {
-        session_list_append(&others, (struct session_record){.layout = own.layout});
-        (void)session_list_next(&rest, &record);
-    }
-    while (session_list_next(&rest, &record))
-        if (!text_equal(record.description, own.description)) session_list_append(&others, record);
-    session_list_append_masked(out, text_builder_cstr(&others), NULL);
-}
-
 void copy_program_write(struct bytes_buffer *out, const struct run_assignment *assignment, const char *session_record)
 {
     OWNED(arena) arena = {0};
     OWNED(text_builder) sessions = {0};
     struct codec codec = {.out = out, .arena = &arena};
     struct run_assignment copy = *assignment;
-    if (session_record != NULL) append_sessions(&sessions, assignment->sessions, session_record);
+    session_list_append(&sessions, (struct session_record){.layout = session_list_first(session_record).layout});
     copy.sessions = session_record == NULL ? NULL : text_builder_cstr(&sessions);
     code_assignment(&codec, &copy);
     map_free(&codec.secrets);
@@ -195,4 +182,127 @@ bool copy_program_read(struct run_assignment *out, struct arena *arena, struct b
     *out = (struct run_assignment){0};
     code_assignment(&codec, out);
     return !codec.has_failed;
+}
+
+/* ---- What the primary has inherited. A standby could not derive it without the secrets and the live sessions. ---- */
+
+struct retired_channel {
+    const char *type, *client, *name, *session_id;
+    uint32_t address;
+    uint32_t queue; /* PROGRAM_NONE unless the channel is a sink. */
+};
+
+struct removed_queue {
+    const char *connector;
+    uint32_t successor;
+};
+
+struct inheritance {
+    const struct removed_queue *queues;
+    uint32_t queues_count;
+    const struct retired_channel *channels;
+    uint32_t channels_count;
+};
+
+static void code_inheritance(struct codec *c, struct inheritance *all)
+{
+    struct removed_queue *queues = code_array(c, all->queues, &all->queues_count, sizeof *queues);
+    for (struct removed_queue *queue = queues; queue < queues + all->queues_count; queue++) {
+        code_string(c, &queue->connector);
+        code_bytes(c, &queue->successor, sizeof queue->successor);
+    }
+    struct retired_channel *channels = code_array(c, all->channels, &all->channels_count, sizeof *channels);
+    for (struct retired_channel *channel = channels; channel < channels + all->channels_count; channel++) {
+        code_string(c, &channel->type);
+        code_optional(c, &channel->client);
+        code_string(c, &channel->name);
+        code_string(c, &channel->session_id);
+        code_bytes(c, &channel->address, sizeof channel->address);
+        code_bytes(c, &channel->queue, sizeof channel->queue);
+    }
+    all->queues = queues;
+    all->channels = channels;
+}
+
+static struct inheritance inheritance_of(const struct instance *instance, struct arena *arena)
+{
+    const struct output_queues *all = &instance->data->queues;
+    uint32_t own = all->channels_count;
+    struct removed_queue *queues = arena_zalloc(arena, all->count * sizeof *queues + 1);
+    struct retired_channel *channels = arena_zalloc(arena, instance->channels_count * sizeof *channels + 1);
+    for (uint32_t i = own; i < all->count; i++)
+        queues[i - own] = (struct removed_queue){all->items[i].connector, all->items[i].successor};
+    for (uint32_t i = own; i < instance->channels_count; i++) {
+        const struct channel *from = instance->channels[i];
+        channels[i - own] = (struct retired_channel){.type = from->class->type,
+                                                     .client = from->class->client,
+                                                     .name = from->name,
+                                                     .session_id = from->data->session.id,
+                                                     .address = from->data->session.address,
+                                                     .queue = from->is_sink ? from->data->retired_queue : PROGRAM_NONE};
+    }
+    return (struct inheritance){queues, all->count - own, channels, instance->channels_count - own};
+}
+
+void copy_program_store(const struct instance *instance)
+{
+    OWNED(arena) arena = {0};
+    struct codec codec = {.out = &instance->replication->copy.program, .arena = &arena};
+    struct inheritance inheritance = inheritance_of(instance, &arena);
+    codec.out->length = 0;
+    bytes_buffer_append(codec.out, instance->assignment.data, instance->assignment.length);
+    code_inheritance(&codec, &inheritance);
+    pipeline_write_routes(instance->pipeline, codec.out);
+}
+
+static bool add_queue(struct instance *instance, const struct removed_queue *from, uint32_t queues_count)
+{
+    if (output_queue_find(instance, text_of(from->connector)) != NULL) return false;
+    output_queue_named(instance, text_of(from->connector))->successor = from->successor;
+    return from->successor == PROGRAM_NONE || from->successor < queues_count;
+}
+
+static bool add_channel(struct instance *instance, const struct retired_channel *from)
+{
+    const struct connection_class *class = connector_class_find(text_of(from->type), from->client);
+    if (class == NULL || (from->queue != PROGRAM_NONE && from->queue >= instance->data->queues.count)) return false;
+    struct channel *channel = channel_add(instance, class, (struct connector_params){0}, text_of(from->name));
+    channel->is_retired = true;
+    channel->is_sink = from->queue != PROGRAM_NONE;
+    channel->data->retired_queue = from->queue;
+    channel->data->session.id = mem_strdup(from->session_id);
+    channel->data->session.address = from->address;
+    return true;
+}
+
+static bool read_inheritance(struct instance *instance, struct codec *c)
+{
+    struct inheritance all = {0};
+    code_inheritance(c, &all);
+    uint32_t queues_count = instance->data->queues.count + all.queues_count;
+    bool is_valid = !c->has_failed;
+    for (uint32_t i = 0; is_valid && i < all.queues_count; i++)
+        is_valid = add_queue(instance, &all.queues[i], queues_count);
+    for (uint32_t i = 0; is_valid && i < all.channels_count; i++) is_valid = add_channel(instance, &all.channels[i]);
+    instance_set_origins(instance);
+    return is_valid && pipeline_read_routes(instance->pipeline, &c->in);
+}
+
+int copy_program_build(struct instance **out, struct instance_spec environment, struct bytes program,
+                       struct text_builder *why)
+{
+    OWNED(arena) arena = {0};
+    struct run_assignment assignment = {0};
+    struct codec codec = {.in = program, .arena = &arena};
+    code_assignment(&codec, &assignment);
+    if (!codec.has_failed && assignment.source != NULL) {
+        environment.spec = &assignment;
+        environment.is_replay = true;
+        if (codec.in.length == 0) return instance_create_inheriting(out, &environment, why);
+        int rc = instance_create(out, &environment, why);
+        if (rc != 0 || read_inheritance(*out, &codec)) return rc;
+        instance_free(*out);
+    }
+    text_append_cstr(why, "the program of the log is malformed, or needs a connector that this worker lacks");
+    return ERR_PROTOCOL;
 }

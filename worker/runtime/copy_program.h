@@ -1,0 +1,19 @@
+/* Encodes the program of a log, from which a standby or a journal replay builds its instance. The encoding consists of
+ * the assignment, followed by the retired channels and the routes that the primary has inherited from earlier versions.
+ * Release 0.2 stored only the assignment. */
+#pragma once
+
+#include "common/base/arena.h"
+#include "worker/runtime/instance.h"
+
+/* Appends the fields that determine the engine and the channels. Secret parameters are replaced by placeholders,
+ * because a replay does not connect. `session_record` is instance.sessions, or NULL if there is no program. */
+void copy_program_write(struct bytes_buffer *out, const struct run_assignment *assignment, const char *session_record);
+/* Decodes the assignment. Returns false if the bytes are malformed. *out points into `arena`. */
+bool copy_program_read(struct run_assignment *out, struct arena *arena, struct bytes in);
+/* Sets the program of the instance's log from instance.assignment. Call after the last instance_inherit. */
+void copy_program_store(const struct instance *instance);
+/* Builds an instance that can apply the records of a log with this program, but cannot connect. `environment` supplies
+ * everything but the assignment. The errors are those of instance_create, and ERR_PROTOCOL. */
+MUST_CHECK int copy_program_build(struct instance **out, struct instance_spec environment, struct bytes program,
+                                  struct text_builder *why);
