@@ -122,7 +122,7 @@ parameters:
     description: Include payloads and field values. Enabled by default for the operator and admin roles.
   pipeline:
     schema: string
-    description: Name of a pipeline instance, such as `px`, or `px#0` for a replica.
+    description: Name of a pipeline, such as `px`. Routes that concern one replica take `px#0`.
   rate:
     schema: Count
     description: Maximum number of inputs or outputs to show per second.
@@ -247,13 +247,13 @@ coordinator:
     responses: {200: [Group, Plan]}
     errors: [group_not_found, version_not_found, superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl]
   group_pause:
-    summary: Pause a pipeline group and keep its state
+    summary: Pause a group or one of its pipelines, and keep its state
     responses: {200: Group}
-    errors: [group_not_found]
+    errors: [group_not_found, pipeline_not_found]
   group_resume:
-    summary: Resume a paused pipeline group
+    summary: Resume a paused group or pipeline
     responses: {200: Group}
-    errors: [group_not_found]
+    errors: [group_not_found, pipeline_not_found, group_paused]
   group_reset_state:
     summary: Discard the operator state of a group or one of its pipelines
     responses: {200: Group}
@@ -765,6 +765,7 @@ schemas:
       target_worker_id: [string, "null"]
       error: [string, "null"]
       has_state: boolean
+      paused: boolean
       states_lost: integer
       health: PipelineHealth
       conditions: {items: Condition}
@@ -898,6 +899,7 @@ schemas:
       status: {enum: instance_status}
       epoch: integer
       error: [string, "null"]
+      paused: boolean
       standby: [Standby, "null"]
       health: PipelineHealth
       conditions: {items: Condition}

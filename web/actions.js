@@ -62,48 +62,52 @@ async function remove(path, name, destination) {
   if (location.hash === screen) location.hash = destination;
 }
 
+// Each operation applies to one pipeline, or to the whole group if `pipeline` is empty.
+const nameOf = (group, pipeline) => (pipeline ? `${group}/${pipeline}` : group);
+const post = (route, group, pipeline) =>
+  send('POST', `/pipeline-groups/${segments(group)}/${route}${pipeline ? `?pipeline=${segments(pipeline)}` : ''}`);
+
 const OPERATIONS = {
-  async pause(path, group) {
-    const { status, notes = [] } = await send('POST', `${path}/pause`);
-    const outcome = status === 'paused' ? `Paused ${group}` : `Pausing ${group}. Its workers have not confirmed yet`;
+  async pause(group, pipeline) {
+    const { status, notes = [] } = await post('pause', group, pipeline),
+      name = nameOf(group, pipeline),
+      outcome = status === 'deploying' ? `Pausing ${name}. Its workers have not confirmed yet` : `Paused ${name}`;
     notify('held', [outcome, ...notes].map(note => capitalized(note).replace(/\.?$/, '.')).join(' '));
   },
-  resume: path => send('POST', `${path}/resume`),
-  async delete(path, group) {
-    const effect = html`<p class="why">This stops ${plural(countPipelines(group), 'pipeline')}, and discards the state
-      and version history. It cannot be undone.</p>`;
-    if (await confirm(`Delete ${group}?`, effect, 'Delete')) await remove(path, group, '#/pipelines');
+  resume: (group, pipeline) => post('resume', group, pipeline),
+  async delete(group, pipeline) {
+    const name = nameOf(group, pipeline),
+      effect = pipeline
+        ? `This stops the pipeline and discards its state. The other pipelines of ${group} keep running.`
+        : `This stops ${plural(countPipelines(group), 'pipeline')}, and discards the state and version history. It cannot be undone.`;
+    if (!(await confirm(`Delete ${name}?`, html`<p class="why">${effect}</p>`, 'Delete'))) return;
+    if (pipeline) await remove(`/pipelines/${segments(group, pipeline)}`, name, link('g', group));
+    else await remove(`/pipeline-groups/${segments(group)}`, name, '#/pipelines');
   },
 };
 
-async function deletePipeline(group, pipeline) {
-  const name = `${group}/${pipeline}`,
-    effect = html`<p class="why">This stops the pipeline and discards its state. The other pipelines of ${group} keep
-      running.</p>`;
-  if (await confirm(`Delete ${name}?`, effect, 'Delete'))
-    await remove(`/pipelines/${segments(group, pipeline)}`, name, link('g', group));
+function button(operation, group, pipeline = '') {
+  const suffix = !pipeline && countPipelines(group) > 1 ? ' group' : '';
+  return html`<button type="button" class="button" data-operation="${operation}" data-group="${group}"
+    data-pipeline="${pipeline}">${capitalized(operation)}${suffix}</button>`;
 }
-
-// The only pipeline of a group is deleted with its group.
-export const deleteButton = (group, pipeline) =>
-  countPipelines(group) > 1
-    ? html`<button type="button" class="button" data-operation="delete" data-group="${group}"
-      data-pipeline="${pipeline}">Delete</button>`
-    : '';
 
 export function groupButtons(group) {
-  const [first] = pipelinesOf(group),
-    suffix = countPipelines(group) > 1 ? ' group' : '';
-  const button = operation => html`<button type="button" class="button" data-operation="${operation}"
-    data-group="${group}">${capitalized(operation)}${suffix}</button>`;
-  return first ? [first.isPaused ? 'resume' : 'pause', 'delete'].map(button) : '';
+  const [first] = pipelinesOf(group);
+  return first ? [button(first.isGroupPaused ? 'resume' : 'pause', group), button('delete', group)] : '';
 }
 
-// Handles a click on a button from groupButtons() or deleteButton().
+// The only pipeline of a group is paused and deleted with its group.
+export function pipelineButtons({ group, base, isPaused, isGroupPaused }) {
+  const own = countPipelines(group) > 1 ? base : '';
+  const toggle = isPaused ? button('resume', group, isGroupPaused ? '' : base) : button('pause', group, own);
+  return [toggle, button('delete', group, own)];
+}
+
+// Handles a click on a button from groupButtons() or pipelineButtons().
 export function operate({ dataset: { operation, group, pipeline } }) {
-  attempt(`${operation} ${pipeline || group}`, async () => {
-    if (pipeline) await deletePipeline(group, pipeline);
-    else await OPERATIONS[operation](`/pipeline-groups/${segments(group)}`, group);
+  attempt(`${operation} ${nameOf(group, pipeline)}`, async () => {
+    await OPERATIONS[operation](group, pipeline);
     await refresh();
   });
 }

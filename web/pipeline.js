@@ -5,7 +5,7 @@ import { get, send } from './api.js';
 import { highlight } from './vpl.js';
 import { describeEvent, activities, describeActivity } from './activity.js';
 import { mount as trace, stoppedButton } from './trace.js';
-import { deleteButton, groupButtons } from './actions.js';
+import { pipelineButtons } from './actions.js';
 import { conditionList } from './conditions.js';
 import { mountResults } from './results.js';
 import { mountState } from './state.js';
@@ -68,7 +68,7 @@ function head(p, { base, version, refused }) {
         <select class="button" id="target" aria-label="Move to another worker">
         <option value="">Move to …</option>${others.map(w => html`<option>${w.id}</option>`)}</select>
         <a class="button"
-        href="${link('deploy', p.group, base)}">Edit</a>${deleteButton(p.group, base)}${groupButtons(p.group)}</span></div>
+        href="${link('deploy', p.group, base)}">Edit</a>${pipelineButtons(p)}</span></div>
     <p class="facts"><span><b>${rate(p.inRate)}</b>/s in</span><span><b>${rate(p.outRate)}</b>/s out</span>
       <span><b>${count(p.in || 0)}</b> in, <b>${count(p.out || 0)}</b> out since starting on this worker</span>
       ${

@@ -103,9 +103,10 @@ const loadLists = latestOnly(
           group: g.group_name,
           path,
           base: baseOf(p.name),
-          isPaused: g.paused,
+          isPaused: p.paused,
+          isGroupPaused: g.paused,
           error: problemOf(p),
-          state: displayState(p, g.paused),
+          state: displayState(p),
         };
       }),
     );
@@ -133,9 +134,9 @@ const STATES = {
   Deploying: 'wait',
   Stopped: 'no',
 };
-function displayState(p, isPaused) {
+function displayState(p) {
   if (p.health !== 'healthy') return p.health;
-  return isPaused ? 'held' : STATES[p.status] || 'wait';
+  return p.paused ? 'held' : STATES[p.status] || 'wait';
 }
 export const baseOf = name => name.replace(/#\d+$/, ''); // Strips the replica suffix, so "px#1" becomes "px".
 export const replicas = (group, base) => state.pipelines.filter(p => p.group === group && p.base === base);

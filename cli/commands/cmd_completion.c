@@ -31,7 +31,7 @@ static const char functions[] =
     "2:reset-state | 2:export) choices=$(_perun_names "
     "groups) ;;\n"
     "    2:drain) choices=$(_perun_names workers) ;;\n"
-    "    3:trace | 3:tail | 3:state | 3:why | 3:migrate | 3:release) choices=$(_perun_names pipelines \"$second\") ;;\n"
+    "    3:trace | 3:tail | 3:state | 3:why | 3:migrate | 3:release | 3:pause | 3:resume | 3:reset-state) choices=$(_perun_names pipelines \"$second\") ;;\n"
     "    3:describe | 3:delete) choices=$(_perun_names \"$second\")\n"
     "        [ \"$second\" != pipeline ] || choices=$(perun get pipelines 2>/dev/null | awk 'NR > 1 { print $1 \"/\" "
     "$2 }') ;;\n"

@@ -4,6 +4,8 @@
 #include "cli/client/client.h"
 #include "cli/client/confirm.h"
 
+#define SUBJECT_USAGE "expected a group, and optionally one of its pipelines"
+
 struct reset_options {
     struct client_options client;
     bool is_confirmed;
@@ -16,6 +18,20 @@ struct operation {
     const char *done; /* Describes the result. */
     const char *pipeline; /* NULL for the whole group. */
 };
+
+/* Resuming a group does not resume the pipelines that were paused on their own. */
+static void append_remaining_pauses(struct text_builder *out, const struct json *group)
+{
+    struct text last = {0};
+    for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p)) {
+        const char *instance = json_text_or(p, "pipeline_name", "");
+        struct text name = text_slice(instance, strcspn(instance, "#"));
+        if (!json_bool_or(p, "paused", false) || text_equal(name, last)) continue;
+        text_append_format(out, "  pipeline %.*s stays paused; run 'perun resume %s %.*s'\n", TEXT_ARGS(name),
+                           json_text_or(group, "name", ""), TEXT_ARGS(name));
+        last = name;
+    }
+}
 
 static int perform(struct client *client, const char *group, struct operation operation)
 {
@@ -36,23 +52,30 @@ static int perform(struct client *client, const char *group, struct operation op
     exit_code = client_wait_for_group(client, group, &response);
     if (exit_code != EXIT_OK) return exit_code;
     bool is_pending = strcmp(json_text_or(response.json, "status", ""), "deploying") == 0;
-    if (client_is_json_output(client))
+    if (strcmp(operation.route, "resume") == 0 && operation.pipeline == NULL)
+        append_remaining_pauses(&notes, response.json);
+    if (client_is_json_output(client)) {
         client_print_body(&response);
-    else
-        printf("group %s: %s%s\n%s", group, operation.done, is_pending ? ", not yet confirmed by all workers" : "",
+    } else {
+        if (operation.pipeline == NULL)
+            printf("group %s", group);
+        else
+            printf("pipeline %s/%s", group, operation.pipeline);
+        printf(": %s%s\n%s", operation.done, is_pending ? ", not yet confirmed by all workers" : "",
                text_builder_cstr(&notes));
+    }
     fflush(stdout);
     return client->options->wait == 0 ? EXIT_OK : client_group_exit_code(group, &response);
 }
 
-static int pause_group(struct client *client, char *const *arguments)
+static int pause_subject(struct client *client, char *const *arguments)
 {
-    return perform(client, arguments[0], (struct operation){.route = "pause", .done = "paused"});
+    return perform(client, arguments[0], (struct operation){"pause", "paused", arguments[1]});
 }
 
-static int resume_group(struct client *client, char *const *arguments)
+static int resume_subject(struct client *client, char *const *arguments)
 {
-    return perform(client, arguments[0], (struct operation){.route = "resume", .done = "resumed"});
+    return perform(client, arguments[0], (struct operation){"resume", "resumed", arguments[1]});
 }
 
 static int reset_state(struct client *client, char *const *arguments)
@@ -67,7 +90,7 @@ static int reset_state(struct client *client, char *const *arguments)
         }
     }
     return perform(client, group,
-                   (struct operation){.route = "reset-state", .done = "state reset", .pipeline = pipeline});
+                   (struct operation){"reset-state", "state reset", pipeline});
 }
 
 static int discard_queue(struct client *client, char *const *arguments)
@@ -109,14 +132,14 @@ static int discard_queue(struct client *client, char *const *arguments)
 int cmd_pause(int argc, char **argv)
 {
     static const struct client_command command = {
-        .name = "pause", .arguments_count = 1, .usage = "expected the name of a group", .execute = pause_group};
+        .name = "pause", .arguments_count = 2, .optional_count = 1, .usage = SUBJECT_USAGE, .execute = pause_subject};
     return client_run(&command, &(struct client_options){0}, argc, argv);
 }
 
 int cmd_resume(int argc, char **argv)
 {
     static const struct client_command command = {
-        .name = "resume", .arguments_count = 1, .usage = "expected the name of a group", .execute = resume_group};
+        .name = "resume", .arguments_count = 2, .optional_count = 1, .usage = SUBJECT_USAGE, .execute = resume_subject};
     return client_run(&command, &(struct client_options){0}, argc, argv);
 }
 
@@ -127,7 +150,7 @@ int cmd_reset_state(int argc, char **argv)
                                                   .rows_count = ARRAY_COUNT(reset_rows),
                                                   .arguments_count = 2,
                                                   .optional_count = 1,
-                                                  .usage = "expected a group, and optionally one of its pipelines",
+                                                  .usage = SUBJECT_USAGE,
                                                   .execute = reset_state};
     return client_run(&command, &(struct reset_options){0}, argc, argv);
 }

@@ -118,6 +118,8 @@ static const struct sentence {
     {"placement_failed", "", "failed"},
     {"placement_quarantined", "", "was quarantined"},
     {"placement_released", "", "was released from quarantine"},
+    {"placement_paused", "", "was paused"},
+    {"placement_resumed", "", "was resumed"},
     {"session_lost", "", "may have lost inputs"},
     {"state_lost", "", "lost its state"},
     {"state_reset", "", "had its state reset on request"},

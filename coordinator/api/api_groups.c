@@ -297,6 +297,7 @@ static const char *drain_obstacle(const struct control *control, const struct gr
                                   const struct spec_pipeline *pipeline)
 {
     if (group->paused_at_ms != 0) return "the group is paused. Resume it first";
+    if (text_list_has(&group->paused_pipelines, pipeline->name)) return "it is paused. Resume it first";
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
         struct instance_health health;

@@ -1,4 +1,5 @@
-/* Handlers that pause, resume and reset a pipeline group. Each waits until the workers have applied the change. */
+/* Handlers that pause, resume and reset a group or one of its pipelines. Each waits until the workers have applied the
+ * change. */
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
@@ -9,6 +10,22 @@ struct operation {
     uint64_t wait_ms;
     const char *notes; /* A JSON array for the response to a pause, otherwise NULL. */
 };
+
+/* Returns the group, or NULL after an error response. Sets *pipeline to the name in ?pipeline=, or to NULL. */
+static const struct group *find_subject(struct request *req, const char **pipeline)
+{
+    const struct group *group = api_group(req);
+    struct text name;
+    *pipeline = NULL;
+    if (group == NULL || !http_request_query(req->received, "pipeline", &name)) return group;
+    const struct spec_pipeline *found = spec_pipeline_find(group->spec, name);
+    if (found == NULL) {
+        request_fail(req, 404, "pipeline_not_found", "Group '%s' has no pipeline '%.*s'", group->name, TEXT_ARGS(name));
+        return NULL;
+    }
+    *pipeline = found->name;
+    return group;
+}
 
 /* ---- Describing the messages that queue up during a pause ---- */
 
@@ -45,13 +62,15 @@ static void respond_notes(struct request *req)
 {
     OWNED(arena) arena = {0};
     const struct control *control = backend_control(req->backend);
-    const struct group *group = api_group(req);
+    const char *selected;
+    const struct group *group = find_subject(req, &selected);
     if (group == NULL) return;
     struct vpl_options options = compile_options(control, &arena);
     struct json_writer *w = request_json(req);
     json_begin_array(w);
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
+        if (selected != NULL && strcmp(pipeline->name, selected) != 0) continue;
         OWNED(diag_list) ignored = {0};
         struct program *program = NULL;
         options.bundle = spec_bundle(&pipeline->files, &arena);
@@ -103,21 +122,23 @@ static void on_applied(struct request *req, uint64_t index, int result)
         request_fail_refused(req, result);
 }
 
-/* Returns the group, or NULL after an error response. */
-static const struct group *begin(struct request *req, const char *notes)
+/* See find_subject. */
+static const struct group *begin(struct request *req, const char *notes, const char **pipeline)
 {
     struct operation *operation = request_state(req, sizeof *operation);
     operation->notes = notes;
-    return api_body_fields(req, "") && api_query_wait(req, &operation->wait_ms) ? api_group(req) : NULL;
+    return api_body_fields(req, "") && api_query_wait(req, &operation->wait_ms) ? find_subject(req, pipeline) : NULL;
 }
 
 static void set_paused(struct request *req, bool is_paused, const char *notes)
 {
-    const struct group *group = begin(req, notes);
-    if (group == NULL) return;
+    const char *pipeline;
+    const struct group *group = begin(req, notes, &pipeline);
+    if (group == NULL || (pipeline != NULL && !is_paused && api_unpaused_group(req) == NULL)) return;
     struct command *command = request_command(req, COMMAND_GROUP_PAUSED);
     command->group_paused.id = command_text(command, text_of(group->id));
     command->group_paused.is_paused = is_paused;
+    if (pipeline != NULL) command->group_paused.pipeline = command_text(command, text_of(pipeline));
     request_propose(req, command, on_applied);
 }
 
@@ -138,22 +159,16 @@ void api_group_resume(struct request *req)
 
 void api_group_reset_state(struct request *req)
 {
-    struct text pipeline;
-    const struct group *group = begin(req, NULL);
+    const char *pipeline;
+    const struct group *group = begin(req, NULL, &pipeline);
     if (group == NULL) return;
     if (req->key.subject != NULL) {
         on_applied(req, 0, 0);
         return;
     }
-    bool has_pipeline = http_request_query(req->received, "pipeline", &pipeline);
-    if (has_pipeline && spec_pipeline_find(group->spec, pipeline) == NULL) {
-        request_fail(req, 404, "pipeline_not_found", "Group '%s' has no pipeline '%.*s'", group->name,
-                     TEXT_ARGS(pipeline));
-        return;
-    }
     struct command *command = request_command(req, COMMAND_STATE_RESET);
     command->state_reset.id = command_text(command, text_of(group->id));
-    if (has_pipeline) command->state_reset.pipeline = command_text(command, pipeline);
+    if (pipeline != NULL) command->state_reset.pipeline = command_text(command, text_of(pipeline));
     request_claim(req, command, group->id);
     request_propose(req, command, on_applied);
 }

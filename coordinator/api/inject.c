@@ -80,6 +80,7 @@ const struct worker *inject_runner(const struct instance *instance)
 const char *inject_obstacle(const struct instance *instance)
 {
     if (instance != NULL && instance_is_quarantined(instance)) return "it is quarantined; update it, or release it";
+    if (instance != NULL && instance_is_pause_requested(instance)) return "it is paused; resume it first";
     return inject_runner(instance) == NULL ? "no running instance" : NULL;
 }
 

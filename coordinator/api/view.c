@@ -174,6 +174,7 @@ void view_placement(struct json_writer *w, const struct control *control, const 
     json_field_time(w, "since", instance->since_ms);
     json_field_cstr(w, "target_worker_id", instance->target.worker == NULL ? NULL : instance->target.worker->id);
     json_field_cstr(w, "error", view_reason(instance));
+    json_field_bool(w, "paused", instance_is_pause_requested(instance));
     json_field_bool(w, "has_state", instance->has_state);
     json_field_u64(w, "states_lost", instance->states_lost);
     put_health(w, control, instance);
@@ -367,6 +368,7 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
         json_field_cstr(w, "status", instance_status_name(instance_shown_status(instance)));
         json_field_u64(w, "epoch", instance->current.epoch);
         json_field_cstr(w, "error", view_reason(instance));
+        json_field_bool(w, "paused", instance_is_pause_requested(instance));
         put_health(w, control, instance);
         put_standby(w, control, instance);
         json_end_object(w);

@@ -212,7 +212,7 @@ class Campaign:
             if silence_s < 3:
                 continue
             group = self.get(f"{pipeline.path}?consistency=strong")
-            if not group or group["paused"] or group["health"] != "healthy":
+            if not group or any(p["paused"] for p in group["placements"]) or group["health"] != "healthy":
                 pipeline.explain_silence()
             else:
                 assert silence_s <= DETECTION_S, f"{pipeline.name} stalls without a condition: {group['placements']}"
@@ -269,8 +269,10 @@ class Campaign:
         return (group["rollout"] or {}).get("state") == "rolling" and f"{pipeline.name}: {group['rollout']}"
 
     def pause_problem(self, pipeline):
-        status = (self.get(f"{pipeline.path}?consistency=strong") or {}).get("status")
-        return status != "paused" and f"{pipeline.name} is {status} instead of paused"
+        group = self.get(f"{pipeline.path}?consistency=strong") or {}
+        status = group.get("status")
+        is_paused = status in ("paused", "running") and all(placement["paused"] for placement in group["placements"])
+        return not is_paused and f"{pipeline.name} is {status} instead of paused"
 
     def reset_problem(self):
         """Fails on any reset that no edit explains."""

@@ -277,18 +277,29 @@ def interrupted_reshard(test, random):
     yield from reshard(test, random, disturb_handover)
 
 
+def request_pause(test, random, pipeline):
+    """Pauses the pipeline or its group. Returns a step that resumes it."""
+    query = random.choice(["wait=0", "wait=0&pipeline=p"])
+    test.note(f"pause {pipeline.name} with {query}")
+    yield from test.call("POST", f"{pipeline.path}/pause?{query}")
+
+    def resume():
+        test.note(f"resume {pipeline.name}")
+        pipeline.oracle.paused_after = None
+        yield from test.call("POST", f"{pipeline.path}/resume?{query}")
+
+    return resume()
+
+
 def pause_group(test, random):
     """Pauses a pipeline. No input that is published after the pause is confirmed may be processed before the resume."""
     pipeline = random.choice(test.pipelines)
-    test.note(f"pause the group {pipeline.name}")
-    yield from test.call("POST", f"{pipeline.path}/pause?wait=0")
+    resume = yield from request_pause(test, random, pipeline)
     if random.random() < 0.7:
         yield from test.wait(lambda: test.pause_problem(pipeline))
         pipeline.oracle.paused_after = pipeline.oracle.inputs
     yield outage_s(random)
-    test.note(f"resume the group {pipeline.name}")
-    pipeline.oracle.paused_after = None
-    yield from test.call("POST", f"{pipeline.path}/resume?wait=0")
+    yield from resume
 
 
 def disturb_backlog(test, random, find_problem, counts=(1, 2, 3), extra=()):
@@ -350,16 +361,13 @@ def slow_sink(test, random):
 def long_pause(test, random):
     """Keeps a pipeline paused, with its inputs on disk, during other actions."""
     pipeline = random.choice(test.pipelines)
-    test.note(f"pause the group {pipeline.name}")
-    yield from test.call("POST", f"{pipeline.path}/pause?wait=0")
+    resume = yield from request_pause(test, random, pipeline)
     yield from test.wait(lambda: test.pause_problem(pipeline))
     pipeline.oracle.paused_after = pipeline.oracle.inputs
     pipeline.publish(BACKLOG)
     yield random.uniform(0, 2)
     yield from disturb_backlog(test, random, test.node_problem)
-    test.note(f"resume the group {pipeline.name}")
-    pipeline.oracle.paused_after = None
-    yield from test.call("POST", f"{pipeline.path}/resume?wait=0")
+    yield from resume
     yield from disturb_catching_up(test, random)
 
 

@@ -180,6 +180,26 @@ static void add_version(struct put *put)
     store_outlines(group, &version->outlines, &put->cmd->outlines);
 }
 
+static bool belongs_to(const struct instance *instance, const char *pipeline) /* NULL means any pipeline. */
+{
+    return pipeline == NULL || strcmp(instance_spec(instance)->name, pipeline) == 0;
+}
+
+static bool has_instance_of(const struct group *group, const char *pipeline)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (belongs_to(group->instances.items[i], pipeline)) return true;
+    return false;
+}
+
+/* A new pipeline must not inherit the pause of a deleted one with its name. */
+static void forget_deleted_pauses(struct group *group)
+{
+    struct text_list *paused = &group->paused_pipelines;
+    for (uint32_t i = paused->count; i-- > 0;)
+        if (!has_instance_of(group, paused->items[i])) text_list_remove(paused, paused->items[i]);
+}
+
 static void take_spec(struct put *put)
 {
     struct group *group = put->group;
@@ -261,10 +281,12 @@ static enum history_kind kind_of(const struct put *put, bool is_update)
 static void execute(struct put *put)
 {
     bool is_update = put->group != NULL;
-    if (is_update)
+    if (is_update) {
+        forget_deleted_pauses(put->group);
         rollout_pin_changed(put->group, put->spec, put->connectors);
-    else
+    } else {
         create_group(put);
+    }
     add_version(put);
     take_spec(put);
     put->group->instances.count = put->cmd->placements.count;
@@ -303,19 +325,40 @@ int apply_group_deleted(struct change *change, const struct command_group_delete
 
 /* ---- Pausing and resetting ---- */
 
+/* Both functions return false if nothing changes. */
+static bool set_group_paused(struct change *change, struct group *group, bool is_paused)
+{
+    if (is_paused == (group->paused_at_ms != 0)) return false;
+    group->paused_at_ms = is_paused ? change->cmd->at_ms : 0;
+    add_event(change, is_paused ? HISTORY_GROUP_PAUSED : HISTORY_GROUP_RESUMED, group);
+    return true;
+}
+
+static bool set_pipeline_paused(struct change *change, struct group *group, const char *pipeline, bool is_paused)
+{
+    if (is_paused == text_list_has(&group->paused_pipelines, pipeline)) return false;
+    (is_paused ? text_list_add : text_list_remove)(&group->paused_pipelines, pipeline);
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (belongs_to(group->instances.items[i], pipeline))
+            history_add_instance(change, is_paused ? HISTORY_PLACEMENT_PAUSED : HISTORY_PLACEMENT_RESUMED,
+                                 group->instances.items[i], "");
+    return true;
+}
+
 int apply_group_paused(struct change *change, const struct command_group_paused *cmd)
 {
     struct group *group = cmd->id == NULL ? NULL : map_get_cstr(&change->c->groups, cmd->id);
-    if (group == NULL) return ERR_NOT_FOUND;
-    if (cmd->is_paused == (group->paused_at_ms != 0)) return 0;
-    group->paused_at_ms = cmd->is_paused ? change->cmd->at_ms : 0;
-    add_event(change, cmd->is_paused ? HISTORY_GROUP_PAUSED : HISTORY_GROUP_RESUMED, group);
+    if (group == NULL || (cmd->pipeline != NULL && !has_instance_of(group, cmd->pipeline))) return ERR_NOT_FOUND;
+    bool has_changed = cmd->pipeline == NULL ? set_group_paused(change, group, cmd->is_paused)
+                                             : set_pipeline_paused(change, group, cmd->pipeline, cmd->is_paused);
+    if (!has_changed) return 0;
     group_mark_desired_changed(change, group);
     /* A direct pipeline restarts with an input backlog, which a worker creates only when it builds the pipeline. */
     for (uint32_t i = 0;
          cmd->is_paused && change->c->format >= CONTROL_FORMAT_QUEUES_INPUTS && i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
-        if (!instance->is_stateful && instance_runs_undisturbed(instance) && instance->roll == ROLL_NONE)
+        if (belongs_to(instance, cmd->pipeline) && !instance->is_stateful && instance_runs_undisturbed(instance) &&
+            instance->roll == ROLL_NONE)
             instance_reassign(change, instance, NULL);
     }
     if (!cmd->is_paused && group->rollout.state != ROLLOUT_ROLLING) rescale_advance(change, group);
@@ -324,8 +367,7 @@ int apply_group_paused(struct change *change, const struct command_group_paused 
 
 static bool is_selected(const struct instance *instance, const struct command_state_reset *cmd)
 {
-    return (cmd->pipeline == NULL || strcmp(instance_spec(instance)->name, cmd->pipeline) == 0) &&
-           !instance_is_draining(instance);
+    return belongs_to(instance, cmd->pipeline) && !instance_is_draining(instance);
 }
 
 /* An aborted move or update would continue at an old epoch, and a successor would import state again. */

@@ -225,6 +225,29 @@ int fields_read(const struct json *object, const struct fields *fields, void *ba
 
 /* ---- Freeing and copying (heap) ---- */
 
+bool text_list_has(const struct text_list *list, const char *text)
+{
+    for (uint32_t i = 0; i < list->count; i++)
+        if (strcmp(list->items[i], text) == 0) return true;
+    return false;
+}
+
+void text_list_add(struct text_list *list, const char *text)
+{
+    list->items = mem_realloc_array(list->items, list->count + 1, sizeof *list->items);
+    list->items[list->count++] = mem_strdup(text);
+}
+
+void text_list_remove(struct text_list *list, const char *text)
+{
+    for (uint32_t i = 0; i < list->count; i++) {
+        if (strcmp(list->items[i], text) != 0) continue;
+        free(list->items[i]);
+        list->items[i] = list->items[--list->count];
+        return;
+    }
+}
+
 void text_list_free(struct text_list *list)
 {
     for (uint32_t i = 0; i < list->count; i++) free(list->items[i]);

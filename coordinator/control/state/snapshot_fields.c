@@ -190,6 +190,7 @@ const struct fields *group_fields(void)
         {"rollout_error", FIELD_TEXT, offsetof(self, rollout.error), NULL, NULL},
         JSON_FIELD(diagnostics),
         U64_FIELD(paused_at_ms),
+        {"paused_pipelines", FIELD_TEXTS, offsetof(self, paused_pipelines), NULL, NULL},
         U64_FIELD(created_at_ms),
         U64_FIELD(updated_at_ms),
     };

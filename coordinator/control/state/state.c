@@ -143,6 +143,12 @@ bool worker_has_capacity(const struct worker *worker)
 
 /* ---- Groups and instances ---- */
 
+bool instance_is_pause_requested(const struct instance *instance)
+{
+    const struct group *group = instance->group;
+    return group->paused_at_ms != 0 || text_list_has(&group->paused_pipelines, instance_spec(instance)->name);
+}
+
 /* An instance that waits for a connector can confirm a pause too, because an outage is a common reason to pause. */
 static bool is_pause_confirmed(const struct group *group)
 {
@@ -167,7 +173,7 @@ enum group_status group_status(const struct group *group)
     if (counts[INSTANCE_RUNNING] < group->instances.count)
         return counts[INSTANCE_RUNNING] > 0 ? GROUP_PARTIALLY_RUNNING : GROUP_FAILED;
     for (uint32_t i = 0; i < group->instances.count; i++)
-        if (group->instances.items[i]->is_paused) return GROUP_DEPLOYING;
+        if (group->instances.items[i]->is_paused != instance_must_pause(group->instances.items[i])) return GROUP_DEPLOYING;
     return group->paused_at_ms != 0 ? GROUP_DEPLOYING : GROUP_RUNNING;
 }
 

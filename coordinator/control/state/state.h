@@ -348,6 +348,7 @@ struct group {
     struct rollout_base *base; /* NULL unless a rollout is in progress. */
     char *diagnostics; /* Serialized JSON array, or NULL. */
     uint64_t paused_at_ms; /* 0 unless the group is paused. */
+    struct text_list paused_pipelines; /* The names of the pipelines that are paused on their own. */
     uint64_t created_at_ms;
     uint64_t updated_at_ms;
     /* In spec order, then by replica number. Instances that are being removed come last. */
@@ -494,10 +495,12 @@ static inline bool instance_is_quarantined(const struct instance *instance)
 {
     return instance->quarantine.reason != NULL || instance->status == INSTANCE_QUARANTINED;
 }
-/* True if the instance's engine must not run, because of a pause of its group or a quarantine. */
+/* True if a user has paused the instance's group or its pipeline. */
+bool instance_is_pause_requested(const struct instance *instance);
+/* True if the instance's engine must not run, because of a pause or a quarantine. */
 static inline bool instance_must_pause(const struct instance *instance)
 {
-    return instance->group->paused_at_ms != 0 || instance->quarantine.reason != NULL;
+    return instance_is_pause_requested(instance) || instance->quarantine.reason != NULL;
 }
 /* True if the instance's worker ran out of memory and the instance has not run for QUARANTINE_CLEAR_MS since. */
 bool instance_is_suspect(const struct instance *instance, uint64_t now_ms);

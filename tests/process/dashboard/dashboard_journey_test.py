@@ -320,7 +320,16 @@ def test_a_new_rule_joins_the_group_that_reads_its_topics_and_is_deleted_alone(s
     page.click("#go a")
     assert sources() == {"hot": first, "power": second}
 
-    page.click("[data-pipeline=power]")
+    def paused():
+        return [p["pipeline_name"] for p in site.api().get("pipeline-groups/g").json["placements"] if p["paused"]]
+
+    page.click("[data-operation=pause]")
+    page.wait_text("Paused g/power", "#toast")
+    assert paused() == ["power"]
+    page.click("[data-operation=resume]")
+    wait_until(lambda: not paused(), 60, "the resume")
+    page.wait_text("healthy", ".state")
+    page.click("[data-operation=delete]")
     page.wait_text("The other pipelines of g keep running", "dialog[open]")
     page.click("#sure")
     page.wait_text("1 of 1", ".state")

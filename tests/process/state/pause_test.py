@@ -245,7 +245,7 @@ def test_a_reset_clears_one_pipeline_once_and_loses_no_input(rig):
     assert results.wait_distinct(20, topic="out/fives")
     assert "pass --yes" in perun(cluster, "reset-state", "g").stderr
     assert "has no pipeline 'q'" in perun(cluster, "reset-state", "g", "q", "--yes").stderr
-    assert run(cluster, "reset-state", "g", "p", "--yes") == "group g: state reset\n"
+    assert run(cluster, "reset-state", "g", "p", "--yes") == "pipeline g/p: state reset\n"
     assert results.wait_distinct(source.sent + 20, topic="out/fives")
     restart(cluster, cluster.workers, lambda process: process.kill())
     source.stop()
@@ -270,3 +270,40 @@ def test_a_reset_applies_to_workers_that_are_down(rig):
     run(cluster, "resume", "g")
     assert results.wait_distinct(20)
     assert results.results["out/fives"] == sums(0, 10) + sums(10, 20)
+
+
+def test_one_pipeline_is_paused_while_its_neighbour_runs(rig):
+    cluster, source, results = rig
+    copy = INPUT + 'stream Copy = In.to(mq, topic: "copy")\n'
+    copies = Sink(cluster.broker.port, ["copy"], client_id="copies")
+    deploy(cluster, p=SUMS, neighbour=copy)
+    wait_in_sync(cluster)
+    epoch = cluster.api().get("pipelines/g/neighbour").json["epoch"]
+    output = run(cluster, "pause", "g", "p")
+    assert output.startswith("pipeline g/p: paused\n  pipeline p,") and "neighbour" not in output, output
+    assert cluster.api().get("pipelines/g/neighbour").json["epoch"] == epoch
+    assert [line.split()[1] for line in run(cluster, "get", "pipelines").splitlines() if "Paused" in line] == ["p"]
+    assert "it is paused" in cluster.api().post("pipeline-groups/g/inject", {"event_type": "E"}).json["error"]
+
+    run(cluster, "pause", "g")
+    assert cluster.api().post("pipeline-groups/g/resume?pipeline=p").json["code"] == "group_paused"
+    assert "pipeline p stays paused; run 'perun resume g p'" in run(cluster, "resume", "g")
+    source.publish(1500)  # More than the broker's queue.
+    assert copies.wait_distinct(1500)
+    restart(cluster, cluster.coordinators + cluster.workers, lambda process: process.terminate())
+    assert deploy(cluster, p=SUMS + "# edited", neighbour=copy) == "running"
+    assert results.distinct() == 0
+    assert run(cluster, "resume", "g", "p") == "pipeline g/p: resumed\n"
+    assert results.wait_distinct(1500)
+    copies.close()
+
+
+def test_pause_ends_with_its_pipeline(rig):
+    cluster, source, results = rig
+    deploy(cluster, p=SUMS, neighbour=INPUT)
+    run(cluster, "pause", "g", "p")
+    assert cluster.api().post("pipeline-groups/g/pause?pipeline=typo").json["code"] == "pipeline_not_found"
+    run(cluster, "delete", "pipeline", "g/p", "--discard-backlog")
+    assert deploy(cluster, p=SUMS, neighbour=INPUT) == "running"
+    source.publish(5)
+    assert results.wait_distinct(5)
