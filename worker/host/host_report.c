@@ -218,6 +218,11 @@ void host_on_report(struct thread_task *task)
     case REPORT_CONDITION_CLEARED: host_on_condition(slot->host, report); break;
     case REPORT_BACKLOGS: on_backlogs(report); break;
     case REPORT_CONVERTING: report->instance->status.is_converting = true; break;
+    case REPORT_STALLED:
+    case REPORT_UNSTALLED:
+        report->instance->status.is_stalled = report->kind == REPORT_STALLED;
+        slot_refresh_state(slot);
+        break;
     case REPORT_CONVERTED: on_converted(slot, report); break;
     case REPORT_REPLACED: slot_on_replaced(slot); break;
     case REPORT_CLOSED: on_closed(slot, report->instance); break;

@@ -152,6 +152,11 @@ void slot_refresh_state(struct pipeline_slot *slot)
         return;
     if (slot->restore.phase == RESTORE_DECLINED) return;
     if (instance->status.is_converting) state = RUN_STARTING;
+    /* A failure makes the standby take over. Without one, this copy is the only complete one and must stay. */
+    if (instance->status.is_stalled && slot->standby != 0) {
+        state = RUN_FAILED;
+        error = "the journal cannot be written";
+    }
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = instance->channels[i];
         enum run_state candidate = channel_state(slot->host, channel);

@@ -115,13 +115,20 @@ static void cancel_background_work(struct journal *j)
     j->sync = NULL;
     (void)uv_timer_stop(&j->timer);
 }
+static void set_stalled(struct replication *replication, bool is_stalled)
+{
+    bool was_stalled = replication->is_journal_stalled;
+    replication->is_journal_stalled = is_stalled;
+    if ((is_stalled || was_stalled) && replication->standby == NULL) replication_notify(replication, PRIMARY_STALL_STATUS);
+}
 static void set_file(struct journal *j, struct journal_file *file)
 {
     journal_file_free(j->file);
     j->file = file;
     if (file == NULL) return;
     j->replication->journal_errno = 0;
-    j->replication->is_journal_stalled = j->is_marked = false;
+    j->is_marked = false;
+    set_stalled(j->replication, false);
     if (file->obsolete.length > 0) schedule_tick(j);
 }
 static bool mark_incomplete(const struct journal *j)
@@ -136,7 +143,7 @@ static void abandon(struct journal *j)
     record_failure(replication);
     cancel_background_work(j);
     j->is_marked = j->is_marked || mark_incomplete(j);
-    replication->is_journal_stalled = !j->is_marked;
+    set_stalled(replication, !j->is_marked);
     errno = replication->journal_errno;
     log_failure(replication, j->is_marked ? "the write is retried every minute"
                                           : "the pipeline stalls until the journal is written or marked as incomplete");

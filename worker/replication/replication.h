@@ -19,6 +19,7 @@ enum replication_status {
     PRIMARY_ACKED, /* The standby acknowledged records. */
     PRIMARY_RETRYING, /* The link failed before the standby was in sync. */
     PRIMARY_LOST, /* The link to an in-sync standby failed. */
+    PRIMARY_STALL_STATUS, /* A journal write has begun, prolonged or ended a stall. See is_journal_stalled. */
     TARGET_IN_SYNC, /* The target of a move has caught up and may take over. */
     TARGET_LOST, /* The link to the target failed while it was in sync, or too often before. */
     STANDBY_STARTED, /* A new log begins. Discard the outputs of the previous one. */

@@ -201,7 +201,7 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
     const struct instance_data *data = instance->data;
     const char *cause = NULL;
     if (instance->replication->is_journal_stalled)
-        cause = "the journal can be neither written nor marked as incomplete; repair the disk or drain the worker";
+        cause = "the journal can be neither written nor marked as incomplete; repair the disk or add a worker";
     else if (data->loads.is_active)
         cause = "lookup tables are loading";
     else if (data->is_frozen)

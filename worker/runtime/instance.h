@@ -121,6 +121,7 @@ struct instance_status { /* Control loop only. */
     bool is_paused; /* As last reported by the data thread. */
     bool is_draining; /* A drain was requested. */
     bool is_converting; /* See REPORT_CONVERTING. */
+    bool is_stalled; /* See REPORT_STALLED. */
     bool is_replaced; /* See REPORT_REPLACED. */
     bool is_sink_down; /* See slot_is_sink_down. */
     struct backlog_list backlogs; /* As of the last health check. */

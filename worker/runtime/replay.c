@@ -218,6 +218,9 @@ static void on_status(void *self, enum replication_status status)
     case STANDBY_BATCH_END:
         if (instance != NULL) pipeline_batch_end(instance->pipeline);
         return;
+    case PRIMARY_STALL_STATUS:
+        instance_report_kind(instance, feed->replication.is_journal_stalled ? REPORT_STALLED : REPORT_UNSTALLED);
+        return;
     case PRIMARY_IN_SYNC: takeover_on_in_sync(instance, primary_standby_epoch(instance->replication)); return;
     case TARGET_IN_SYNC: takeover_on_in_sync(instance, primary_target_epoch(instance->replication)); return;
     case PRIMARY_LOST: takeover_on_lost(instance, primary_standby_epoch(instance->replication)); break;

@@ -28,6 +28,8 @@ enum report_kind {
     REPORT_INPUT_WAITING, /* The first input has arrived while the input gate is closed. */
     REPORT_PAUSED, /* instance_pause has taken effect. */
     REPORT_RESUMED, /* instance_resume has taken effect. */
+    REPORT_STALLED, /* The journal can be neither written nor marked as incomplete. */
+    REPORT_UNSTALLED,
     /* `condition` appeared or changed. `number` is its count. `text` has the cause and the fix, one per line. */
     REPORT_CONDITION,
     REPORT_CONDITION_CLEARED, /* Sets `condition` and `number`. */

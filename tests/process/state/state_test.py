@@ -292,12 +292,13 @@ def limit_file_size(worker, limit):
     resource.prlimit(worker.process.pid, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
 
 
-@pytest.mark.parametrize("remedy", ["repair", "restart", "update", "drain"])
+@pytest.mark.parametrize("remedy", ["repair", "restart", "update", "another worker"])
 def test_unwritable_journal_stalls_only_its_pipeline_and_loses_nothing(remedy):
     exact = PROGRAM.replace(")\n", ", qos: 2)\n")
-    with Cluster(coordinators=1, workers=2 if remedy == "drain" else 1) as cluster:
+    with Cluster(coordinators=1, workers=2) as cluster:
+        worker, spare = cluster.workers
+        spare.process.terminate()
         deploy(cluster, exact)
-        worker = pair(cluster)[0] if remedy == "drain" else cluster.workers[0]
         direct = 'stream S = SensorReading.from(mq, topic: "in/0").emit(seq).to(mq, topic: "direct")'
         cluster.deploy("other", {"p": {"source": direct, "worker_affinity": worker.id}})
         results = Results(cluster.broker.port, qos=2)
@@ -320,14 +321,26 @@ def test_unwritable_journal_stalls_only_its_pipeline_and_loses_nothing(remedy):
         assert results.distinct() == 2
         if remedy in ("repair", "update"):
             limit_file_size(worker, resource.RLIM_INFINITY)
-        elif remedy == "drain":
-            drain(cluster)
+        elif remedy == "another worker":
+            spare.start()
         else:
             worker.kill()
             worker.start()
         assert results.wait_distinct(10, 90)
         expected = finish(source.publish(7), results)
         assert differences(results.results, expected) == [] and cluster.events_of("state_lost") == []
+
+
+def test_standby_takes_over_from_a_primary_with_an_unwritable_journal():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        deploy(cluster, PROGRAM.replace(")\n", ", qos: 2)\n"))
+        primary, standby = pair(cluster)
+        results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"]).publish(13)
+        assert results.wait_distinct(2)
+        limit_file_size(primary, 0)
+        assert differences(results.results, finish(source.publish(47), results)) == []
+        assert placement_of(cluster)[0] == standby.id and cluster.events_of("state_lost") == []
+        assert primary.api.get("/livez").status == 200
 
 
 def test_standby_with_an_unwritable_journal_is_dropped_and_keeps_running():
