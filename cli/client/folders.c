@@ -192,7 +192,7 @@ static int read_rule(struct reader *r, const struct found_file *file)
         spec_rule_fail(&rule);
     }
     r->items->has_failed_rules |= rule.program == NULL;
-    /* A folder's group needs even a failed rule, because its pipeline must not be pruned. */
+    /* A folder's group needs even a failed rule, because that prevents pruning. */
     if (r->group != NULL || file->is_in_folder) {
         char *folder_name = input_folder_name(file->path);
         add_rule(r, file, r->group != NULL ? r->group : folder_name, &rule);
@@ -236,13 +236,15 @@ static int read_rules(struct reader *r)
 
 /* ---- Files that are no longer rules ---- */
 
-/* True if applying the items neither replaces nor removes the pipeline. */
+/* True if applying the items neither replaces nor removes the pipeline. Marks a group that depends on pruning. */
 static bool is_left_running(const struct reader *r, const struct deployed_pipeline *p)
 {
     for (size_t i = 0; i < r->items->count; i++) {
-        const struct spec_item *item = &r->items->items[i];
-        if (!item->is_connector && strcmp(item->name, p->group) == 0)
-            return item->rules.count > 0 && !spec_item_defines(item, p->name) && !(r->prunes && item->is_folder);
+        struct spec_item *item = &r->items->items[i];
+        if (item->is_connector || strcmp(item->name, p->group) != 0) continue;
+        if (item->rules.count == 0 || spec_item_defines(item, p->name)) return false;
+        item->has_former_rule = true;
+        return !r->prunes || !item->is_folder;
     }
     return true;
 }

@@ -8,6 +8,7 @@
 
 bool rules_add(struct spec_item *item, struct spec_rule *rule)
 {
+    item->has_failed_rules |= rule->program == NULL;
     if (!spec_item_defines(item, rule->name)) {
         item->rules.items = mem_realloc_array(item->rules.items, item->rules.count + 1, sizeof *item->rules.items);
         item->rules.items[item->rules.count++] = *rule;
@@ -19,6 +20,7 @@ bool rules_add(struct spec_item *item, struct spec_rule *rule)
         fprintf(stderr, "perun: %s: pipeline %s/%s is already defined in %s; rename one of them\n", rule->path,
                 item->name, rule->name, other != NULL ? other->path : "a spec file");
         if (other != NULL) spec_rule_fail(other); /* Either file could be that of the deployed pipeline. */
+        item->has_failed_rules = true;
     }
     spec_rule_free(rule);
     return is_repeated;
@@ -47,6 +49,11 @@ static const struct json *group_settings(const struct rules_merge *merge, const 
     return item->spec != NULL ? item->spec : stored_spec(merge);
 }
 
+static bool is_orphan(const struct spec_item *item, const struct json *pipeline)
+{
+    return item->is_folder && !spec_item_defines(item, json_text_or(pipeline, "name", ""));
+}
+
 /* Sets item->body and merge->is_empty. */
 static void write_group(struct rules_merge *merge, struct spec_item *item, bool prunes)
 {
@@ -65,8 +72,7 @@ static void write_group(struct rules_merge *merge, struct spec_item *item, bool 
         map_put_cstr(&changes, item->rules.items[i].name, text_builder_take(&out));
     }
     for (const struct json *p = json_first(json_get(stored_spec(merge), "pipelines")); p != NULL; p = json_next(p))
-        if (prunes && !spec_item_defines(item, json_text_or(p, "name", "")))
-            map_put_cstr(&changes, json_text_or(p, "name", ""), mem_strdup(""));
+        if (prunes && is_orphan(item, p)) map_put_cstr(&changes, json_text_or(p, "name", ""), mem_strdup(""));
     program_spec_write(&out,
                        &(struct program_spec){item->name, stored_spec(merge), group_settings(merge, item), &changes});
     free(item->body);
@@ -126,9 +132,16 @@ static int check_rule(const struct rules_merge *merge, struct client *client, st
     return EXIT_OK;
 }
 
-static int plan_group(struct rules_merge *merge, struct client *client, struct spec_item *item, bool prunes)
+/* A failed rule could be the renamed file of any pipeline that has no rule. */
+static bool may_prune(const struct spec_item *item, struct rules_options options)
 {
-    write_group(merge, item, prunes);
+    return options.prunes && item->is_folder && !item->has_failed_rules;
+}
+
+static int plan_group(struct rules_merge *merge, struct client *client, struct spec_item *item,
+                      struct rules_options options)
+{
+    write_group(merge, item, may_prune(item, options));
     client_response_free(&merge->plan);
     return merge->is_empty ? EXIT_OK : client_call(client, HTTP_POST, "/explain", item->body, &merge->plan);
 }
@@ -137,12 +150,12 @@ static int plan_group(struct rules_merge *merge, struct client *client, struct s
 static int plan_valid_rules(struct rules_merge *merge, struct client *client, struct spec_item *item,
                             struct rules_options options)
 {
-    int exit_code = plan_group(merge, client, item, options.prunes);
+    int exit_code = plan_group(merge, client, item, options);
     if (exit_code != EXIT_OK || !is_invalid(&merge->plan)) return exit_code;
     for (size_t i = 0; i < item->rules.count && exit_code == EXIT_OK; i++)
         if (item->rules.items[i].program != NULL)
             exit_code = check_rule(merge, client, item, &item->rules.items[i], options.expects_connectors);
-    return exit_code != EXIT_OK ? exit_code : plan_group(merge, client, item, options.prunes);
+    return exit_code != EXIT_OK ? exit_code : plan_group(merge, client, item, options);
 }
 
 /* ---- Merging ---- */
@@ -155,7 +168,8 @@ static int refuse_duplicates(const struct rules_merge *merge, struct client *cli
     for (size_t i = 0; i < item->rules.count; i++)
         has_new_rule |= item->rules.items[i].program != NULL && stored_pipeline(merge, &item->rules.items[i]) == NULL;
     int exit_code = has_new_rule ? deployed_read(&deployed, client) : EXIT_OK;
-    if (exit_code != EXIT_OK || !deployed_has_duplicate(&deployed, item, prunes)) return exit_code;
+    if (exit_code != EXIT_OK) return exit_code;
+    if (!deployed_has_duplicate(&deployed, item, prunes) && (prunes || !item->has_former_rule)) return EXIT_OK;
     fprintf(stderr, "perun: group %s was not changed, because a rule would run twice\n", item->name);
     return EXIT_FAILED;
 }
@@ -169,9 +183,16 @@ static int check_version(const struct rules_merge *merge, struct client *client,
     return exit_code;
 }
 
+static void print_orphans(const struct rules_merge *merge, const struct spec_item *item, const char *fix)
+{
+    for (const struct json *p = json_first(json_get(stored_spec(merge), "pipelines")); p != NULL; p = json_next(p))
+        if (is_orphan(item, p))
+            fprintf(stderr, "perun: pipeline %s/%s has no rule in %s and is kept; %s\n", item->name,
+                    json_text_or(p, "name", ""), item->path, fix);
+}
+
 int rules_merge(struct rules_merge *out, struct client *client, struct spec_item *item, struct rules_options options)
 {
-    options.prunes &= item->is_folder;
     for (unsigned attempt = 0; attempt < RULES_ATTEMPTS_MAX; attempt++) {
         bool is_current = false;
         rules_merge_free(out);
@@ -179,7 +200,10 @@ int rules_merge(struct rules_merge *out, struct client *client, struct spec_item
         if (exit_code == EXIT_OK) exit_code = plan_valid_rules(out, client, item, options);
         if (exit_code == EXIT_OK) exit_code = check_version(out, client, item->name, &is_current);
         if (exit_code != EXIT_OK) return exit_code;
-        if (is_current) return refuse_duplicates(out, client, item, options.prunes);
+        if (!is_current) continue;
+        if (options.prunes && item->has_failed_rules)
+            print_orphans(out, item, "--prune deletes nothing until you fix the failed rules of the group");
+        return refuse_duplicates(out, client, item, may_prune(item, options));
     }
     fprintf(stderr, "perun: other clients keep changing group %s; run the command again\n", item->name);
     return EXIT_FAILED;
@@ -194,8 +218,5 @@ void rules_merge_free(struct rules_merge *merge)
 
 void rules_print_orphans(const struct rules_merge *merge, const struct spec_item *item)
 {
-    for (const struct json *p = json_first(json_get(stored_spec(merge), "pipelines")); p != NULL; p = json_next(p))
-        if (item->is_folder && !spec_item_defines(item, json_text_or(p, "name", "")))
-            fprintf(stderr, "perun: pipeline %s/%s has no rule in %s and is kept; pass --prune to delete it\n",
-                    item->name, json_text_or(p, "name", ""), item->path);
+    print_orphans(merge, item, "pass --prune to delete it");
 }

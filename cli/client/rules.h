@@ -8,7 +8,7 @@
 #define RULES_ATTEMPTS_MAX 30u /* Limit on attempts while other clients change the group. */
 
 struct rules_options {
-    bool prunes; /* Remove the pipelines of a folder's group that have no file. */
+    bool prunes; /* Remove the pipelines of a folder's group that have no file, unless one of its rules fails. */
     bool expects_connectors; /* A rule may use connectors that do not exist yet. */
 };
 

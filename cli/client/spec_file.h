@@ -34,7 +34,8 @@ struct spec_item {
         size_t count;
     } rules;
     bool is_folder; /* The rules include those of a whole folder. */
-    bool has_failed_rules; /* The cluster has rejected a rule. */
+    bool has_failed_rules; /* A rule of the group could not be read, or the cluster has rejected it. */
+    bool has_former_rule; /* A file that is now imported or listed would run twice unless its pipeline is pruned. */
 };
 
 struct spec_items { /* Ordered so that connectors come before groups. */

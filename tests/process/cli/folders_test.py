@@ -161,10 +161,9 @@ def test_group_names(cluster, site, tmp_path):
     ids=["syntax", "empty", "import", "size", "dangling link"],
 )
 def test_a_bad_rule_fails_alone_and_is_not_pruned(cluster, site, text, message):
-    apply(cluster, write(site, {"gone.vpl": rule("gone")}))
+    apply(cluster, site)
     before = epochs(cluster)["low"]
-    for name in "gone.vpl", "low.vpl":
-        (site / name).unlink()
+    (site / "low.vpl").unlink()
     if text is None:
         (site / "low.vpl").symlink_to("nowhere")
     else:
@@ -175,6 +174,23 @@ def test_a_bad_rule_fails_alone_and_is_not_pruned(cluster, site, text, message):
     assert message in errors and "low.vpl" in errors and "worse.vpl:1:36: error" in errors
     assert deployed(cluster) == {"site": {"high": rule("high", 2), "low": rule("low"), "new": rule("new")}}
     assert epochs(cluster)["low"] == before
+
+
+@pytest.mark.parametrize("text", [BROKEN, 'import "missing.vpl"\n'], ids=["rejected", "unreadable"])
+def test_nothing_is_pruned_while_a_rule_fails(cluster, site, text):
+    apply(cluster, site)
+    (site / "low.vpl").unlink()
+    write(site, {"renamed.vpl": text, "high.vpl": rule("high", 2)})
+    assert "pipeline low" not in run(cluster, "diff", site, "--prune", status=1).stdout
+    errors = apply(cluster, site, "--prune", "--yes", status=1).stderr
+    assert "site/low has no rule in" in errors and "--prune deletes nothing" in errors
+    assert deployed(cluster) == {"site": {"high": rule("high", 2), "low": rule("low")}}
+
+    for files in {"lower.vpl": rule("low")}, {"lower.vpl": 'import "low.vpl"\n', "low.vpl": rule("low")}:
+        assert_refused(cluster, write(site, files), "--prune", fix="a rule would run twice")
+    (site / "renamed.vpl").unlink()
+    apply(cluster, site, "--prune", "--yes")
+    assert names(cluster) == {"site": ["high", "lower"]}
 
 
 def test_a_rule_that_cannot_start_does_not_roll_back_its_neighbours(cluster, site):
