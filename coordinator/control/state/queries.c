@@ -74,8 +74,8 @@ bool instance_can_replicate(const struct instance *instance)
     bool is_disconnected = instance->status == INSTANCE_DEPLOYING && instance->current.waiting.error != NULL &&
                            instance->previous.count == 0;
     return instance_is_stateful(instance) && (instance_is_processing(instance) || is_disconnected) &&
-           instance->target.worker == NULL && !session_list_has_retired(instance->sessions) &&
-           instance_is_in_place(instance) && copy_role_is(&instance->copies.primary, instance->current.worker->id);
+           instance->target.worker == NULL && instance_is_in_place(instance) &&
+           copy_role_is(&instance->copies.primary, instance->current.worker->id);
 }
 
 bool instance_is_target_copying(const struct instance *instance)
