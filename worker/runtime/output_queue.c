@@ -130,7 +130,7 @@ struct output_queue *output_queue_named(struct instance *instance, struct text c
 {
     struct output_queue *queue = output_queue_find(instance, connector);
     if (queue == NULL) return add_queue(instance, connector);
-    bool has_moved = queue->successor != PROGRAM_NONE && !instance->data->queues.follows_log;
+    bool has_moved = queue->successor != PROGRAM_NONE && !instance->data->queues.is_replaying_release_0_2;
     return has_moved ? &instance->data->queues.items[queue->successor] : queue;
 }
 

@@ -12,7 +12,6 @@ static int apply_state(struct instance *instance, const struct input_record *rec
         text_append_cstr(why, "the state belongs to a different program");
         return ERR_CONFLICT;
     }
-    instance->data->queues.follows_log = true;
     instance->data->queues.is_replaying_release_0_2 = record->subscription == 0;
     int rc = instance_read_state(instance, record->payload, &reset_streams);
     if (rc != 0) text_append_cstr(why, "the state cannot be read");

@@ -87,9 +87,8 @@ struct output_queues {
     uint32_t count, channels_count;
     struct discard_totals discards; /* Of all queues and the input backlog. */
     uint64_t last_discard; /* Primary only. The value of replication.records after the newest discard. */
-    bool follows_log; /* The state comes from a primary or a journal, whose queues must not be merged. */
     bool was_full; /* The inputs were stopped for lack of space. */
-    bool is_replaying_release_0_2; /* Outputs are numbered per source session. */
+    bool is_replaying_release_0_2; /* Outputs are numbered per source session, and queues are not merged. */
 };
 
 #define BACKLOG_QUEUE UINT16_MAX /* Selects the input backlog in an INPUT_DISCARD record. */
