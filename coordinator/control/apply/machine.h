@@ -79,6 +79,8 @@ void quarantine_reset(struct change *change, struct instance *instance);
 void quarantine_clear(struct quarantine *quarantine);
 
 /* ---- standby.c ---- */
+/* Makes the current worker, the target and the standby receive their assignments again. */
+void instance_notify_workers(const struct change *change, const struct instance *instance);
 void standby_place(struct change *change, struct instance *instance, struct worker *worker);
 /* Detaches the standby from its worker, either to drop it or to promote it. */
 void standby_release(struct change *change, struct instance *instance);

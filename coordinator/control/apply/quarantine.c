@@ -63,13 +63,6 @@ static bool may_pause(const struct control *c, const struct instance *instance)
            !instance_is_draining(instance);
 }
 
-static void notify_workers(struct change *change, const struct instance *instance)
-{
-    if (instance->current.worker != NULL) worker_mark_desired_changed(change, instance->current.worker);
-    if (instance->target.worker != NULL) worker_mark_desired_changed(change, instance->target.worker);
-    if (instance->standby.worker != NULL) worker_mark_desired_changed(change, instance->standby.worker);
-}
-
 static void pause_engine(struct change *change, struct instance *instance, uint64_t crashed_epoch, const char *why)
 {
     struct quarantine *quarantine = &instance->quarantine;
@@ -78,7 +71,7 @@ static void pause_engine(struct change *change, struct instance *instance, uint6
     quarantine->since_ms = change->cmd->at_ms;
     program_list_add(&quarantine->programs, program_copy_of(instance_program_at(instance, crashed_epoch)), 1);
     history_add_instance(change, HISTORY_PLACEMENT_QUARANTINED, instance, why);
-    notify_workers(change, instance);
+    instance_notify_workers(change, instance);
     /* The report may be later than the failover. The next assignment can then crash before it receives the pause. */
     const uint64_t epochs[] = {instance->crashed_epoch, crashed_epoch, next->epoch};
     for (size_t i = 0; i < ARRAY_COUNT(epochs); i++)
@@ -93,7 +86,7 @@ static void resume_engine(struct change *change, struct instance *instance)
 {
     quarantine_clear(&instance->quarantine);
     history_add_instance(change, HISTORY_PLACEMENT_RELEASED, instance, "");
-    notify_workers(change, instance);
+    instance_notify_workers(change, instance);
 }
 
 /* `crashed_epoch` is 0 for a lack of memory. May free the instance. */

@@ -14,7 +14,7 @@
 #define FAILED_WORKERS_MAX 16u
 #define STEADY_MS 10000u /* The consecutive failure count restarts if a standby was in sync for this long. */
 
-static void notify_workers(const struct change *change, const struct instance *instance)
+void instance_notify_workers(const struct change *change, const struct instance *instance)
 {
     if (instance->current.worker != NULL) instance->current.worker->desired_index = change->index;
     if (instance->target.worker != NULL) instance->target.worker->desired_index = change->index;
@@ -35,7 +35,7 @@ void standby_place(struct change *change, struct instance *instance, struct work
     instance->standby.worker = worker;
     list_append(&worker->standbys, &instance->standby.node);
     worker->standbys_count++;
-    notify_workers(change, instance);
+    instance_notify_workers(change, instance);
     standby_update_wanted(change->c, instance);
 }
 
@@ -55,7 +55,7 @@ bool standby_begin(struct change *change, struct instance *instance, struct work
 void standby_release(struct change *change, struct instance *instance)
 {
     struct standby *standby = &instance->standby;
-    notify_workers(change, instance);
+    instance_notify_workers(change, instance);
     list_remove(&standby->node);
     standby->worker->standbys_count--;
     standby->worker = NULL;
@@ -162,7 +162,7 @@ void standby_target_prepared(struct change *change, struct instance *instance)
     }
     instance->target_sync = TARGET_SYNC_COPYING;
     (void)holders_add(instance, instance->target.worker);
-    notify_workers(change, instance);
+    instance_notify_workers(change, instance);
 }
 
 void standby_target_in_sync(struct change *change, struct instance *instance)
@@ -206,7 +206,7 @@ void standby_renew(struct change *change, struct instance *instance)
 {
     instance->standby.epoch = ++instance->last_epoch;
     instance->standby.seq = 0;
-    notify_workers(change, instance);
+    instance_notify_workers(change, instance);
 }
 
 /* ---- Reports ---- */

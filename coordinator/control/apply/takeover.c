@@ -46,7 +46,8 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
     if (target == NULL || instance->standby.worker != target || !instance->standby.is_in_sync ||
         !worker_is_ready(target))
         return false;
-    if (instance_standby_is_outdated(instance) || !may_switch(change->c, instance, reason)) return false;
+    if (change->c->format >= CONTROL_FORMAT_EDITS_IN_PLACE && instance_standby_is_outdated(instance)) return false;
+    if (!may_switch(change->c, instance, reason)) return false;
     standby_release(change, instance);
     instance_switch(change, instance, target, epoch, reason, migration_id);
     return true;
