@@ -51,7 +51,7 @@ struct state_series { /* Metrics of a stateful pipeline. The pointers are NULL i
 };
 
 struct replication {
-    /* Constant once the instance is attached to a thread. */
+    /* Constant once the feed is attached to a thread. */
     const struct replication_events *events;
     void *self;
     char *pipeline_id; /* Owned. The other pointers of this group are borrowed. */
@@ -77,7 +77,7 @@ struct replication {
     struct commit_group group; /* The records after `written`. */
     enum grouping grouping;
     uv_timer_t group_timer; /* Active while a group is open. */
-    struct standby_state *standby; /* Non-NULL while the instance is a standby or replays a journal. */
+    struct standby_state *standby; /* Non-NULL while the feed is a standby or replays a journal. */
     struct standby_link *standby_link; /* NULL unless the records come from a primary. */
     struct journal *journal; /* NULL if the state is not stored on disk. */
     bool is_journal_stalled; /* Nothing may be committed or sent. See journal.h. */
@@ -134,7 +134,7 @@ void replication_end_group(struct replication *replication); /* Expedites and fl
 void replication_stop_grouping(struct replication *replication); /* Ends the current group and enters GROUPING_OFF. */
 /* Closes the links to the standbys. The journal stays open. `on_closed` receives a handle whose data is `arg`. */
 void replication_close(struct replication *replication, uv_close_cb on_closed, void *arg);
-/* Gives the state's version this instance's epoch. */
+/* Gives the state's version the epoch of the current assignment. */
 void replication_claim_state(struct replication *replication);
 /* Frees the contents. Call after replication_close, if it was opened. */
 void replication_free(struct replication *replication);

@@ -1,8 +1,8 @@
-/* The standby's side of state replication (docs/internals/adr/0013). A standby is an instance without connections whose
+/* The standby's side of state replication (docs/internals/adr/0013). A standby is a feed without connections whose
  * engine processes the same records as the primary's. It buffers its outputs until the primary reports their delivery.
  * After a takeover, it publishes the remaining outputs first. Journal recovery uses the same code.
  *
- * The calling thread must have exclusive access to the instance. */
+ * The calling thread must have exclusive access to the feed. */
 #pragma once
 
 #include "worker/replication/input_log.h"
@@ -10,10 +10,10 @@
 
 struct standby_state;
 
-/* Prepares the instance for the records of a new replication connection or a journal. The first record must be a
+/* Prepares the feed for the records of a new replication connection or a journal. The first record must be a
  * snapshot, unless its program precedes it. */
 void standby_start(struct replication *replication);
-/* Marks the instance as a live standby, which writes its own journal and compares its output hash with the
+/* Marks the feed as a live standby, which writes its own journal and compares its output hash with the
  * primary's. */
 void standby_enable_journal(struct replication *replication);
 /* Applies a stream of records and buffers those that are incomplete or must wait. Sets *applied to the total number of

@@ -16,7 +16,7 @@ void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel);
 /* May be called on any thread, until standby_link_close is called. */
 bool standby_link_is_connected(const struct standby_link *link);
 /* Stops acknowledging records and releases the link. `done` runs, possibly before this function returns, when the
- * instance is no longer in use. */
+ * feed is no longer in use. */
 void standby_link_close(struct standby_link *link, void (*done)(void *arg), void *arg);
 /* Call when a conversion has ended. Applies the records that waited for it, or completes standby_link_close. */
 void standby_link_continue(struct replication *replication);

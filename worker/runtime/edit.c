@@ -1,5 +1,5 @@
 /* Replaces the instance of a feed (docs/internals/adr/0018-edits-are-log-records.md). An edit, a takeover, a standby
- * and a journal replay all do that with take_state:
+ * and a journal replay all do that with take_runtime_state and take_engine_state:
  *
  * - In an edit, the primary closes the connections that the next version cannot use, and passes on the others.
  * - In a takeover, the instance that was built from the assignment replaces the standby's.
@@ -39,7 +39,7 @@ static bool is_on_data_thread(const struct feed *feed)
     return feed->replication.standby == NULL || standby_is_live(&feed->replication);
 }
 
-/* The control loop frees an instance that was open. */
+/* Frees an instance that never opened. The control loop frees any other after REPORT_CLOSED. */
 static void release(struct instance *before)
 {
     output_queues_clear(before);
@@ -73,7 +73,7 @@ static void convert(struct instance *next, struct pipeline *to, struct pipeline 
     text_append_cstr(loss, "the state cannot be converted");
 }
 
-/* A standby does not apply later records until it has finished its own conversion. */
+/* Reports and logs the end of a conversion. Does nothing on a standby or in a replay. */
 static void finish_conversion(struct instance *next, struct text_builder *loss, bool was_slow)
 {
     if (next->replication->standby != NULL) return;
@@ -129,7 +129,7 @@ static void take_engine_state(struct instance *next, struct instance *before, en
 
 /* ---- The state of the runtime ---- */
 
-/* The counters of the sequence numbers belong to one epoch. */
+/* Keeps the last sequence number of each topic. The counts of gaps restart, because they belong to one epoch. */
 static void take_sequences(const struct instance *next, const struct instance *before)
 {
     for (uint32_t i = 0; i < before->channels_count; i++) {
@@ -174,9 +174,9 @@ static int apply_program(struct feed *feed, const struct input_record *record, s
     return 0;
 }
 
-struct feed *feed_follow(struct instance *unused, struct data_thread *thread, struct standby_failure_events events)
+struct feed *feed_follow(struct instance *assigned, struct data_thread *thread, struct standby_failure_events events)
 {
-    struct feed *feed = feed_retain(unused->feed);
+    struct feed *feed = feed_retain(assigned->feed);
     feed->instance = NULL;
     feed->apply_program = apply_program;
     feed->failure_events = events;

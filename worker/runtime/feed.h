@@ -27,9 +27,9 @@ struct standby_failure_events {
     void (*on_failed)(void *self, enum replication_status status);
     void *self;
 };
-/* Prepares the feed of `unused` to be a standby, and returns a new reference to it. The feed no longer refers to that
- * instance. */
-struct feed *feed_follow(struct instance *unused, struct data_thread *thread, struct standby_failure_events events);
+/* Prepares the feed of `assigned` to be a standby, and returns a new reference to it. The feed no longer refers to that
+ * instance, which can join it again for a takeover. */
+struct feed *feed_follow(struct instance *assigned, struct data_thread *thread, struct standby_failure_events events);
 void feed_stop_following(struct feed *feed); /* Ends the calls of `events`. */
 /* Creates a feed for the replay of a journal with this program. `environment` supplies everything but the assignment.
  * On error, *why contains a message. */

@@ -200,7 +200,7 @@ static void close_timers(struct instance *instance)
     tables_stop(instance, on_timer_closed);
 }
 
-/* The edit releases the hold that otherwise belongs to the log's timer. */
+/* The log's timer stays open for the next instance, so the edit calls instance_release in its place. */
 static void end_for_edit(struct instance *instance)
 {
     instance_enter(instance, INSTANCE_CLOSED);
@@ -271,7 +271,7 @@ static void on_backlog_timer(uv_timer_t *timer)
     instance_check_settled(instance);
 }
 
-/* The suspended input is logged, and the next instance finishes it. */
+/* Acknowledges the suspended input, because it is logged and the next instance finishes it. */
 static void start_edit(struct instance *instance)
 {
     struct suspended_input *input = &instance->data->suspended;
@@ -402,6 +402,14 @@ static void load_tables(struct instance *instance)
     tables_start(instance, instance->handoff.is_state_outdated ? TABLES_LOADABLE : TABLES_UNLOADED);
 }
 
+static void start_logging(struct instance *instance)
+{
+    instance_start_series(instance);
+    instance->replication->is_unverified = false;
+    replication_claim_state(instance->replication);
+    journal_open(instance->replication);
+}
+
 static void start(struct instance *instance)
 {
     struct instance_data *data = instance->data;
@@ -420,7 +428,7 @@ static void start(struct instance *instance)
     data->channel_events = &channel_events;
     data->on_caught_up = on_caught_up;
     load_tables(instance);
-    takeover_promote(instance);
+    start_logging(instance);
     health_inherit_discards(instance);
 }
 

@@ -130,7 +130,8 @@ struct instance_status { /* Control loop only. */
 /* An instance that starts with empty state takes no input until the coordinators have recorded its worker. */
 enum input_gate { GATE_OPEN, GATE_CLOSED, GATE_REPORTED };
 
-/* Belongs to the data thread from instance_open until REPORT_CLOSED, and otherwise to the control loop. */
+/* Belongs to the data thread from instance_open, instance_promote or instance_edit until REPORT_CLOSED, and otherwise
+ * to the control loop. */
 struct instance_handoff {
     enum input_gate input_gate;
     bool is_paused; /* The instance opens as if instance_pause had been called. */
@@ -178,7 +179,7 @@ struct instance {
     bool has_placeholders; /* A replay could not resolve a reference, so a session's address may be wrong. */
     bool is_state_dir_missing; /* The pipeline requests a journal, but the worker has no state directory. */
     struct pipeline *pipeline; /* The engine. See pipeline.h for the functions that other threads may call. */
-    struct feed *feed; /* See feed.h. A direct pipeline has one too, but without a log. */
+    struct feed *feed; /* See feed.h. A direct pipeline has this struct too, but writes no log. */
     struct replication *replication; /* The log of the feed. */
     struct tail *tail; /* Borrowed from the pipeline slot. NULL until the instance opens, and so on a standby. */
 
@@ -219,7 +220,7 @@ struct probe *channel_open_probe(const struct channel *channel, struct probe_req
 /* Returns the number of times that a broker session was missing on connect. Thread-safe. */
 uint64_t instance_sessions_lost(const struct instance *instance);
 /* Makes `next` inherit the broker sessions of `before`. It will unsubscribe from obsolete filters, and drain and delete
- * obsolete sessions. Lost sessions in excess of `sessions_reported` are carried over. Call before instance_open. */
+ * obsolete sessions. Lost sessions in excess of `sessions_reported` are carried over. Call before `next` opens. */
 void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported);
 void instance_free(struct instance *instance); /* Call before it opens or after REPORT_CLOSED. Accepts NULL. */
 

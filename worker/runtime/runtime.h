@@ -571,7 +571,6 @@ void takeover_on_in_sync(struct instance *instance, uint64_t epoch);
 void takeover_on_lost(struct instance *instance, uint64_t epoch);
 /* Commits the outputs that the previous instance delivered. The queued ones that it sent are sent again. */
 void takeover_resume_queue(struct channel *channel);
-void takeover_promote(struct instance *instance);
 void takeover_on_connected(struct channel *channel); /* Call on every connect. */
 
 /* ---- channel.c ---- */

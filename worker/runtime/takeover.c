@@ -7,7 +7,6 @@
  *    the feed (edit.c), and sends the queued outputs whose delivery the primary did not report.
  * 4. The instance connects, which takes the sessions from the previous primary. */
 #include "common/base/mem.h"
-#include "worker/replication/journal.h"
 #include "worker/runtime/runtime.h"
 
 static void report_standby(struct instance *instance, enum report_kind kind, uint64_t epoch)
@@ -45,15 +44,6 @@ void takeover_resume_queue(struct channel *channel)
     const struct output_queue *queue = channel_queue(channel);
     channel->data->connection->sink_state = channel->data->sink_state;
     channel_commit(channel, queue->settled_number);
-}
-
-/* Every instance starts here. */
-void takeover_promote(struct instance *instance)
-{
-    instance_start_series(instance);
-    instance->replication->is_unverified = false;
-    replication_claim_state(instance->replication);
-    journal_open(instance->replication);
 }
 
 /* ---- 4. It takes the sessions ---- */
