@@ -30,6 +30,11 @@ struct standby_link {
     void *arg;
 };
 
+/* True while the thread pool uses the state. */
+static bool is_busy(const struct standby_link *link)
+{
+    return link->is_reading || replication_is_converting(link->replication);
+}
 static void drop(struct standby_link *link)
 {
     tcp_link_drop(link->tcp);
@@ -162,19 +167,13 @@ static void on_end(void *self, const char *reason UNUSED)
 {
     struct standby_link *link = self;
     bool has_partial_record =
-        !link->is_reading && (link->snapshot.length > 0 || standby_has_partial_record(link->replication));
+        !is_busy(link) && (link->snapshot.length > 0 || standby_has_partial_record(link->replication));
     if (has_partial_record)
         log_event(EVENT_STANDBY_RECORD_TRUNCATED, "pipeline=%s standby_epoch=%" PRIu64 " records=%" PRIu64,
                   log_quote(link->replication->label), link->replication->epoch, link->applied);
     drop(link);
 }
 static const struct tcp_link_events tcp_events = {.on_bytes = on_bytes, .on_end = on_end};
-
-/* True while the thread pool uses the state. */
-static bool is_busy(const struct standby_link *link)
-{
-    return link->is_reading || replication_is_converting(link->replication);
-}
 
 struct standby_link *standby_link_new(struct replication *replication)
 {
