@@ -117,6 +117,18 @@ def test_edits_keep_the_connection_and_the_standby(stack, tmp_path):
     assert copies.seen("copy") - {-1} == {r["seq"] for r in scene.sums.results if r["revision"] == 2}
 
 
+def test_edit_reopens_a_connection_whose_settings_change(stack, tmp_path):
+    scene = Scene(stack, tmp_path)
+    params = {"host": "127.0.0.1", "port": str(scene.cluster.broker.port), "inflight": "50"}
+    connector = {"name": "mq", "connector_type": "mqtt", "params": params}
+    scene.cluster.api().put("connectors/mq?wait=9", connector).require_success()
+    scene.wait_revision(0)
+    assert scene.connections() == 2
+    scene.assert_same_pair()
+    scene.kill_primary()
+    scene.assert_exact()
+
+
 def test_journals_replay_the_edits(stack, tmp_path):
     scene = Scene(stack, tmp_path)
     for number in 1, 2:
@@ -175,8 +187,8 @@ def test_standby_stays_while_a_removed_session_drains(stack, tmp_path):
     scene.assert_exact()
 
 
-@pytest.mark.parametrize("is_primary_killed", [False, True])
-def test_inputs_are_queued_while_a_large_state_is_converted(stack, tmp_path, is_primary_killed):
+@pytest.mark.parametrize("interruption", [None, "crash", "shutdown"])
+def test_inputs_are_queued_while_a_large_state_is_converted(stack, tmp_path, interruption):
     scene = Scene(stack, tmp_path, PROGRAM + KEYED)
     twice = stack.enter_context(contextlib.closing(Sink(scene.cluster.broker.port, ["twice"], 2, "twice")))
 
@@ -188,11 +200,14 @@ def test_inputs_are_queued_while_a_large_state_is_converted(stack, tmp_path, is_
     send([0])
     wait_until(lambda: twice.count == 1, 120, "all keys")
     scene.put(revision(1, PROGRAM + KEYED.replace("n: count()", "n: count(), top: max(id)")), wait=0)
-    if is_primary_killed:
+    if interruption:
         wait_until(lambda: scene.pair[0].metric("perun_pipeline_events_in_total") < KEYS // 1000, 60, "the edit", 0.001)
+    if interruption == "crash":
         scene.kill_primary()
+    elif interruption == "shutdown":
+        assert scene.pair[0].process.terminate() == 0
     scene.wait_revision(1)
-    if not is_primary_killed:
+    if not interruption:
         assert scene.connections() == 1
         scene.assert_same_pair()
         scene.kill_primary()

@@ -90,6 +90,45 @@ TEST(standby_buffers_outputs_until_their_delivery_is_confirmed)
     instance_free(standby);
 }
 
+TEST(standby_applies_no_input_until_its_own_conversion_has_finished)
+{
+    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    OWNED(text_builder) why = {0};
+    uint64_t applied;
+    send_snapshot(standby, primary);
+    standby->feed->is_converting = true;
+    CHECK_INT(replicate(standby, (struct input_record){.kind = INPUT_CONVERTED, .number = 1}, &applied), 0);
+    CHECK_INT(replicate(standby, message(1, "{\"n\":1}"), &applied), 0);
+    CHECK(applied == 1 && !pipeline_has_state(standby->pipeline));
+    standby->feed->is_converting = false;
+    CHECK_INT(standby_apply(standby->replication, (struct bytes){0}, &applied, &why), 0);
+    CHECK(applied == 3 && pipeline_has_state(standby->pipeline));
+    instance_free(primary);
+    instance_free(standby);
+}
+
+TEST(unsent_outputs_wait_until_the_edit_is_committed)
+{
+    struct instance *empty = create_instance(PROGRAM), *instance = create_instance(PROGRAM);
+    struct replication *replication = instance->replication;
+    uint64_t applied;
+    send_snapshot(instance, empty);
+    for (uint16_t i = 1; i <= 6; i++) CHECK_INT(replicate(instance, message(i, "{\"n\":1}"), &applied), 0);
+    standby_stop(replication);
+    struct output_queue *queue = channel_queue(instance->channels[0]);
+    queue->sent = 1;
+    replication->journal = (void *)&applied; /* Effects are deferred if there is a journal, which is not accessed. */
+    replication->grouping = GROUPING_ON;
+    replication->records = 10;
+    deferred_continue(instance);
+    replication->journal = NULL;
+    CHECK(deferred_release(instance, 9) && queue->uncommitted == 2);
+    CHECK(deferred_release(instance, 10) && queue->uncommitted == 0);
+    deferred_close(instance);
+    instance_free(empty);
+    instance_free(instance);
+}
+
 TEST(snapshot_preserves_pending_identities_and_continues_the_series)
 {
     struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
