@@ -288,10 +288,8 @@ void instance_close(struct instance *instance, enum connection_close how)
     instance->data->is_close_pending = instance->feed->is_converting;
     if (instance->data->is_close_pending) return;
     instance_finish_injection(instance);
-    if (instance->data->successor != NULL)
-        start_edit(instance);
-    else if (how == CONNECTION_KEEP_SESSION)
-        timekeeping_stop(instance);
+    if (instance->data->successor != NULL) start_edit(instance);
+    if (how == CONNECTION_KEEP_SESSION) timekeeping_stop(instance);
     /* Release the deferred outputs, because no successor will publish them. */
     if (how == CONNECTION_DELETE_SESSION) instance_set_standby(instance, &(struct standby_config){0});
     replication_stop_grouping(instance->replication);

@@ -221,6 +221,7 @@ void timekeeping_stop(struct instance *instance)
         return;
     (void)timekeeping_read(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
+        if (channel_is_continued(instance->channels[i])) continue;
         instance->channels[i]->data->listening.observed = PIPELINE_NOT_LISTENING;
         submit_listening(instance->channels[i]);
     }

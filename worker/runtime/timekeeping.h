@@ -32,7 +32,7 @@ struct timekeeping {
 void timekeeping_start(struct instance *instance);
 /* Call instead after an edit, which is no downtime for the connections that it passes on. */
 void timekeeping_continue(struct instance *instance);
-/* Ends the listening time before a graceful close. */
+/* Ends the listening time before a graceful close, except for the connections that an edit passes on. */
 void timekeeping_stop(struct instance *instance);
 /* Returns the wall-clock time for the next call into the engine, after applying any clock step and listening change.
  * This can produce outputs, so instance_batch_end must follow. */

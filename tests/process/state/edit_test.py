@@ -97,11 +97,16 @@ def stack():
         yield exit_stack
 
 
+def add_far_broker(stack, scene, folder):
+    broker = Broker(folder).start()
+    stack.callback(broker.stop)
+    scene.cluster.add_connector("far", "mqtt", {"host": broker.host, "port": str(broker.port)})
+    return broker
+
+
 def test_edits_keep_the_connection_and_the_standby(stack, tmp_path):
     scene = Scene(stack, tmp_path)
-    other = Broker(tmp_path).start()
-    stack.callback(other.stop)
-    scene.cluster.add_connector("far", "mqtt", {"host": other.host, "port": str(other.port)})
+    other = add_far_broker(stack, scene, tmp_path)
     copies = stack.enter_context(contextlib.closing(Sink(other.port, ["copy"])))
     scene.edit(1)
     scene.edit(2, PROGRAM + 'stream Copy = In.emit(seq).to(far, topic: "copy")\n')
@@ -127,6 +132,25 @@ def test_edit_reopens_a_connection_whose_settings_change(stack, tmp_path):
     scene.assert_same_pair()
     scene.kill_primary()
     scene.assert_exact()
+
+
+def test_slow_reconnect_does_not_count_as_silence(stack, tmp_path):
+    """Reading headers requires new connections. The frozen broker delays that for longer than the debounce."""
+    scene = Scene(stack, tmp_path)
+    other = add_far_broker(stack, scene, tmp_path)
+    alarms = stack.enter_context(contextlib.closing(Sink(scene.cluster.broker.port, ["silent"], client_id="alarms")))
+    program = f"""{PROGRAM}
+stream Silent = In.debounce(3s).to(mq, topic: "silent")
+stream Copy = In.emit(seq).to(far, topic: "copy")
+stream Notes = Note.from(far, topic: "notes")
+"""
+    scene.edit(1, program)
+    other.process.freeze()
+    stack.callback(other.process.thaw)
+    scene.wait_revision(1)
+    scene.put(revision(2, program + 'stream Marked = In.where(header("mark") == "x")\n'), wait=0)
+    scene.wait_revision(2)
+    assert scene.connections() == 2 and alarms.count == 0
 
 
 def test_journals_replay_the_edits(stack, tmp_path):
