@@ -260,7 +260,10 @@ static void on_closed(void *self)
     channel_enter(channel, CHANNEL_CLOSED);
     channel_drop_acks(channel);
     channel->instance->data->channels_open--;
-    if (channel->instance->data->phase == INSTANCE_CLOSING) instance_close_step(channel->instance);
+    if (channel->instance->data->phase == INSTANCE_CLOSING)
+        instance_close_step(channel->instance);
+    else if (channel->instance->data->is_close_pending)
+        instance_close(channel->instance, channel->instance->handoff.how);
 }
 
 static void on_backlog_timer(uv_timer_t *timer)
@@ -281,11 +284,27 @@ static void start_edit(struct instance *instance)
     instance->data->leaves_backlog = true;
 }
 
+/* Closes the sinks that an edit does not pass on, and returns true until they are closed. The instance keeps running
+ * and queues their outputs, so that an unresponsive sink does not delay the other results. */
+static bool close_replaced_sinks(struct instance *instance)
+{
+    bool is_closing = false;
+    for (uint32_t i = 0; instance->data->successor != NULL && i < instance->channels_count; i++) {
+        struct channel *channel = instance->channels[i];
+        const struct source_session *session = &channel->data->session;
+        bool is_source = session->filters_count + session->previous_filters_count > 0 || channel->targets.query != NULL;
+        if (is_source || !must_close(channel)) continue;
+        is_closing = true;
+        channel_close(channel, instance->handoff.how);
+    }
+    return is_closing;
+}
+
 void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance_is_closing(instance)) return;
     instance->handoff.how = how;
-    instance->data->is_close_pending = instance->feed->is_converting;
+    instance->data->is_close_pending = close_replaced_sinks(instance) || instance->feed->is_converting;
     if (instance->data->is_close_pending) return;
     instance_finish_injection(instance);
     if (instance->data->successor != NULL) start_edit(instance);
@@ -472,10 +491,8 @@ void instance_connect(struct instance *instance)
 
 void instance_on_converted(struct instance *instance)
 {
-    if (instance->data->is_close_pending) {
-        instance_close(instance, instance->handoff.how);
-        return;
-    }
+    if (instance->data->is_close_pending) instance_close(instance, instance->handoff.how);
+    if (instance_is_closing(instance)) return;
     load_tables(instance);
     (void)timekeeping_read(instance);
     instance_batch_end(instance);

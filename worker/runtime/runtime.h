@@ -253,7 +253,7 @@ struct instance_data {
     bool must_freeze; /* See instance_drain_and_freeze. */
     const struct connection_events *channel_events;
     uint32_t holds; /* The handles and jobs that delay REPORT_CLOSED. */
-    bool is_close_pending; /* instance_close waits for a conversion. */
+    bool is_close_pending; /* instance_close waits for a conversion, or for the sinks that an edit replaces. */
     struct instance *successor; /* Set by instance_edit. */
     void (*on_ready_for_edit)(struct instance *instance); /* Replaces the end of the close in that case. */
     uv_timer_t timer; /* Fires for connection retries, or for the timeout of a close. */

@@ -134,6 +134,25 @@ def test_edit_reopens_a_connection_whose_settings_change(stack, tmp_path):
     scene.assert_exact()
 
 
+def test_results_continue_while_an_edit_closes_a_frozen_sink(stack, tmp_path):
+    scene = Scene(stack, tmp_path)
+    other = add_far_broker(stack, scene, tmp_path)
+    copies = stack.enter_context(contextlib.closing(Sink(other.port, ["copy"], qos=2)))
+    scene.edit(1, PROGRAM + 'stream Copy = In.emit(seq).to(far, topic: "copy", qos: 2)\n')
+    wait_until(lambda: copies.count, 30, "a copy")
+    other.process.freeze()
+    stack.callback(other.process.thaw)
+    scene.wait_revision(1)
+    sent = scene.source.sent
+    scene.put(revision(2), wait=0)
+    scene.wait_revision(2)
+    other.process.thaw()
+    scene.assert_exact()
+    copied = {r["seq"] for r in scene.sums.results if r["revision"] == 1}
+    assert max(copied) > sent + RATE // 2, "the previous version must run until its sink has closed"
+    assert copies.wait_distinct(len(copied)) and (copies.seen("copy"), copies.count) == (copied, len(copied))
+
+
 def test_slow_reconnect_does_not_count_as_silence(stack, tmp_path):
     """Reading headers requires new connections. The frozen broker delays that for longer than the debounce."""
     scene = Scene(stack, tmp_path)
