@@ -156,6 +156,13 @@ void instance_reassign(struct change *change, struct instance *instance, struct 
         keep_assignment(change, instance);
         return;
     }
+    /* A probe for a sink that is down is cancelled, so that the update keeps the backlog's two copies in place. */
+    bool is_probing = migration_is_probe(instance->migration) && instance->handover == HANDOVER_PREPARING;
+    if (change->c->format >= CONTROL_FORMAT_EDITS_IN_PLACE && may_stay && is_probing &&
+        instance_is_buffering(instance)) {
+        handover_step(change, instance, HANDOVER_ABORTED);
+        instance_end_move(change, instance, "replaced by an update");
+    }
     if (instance->target.worker != NULL && worker_is_ready(instance->target.worker) &&
         labels_match(&instance->target.worker->labels, selector))
         instance_assign(change, instance, instance->target.worker, MOVE_DEPLOY, NULL);

@@ -853,3 +853,17 @@ TEST(probe_of_the_standbys_worker_keeps_the_standby)
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@1>w2@2+w2@2");
     teardown(&w);
 }
+
+TEST(update_cancels_the_probe_of_a_sink_and_keeps_the_standby)
+{
+    struct world w;
+    setup_in_sync(&w);
+    CHECK_INT(world_report_sink_down(&w, world_instance(&w, "p0")), 0);
+    world_advance(&w, 1000);
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@1>w3@3+w2@2");
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'t'}]}", NULL), 0);
+    CHECK_INT(world_report_waiting(&w, "w3", "g", "p0", 3, "away", 0), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@4+w2@2");
+    teardown(&w);
+}

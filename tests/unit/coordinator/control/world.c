@@ -254,6 +254,18 @@ int world_report_update_waiting(struct world *w, const char *worker, const char 
     return report_waiting(w, worker, group, instance, epoch, error, 0, true);
 }
 
+int world_report_sink_down(struct world *w, const struct instance *instance)
+{
+    struct command *cmd = world_command(w, COMMAND_REPORTED);
+    struct command_report *report =
+        one_report(cmd, instance->current.worker->id, instance->pipeline_id, instance->current.epoch, RUN_STARTING);
+    report->error = command_text(cmd, TEXT("away"));
+    report->connector = command_text(cmd, TEXT("db"));
+    report->claim = RUN_CLAIM_PROCESSING;
+    report->is_stateful = true;
+    return world_apply(w, cmd);
+}
+
 int world_move(struct world *w, const struct instance *instance, const char *target)
 {
     struct plan_input in = input_of(w);
