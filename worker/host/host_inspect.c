@@ -120,7 +120,7 @@ int host_inspect(struct host *host, const char *pipeline_id, const struct json *
 {
     const struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL) return ERR_NOT_FOUND;
-    if (slot->instance == NULL || slot->is_instance_closing) return ERR_BUSY;
+    if (slot->instance == NULL || slot->is_instance_closing || slot->instance->status.is_converting) return ERR_BUSY;
     struct inspection *in = mem_zalloc(sizeof *in);
     *in = (struct inspection){.task.run = on_slice,
                               .instance = slot->instance,

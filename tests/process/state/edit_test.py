@@ -249,6 +249,18 @@ def test_inputs_are_queued_while_a_large_state_is_converted(stack, tmp_path, int
         scene.kill_primary()
     elif interruption == "shutdown":
         assert scene.pair[0].process.terminate() == 0
+
+
+    listings = []
+
+    def list_until_converted():
+        listings.append(scene.cluster.api().get("pipelines/g/p/state?stream=Keyed&limit=1"))
+        return scene.sums.results[-1]["revision"] == 1
+
+    wait_until(list_until_converted, 60, "the conversion", 0.01)
+    assert all(
+        r.status >= 500 or r.json["unavailable"] or r.json["entries"] for r in listings
+    ), "the state looked empty"
     scene.wait_revision(1)
     if not interruption:
         assert scene.connections() == 1
