@@ -193,7 +193,8 @@ static int get_pipelines(struct client *client, bool only_shards)
             if (only_shards) table_cell(&table, "%s", json_text_or(p, "shard", ""));
             table_cell(&table, "%s", worker[0] == '\0' ? "(unplaced)" : worker);
             const char *status = json_text_or(p, "status", "");
-            table_cell(&table, "%s", json_bool_or(p, "paused", false) && strcmp(status, "Running") == 0 ? "Paused" : status);
+            table_cell(&table, "%s",
+                       json_bool_or(p, "paused", false) && strcmp(status, "Running") == 0 ? "Paused" : status);
             table_cell(&table, "%llu", (unsigned long long)json_u64_or(p, "epoch", 0));
             add_standby(&table, json_get(p, "standby"));
             add_health(&table, p);

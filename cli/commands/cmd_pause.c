@@ -89,8 +89,7 @@ static int reset_state(struct client *client, char *const *arguments)
             return EXIT_FAILED;
         }
     }
-    return perform(client, group,
-                   (struct operation){"reset-state", "state reset", pipeline});
+    return perform(client, group, (struct operation){"reset-state", "state reset", pipeline});
 }
 
 static int discard_queue(struct client *client, char *const *arguments)

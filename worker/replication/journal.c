@@ -119,7 +119,8 @@ static void set_stalled(struct replication *replication, bool is_stalled)
 {
     bool was_stalled = replication->is_journal_stalled;
     replication->is_journal_stalled = is_stalled;
-    if ((is_stalled || was_stalled) && replication->standby == NULL) replication_notify(replication, PRIMARY_STALL_STATUS);
+    if ((is_stalled || was_stalled) && replication->standby == NULL)
+        replication_notify(replication, PRIMARY_STALL_STATUS);
 }
 static void set_file(struct journal *j, struct journal_file *file)
 {

@@ -173,7 +173,8 @@ enum group_status group_status(const struct group *group)
     if (counts[INSTANCE_RUNNING] < group->instances.count)
         return counts[INSTANCE_RUNNING] > 0 ? GROUP_PARTIALLY_RUNNING : GROUP_FAILED;
     for (uint32_t i = 0; i < group->instances.count; i++)
-        if (group->instances.items[i]->is_paused != instance_must_pause(group->instances.items[i])) return GROUP_DEPLOYING;
+        if (group->instances.items[i]->is_paused != instance_must_pause(group->instances.items[i]))
+            return GROUP_DEPLOYING;
     return group->paused_at_ms != 0 ? GROUP_DEPLOYING : GROUP_RUNNING;
 }
 

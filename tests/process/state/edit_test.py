@@ -250,7 +250,6 @@ def test_inputs_are_queued_while_a_large_state_is_converted(stack, tmp_path, int
     elif interruption == "shutdown":
         assert scene.pair[0].process.terminate() == 0
 
-
     listings = []
 
     def list_until_converted():
