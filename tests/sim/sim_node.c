@@ -221,6 +221,7 @@ int __wrap_replog_open(struct replog **out, uv_loop_t *loop, const struct replog
     wrapped.directory = node->actor->name;
     wrapped.log_file_bytes = SIM_LOG_FILE_BYTES;
     wrapped.snapshot_threshold = sim_of(node)->options.snapshot_threshold;
+    wrapped.certificates = NULL; /* The callback would receive the wrong `self`, and no simulation uses mTLS. */
     wrapped.machine =
         (struct replog_machine){.self = node, .apply = node_apply, .snapshot = node_snapshot, .restore = node_restore};
     wrapped.on_change = on_change;
