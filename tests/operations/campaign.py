@@ -206,7 +206,7 @@ class Campaign:
         if now < self.stalls_checked_at_s + 1:
             return
         for pipeline in self.pipelines:
-            if pipeline.is_idle or self.is_draining:
+            if pipeline.is_idle or self.is_draining or self.cluster.is_sending_burst():
                 pipeline.explain_silence()
             silence_s = now - min(pipeline.explained_at_s.values())
             if silence_s < 3:
@@ -215,7 +215,8 @@ class Campaign:
             if not group or any(p["paused"] for p in group["placements"]) or group["health"] != "healthy":
                 pipeline.explain_silence()
             else:
-                assert silence_s <= DETECTION_S, f"{pipeline.name} stalls without a condition: {group['placements']}"
+                sink = min(pipeline.explained_at_s, key=pipeline.explained_at_s.get)
+                assert silence_s <= DETECTION_S, f"{sink} of {pipeline.name} stalls without a condition: {group}"
         self.stalls_checked_at_s = self.cluster.now()
 
     def condition_problem(self, pipeline):

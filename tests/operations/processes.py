@@ -64,6 +64,10 @@ class ProcessCluster(contextlib.ExitStack):
     def publish(self, server, topic, payload):
         self.servers[server].publish(topic, payload)
 
+    def is_sending_burst(self):
+        """True while inputs wait in the test's own connection, which all pipelines share."""
+        return len(self.broker.session.queue) > 1000
+
     def request(self, node, method, path, body):
         with contextlib.suppress(ConnectionError):
             response = self.nodes[node].api.request(method, path, body, timeout=60 if node in WORKERS else 2)

@@ -93,6 +93,9 @@ class SimulatedCluster(contextlib.ExitStack):
         while self.time_s < end:
             self._run(max(1, round((end - self.time_s) * 1000)))
 
+    def is_sending_burst(self):
+        return False  # Sending takes no simulated time.
+
     def request(self, node, method, path, body):
         self.response = None
         base = "9000/api/v1/pipelines" if node in WORKERS else "9100/api/v1/cluster"
