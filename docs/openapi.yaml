@@ -766,11 +766,12 @@ schemas:
       error: [string, "null"]
       has_state: boolean
       paused: boolean
+      pause_pending: boolean
       states_lost: integer
       health: PipelineHealth
       conditions: {items: Condition}
       standby: [Standby, "null"]
-    optional: [shard]
+    optional: [shard, pause_pending]
   Pipeline:
     properties:
       <<: *placement
@@ -779,7 +780,7 @@ schemas:
       operators_total: [integer, "null"]
       operators: [{items: Operator}, "null"]
       backlogs: {items: Backlog}
-    optional: [shard, backlogs]
+    optional: [shard, pause_pending, backlogs]
   Operator:
     properties:
       stream: string

@@ -1,7 +1,7 @@
 // Confirmation dialogs, result messages, and the operations on groups and pipelines that several screens offer.
 import { html, icon, render, link, plural, segments, capitalized, $ } from './dom.js';
 import { send } from './api.js';
-import { refresh, state } from './store.js';
+import { baseOf, refresh, state } from './store.js';
 
 // Shows a modal dialog. Resolves to true if the user chooses `action`. Leaving the screen cancels the dialog.
 export function confirm(question, body, action) {
@@ -69,9 +69,12 @@ const post = (route, group, pipeline) =>
 
 const OPERATIONS = {
   async pause(group, pipeline) {
-    const { status, notes = [] } = await post('pause', group, pipeline),
+    const { status, placements, notes = [] } = await post('pause', group, pipeline),
       name = nameOf(group, pipeline),
-      outcome = status === 'deploying' ? `Pausing ${name}. Its workers have not confirmed yet` : `Paused ${name}`;
+      isPending = pipeline
+        ? placements.some(p => p.pause_pending && baseOf(p.pipeline_name) === pipeline)
+        : status === 'deploying',
+      outcome = isPending ? `Pausing ${name}. Its workers have not confirmed yet` : `Paused ${name}`;
     notify('held', [outcome, ...notes].map(note => capitalized(note).replace(/\.?$/, '.')).join(' '));
   },
   resume: (group, pipeline) => post('resume', group, pipeline),

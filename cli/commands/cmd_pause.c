@@ -5,6 +5,7 @@
 #include "cli/client/confirm.h"
 
 #define SUBJECT_USAGE "expected a group, and optionally one of its pipelines"
+#define POLL_MS 100u
 
 struct reset_options {
     struct client_options client;
@@ -19,13 +20,41 @@ struct operation {
     const char *pipeline; /* NULL for the whole group. */
 };
 
+static struct text pipeline_of(const struct json *placement)
+{
+    const char *instance = json_text_or(placement, "pipeline_name", "");
+    return text_slice(instance, strcspn(instance, "#"));
+}
+
+static bool is_pause_pending(const struct json *group, const char *pipeline)
+{
+    for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p))
+        if (text_is(pipeline_of(p), pipeline) && json_bool_or(p, "pause_pending", false)) return true;
+    return false;
+}
+
+/* Polls the group until the workers have paused or resumed the pipeline, or until --wait expires. */
+static int wait_for_pipeline(struct client *client, const char *group, const char *pipeline,
+                             struct client_response *response)
+{
+    OWNED(text_builder) path = {0};
+    text_append_cstr(&path, "/pipeline-groups/");
+    client_append_segment(&path, group);
+    int exit_code = EXIT_OK;
+    while (exit_code == EXIT_OK && client_may_wait(client) && is_pause_pending(response->json, pipeline)) {
+        client_response_free(response);
+        client_pause(client, POLL_MS);
+        exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, response);
+    }
+    return exit_code;
+}
+
 /* Resuming a group does not resume the pipelines that were paused on their own. */
 static void append_remaining_pauses(struct text_builder *out, const struct json *group)
 {
     struct text last = {0};
     for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p)) {
-        const char *instance = json_text_or(p, "pipeline_name", "");
-        struct text name = text_slice(instance, strcspn(instance, "#"));
+        struct text name = pipeline_of(p);
         if (!json_bool_or(p, "paused", false) || text_equal(name, last)) continue;
         text_append_format(out, "  pipeline %.*s stays paused; run 'perun resume %s %.*s'\n", TEXT_ARGS(name),
                            json_text_or(group, "name", ""), TEXT_ARGS(name));
@@ -49,9 +78,13 @@ static int perform(struct client *client, const char *group, struct operation op
     if (exit_code != EXIT_OK) return exit_code;
     for (const struct json *n = json_first(json_get(response.json, "notes")); n != NULL; n = json_next(n))
         if (json_as_text(n, &note) == 0) text_append_format(&notes, "  %.*s\n", TEXT_ARGS(note));
-    exit_code = client_wait_for_group(client, group, &response);
+    /* The status of the group also depends on the other pipelines, and on outages that a pause does not end. */
+    bool is_pipeline_pause = operation.pipeline != NULL && strcmp(operation.route, "reset-state") != 0;
+    exit_code = is_pipeline_pause ? wait_for_pipeline(client, group, operation.pipeline, &response)
+                                  : client_wait_for_group(client, group, &response);
     if (exit_code != EXIT_OK) return exit_code;
-    bool is_pending = strcmp(json_text_or(response.json, "status", ""), "deploying") == 0;
+    bool is_pending = is_pipeline_pause ? is_pause_pending(response.json, operation.pipeline)
+                                        : strcmp(json_text_or(response.json, "status", ""), "deploying") == 0;
     if (strcmp(operation.route, "resume") == 0 && operation.pipeline == NULL)
         append_remaining_pauses(&notes, response.json);
     if (client_is_json_output(client)) {
@@ -65,7 +98,9 @@ static int perform(struct client *client, const char *group, struct operation op
                text_builder_cstr(&notes));
     }
     fflush(stdout);
-    return client->options->wait == 0 ? EXIT_OK : client_group_exit_code(group, &response);
+    if (client->options->wait == 0) return EXIT_OK;
+    if (is_pipeline_pause) return is_pending ? EXIT_TIMEOUT : EXIT_OK;
+    return client_group_exit_code(group, &response);
 }
 
 static int pause_subject(struct client *client, char *const *arguments)

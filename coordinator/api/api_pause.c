@@ -9,6 +9,7 @@
 struct operation {
     uint64_t wait_ms;
     const char *notes; /* A JSON array for the response to a pause, otherwise NULL. */
+    const char *pipeline; /* The only pipeline that is paused or resumed, otherwise NULL. */
 };
 
 /* Returns the group, or NULL after an error response. Sets *pipeline to the name in ?pipeline=, or to NULL. */
@@ -94,12 +95,22 @@ static bool is_settled(const struct group *group)
     return group_status(group) != GROUP_DEPLOYING;
 }
 
+static bool is_pipeline_settled(const struct group *group, const char *pipeline)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (strcmp(instance_spec(instance)->name, pipeline) == 0 && instance_is_pause_pending(instance)) return false;
+    }
+    return true;
+}
+
 static bool poll_settled(struct request *req, bool is_late)
 {
     const struct operation *operation = req->state;
     const struct group *group = api_group(req);
     if (group == NULL) return true;
-    if (!is_late && !is_settled(group)) return false;
+    bool is_done = operation->pipeline == NULL ? is_settled(group) : is_pipeline_settled(group, operation->pipeline);
+    if (!is_late && !is_done) return false;
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     view_group_fields(w, backend_control(req->backend), group);
@@ -122,7 +133,7 @@ static void on_applied(struct request *req, uint64_t index, int result)
         request_fail_refused(req, result);
 }
 
-/* See find_subject. */
+/* Returns the group, or NULL after an error response. Sets *pipeline as find_subject does. */
 static const struct group *begin(struct request *req, const char *notes, const char **pipeline)
 {
     struct operation *operation = request_state(req, sizeof *operation);
@@ -138,7 +149,11 @@ static void set_paused(struct request *req, bool is_paused, const char *notes)
     struct command *command = request_command(req, COMMAND_GROUP_PAUSED);
     command->group_paused.id = command_text(command, text_of(group->id));
     command->group_paused.is_paused = is_paused;
-    if (pipeline != NULL) command->group_paused.pipeline = command_text(command, text_of(pipeline));
+    if (pipeline != NULL) {
+        struct operation *operation = req->state;
+        operation->pipeline = request_copy(req, pipeline);
+        command->group_paused.pipeline = command_text(command, text_of(pipeline));
+    }
     request_propose(req, command, on_applied);
 }
 

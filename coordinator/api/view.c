@@ -175,6 +175,7 @@ void view_placement(struct json_writer *w, const struct control *control, const 
     json_field_cstr(w, "target_worker_id", instance->target.worker == NULL ? NULL : instance->target.worker->id);
     json_field_cstr(w, "error", view_reason(instance));
     json_field_bool(w, "paused", instance_is_pause_requested(instance));
+    if (instance_is_pause_pending(instance)) json_field_bool(w, "pause_pending", true);
     json_field_bool(w, "has_state", instance->has_state);
     json_field_u64(w, "states_lost", instance->states_lost);
     put_health(w, control, instance);

@@ -150,14 +150,26 @@ bool instance_is_pause_requested(const struct instance *instance)
 }
 
 /* An instance that waits for a connector can confirm a pause too, because an outage is a common reason to pause. */
+static bool has_confirmed_pause(const struct instance *instance)
+{
+    bool is_waiting = instance->status == INSTANCE_DEPLOYING && instance->current.waiting.error != NULL &&
+                      instance->roll == ROLL_NONE;
+    return instance->is_paused && (instance->status == INSTANCE_RUNNING || is_waiting);
+}
+
+bool instance_is_pause_pending(const struct instance *instance)
+{
+    enum instance_status status = instance_shown_status(instance);
+    if (status != INSTANCE_RUNNING && status != INSTANCE_DEPLOYING && status != INSTANCE_MIGRATING) return false;
+    return instance_is_pause_requested(instance) ? !has_confirmed_pause(instance) : instance->is_paused;
+}
+
 static bool is_pause_confirmed(const struct group *group)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        bool is_waiting = instance->status == INSTANCE_DEPLOYING && instance->current.waiting.error != NULL &&
-                          instance->roll == ROLL_NONE;
         if (instance->status == INSTANCE_STOPPED && instance->reshard == RESHARD_PREDECESSOR) continue;
-        if (!instance->is_paused || !(instance->status == INSTANCE_RUNNING || is_waiting)) return false;
+        if (!has_confirmed_pause(instance)) return false;
     }
     return true;
 }

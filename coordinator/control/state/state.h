@@ -497,6 +497,8 @@ static inline bool instance_is_quarantined(const struct instance *instance)
 }
 /* True if a user has paused the instance's group or its pipeline. */
 bool instance_is_pause_requested(const struct instance *instance);
+/* True until the worker confirms the last pause or resume. False for a failed, stopped or quarantined instance. */
+bool instance_is_pause_pending(const struct instance *instance);
 /* True if the instance's engine must not run, because of a pause or a quarantine. */
 static inline bool instance_must_pause(const struct instance *instance)
 {

@@ -307,3 +307,20 @@ def test_pause_ends_with_its_pipeline(rig):
     assert deploy(cluster, p=SUMS, neighbour=INPUT) == "running"
     source.publish(5)
     assert results.wait_distinct(5)
+
+
+def test_pause_of_one_pipeline_depends_only_on_its_workers(rig):
+    cluster, api = rig[0], rig[0].api()
+    cluster.add_connector("down", "mqtt", {"host": "127.0.0.1", "port": str(free_port())})
+    pipelines = [{"name": "p", "source": SUMS}, {"name": "waiting", "source": SUMS.replace("mq", "down")}]
+    api.put("pipeline-groups/g?wait=0", {"pipelines": pipelines}).require_success()
+    wait_until(lambda: api.get("pipelines/g/waiting").json["error"], what="the outage")
+    wait_in_sync(cluster)
+    for name in ("p", "waiting"):
+        assert run(cluster, "pause", "g", name, "--wait", "9").startswith(f"pipeline g/{name}: paused\n")
+        assert run(cluster, "resume", "g", name, "--wait", "9") == f"pipeline g/{name}: resumed\n"
+    worker = cluster.worker(placement_of(cluster)[0]).process
+    worker.freeze()
+    result = perun(cluster, "pause", "g", "p", "--wait", "0.2")
+    worker.thaw()
+    assert result.returncode != 0 and "not yet confirmed" in result.stdout, result
