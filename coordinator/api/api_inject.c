@@ -87,7 +87,7 @@ static bool poll_runner(struct request *req, bool is_late)
     struct injection *injection = req->state;
     const struct instance *instance = control_instance(backend_control(req->backend), injection->pipeline_id);
     const char *obstacle = inject_obstacle(instance);
-    if (obstacle != NULL && !is_late) return false;
+    if (inject_should_wait(instance) && !is_late) return false;
     if (!injection->lookup.is_started) {
         inject_lookup_start(req, &injection->lookup, on_looked_up);
         return true;

@@ -138,24 +138,23 @@ static void on_response(void *arg, const struct http_response *response)
     if (--batch->pending == 0) respond_batch(req, batch);
 }
 
-static bool are_targets_running(const struct request *req)
+static bool are_targets_ready(const struct request *req)
 {
     const struct batch *batch = req->state;
     const struct control *control = backend_control(req->backend);
     for (uint32_t i = 0; i < batch->count; i++)
-        if (batch->parts[i].count > 0 &&
-            inject_obstacle(control_instance(control, batch->parts[i].pipeline_id)) != NULL)
+        if (batch->parts[i].count > 0 && inject_should_wait(control_instance(control, batch->parts[i].pipeline_id)))
             return false;
     return true;
 }
 
-/* Waits until all target instances are running, then sends the events. On timeout, sends to the running instances
- * only. */
+/* Waits until all target instances are running or paused, or until the timeout. Then sends the events of the running
+ * instances. */
 static bool poll_runners(struct request *req, bool is_late)
 {
     struct batch *batch = req->state;
     const struct control *control = backend_control(req->backend);
-    if (!is_late && !are_targets_running(req)) return false;
+    if (!is_late && !are_targets_ready(req)) return false;
     batch->pending = 1; /* An extra count that prevents a response before the loop ends. */
     for (uint32_t i = 0; i < batch->count; i++) {
         struct part *part = &batch->parts[i];
@@ -219,7 +218,7 @@ static void on_looked_up(struct request *req)
 static bool poll_lookup(struct request *req, bool is_late)
 {
     struct batch *batch = req->state;
-    if (!is_late && !are_targets_running(req)) return false;
+    if (!is_late && !are_targets_ready(req)) return false;
     inject_lookup_start(req, &batch->lookup, on_looked_up);
     return true;
 }

@@ -84,6 +84,11 @@ const char *inject_obstacle(const struct instance *instance)
     return inject_runner(instance) == NULL ? "no running instance" : NULL;
 }
 
+bool inject_should_wait(const struct instance *instance)
+{
+    return inject_obstacle(instance) != NULL && (instance == NULL || !instance_is_pause_requested(instance));
+}
+
 struct call_context {
     char *worker_id;
     http_done_fn done;

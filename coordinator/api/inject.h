@@ -21,6 +21,8 @@ const struct instance *inject_instance(const struct group *group, uint32_t pipel
 const struct worker *inject_runner(const struct instance *instance);
 /* Returns why the instance cannot take injected events now, or NULL if it can. `instance` may be NULL. */
 const char *inject_obstacle(const struct instance *instance);
+/* True if an injection should wait for the instance to start. A pause has no expected end. `instance` may be NULL. */
+bool inject_should_wait(const struct instance *instance);
 /* Returns the error message for a failed call. */
 const char *inject_error(const struct http_response *response);
 /* Calls {address}/api/v1/pipelines/{pipeline_id}/{verb} with the worker's API key. The method is POST, or GET if the

@@ -31,6 +31,20 @@ TEST(first_matching_route_wins_and_unmatched_types_go_to_the_first_pipeline)
     fixture_free(&f);
 }
 
+TEST(injection_waits_for_a_starting_pipeline_but_not_for_a_paused_one)
+{
+    struct fixture f;
+    fixture_init(&f);
+    fixture_join(&f, "w-1", "http://127.0.0.1:9");
+    fixture_group(&f, SPEC, NULL);
+    struct group *group = control_group(f.control, "grp");
+    text_list_add(&group->paused_pipelines, group->spec->pipelines.items[0].name);
+    CHECK(inject_obstacle(inject_instance(group, 0, 0)) != NULL);
+    CHECK(!inject_should_wait(inject_instance(group, 0, 0)));
+    CHECK(inject_should_wait(inject_instance(group, 1, 0)));
+    fixture_free(&f);
+}
+
 TEST(same_key_value_always_goes_to_the_same_replica)
 {
     struct fixture f;
