@@ -152,7 +152,7 @@ void slot_refresh_state(struct pipeline_slot *slot)
         return;
     if (slot->restore.phase == RESTORE_DECLINED) return;
     if (instance->status.is_converting) state = RUN_STARTING;
-    /* A failure makes the standby take over. Without one, this copy is the only complete one and must stay. */
+    /* RUN_FAILED causes a failover. Without an in-sync standby, the only complete copy must stay on this worker. */
     if (instance->status.is_stalled && slot->standby != 0) {
         state = RUN_FAILED;
         error = "the journal cannot be written";

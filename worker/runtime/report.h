@@ -29,7 +29,7 @@ enum report_kind {
     REPORT_PAUSED, /* instance_pause has taken effect. */
     REPORT_RESUMED, /* instance_resume has taken effect. */
     REPORT_STALLED, /* The journal can be neither written nor marked as incomplete. */
-    REPORT_UNSTALLED,
+    REPORT_UNSTALLED, /* The stalled journal was written or marked as incomplete. */
     /* `condition` appeared or changed. `number` is its count. `text` has the cause and the fix, one per line. */
     REPORT_CONDITION,
     REPORT_CONDITION_CLEARED, /* Sets `condition` and `number`. */

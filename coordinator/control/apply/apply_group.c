@@ -325,7 +325,7 @@ int apply_group_deleted(struct change *change, const struct command_group_delete
 
 /* ---- Pausing and resetting ---- */
 
-/* Both functions return false if nothing changes. */
+/* Returns false if nothing changes. */
 static bool set_group_paused(struct change *change, struct group *group, bool is_paused)
 {
     if (is_paused == (group->paused_at_ms != 0)) return false;
@@ -334,6 +334,7 @@ static bool set_group_paused(struct change *change, struct group *group, bool is
     return true;
 }
 
+/* Returns false if nothing changes. */
 static bool set_pipeline_paused(struct change *change, struct group *group, const char *pipeline, bool is_paused)
 {
     if (is_paused == text_list_has(&group->paused_pipelines, pipeline)) return false;

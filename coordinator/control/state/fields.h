@@ -55,9 +55,9 @@ MUST_CHECK int fields_read(const struct json *object, const struct fields *field
 /* Frees and zeroes the heap-allocated fields of `base`. */
 void fields_free(const struct fields *fields, void *base);
 bool text_list_has(const struct text_list *list, const char *text);
-/* These functions require a list on the heap. */
-void text_list_add(struct text_list *list, const char *text); /* Appends a copy. */
-void text_list_remove(struct text_list *list, const char *text); /* Does nothing if the list lacks the text. */
+void text_list_add(struct text_list *list, const char *text); /* Appends a copy to a heap-allocated list. */
+/* Removes `text` from a heap-allocated list, if present. Changes the order of the items. */
+void text_list_remove(struct text_list *list, const char *text);
 void text_list_free(struct text_list *list);
 /* Makes a deep heap copy of every field in the table. The old contents of `to` are not freed. */
 void fields_copy(const struct fields *fields, void *to, const void *from);
