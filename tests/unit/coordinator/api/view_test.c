@@ -58,7 +58,8 @@ TEST(connector_secrets_are_masked)
 }
 
 #define STATELESS(health, conditions) \
-    ",\"has_state\":false,\"states_lost\":0,\"health\":\"" health "\",\"conditions\":[" conditions "],\"standby\":" \
+    ",\"paused\":false,\"has_state\":false,\"states_lost\":0,\"health\":\"" health "\",\"conditions\":[" conditions \
+    "],\"standby\":" \
     "null"
 #define NOT_RUNNING(pipeline, second, cause) \
     "{\"type\":\"not_running\",\"group\":\"grp\",\"pipeline\":\"" pipeline "\",\"severity\":\"failing\"," \
