@@ -43,6 +43,7 @@ def test_topology_names_workers_groups_and_routes(pair):
             "epoch": 1,
             "pipeline_id": p["pipeline_id"],
             "error": None,
+            "paused": False,
             "health": "healthy",
             "conditions": [],
             "standby": None,

@@ -39,6 +39,8 @@ def test_standby_benchmark_runs(monkeypatch):
             "rounds": 1,
             "snapshots": 1,
             "state_mb": 2,
+            "edits": 1,
+            "backlog_kills": 1,
             "pipelines": 3,
             "mass_failover_rounds": 1,
         },
