@@ -48,9 +48,11 @@ def test_standby_benchmark_runs(monkeypatch):
     for rate in ("RATE", "LATENCY_RATE", "CPU_RATE"):
         monkeypatch.setattr(standby, rate, 200)
     monkeypatch.setattr(standby, "RELAXED_TIMEOUTS", True)
+    monkeypatch.setattr(standby, "EDIT_KEYS", 2000)
+    monkeypatch.setattr(standby, "BACKLOG_MB", 50)
     monkeypatch.setattr(standby, "FAULTS", standby.FAULTS[:2])
     rows = {row["name"]: row for row in standby.run(quick=True)}
-    assert [row["value"] for name, row in rows.items() if name.endswith("_lost")] == [0] * 8
+    assert [row["value"] for name, row in rows.items() if name.endswith("_lost")] == [0] * 12
     assert rows["mass_failover_3.results_after_ms.p99"]["n"] == 3 and rows["cpu.both_to_alone"]["value"] > 0
 
 
