@@ -25,8 +25,7 @@ bool deployed_find_group(const struct deployed *deployed, struct spec_rule *rule
                          struct text_builder *group);
 /* Prints the fix and returns true if a rule that is new to the item's group already runs as another pipeline. */
 bool deployed_has_duplicate(const struct deployed *deployed, const struct spec_item *item, bool prunes);
-/* Returns the pipeline that an earlier apply made of the program in `path` as a rule, or NULL. `group` is the value of
- * --group, or NULL. */
+/* Returns the pipeline that already runs the rule file `path`, or NULL. `group` is the value of --group, or NULL. */
 const struct deployed_pipeline *deployed_find_rule(const struct deployed *deployed, const char *path,
                                                    const char *group);
 void deployed_print_delete_command(const struct deployed_pipeline *pipeline); /* Prints a line on standard error. */
