@@ -129,6 +129,20 @@ static inline struct run_history run_history_copy(struct run_history history, st
     return history;
 }
 
+/* An instance's part in a shared feed (docs/internals/adr/0019-shared-feeds.md). The feed's carrier is an instance
+ * without rules. It has the broker session, the input log and the standby. The members are the user's pipelines, and
+ * run on the carrier's worker. A member's assignment has no standby, no target and no stored copy. */
+struct run_feed {
+    const char *id; /* The pipeline_id of the carrier. NULL unless the instance is a carrier or a member. */
+    /* The remaining fields are set only for a carrier. */
+    /* The ids of the members whose state and inputs the feed keeps. The list can change within an epoch. */
+    const char *const *members;
+    uint32_t members_count;
+    /* If the carrier's id first belonged to a pipeline, the member that continues from that state. Optional. */
+    const char *first_member;
+    bool publishes_exactly_once; /* That pipeline published exactly-once outputs in the broker session. */
+};
+
 struct run_assignment {
     const char *pipeline_id; /* UUID of the instance. */
     const char *cluster_id; /* Stored with each copy of the state. Optional. */
@@ -172,7 +186,16 @@ struct run_assignment {
     /* The target of a move, which replicates the state as a second standby. With is_paused, the worker only serves its
      * stopped copy to that target. Both then have the same epoch and program. */
     struct run_standby target;
+    struct run_feed feed;
 };
+static inline bool run_is_carrier(const struct run_assignment *assignment)
+{
+    return assignment->feed.id != NULL && strcmp(assignment->feed.id, assignment->pipeline_id) == 0;
+}
+static inline bool run_is_member(const struct run_assignment *assignment)
+{
+    return assignment->feed.id != NULL && !run_is_carrier(assignment);
+}
 
 /* A worker's status report for one instance. */
 struct run_report {

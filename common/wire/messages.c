@@ -87,6 +87,14 @@ static const struct wire_field reshard_rows[] = {
 };
 static const struct wire_fields reshard_fields = WIRE_FIELDS(run_reshard, reshard_rows);
 
+static const struct wire_field feed_rows[] = {
+    {.key = "id", WIRE_NAME, AT(run_feed, id), WIRE_REQUIRED},
+    {.key = "members", WIRE_STRINGS, ENTRIES(run_feed, members), .max = 2 * LIMIT_PIPELINES_PER_GROUP_MAX},
+    {.key = "first_member", WIRE_NAME, AT(run_feed, first_member)},
+    {.key = "exactly_once", WIRE_BOOL, AT(run_feed, publishes_exactly_once)},
+};
+static const struct wire_fields feed_fields = WIRE_FIELDS(run_feed, feed_rows);
+
 static const struct wire_field dead_letter_rows[] = {
     {.key = "connector",
      WIRE_STRING,
@@ -163,6 +171,7 @@ static const struct wire_field assignment_rows[] = {
     {.key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields},
     {.key = "standby", WIRE_OBJECT, AT(run_assignment, standby), .inner = &standby_fields},
     {.key = "target", WIRE_OBJECT, AT(run_assignment, target), .inner = &standby_fields},
+    {.key = "feed", WIRE_OBJECT, AT(run_assignment, feed), .inner = &feed_fields},
 };
 const struct wire_fields wire_assignment_fields = WIRE_FIELDS(run_assignment, assignment_rows);
 
