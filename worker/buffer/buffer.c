@@ -29,9 +29,14 @@ void buffer_free(struct buffer *buffer)
     free(buffer->directory);
 }
 
+uint64_t buffer_memory_limit(const struct buffer *buffer)
+{
+    return LIMIT_BUFFER_MEMORY_BYTES + (uint64_t)buffer->members * 4 * SEGMENT_BYTES;
+}
+
 uint64_t buffer_capacity(const struct buffer *buffer, uint64_t limit_bytes)
 {
-    uint64_t capacity = buffer->disk_bytes + LIMIT_BUFFER_MEMORY_BYTES;
+    uint64_t capacity = buffer->disk_bytes + buffer_memory_limit(buffer);
     if (buffer->is_writable && buffer->error == 0)
         capacity += buffer->disk_bytes == 0 ? limit_bytes : segment_files_available_bytes(buffer->directory);
     return capacity < limit_bytes ? capacity : limit_bytes;

@@ -1,4 +1,4 @@
-/* The segments of one instance's queues. A buffer belongs to the thread that runs the instance's engine. */
+/* The segments of one feed's queues. A buffer belongs to the thread that runs the feed. */
 #pragma once
 
 #include "common/base/bytes.h"
@@ -23,6 +23,7 @@ struct buffer {
     struct list files; /* The segments on disk. */
     uint64_t last_serial;
     uint64_t memory_bytes, disk_bytes;
+    uint32_t members; /* The number of pipelines that share the buffer, or 0 for a single pipeline. */
     uint64_t obsolete_bytes; /* The size of the files that were released since buffer_list_obsolete. */
     int error; /* The errno of the last attempt to write a file, or 0. */
     struct received_segment *received; /* See buffer_receive. */
@@ -37,6 +38,8 @@ void buffer_free(struct buffer *buffer); /* Free the queues first. Deletes no fi
 /* Appends the ids of the files that the queues no longer need, as an array of uint64_t. They may be deleted once a
  * snapshot of the current state is durable. */
 void buffer_list_obsolete(struct buffer *buffer, struct bytes_buffer *ids);
+/* Returns how much of the buffer may be in memory. Every queue keeps its newest segment there. */
+uint64_t buffer_memory_limit(const struct buffer *buffer);
 /* Returns the size that the segments can reach, which is at most `limit_bytes`. It is less if the disk cannot take
  * them. The disk is checked only once the buffer has files. */
 uint64_t buffer_capacity(const struct buffer *buffer, uint64_t limit_bytes);

@@ -25,6 +25,8 @@ static void slot_free(struct pipeline_slot *slot)
     free(slot->state_lost);
     arena_free(&slot->coverage_arena);
     free(slot->cluster_id);
+    free(slot->carrier_id);
+    free(slot->members);
     free(slot->assigned_standby_url);
     free(slot->target.url);
     free(slot->pipeline_id);
@@ -196,6 +198,12 @@ static void slot_post_drain(const struct pipeline_slot *slot)
     instance_post(slot->instance,
                   slot->reshard_phase == RUN_RESHARD_EXPORTING ? instance_drain_and_freeze : instance_drain);
 }
+static bool instance_writes_tables(const struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i]->targets.tables_count > 0) return true;
+    return false;
+}
 /* Returns `next`, ready for its data thread. */
 static struct instance *slot_take_next(struct pipeline_slot *slot, struct slot_metrics *metrics)
 {
@@ -210,6 +218,10 @@ static struct instance *slot_take_next(struct pipeline_slot *slot, struct slot_m
     instance->handoff.is_paused = instance->status.is_paused = slot->is_group_paused;
     instance->handoff.cleared_before = slot->origin.cleared_before;
     instance->handoff.sessions_reported = slot->sessions_reported;
+    mem_replace(&instance->handoff.members, slot->members);
+    instance->handoff.has_started = slot->origin.epoch != 0;
+    instance->status.is_gated = instance->is_member && !instance->handoff.has_started && instance_writes_tables(instance);
+    if (instance->status.is_gated) instance->handoff.input_gate = GATE_CLOSED;
     return instance;
 }
 static void slot_set_instance(struct pipeline_slot *slot, struct instance *instance)
@@ -219,12 +231,53 @@ static void slot_set_instance(struct pipeline_slot *slot, struct instance *insta
     slot->started_wall_ms = clock_wall_ms();
     slot_trace_resume(slot);
 }
+struct members_task {
+    struct thread_task task;
+    struct instance *carrier;
+    char *ids;
+};
+static void on_members_task(struct thread_task *task)
+{
+    struct members_task *request = container_of(task, struct members_task, task);
+    instance_set_members(request->carrier, text_of(request->ids));
+    free(request->ids);
+    free(request);
+}
+static void slot_configure_members(const struct pipeline_slot *slot)
+{
+    if (slot->instance == NULL || !slot->instance->is_carrier || slot->is_instance_closing || slot->members == NULL)
+        return;
+    struct members_task *task = mem_alloc(sizeof *task);
+    *task = (struct members_task){.task.run = on_members_task, .carrier = slot->instance, .ids = mem_strdup(slot->members)};
+    data_thread_post(slot->instance->thread, &task->task);
+    slot_advance_members(slot);
+}
 /* Passes on the parts of the assignment that can change within an epoch. */
 static void slot_configure_instance(struct pipeline_slot *slot)
 {
     if (slot->coverage.checked_shards != NULL) instance_post_coverage(slot->instance, slot->coverage);
     slot_configure_replication(slot);
+    slot_configure_members(slot);
     if (slot->is_draining && slot->instance->epoch == slot->epoch) slot_post_drain(slot);
+}
+/* A member runs on the thread of its carrier. */
+static void slot_open_member(struct pipeline_slot *slot)
+{
+    const struct pipeline_slot *carrier = slot_carrier(slot);
+    slot->host->loads[slot->thread_index]--;
+    slot->thread_index = carrier->thread_index;
+    slot->host->loads[slot->thread_index]++;
+    feed_join(carrier->instance->feed, slot->next);
+    slot_set_instance(slot, slot_take_next(slot, &slot->metrics));
+    instance_post(slot->instance, instance_open_member);
+}
+static void slot_open_feed(struct pipeline_slot *slot)
+{
+    bool is_takeover = slot_take_standby(slot);
+    if (!is_takeover && slot->next->is_stateful) copy_program_store(slot->next);
+    slot_finish_restore(slot);
+    slot_set_instance(slot, slot_take_next(slot, &slot->metrics));
+    instance_post(slot->instance, is_takeover ? instance_promote : instance_open);
 }
 static void slot_open_next(struct pipeline_slot *slot)
 {
@@ -234,11 +287,11 @@ static void slot_open_next(struct pipeline_slot *slot)
         slot_set_state(slot, RUN_STARTING, NULL, NULL, false);
         return;
     }
-    bool is_takeover = slot_take_standby(slot);
-    if (!is_takeover && slot->next->is_stateful) copy_program_store(slot->next);
-    slot_finish_restore(slot);
-    slot_set_instance(slot, slot_take_next(slot, &slot->metrics));
-    instance_post(slot->instance, is_takeover ? instance_promote : instance_open);
+    if (slot->next->is_member && !slot_is_carried(slot)) return;
+    if (slot->next->is_member)
+        slot_open_member(slot);
+    else
+        slot_open_feed(slot);
     slot_configure_instance(slot);
     slot_refresh_state(slot);
 }
@@ -294,10 +347,28 @@ void slot_resume(struct pipeline_slot *slot)
     slot_stop_standby(slot);
     if (slot->next != NULL && slot->instance == NULL) slot_advance_later(slot);
 }
+static void slot_stop(struct pipeline_slot *slot, enum slot_phase phase);
+static void slot_close_instance(struct pipeline_slot *slot, bool delete_session);
+
+/* Closes a member because its carrier closes. An epoch that has not opened yet can still open in the next carrier. */
+static void slot_leave_feed(struct pipeline_slot *slot, bool delete_session)
+{
+    if (slot->instance == NULL || slot->is_instance_closing) return;
+    slot_stop_preflight(slot);
+    if (slot->instance->epoch == slot->epoch)
+        slot_stop(slot, delete_session ? SLOT_UNDEPLOYED : SLOT_STOPPED);
+    else
+        slot_close_instance(slot, delete_session);
+}
 static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
 {
     if (slot->instance == NULL || slot->is_instance_closing) return;
     slot->is_instance_closing = true;
+    if (slot->instance->is_carrier)
+        MAP_EACH (at, &slot->host->slots) {
+            struct pipeline_slot *member = at->value;
+            if (is_same_text(member->carrier_id, slot->pipeline_id)) slot_leave_feed(member, delete_session);
+        }
     bool is_state_preserved = !slot->host->is_closing || slot->instance->replication->state_dir != NULL;
     bool has_successor = !delete_session && is_state_preserved && slot->instance->is_stateful;
     instance_post(slot->instance, slot_has_exported(slot) ? close_and_export
@@ -357,6 +428,11 @@ void slot_on_replaced(struct pipeline_slot *slot)
         slot_close_instance(slot, slot_is_deleted(slot));
         return;
     }
+    const struct pipeline_slot *carrier = slot_carrier(slot);
+    if (carrier != NULL && carrier->is_instance_closing && carrier->successor == NULL) {
+        slot_leave_feed(slot, slot_is_deleted(carrier));
+        return;
+    }
     slot->needs_report = true;
     if (instance->status.is_paused != slot->is_group_paused)
         instance_post(instance, slot->is_group_paused ? instance_pause : instance_resume);
@@ -371,7 +447,11 @@ void slot_on_instance_closed(struct pipeline_slot *slot)
 {
     struct host *host = slot->host;
     slot_end_instance(slot);
-    slot->previous = slot->instance;
+    /* The feed may still use a member's instance. The next one finds the earlier sinks in the session list. */
+    if (slot->instance->is_member)
+        instance_free(slot->instance);
+    else
+        slot->previous = slot->instance;
     slot->instance = NULL;
     slot->is_instance_closing = false;
     host->instances--;
@@ -418,13 +498,31 @@ void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch,
     if (!is_granted) return;
     slot_configure_replication(slot);
     slot_advance_later(slot);
+    slot_advance_members(slot);
 }
-/* Also applies to an instance of an earlier epoch, which runs until its successor is ready. */
+static void slot_set_members(struct pipeline_slot *slot, const struct run_assignment *spec)
+{
+    OWNED(text_builder) ids = {0};
+    for (uint32_t i = 0; i < spec->feed.members_count; i++)
+        text_append_format(&ids, "%s%s", i == 0 ? "" : " ", spec->feed.members[i]);
+    const char *members = run_is_carrier(spec) ? text_builder_cstr(&ids) : NULL;
+    if (is_same_text(slot->members, members)) return;
+    mem_replace(&slot->members, members);
+    slot_configure_members(slot);
+}
+void host_set_members(struct host *host, const struct run_assignment *spec)
+{
+    struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
+    if (slot != NULL && slot->epoch == spec->epoch) slot_set_members(slot, spec);
+}
+/* Also applies to an instance of an earlier epoch, which runs until its successor is ready. A carrier is never paused,
+ * but the pipeline that it replaces stays as it is. */
 static void slot_set_paused(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
-    if (slot->is_group_paused != spec->is_group_paused && slot->instance != NULL && !slot->is_instance_closing)
+    bool is_changed = slot->is_group_paused != spec->is_group_paused && !run_is_carrier(spec);
+    if (is_changed && slot->instance != NULL && !slot->is_instance_closing)
         instance_post(slot->instance, spec->is_group_paused ? instance_pause : instance_resume);
-    slot->is_group_paused = spec->is_group_paused;
+    slot->is_group_paused = spec->is_group_paused && !run_is_carrier(spec);
     slot->reshard_phase = spec->reshard.phase;
 }
 void host_set_paused(struct host *host, const struct run_assignment *spec)
@@ -486,6 +584,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     mem_replace(&slot->group, spec->group == NULL ? "" : spec->group);
     mem_replace(&slot->name, spec->name);
     mem_replace(&slot->cluster_id, spec->cluster_id);
+    mem_replace(&slot->carrier_id, run_is_member(spec) ? spec->feed.id : NULL);
     free(slot->source);
     slot->source = mem_strdup(spec->source);
     slot->source_bytes = strlen(spec->source);
@@ -513,6 +612,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot_stop_preflight(slot);
     slot_drop_next(slot); /* Discard a successor that was superseded before it opened. */
     slot_check_standby(slot, &spec->origin);
+    slot_set_members(slot, spec);
 }
 void host_add_failed(struct host *host, const struct run_assignment *spec, const char *error)
 {

@@ -95,6 +95,7 @@ void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch);
 /* Applies a change of is_group_paused or of the reshard phase. A status report follows once a pause has taken effect.
  */
 void host_set_paused(struct host *host, const struct run_assignment *spec);
+void host_set_members(struct host *host, const struct run_assignment *spec); /* Applies run_feed.members. */
 /* Lets a new version subscribe if run_assignment.sessions now lists its record. */
 void host_set_sessions(struct host *host, const struct run_assignment *spec);
 void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_history history);

@@ -72,6 +72,9 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->reshard = copy_reshard(arena, from->reshard);
     to->history = run_history_copy(from->history, arena);
     to->state_disk = copy_cstr(arena, from->state_disk);
+    to->feed = (struct run_feed){.id = copy_cstr(arena, from->feed.id),
+                                 .first_member = copy_cstr(arena, from->feed.first_member),
+                                 .publishes_exactly_once = from->feed.publishes_exactly_once};
     to->sessions = copy_cstr(arena, from->sessions);
     to->source = copy_cstr(arena, from->source);
     to->files = file_bundle_copy(from->files, arena);

@@ -126,6 +126,8 @@ struct pipeline_slot {
     char *pipeline_id, *group, *name, *source;
     size_t source_bytes;
     char *cluster_id; /* May be NULL. */
+    char *carrier_id; /* NULL unless the pipeline is a member of a shared feed. */
+    char *members; /* NULL unless the slot is a carrier. See instance_handoff.members. */
     uint32_t replica, replicas;
     uint64_t epoch; /* The highest epoch seen. */
     enum slot_phase phase; /* Changed only by slot_enter. */
@@ -230,6 +232,9 @@ bool slot_can_edit(const struct pipeline_slot *slot); /* True if `next` can cont
 /* Returns true if `next` must wait until the coordinators have renewed or removed the previous standby, and stored its
  * session record. The next report requests both, and slot_on_permission follows. */
 bool slot_request_permission(struct pipeline_slot *slot);
+struct pipeline_slot *slot_carrier(const struct pipeline_slot *slot); /* NULL unless this worker knows it. */
+bool slot_is_carried(const struct pipeline_slot *member); /* True if the member may open in its carrier's feed. */
+void slot_advance_members(const struct pipeline_slot *carrier); /* Lets the members open that have been waiting. */
 void host_finish_if_closed(struct host *host);
 
 /* host.c */

@@ -4,6 +4,8 @@
  * brokers that it adds. The old instance keeps running in the meantime, so a mistyped address or an unavailable broker
  * causes no outage. The reason for the wait is reported, and the coordinator may roll back.
  *
+ * A carrier also checks each filter that replaces narrower ones, because a refusal would end their subscriptions.
+ *
  * The check uses a probe with its own session id (worker/connectors/api/probe.h). The new address may lead to the
  * same broker, where the pipeline's own id would disconnect the running instance. */
 #include <stdlib.h>
@@ -19,6 +21,8 @@ struct preflight {
     uv_timer_t retry_timer;
     struct probe *probe; /* The probe in progress, or NULL. */
     uint32_t channel; /* Index of the channel of slot->next that is being checked. */
+    uint32_t filter; /* Index of the carrier's filter that is being checked, after the channels. */
+    bool is_finished;
     char *why; /* The error of the last probe, or NULL. */
 };
 
@@ -46,11 +50,18 @@ static void on_retry(uv_timer_t *timer)
 static void on_probe_result(void *self, const char *error)
 {
     struct preflight *check = self;
+    const struct pipeline_slot *slot = check->slot;
+    const char *refusal = check->probe->refusal;
     mem_replace(&check->why, error);
     probe_drop(check->probe);
     check->probe = NULL;
     if (error == NULL) {
-        check->channel++;
+        if (check->channel < slot->next->channels_count)
+            check->channel++;
+        else if (refusal != NULL)
+            instance_refuse_filter(slot->next, slot->instance, check->filter, refusal);
+        else
+            check->filter++;
         try_next(check);
         return;
     }
@@ -63,8 +74,8 @@ void slot_report_waiting(struct pipeline_slot *slot)
     bool needs_confirm = false;
     for (uint32_t i = 0; slot->instance != NULL && i < slot->instance->channels_count; i++)
         needs_confirm |= slot->instance->channels[i]->status.is_waiting;
-    slot_set_state(slot, RUN_STARTING, check->why,
-                   check->why == NULL ? NULL : slot->next->channels[check->channel]->name,
+    uint32_t channel = check->channel < slot->next->channels_count ? check->channel : 0;
+    slot_set_state(slot, RUN_STARTING, check->why, check->why == NULL ? NULL : slot->next->channels[channel]->name,
                    needs_confirm && slot->host->link == HOST_LINK_UP);
 }
 
@@ -73,7 +84,7 @@ void slot_report_waiting(struct pipeline_slot *slot)
 static bool channel_server(struct text_builder *out, const struct channel *channel)
 {
     targets_append(out, &channel->targets);
-    return !channel->is_retired && channel->class->probe != NULL &&
+    return !channel->is_retired && !channel->is_fed && channel->class->probe != NULL &&
            channel->class->probe->address(&channel->params, out);
 }
 static bool is_connected_to(const struct instance *instance, const char *address)
@@ -97,6 +108,24 @@ static void finish_preflight(struct pipeline_slot *slot)
     else
         slot->host->callbacks->replace(slot);
 }
+/* Returns false if no filter is left to check. */
+static bool try_next_filter(struct preflight *check)
+{
+    const struct pipeline_slot *slot = check->slot;
+    const struct instance *next = slot->next, *running = slot->instance;
+    if (!next->is_carrier || running == NULL || running->status.is_draining || !instance_is_working(running))
+        return false;
+    for (; check->filter < instance_filters_count(next); check->filter++) {
+        struct probe_request request = {.loop = slot->host->control_loop,
+                                        .filter = instance_widened_filter(next, running, check->filter),
+                                        .on_result = on_probe_result,
+                                        .self = check};
+        if (request.filter == NULL) continue;
+        check->probe = channel_open_probe(next->channels[next->inputs[0].channel], request);
+        return check->probe != NULL;
+    }
+    return false;
+}
 static void try_next(struct preflight *check)
 {
     struct pipeline_slot *slot = check->slot;
@@ -112,7 +141,8 @@ static void try_next(struct preflight *check)
                                             .self = check});
         return;
     }
-    finish_preflight(slot);
+    check->is_finished = !try_next_filter(check);
+    if (check->is_finished) finish_preflight(slot);
 }
 static void begin(struct pipeline_slot *slot, uint32_t first_channel)
 {
@@ -125,7 +155,7 @@ static void begin(struct pipeline_slot *slot, uint32_t first_channel)
 }
 void slot_on_permission(struct pipeline_slot *slot)
 {
-    if (slot->preflight != NULL && slot->preflight->channel == slot->next->channels_count)
+    if (slot->preflight != NULL && slot->preflight->is_finished)
         finish_preflight(slot);
     else if (slot->instance == NULL)
         slot->host->callbacks->resume(slot);

@@ -108,7 +108,9 @@ static void locate(struct pipeline_slot *slot)
     bool is_standalone_update = is_standalone(slot) && copy != NULL;
     bool was_stateful = is_standalone(slot) ? copy != NULL : slot->origin.epoch != 0;
     bool is_elsewhere = !is_standalone(slot) && !slot->origin.is_local;
-    if (!slot->next->is_stateful && (!was_stateful || is_elsewhere))
+    if (slot->next->is_member) /* The feed has the state. */
+        slot->restore.phase = slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0 ? RESTORE_GATHERING : RESTORE_DONE;
+    else if (!slot->next->is_stateful && (!was_stateful || is_elsewhere))
         slot->restore.phase = RESTORE_DONE;
     else if (slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0)
         slot->restore.phase = RESTORE_GATHERING;
@@ -158,7 +160,7 @@ static void load_savepoint(struct state_job *job)
 {
     struct replication *replication = job->instance->replication;
     const struct savepoint_head *head = savepoint_head(job->savepoint);
-    job->rc = instance_read_state(job->instance, savepoint_state(job->savepoint), &job->why);
+    job->rc = feed_read_state(job->instance, savepoint_state(job->savepoint), &job->why);
     if (job->rc != 0) return;
     replication->copy.generation = head->generation;
     replication->copy.version = head->version;
@@ -263,12 +265,22 @@ static void save_imported(struct state_job *job)
     struct instance *instance = job->instance;
     instance->replication->copy.generation = job->epoch;
     reshard_finish(instance);
-    job->savepoint = savepoint_take(instance);
-    savepoint_write(job->savepoint, instance, instance->pipeline_id);
-    instance->handoff.is_state_new = true;
     const struct reshard *reshard = &instance->reshard;
     text_append(&job->why,
                 text_builder_view(reshard->failure.length > 0 ? &reshard->failure : &reshard->reset_streams));
+    if (instance->is_member) return;
+    job->savepoint = savepoint_take(instance);
+    savepoint_write(job->savepoint, instance, instance->pipeline_id);
+    instance->handoff.is_state_new = true;
+}
+
+/* A member needs no claim, because it reports its start only once its feed has committed the state. */
+static void on_member_imported(struct state_job *job)
+{
+    return_next(job);
+    if (!is_current(job)) return;
+    if (job->why.length > 0) record_loss(job->slot, text_builder_cstr(&job->why));
+    job->slot->restore.phase = RESTORE_DONE;
 }
 
 static void on_imported(struct state_job *job)
@@ -283,7 +295,7 @@ static void gather(struct pipeline_slot *slot)
     const struct reshard_share *share = &reshard->shares[reshard->imported];
     if (reshard->imported == reshard->shares_count) {
         if (!protect_journal(slot)) return;
-        struct state_job *job = lend_next(slot, NULL, save_imported, on_imported);
+        struct state_job *job = lend_next(slot, NULL, save_imported, slot->next->is_member ? on_member_imported : on_imported);
         job->is_claim = true;
         state_job_start(job);
     } else if (share->url != NULL) {

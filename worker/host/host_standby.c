@@ -46,6 +46,7 @@ static void post_links(const struct pipeline_slot *slot, struct instance *instan
 void slot_configure_replication(struct pipeline_slot *slot)
 {
     if (slot->instance == NULL || slot->is_instance_closing || slot_is_serving(slot)) return;
+    if (slot->instance->is_member) return;
     if (slot_is_primary(slot)) instance_post(slot->instance, instance_open_gate);
     bool is_alone = should_run_alone(slot);
     if (is_alone || slot->instance->epoch == slot->epoch) post_links(slot, slot->instance, !is_alone);

@@ -151,6 +151,10 @@ void slot_refresh_state(struct pipeline_slot *slot)
     if (instance == NULL || slot->is_instance_closing || slot_is_stopped(slot) || instance->epoch != slot->epoch)
         return;
     if (slot->restore.phase == RESTORE_DECLINED) return;
+    if (instance->status.is_gated && !awaits_tables(slot)) {
+        slot->instance->status.is_gated = false;
+        instance_post(slot->instance, instance_open_gate);
+    }
     if (instance->status.is_converting) state = RUN_STARTING;
     /* RUN_FAILED causes a failover. Without an in-sync standby, the only complete copy must stay on this worker. */
     if (instance->status.is_stalled && slot->standby != 0) {

@@ -306,7 +306,8 @@ static void export_state(const struct pipeline_slot *slot)
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) bytes += pipeline_operator(pipeline, i).bytes;
     metric_set(m->state_bytes, (double)bytes);
     metric_set(m->state_budget, (double)pipeline_budget_bytes(pipeline));
-    metric_set(m->in_sync, slot->standby != 0 ? 1 : 0);
+    const struct pipeline_slot *carrier = slot_carrier(slot);
+    metric_set(m->in_sync, (carrier != NULL ? carrier : slot)->standby != 0 ? 1 : 0);
     metric_set(m->state_lost, slot->state_lost != NULL ? 1 : 0);
 }
 /* ---- Operator metrics, which are recreated on each scrape and limited in number ---- */

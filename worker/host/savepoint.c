@@ -74,15 +74,19 @@ bool savepoint_is_valid(const struct savepoint *savepoint)
 
 struct savepoint *savepoint_take(struct instance *instance)
 {
-    const struct state_copy *copy = &instance->replication->copy;
-    struct savepoint_head head = {.held_epoch = instance->replication->epoch,
+    const struct state_copy exported = {.generation = instance->epoch, .version = {instance->epoch, 1}};
+    const struct state_copy *copy = instance->is_member ? &exported : &instance->replication->copy;
+    struct savepoint_head head = {.held_epoch = instance->is_member ? instance->epoch : instance->replication->epoch,
                                   .generation = copy->generation,
                                   .version = copy->version,
                                   .name_hash = run_name_hash(instance->group, instance->name),
                                   .replicas = instance->replicas};
     struct bytes_buffer bytes = {0};
     bytes_buffer_append(&bytes, &head, sizeof head);
-    instance_write_state(instance, &bytes);
+    if (instance->is_member)
+        bytes_buffer_append(&bytes, instance->handoff.state.data, instance->handoff.state.length);
+    else
+        feed_write_state(instance, &bytes);
     struct savepoint *savepoint = savepoint_adopt(&bytes);
     savepoint_head(savepoint)->crc = checksum(savepoint);
     return savepoint;

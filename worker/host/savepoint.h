@@ -27,11 +27,11 @@ struct savepoint *savepoint_adopt(struct bytes_buffer *bytes);
 struct savepoint *savepoint_retain(struct savepoint *savepoint); /* Accepts NULL. */
 void savepoint_release(struct savepoint **savepoint); /* Sets the pointer to NULL. Accepts a pointer to NULL. */
 struct savepoint_head *savepoint_head(const struct savepoint *savepoint);
-struct bytes savepoint_state(const struct savepoint *savepoint); /* The bytes for instance_read_state. */
+struct bytes savepoint_state(const struct savepoint *savepoint); /* The bytes for feed_read_state. */
 struct run_copy savepoint_describe(const struct savepoint *savepoint);
 bool savepoint_is_valid(const struct savepoint *savepoint); /* Verifies the checksum. */
 
-/* Serializes an instance that is closed or was never opened. */
+/* Serializes an instance that is closed or was never opened. A member must have exported its state. */
 struct savepoint *savepoint_take(struct instance *instance);
 /* Durably replaces the journal called `name` with the savepoint. Logs a failure. Does nothing if the instance's state
  * is not stored on disk. */

@@ -32,6 +32,8 @@ bool slot_can_edit(const struct pipeline_slot *slot)
 {
     const struct instance *instance = slot->instance, *next = slot->next;
     if (instance == NULL || next == NULL || slot->is_instance_closing || slot->phase != SLOT_ACTIVE) return false;
+    /* A new shard has no state until it imports one. */
+    if (next->is_member) return instance->reshard.phase != RUN_RESHARD_WAITING && !instance->status.is_draining;
     if (slot->host->link != HOST_LINK_STANDALONE && !slot_is_primary(slot)) return false;
     return instance_is_editable(instance) && instance_is_editable(next) && feed_fits(instance->feed, next) &&
            !instance->status.is_draining;
@@ -57,6 +59,39 @@ bool slot_request_permission(struct pipeline_slot *slot)
     }
     /* A paused assignment does not subscribe yet. */
     return slot->previous_standby != 0 || (slot->record != RECORD_STORED && slot->phase != SLOT_PAUSED);
+}
+
+struct pipeline_slot *slot_carrier(const struct pipeline_slot *slot)
+{
+    return slot->carrier_id == NULL ? NULL : host_slot(slot->host, slot->carrier_id);
+}
+
+static bool lists_member(const struct pipeline_slot *carrier, const char *pipeline_id)
+{
+    struct text id;
+    for (struct text rest = text_of(carrier->members); rest.length > 0;) {
+        (void)text_cut(rest, ' ', &id, &rest);
+        if (text_is(id, pipeline_id)) return true;
+    }
+    return false;
+}
+
+bool slot_is_carried(const struct pipeline_slot *member)
+{
+    const struct pipeline_slot *carrier = slot_carrier(member);
+    return carrier != NULL && carrier->phase == SLOT_ACTIVE && carrier->instance != NULL &&
+           carrier->instance->is_carrier && !carrier->is_instance_closing && slot_is_primary(carrier) &&
+           lists_member(carrier, member->pipeline_id);
+}
+
+void slot_advance_members(const struct pipeline_slot *carrier)
+{
+    if (carrier->members == NULL) return;
+    MAP_EACH (at, &carrier->host->slots) {
+        struct pipeline_slot *slot = at->value;
+        if (slot->next != NULL && slot->instance == NULL && is_same_text(slot->carrier_id, carrier->pipeline_id))
+            carrier->host->callbacks->advance_later(slot);
+    }
 }
 
 void host_finish_if_closed(struct host *host)

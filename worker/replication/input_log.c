@@ -4,15 +4,15 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 
-enum { FLAG_RETAINED = 1, FLAG_HEADERS = 2 };
-enum { QUEUING_SHIFT = 2 }; /* The remaining flags are enum input_queuing. */
+enum { FLAG_RETAINED = 1, FLAG_HEADERS = 2, FLAG_BROADCAST = 4, FLAGS_ALL = 7 };
 
 /* Followed by the topic, the payload and a checksum of all three. With FLAG_HEADERS, the payload starts with a 4-byte
  * length and the headers. */
 struct head {
     uint64_t number, offset;
     uint32_t topic_bytes, payload_bytes;
-    uint16_t partition, channel, subscription;
+    uint16_t partition; /* Holds input_record.member, except in a message. */
+    uint16_t channel, subscription;
     uint8_t kind, flags;
 };
 
@@ -22,12 +22,12 @@ size_t input_record_begin(struct bytes_buffer *out, const struct input_record *r
                         .topic_bytes = (uint32_t)record->topic.length,
                         .payload_bytes = (uint32_t)record->payload.length,
                         .offset = record->position.offset,
-                        .partition = record->position.partition,
+                        .partition = record->kind == INPUT_MESSAGE ? record->position.partition : record->member,
                         .channel = record->channel,
                         .subscription = record->subscription,
                         .kind = (uint8_t)record->kind,
                         .flags =
-                            (uint8_t)((record->is_retained ? FLAG_RETAINED : 0) | record->queuing << QUEUING_SHIFT)};
+                            (uint8_t)((record->is_retained ? FLAG_RETAINED : 0) | (record->is_broadcast ? FLAG_BROADCAST : 0))};
     uint32_t headers_bytes = (uint32_t)record->headers.length;
     if (headers_bytes > 0) {
         head.flags |= FLAG_HEADERS;
@@ -64,7 +64,7 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
                                                                             : LIMIT_BODY_BATCH_BYTES_MAX;
     bool has_headers = (head.flags & FLAG_HEADERS) != 0;
     if (has_headers) limit += LIMIT_BODY_BATCH_BYTES_MAX + (uint32_t)sizeof(uint32_t);
-    if (head.kind > INPUT_CONVERTED || head.flags >> QUEUING_SHIFT > INPUT_DEQUEUED || head.topic_bytes > UINT16_MAX ||
+    if (head.kind >= INPUT_KINDS || head.flags > FLAGS_ALL || head.topic_bytes > UINT16_MAX ||
         head.payload_bytes > limit)
         return INPUT_CORRUPT;
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||
@@ -80,9 +80,10 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
         !(bytes_take(&payload, &headers_bytes, sizeof headers_bytes) && bytes_cut(&payload, headers_bytes, &headers)))
         return INPUT_CORRUPT;
     *out = (struct input_record){.kind = (enum input_kind)head.kind,
-                                 .queuing = (enum input_queuing)(head.flags >> QUEUING_SHIFT),
+                                 .is_broadcast = (head.flags & FLAG_BROADCAST) != 0,
+                                 .member = head.kind == INPUT_MESSAGE ? 0 : head.partition,
                                  .channel = head.channel,
-                                 .position = {head.offset, head.partition},
+                                 .position = {head.offset, head.kind == INPUT_MESSAGE ? head.partition : 0},
                                  .subscription = head.subscription,
                                  .is_retained = (head.flags & FLAG_RETAINED) != 0,
                                  .headers = text_slice((const char *)headers.data, headers.length),

@@ -56,8 +56,8 @@ enum input_kind {
     /* `payload` is the segment file with the id `number`. These records precede the snapshot on a replication link. */
     INPUT_SEGMENT = 23,
     /* Removes `number` records from the index `position.offset` of the queue `channel`. For the input backlog,
-     * `payload` is the uint64_t number of messages among them. Here and in INPUT_SETTLED and INPUT_SINK_POSITIONS, a
-     * `topic` selects the queue of the removed connector with that name instead. */
+     * `payload` has a uint64_t for each member number, which counts the messages that this member has lost. Here and in
+     * INPUT_SETTLED and INPUT_SINK_POSITIONS, a `topic` selects the queue of the removed connector with that name. */
     INPUT_DISCARD = 24,
     INPUT_SINK_POSITIONS = 25, /* `payload` replaces the channel's sink positions from byte `position.offset` on. */
     /* Like INPUT_RESTART, for inputs that are missing from the backlog up to the sequence number `position.offset`. */
@@ -67,28 +67,40 @@ enum input_kind {
     INPUT_PROGRAM = 27,
     /* The engine has the state for the last INPUT_PROGRAM. `number` is 1 if that needed a long conversion. */
     INPUT_CONVERTED = 28,
+    /* The member processes the next `number` inputs of the input backlog. `subscription` is 1 if it has then caught up.
+     */
+    INPUT_NEXT = 29,
+    INPUT_MEMBER = 30, /* `subscription` is an enum member_change. */
+    INPUT_RETAINED = 31, /* Like INPUT_MESSAGE, for a retained message that was fetched for one member. */
+    INPUT_KINDS
+};
+enum member_change {
+    MEMBER_ADDED = 0, /* `topic` is its pipeline id. It is behind from the time `number` on. */
+    MEMBER_REMOVED = 1,
+    MEMBER_BEHIND = 2, /* Later inputs wait in the input backlog. The engine's time is `number`. */
+    MEMBER_FROZEN = 3, /* It takes no more inputs, unless MEMBER_BEHIND follows. */
+    MEMBER_FETCHED = 4, /* It has processed the retained messages of the filters in `payload`. */
+    MEMBER_FLUSHED = 5, /* The engine processes the events that wait for the watermark. */
 };
 enum program_effect { PROGRAM_KEEPS_STATE = 0, PROGRAM_RESETS_STATE = 1, PROGRAM_STARTS_LOG = 2 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
 {
     return kind == INPUT_MESSAGE || kind == INPUT_CLOCK || kind == INPUT_EVENT || kind == INPUT_LISTENING ||
            kind == INPUT_RESTART || kind == INPUT_CLOCK_STEP || kind == INPUT_ROWS || kind == INPUT_TABLE_LOADED ||
-           kind == INPUT_ROWS_END || kind == INPUT_TABLES_STALE || kind == INPUT_GAP;
+           kind == INPUT_ROWS_END || kind == INPUT_TABLES_STALE || kind == INPUT_GAP || kind == INPUT_RETAINED;
 }
-/* Applies to messages, clock readings, listening states, restarts and clock steps. */
-enum input_queuing {
-    INPUT_IMMEDIATE = 0,
-    INPUT_QUEUED = 1, /* The input is added to the input backlog, and the engine does not see it yet. */
-    INPUT_DEQUEUED = 2, /* The input is the oldest one of the backlog, and is now processed. */
-};
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */
     enum input_kind kind;
-    enum input_queuing queuing;
+    /* The input is for all pipelines of the feed, and waits in the input backlog for those that are behind. Applies to
+     * clock readings, listening states, restarts and clock steps. A message always has this effect. */
+    bool is_broadcast;
+    uint16_t member; /* The pipeline of a shared feed that any other record applies to. 0 is the feed's own instance. */
     uint16_t channel; /* Channel index, for records that refer to a channel. */
     struct position position; /* For INPUT_MESSAGE. */
     uint16_t subscription; /* For INPUT_MESSAGE. See struct connection_message. */
     bool is_retained; /* For INPUT_MESSAGE. */
+    bool is_duplicate; /* For INPUT_MESSAGE. It affects only counters, and is not encoded. */
     uint64_t number; /* Time in milliseconds, unless enum input_kind specifies otherwise. */
     struct text topic;
     struct bytes payload;
@@ -100,6 +112,7 @@ static inline struct connection_message input_record_message(const struct input_
     return (struct connection_message){.topic = record->topic,
                                        .payload = record->payload,
                                        .position = record->position,
+                                       .is_duplicate = record->is_duplicate,
                                        .is_retained = record->is_retained,
                                        .headers = record->headers};
 }
@@ -129,7 +142,7 @@ static inline struct text state_version_encode(const struct state_version *versi
 }
 static inline void state_version_apply(struct state_version *version, const struct input_record *record)
 {
-    version->index += input_kind_has_time(record->kind);
+    version->index += input_kind_has_time(record->kind) || record->kind == INPUT_NEXT;
     if ((record->kind == INPUT_STATE || record->kind == INPUT_VERSION) && record->topic.length == sizeof *version)
         memmove(version, record->topic.data, sizeof *version);
 }

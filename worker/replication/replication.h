@@ -81,6 +81,8 @@ struct replication {
     struct standby_link *standby_link; /* NULL unless the records come from a primary. */
     struct journal *journal; /* NULL if the state is not stored on disk. */
     bool is_journal_stalled; /* Nothing may be committed or sent. See journal.h. */
+    /* The error of queue_read if a standby or a replay has stopped at an unreadable part of its input backlog. */
+    int backlog_error;
     uint64_t outputs_hash; /* Hash of all outputs since the last INPUT_HASH or the snapshot. */
     /* The state comes from a standby of release 0.2.0 that never ran. A primary of that release could continue without
      * its standby before the coordinators recorded it, so the state may lack inputs. Included in snapshots. */

@@ -3,16 +3,12 @@
 
 #include <inttypes.h>
 
-#include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/connectors/api/tcp_link.h"
 #include "worker/replication/standby.h"
 #include "worker/replication/journal.h"
 #include "worker/replication/fork_snapshot.h"
-
-/* The primary discards at LIMIT_BUFFER_MEMORY_BYTES, but only at the end of a batch. */
-#define BUFFER_MEMORY_BYTES_MAX (LIMIT_BUFFER_MEMORY_BYTES * 3 / 2)
 
 struct standby_link {
     struct replication *replication;
@@ -57,7 +53,9 @@ static void send_number(const struct standby_link *link, uint64_t number)
 /* A standby that cannot hold the backlog is replaced. It never causes a discard. */
 static bool refuse_if_full(struct standby_link *link)
 {
-    if (link->replication->buffer.memory_bytes <= BUFFER_MEMORY_BYTES_MAX) return false;
+    const struct buffer *buffer = &link->replication->buffer;
+    /* The primary discards at the limit, but only at the end of a batch. */
+    if (buffer->memory_bytes <= buffer_memory_limit(buffer) * 3 / 2) return false;
     replication_notify(link->replication, STANDBY_BUFFER_FULL);
     drop(link);
     return true;
@@ -213,7 +211,7 @@ void standby_link_close(struct standby_link *link, void (*done)(void *arg), void
 void standby_link_continue(struct replication *replication)
 {
     struct standby_link *link = replication->standby_link;
-    if (link->on_closed != NULL)
+    if (link->on_closed != NULL && !is_busy(link))
         finish(link);
     else if (link->tcp != NULL)
         on_bytes(link, (struct bytes){0});

@@ -1,8 +1,8 @@
-/* The input backlog holds the inputs that arrive while the engine is paused, loads a table or cannot keep up
- * (docs/internals/adr/0017-store-and-forward.md). A primary, a standby and a replay all maintain it. cursor.c reads it.
- *
- * An input is logged twice, when it is queued and when it is processed. A standby therefore never reads its backlog. */
+/* The input backlog holds the inputs that arrive while an engine is paused, loads a table or cannot keep up
+ * (docs/internals/adr/0017-store-and-forward.md). A feed stores each input once, and every pipeline that is behind has
+ * its own cursor. A primary, a standby and a replay all maintain the backlog and the cursors. cursor.c moves them. */
 #include "common/base/clock.h"
+#include "common/base/topic.h"
 #include "worker/runtime/runtime.h"
 
 /* Precedes each input record. An update can renumber the channels, so the session identifies the source. */
@@ -21,51 +21,88 @@ static bool has_channel(const struct input_record *record)
     return record->kind == INPUT_MESSAGE || record->kind == INPUT_LISTENING;
 }
 
-/* ---- Appending and removing ---- */
+/* ---- Cursors ---- */
 
-void backlog_append(struct instance *instance, const struct input_record *record)
+void cursor_start(struct member *member, uint64_t time_ms)
 {
-    struct input_backlog *backlog = &instance->feed->backlog;
-    struct backlog_head head = {.sequence = ++backlog->position.last};
-    if (has_channel(record) && record->channel < instance->channels_count) {
-        head.session = session_hash(instance->channels[record->channel]);
-        head.address = instance->channels[record->channel]->data->session.address;
+    const struct input_backlog *backlog = &member->feed->backlog;
+    if (!member->cursor.is_behind) member->cursor = (struct cursor){true, backlog->records.count, backlog->last, time_ms};
+}
+
+void cursor_take(struct member *member, uint64_t time_ms)
+{
+    member->cursor.index++;
+    member->cursor.sequence++;
+    member->cursor.time_ms = time_ms;
+    member->processed++;
+}
+
+void backlog_remove(struct feed *feed, struct queue_range range)
+{
+    queue_remove(&feed->backlog.records, range.index, range.count);
+    EACH_MEMBER (member, feed) {
+        uint64_t passed = member->cursor.index > range.index ? member->cursor.index - range.index : 0;
+        if (passed > range.count) passed = range.count;
+        member->cursor.index -= passed;
+        if (member->cursor.is_behind) member->processed += range.count - passed;
     }
-    if (backlog->position.cursor + 1 == head.sequence) backlog->position.cursor_ms = record->number;
+}
+
+void cursor_finish(struct member *member, bool has_caught_up)
+{
+    struct feed *feed = member->feed;
+    uint64_t unneeded = feed->backlog.records.count;
+    bool is_any_behind = false;
+    if (has_caught_up) member->cursor = (struct cursor){0};
+    EACH_MEMBER (other, feed) {
+        if (other->cursor.is_behind && other->cursor.index < unneeded) unneeded = other->cursor.index;
+        is_any_behind |= other->cursor.is_behind != 0;
+    }
+    if (unneeded > 0) backlog_remove(feed, (struct queue_range){0, unneeded});
+    /* A snapshot omits an unused backlog, so every copy must then start from 0. */
+    if (!is_any_behind) feed->backlog.last = 0;
+}
+
+/* ---- Logging ---- */
+
+static void append(struct member *member, struct input_record *record)
+{
+    record->member = member->number;
+    replication_append(&member->feed->replication, record);
+    member->last_record = member->feed->replication.records;
+}
+
+void feed_end_run(struct feed *feed, bool has_caught_up)
+{
+    struct cursor_run run = feed->run;
+    if (run.member == NULL) return;
+    feed->run = (struct cursor_run){0};
+    append(run.member, &(struct input_record){.kind = INPUT_NEXT, .subscription = has_caught_up, .number = run.count});
+    cursor_finish(run.member, has_caught_up);
+}
+
+void member_log(struct member *member, struct input_record record)
+{
+    feed_end_run(member->feed, false);
+    append(member, &record);
+}
+
+/* ---- Appending and reading ---- */
+
+void backlog_append(struct feed *feed, const struct input_record *record)
+{
+    struct input_backlog *backlog = &feed->backlog;
+    struct backlog_head head = {.sequence = ++backlog->last};
+    if (has_channel(record) && record->channel < feed->instance->channels_count) {
+        head.session = session_hash(feed->instance->channels[record->channel]);
+        head.address = feed->instance->channels[record->channel]->data->session.address;
+    }
     backlog->scratch.length = 0;
     bytes_buffer_append(&backlog->scratch, &head, sizeof head);
     input_record_write(&backlog->scratch, record);
     uint32_t length = (uint32_t)backlog->scratch.length;
     memcpy(queue_append(&backlog->records, record->number, length), backlog->scratch.data, length);
 }
-
-void backlog_add(struct instance *instance, struct input_record record)
-{
-    record.queuing = INPUT_QUEUED;
-    replication_append(instance->replication, &record);
-    backlog_append(instance, &record);
-}
-
-bool backlog_remove_first(struct instance *instance, uint64_t time_ms)
-{
-    struct input_backlog *backlog = &instance->feed->backlog;
-    if (backlog->records.count == 0) return false;
-    queue_remove(&backlog->records, 0, 1);
-    backlog->position.cursor++;
-    backlog->position.cursor_ms = time_ms;
-    /* A snapshot omits an empty backlog, so every copy must then start from 0. */
-    if (backlog->position.cursor == backlog->position.last) backlog->position.cursor = backlog->position.last = 0;
-    return true;
-}
-
-void backlog_clear(struct input_backlog *backlog)
-{
-    queue_free(&backlog->records);
-    bytes_buffer_free(&backlog->scratch);
-    backlog->position = (struct backlog_position){0};
-}
-
-/* ---- Reading ---- */
 
 /* Prefers the same address, because a retired channel can have the session id of its successor. */
 static uint32_t find_channel(const struct instance *instance, const struct backlog_head *head)
@@ -85,61 +122,69 @@ static uint32_t any_source(const struct instance *instance)
     return instance->inputs_count == 0 ? PROGRAM_NONE : instance->inputs[0].channel;
 }
 
-int backlog_read(struct instance *instance, uint64_t index, struct input_record *out, uint64_t *sequence)
+int backlog_read(struct feed *feed, const struct instance *instance, uint64_t index, struct input_record *out,
+                 uint64_t *sequence)
 {
     struct queue_record stored;
     struct backlog_head head;
-    int rc = queue_read(&instance->feed->backlog.records, index, &stored);
+    int rc = queue_read(&feed->backlog.records, index, &stored);
     if (rc != 0) return rc;
     if (!bytes_take(&stored.content, &head, sizeof head) || input_record_read(&stored.content, out) != INPUT_FOUND)
         return ERR_CORRUPT;
     *sequence = head.sequence;
-    if (!has_channel(out)) return 0;
-    uint32_t channel = find_channel(instance, &head);
+    if (!has_channel(out) || instance == NULL) return 0;
+    uint32_t channel = instance->is_member ? any_source(instance) : find_channel(instance, &head);
     if (channel == PROGRAM_NONE && out->kind == INPUT_MESSAGE) channel = any_source(instance);
     out->channel = (uint16_t)channel;
     if (channel == PROGRAM_NONE) *out = (struct input_record){.kind = INPUT_CLOCK, .number = out->number};
     return 0;
 }
 
-/* ---- Discards ---- */
-
-/* An unreadable record counts as a message. */
-static uint64_t count_messages(struct instance *instance, struct queue_range range)
+const struct connection_filter *instance_match(const struct instance *instance, struct text topic)
 {
-    uint64_t count = range.count, sequence;
-    struct input_record record;
-    for (uint64_t i = 0; i < range.count && backlog_read(instance, range.index + i, &record, &sequence) == 0; i++)
-        count -= record.kind != INPUT_MESSAGE;
-    return count;
+    const struct source_session *session = &instance_source(instance)->data->session;
+    for (uint32_t i = 0; i < session->filters_count; i++)
+        if (topic_matches(text_of(session->filters[i].filter), topic)) return &session->filters[i];
+    return NULL;
 }
 
-void backlog_discard(struct instance *instance, struct queue_range range, const char *cause, const char *fix)
+/* ---- Discards ---- */
+
+static bool is_message_for(const struct member *member, const struct input_record *record)
 {
-    uint64_t messages = count_messages(instance, range);
-    struct input_record record = {
-        .kind = INPUT_DISCARD, .channel = BACKLOG_QUEUE, .position.offset = range.index, .number = range.count};
-    record.payload = bytes_of(&messages, sizeof messages);
-    instance_log_discard(instance, &record);
-    instance->data->inputs_discarded += messages;
-    if (messages > 0) condition_observe(instance, CONDITION_INPUTS_LOST, fix, "%s", cause);
-    /* The engine stops listening at the gap. The next clock reading queues the current states again. */
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        instance->channels[i]->data->listening.applied = PIPELINE_NOT_LISTENING;
+    if (record->kind != INPUT_MESSAGE) return false;
+    return member->number == 0 || member->instance == NULL || instance_match(member->instance, record->topic) != NULL;
+}
+
+/* An unreadable record counts as a message. */
+void backlog_count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out)
+{
+    size_t bytes = feed->members_count * sizeof(uint64_t);
+    uint64_t *counts = memset(bytes_buffer_reserve(out, bytes), 0, bytes), sequence;
+    struct input_record record;
+    bool is_readable = true;
+    out->length += bytes;
+    for (uint64_t index = range.index; index < range.index + range.count; index++) {
+        is_readable = is_readable && backlog_read(feed, NULL, index, &record, &sequence) == 0;
+        EACH_MEMBER (member, feed)
+            counts[member->number] += member->cursor.is_behind && member->cursor.index <= index &&
+                                      (!is_readable || is_message_for(member, &record));
+    }
 }
 
 /* ---- Snapshots ---- */
 
-void backlog_write(const struct instance *instance, struct bytes_buffer *out)
+void backlog_write(const struct feed *feed, struct bytes_buffer *out)
 {
-    const struct input_backlog *backlog = &instance->feed->backlog;
-    bytes_buffer_append(out, &backlog->position, sizeof backlog->position);
-    queue_write(&backlog->records, out);
+    bytes_buffer_append(out, &feed->backlog.last, sizeof feed->backlog.last);
+    bytes_buffer_append(out, &feed->own.cursor, sizeof feed->own.cursor);
+    queue_write(&feed->backlog.records, out);
 }
 
-bool backlog_load(struct instance *instance, struct bytes in)
+bool backlog_load(struct feed *feed, struct bytes in)
 {
-    struct input_backlog *backlog = &instance->feed->backlog;
-    return bytes_take(&in, &backlog->position, sizeof backlog->position) &&
-           backlog->position.cursor_ms <= CLOCK_MS_MAX && queue_load(&backlog->records, in);
+    struct cursor *cursor = &feed->own.cursor;
+    return bytes_take(&in, &feed->backlog.last, sizeof feed->backlog.last) && bytes_take(&in, cursor, sizeof *cursor) &&
+           cursor->time_ms <= CLOCK_MS_MAX && queue_load(&feed->backlog.records, in) &&
+           cursor->index <= feed->backlog.records.count;
 }

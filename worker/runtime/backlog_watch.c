@@ -12,12 +12,16 @@
 #define RELIEVED_PERCENT 70u
 #define RELIEVED_MS (30 * 60000u)
 
+struct extent { /* The records that wait in a queue. See struct queue. */
+    uint64_t count, removed, bytes, oldest_ms;
+};
+
 struct candidate { /* A queue that may be a backlog. */
     const char *connector; /* NULL for inputs. */
     const char *error, *fix; /* The error is NULL unless the sink is down. The fix may be NULL. */
     bool is_stopped; /* The sink is down, or the engine is paused. */
-    const struct queue *queue;
-    struct backlog_watch *watch;
+    struct extent queue;
+    struct backlog_watch *watch; /* NULL if the struct is zeroed. */
     struct backlog backlog;
 };
 
@@ -37,16 +41,30 @@ const char *channel_sink_error(const struct channel *channel, const char **fix)
     return channel->data->connection->last_refusal.reason;
 }
 
+static struct extent extent_of(const struct queue *queue)
+{
+    return (struct extent){queue->count, queue->removed, queue_record_bytes(queue), queue_oldest_ms(queue)};
+}
+
+/* Another member can be further behind. The size is then estimated. */
+static struct extent waiting_inputs(const struct member *member)
+{
+    struct extent all = extent_of(&member->feed->backlog.records);
+    uint64_t count = member->cursor.is_behind ? all.count - member->cursor.index : 0;
+    if (count == all.count) return (struct extent){count, member->processed, all.bytes, all.oldest_ms};
+    return (struct extent){count, member->processed, all.bytes / all.count * count, member->cursor.time_ms};
+}
+
 /* The input backlog follows the output queues. */
 static struct candidate candidate_at(struct instance *instance, uint32_t index)
 {
     struct instance_data *data = instance->data;
     if (index == data->queues.count)
-        return (struct candidate){.queue = &instance->feed->backlog.records,
-                                  .watch = &instance->feed->backlog.watch,
+        return (struct candidate){.queue = waiting_inputs(instance->member),
+                                  .watch = &instance->member->watch,
                                   .is_stopped = data->is_paused};
     struct output_queue *queue = &data->queues.items[index];
-    struct candidate candidate = {.connector = queue->connector, .queue = &queue->records, .watch = &queue->watch};
+    struct candidate candidate = {.connector = queue->connector, .queue = extent_of(&queue->records), .watch = &queue->watch};
     const struct channel *channel = output_queue_channel(instance, queue);
     if (channel != NULL && (!channel->is_retired || queue->records.count > 0))
         candidate.error = channel_sink_error(channel, &candidate.fix);
@@ -57,7 +75,7 @@ static struct candidate candidate_at(struct instance *instance, uint32_t index)
 /* ---- Measuring ---- */
 
 /* Times one record at a time. Its age would not do, because a result of an old input is old when it is queued. */
-static uint32_t measure_wait(struct backlog_watch *watch, const struct queue *queue)
+static uint32_t measure_wait(struct backlog_watch *watch, const struct extent *queue)
 {
     if (queue->removed < watch->timed_record && queue->count > 0) {
         watch->wait_checks++;
@@ -72,7 +90,7 @@ static uint32_t measure_wait(struct backlog_watch *watch, const struct queue *qu
 static void measure(const struct candidate *candidate, bool is_buffer_almost_full)
 {
     struct backlog_watch *watch = candidate->watch;
-    const struct queue *queue = candidate->queue;
+    const struct extent *queue = &candidate->queue;
     uint32_t wait_checks = measure_wait(watch, queue);
     bool is_urgent = candidate->is_stopped || (is_buffer_almost_full && queue->count > SEND_WINDOW);
     /* The growth during an outage says nothing about the time after it, and the reverse. */
@@ -83,14 +101,14 @@ static void measure(const struct candidate *candidate, bool is_buffer_almost_ful
         queue->count > 0 && (is_urgent || wait_checks >= (watch->is_backlog ? CAUGHT_UP_CHECKS : BACKLOG_CHECKS));
     watch->is_sustained = is_urgent || (watch->is_backlog && (watch->is_sustained || wait_checks >= SUSTAINED_CHECKS));
     if (!watch->is_backlog || queue->count > watch->peak_records) watch->peak_records = queue->count;
-    backlog_trend_add(&watch->trend, queue_record_bytes(queue), CHECK_MS);
+    backlog_trend_add(&watch->trend, queue->bytes, CHECK_MS);
 }
 
 static struct backlog describe(const struct candidate *candidate, struct buffer_usage usage)
 {
-    uint64_t now_ms = clock_wall_ms(), oldest_ms = queue_oldest_ms(candidate->queue);
+    uint64_t now_ms = clock_wall_ms(), oldest_ms = candidate->queue.oldest_ms;
     struct backlog backlog = {.connector = candidate->connector,
-                              .records = candidate->queue->count,
+                              .records = candidate->queue.count,
                               .bytes = candidate->watch->trend.bytes,
                               .age_ms = oldest_ms != 0 && now_ms > oldest_ms ? now_ms - oldest_ms : 0,
                               .peak_records = candidate->watch->peak_records};
@@ -138,7 +156,7 @@ static void observe(struct instance *instance, enum condition_type type, const s
 /* True if `a` is a better explanation than `b`, which may be zeroed. */
 static bool is_worse(const struct candidate *a, const struct candidate *b)
 {
-    if (b->queue == NULL) return true;
+    if (b->watch == NULL) return true;
     return (a->error != NULL) != (b->error != NULL) ? a->error != NULL : a->backlog.bytes > b->backlog.bytes;
 }
 
@@ -173,7 +191,7 @@ bool backlogs_check(struct instance *instance)
 {
     const struct buffer *buffer = &instance->replication->buffer;
     struct buffer_usage usage = {buffer->memory_bytes + buffer->disk_bytes,
-                                 buffer_capacity(buffer, instance->buffer_bytes), 0};
+                                 buffer_capacity(buffer, instance->feed->instance->buffer_bytes), 0};
     struct candidate largest = {0}, worst_sink = {0}, inputs = {0};
     struct backlog_list list = {0};
     for (uint32_t i = 0; i <= instance->data->queues.count; i++) {
@@ -195,10 +213,10 @@ bool backlogs_check(struct instance *instance)
             worst_sink = candidate;
     }
     report(instance, list);
-    bool is_full = largest.queue != NULL && largest.watch->is_sustained && is_almost_full(instance, &largest);
+    bool is_full = largest.watch != NULL && largest.watch->is_sustained && is_almost_full(instance, &largest);
     if (is_full)
         observe(instance, CONDITION_BUFFER_FULL, &largest);
-    else if (worst_sink.queue != NULL)
+    else if (worst_sink.watch != NULL)
         observe(instance, CONDITION_SINK_BACKLOG, &worst_sink);
     if (!is_full && is_engine_behind(&inputs)) observe(instance, CONDITION_FALLING_BEHIND, &inputs);
     return is_full && largest.backlog.buffer_percent == 100;

@@ -19,19 +19,12 @@ static bool channel_has_capacity(const struct channel *channel)
 
 static bool instance_has_capacity(const struct instance *instance)
 {
-    if (instance->data->is_frozen || instance->data->loads.is_active || instance->feed->is_converting) return false;
+    if (instance->data->is_frozen || instance->data->loads.is_active || instance->member->is_converting) return false;
     if (instance_is_settling(instance) || !deferred_has_capacity(&instance->feed->deferred)) return false;
     if (instance_has_queues(instance)) return instance_queues_have_capacity(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (!channel_has_capacity(instance->channels[i])) return false;
     return true;
-}
-
-static bool must_yield(const struct instance *instance)
-{
-    const struct instance_data *data = instance->data;
-    return data->slice.is_yielding || data->suspended.channel != NULL ||
-           pipeline_steps(instance->pipeline) - data->slice.first_step >= SLICE_STEPS;
 }
 
 static bool engine_can_take(const struct channel *channel)
@@ -40,7 +33,7 @@ static bool engine_can_take(const struct channel *channel)
     /* An update that precedes a pause finishes draining its retired sessions. */
     bool is_paused = instance->data->is_paused && !channel->is_retired;
     /* A closing source delivers only inputs that it has already acknowledged, which would otherwise be lost. */
-    if ((is_paused || must_yield(instance)) && !instance_is_closing(instance)) return false;
+    if ((is_paused || instance_must_yield(instance)) && !instance_is_closing(instance)) return false;
     return !pipeline_is_behind(instance->pipeline) && instance_has_capacity(instance);
 }
 
@@ -72,6 +65,7 @@ void instance_open_gate(struct instance *instance)
 {
     if (instance->handoff.input_gate == GATE_OPEN || instance_is_closing(instance)) return;
     instance->handoff.input_gate = GATE_OPEN;
+    if (instance->is_member) instance_batch_end(instance);
     instance_resume_inputs(instance);
 }
 
@@ -95,7 +89,7 @@ void instance_advance_soon(struct instance *instance)
 static void start_slice(struct instance *instance)
 {
     struct slice *slice = &instance->data->slice;
-    *slice = (struct slice){.first_step = pipeline_steps(instance->pipeline),
+    *slice = (struct slice){.first_step = instance_steps(instance),
                             .loop_ms = uv_now(&instance->thread->loop),
                             .previous_records = instance->replication->records,
                             .yields = slice->is_yielding ? slice->yields + 1 : 0};
@@ -108,10 +102,12 @@ static void schedule_catch_up(struct instance *instance)
     data->slice.is_yielding |= primary_is_ahead(instance->replication, 0);
     if (data->slice.is_yielding ||
         (data->is_paused ? data->pending_injection != NULL
-                         : cursor_can_advance(instance) && instance->feed->backlog.read_error == 0))
+                         : cursor_can_advance(instance) && instance->member->read_error == 0))
         instance_set_due(instance, 0);
     else
-        instance_set_due(instance, data->is_paused ? UINT64_MAX : timekeeping_peek(instance) + DUE_RETRY_MS);
+        instance_set_due(instance, instance_is_halted(instance) || data->is_frozen
+                                       ? UINT64_MAX
+                                       : timekeeping_peek(instance) + DUE_RETRY_MS);
 }
 
 static void instance_schedule_due(struct instance *instance)
@@ -121,7 +117,7 @@ static void instance_schedule_due(struct instance *instance)
         schedule_catch_up(instance);
         return;
     }
-    slice->is_yielding = must_yield(instance) || pipeline_is_behind(instance->pipeline) ||
+    slice->is_yielding = instance_must_yield(instance) || pipeline_is_behind(instance->pipeline) ||
                          instance->data->pending_injection != NULL || primary_is_ahead(instance->replication, 0);
     if (!slice->is_yielding && slice->loop_ms != uv_now(&instance->thread->loop)) start_slice(instance);
     int64_t due_ms = slice->is_yielding ? 0 : pipeline_due_ms(instance->pipeline);
@@ -130,6 +126,7 @@ static void instance_schedule_due(struct instance *instance)
 
 void instance_resume_inputs(struct instance *instance)
 {
+    instance = instance->feed->instance;
     /* The timer finishes the pending work first and then resumes the inputs. */
     if (instance->data->slice.is_yielding && !instance_is_closing(instance)) {
         instance_set_due(instance, 0);
@@ -202,6 +199,22 @@ static bool is_overloaded(const struct instance *instance)
            instance_can_queue_inputs(instance);
 }
 
+/* Moves the inputs from the broker's queue to the input backlog. */
+static void fall_behind(struct instance *instance)
+{
+    EACH_READER (member, instance->feed)
+        if (!member->is_frozen) member_fall_behind(member, timekeeping_peek(instance));
+}
+
+/* Reading the clock can make a member fall behind. */
+static void run_timers(struct instance *instance)
+{
+    uint64_t now_ms = timekeeping_read(instance);
+    if (!instance_is_behind(instance) && !instance->is_carrier) instance_advance(instance, now_ms);
+    if (is_overloaded(instance) && !instance->is_member) fall_behind(instance);
+    instance_batch_end(instance);
+}
+
 static void on_due(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
@@ -224,13 +237,10 @@ static void on_due(uv_timer_t *timer)
         return;
     }
     start_slice(instance);
-    if (is_injecting) {
+    if (is_injecting)
         continue_injection(instance);
-    } else {
-        instance_advance(instance, timekeeping_read(instance));
-        if (is_overloaded(instance)) timekeeping_queue_clock(instance);
-        instance_batch_end(instance);
-    }
+    else
+        run_timers(instance);
     if (was_yielding) instance_resume_inputs(instance);
 }
 
@@ -241,26 +251,42 @@ static void report_has_state(struct instance *instance)
     instance_report_kind(instance, REPORT_HAS_STATE);
 }
 
-void instance_batch_end(struct instance *instance)
+static void finish_batch(struct instance *instance)
 {
-    pipeline_batch_end(instance->pipeline);
-    instance_limit_queues(instance);
-    if (instance->replication->primary != NULL) primary_replicate_hash(instance->replication);
-    replication_flush(instance->replication);
     instance_flush(instance);
     instance_publish_counts(instance);
     if (instance->data->tracer != NULL) trace_flush(instance);
     instance_log_counts(instance);
     instance_schedule_due(instance);
-    if (instance_queues_regained_capacity(instance)) instance_resume_inputs(instance);
     if (!instance->handoff.has_reported_state && pipeline_has_state(instance->pipeline)) report_has_state(instance);
+}
+
+/* A batch of one instance can also change the other members, for example through a reading of the clock. */
+void instance_batch_end(struct instance *instance)
+{
+    struct feed *feed = instance->feed;
+    pipeline_batch_end(instance->pipeline);
+    EACH_MEMBER (member, feed)
+        if (member->is_touched && member->instance != instance && instance_is_open(member->instance))
+            pipeline_batch_end(member->instance->pipeline);
+    (void)feed_limit_queues(feed);
+    if (instance->replication->primary != NULL) primary_replicate_hash(instance->replication);
+    replication_flush(instance->replication);
+    instance->member->is_touched = false;
+    finish_batch(instance);
+    EACH_MEMBER (member, feed) {
+        bool is_touched = member->is_touched;
+        member->is_touched = false;
+        if (is_touched && instance_is_open(member->instance)) finish_batch(member->instance);
+    }
+    if (instance_queues_regained_capacity(instance)) instance_resume_inputs(instance);
 }
 
 void channel_on_batch_end(void *self)
 {
     const struct channel *channel = self;
     channel->instance->data->last_source = channel->index;
-    if (channel->instance->is_stateful)
+    if (channel->instance->is_stateful && !channel->instance->is_carrier)
         channel->data->connection->lookahead =
             pipeline_should_prefetch(channel->instance->pipeline) ? PIPELINE_PREFETCH_DISTANCE : 0;
     instance_batch_end(channel->instance);

@@ -44,6 +44,7 @@ static void channel_report(struct channel *channel, enum report_kind kind, enum 
     report->end = end;
     text_append_cstr(&report->text, text);
     instance_report(channel->instance, report);
+    fed_channels_update_all(channel);
 }
 
 /* ---- Connection attempts ---- */
@@ -225,7 +226,7 @@ void channel_report_if_finished(struct channel *channel)
 {
     bool is_open = channel->data->connection != NULL && channel->data->phase != CHANNEL_CLOSING;
     if (channel->is_retired && channel->data->drain == DRAIN_DONE && !is_open && !channel_has_queued_outputs(channel) &&
-        channel->instance->feed->backlog.records.count == 0)
+        !channel->instance->member->cursor.is_behind)
         channel_report(channel, REPORT_RETIRED_FINISHED, CONNECTION_LOST, "");
 }
 
@@ -274,6 +275,7 @@ void channel_subscribe(struct channel *channel)
         return;
     }
     channel_enter(channel, CHANNEL_SUBSCRIBING);
+    for (uint32_t i = 0; i < channel->data->session.filters_count; i++) channel->data->session.filters[i].refusal = NULL;
     channel->class->source->subscribe(
         channel->data->connection,
         &(struct connection_filters){.items = channel->data->session.filters,
@@ -359,6 +361,7 @@ void channel_on_connected(void *self, bool has_session)
     if (channel->data->has_been_up) atomic_fetch_add_explicit(&channel->shared.reconnects, 1, memory_order_relaxed);
     channel->data->has_been_up = true;
     tables_on_connected(channel, has_session);
+    fed_channels_on_connected(channel, has_session);
     channel_subscribe(channel);
 }
 /* Handles the end of an established connection and checks for a session takeover. */
@@ -481,6 +484,14 @@ void channel_on_ended(void *self, enum connection_end end, const char *reason)
         channel_failed(channel, end, reason);
     if (end == CONNECTION_LOST || end == CONNECTION_GONE) breaker_on_timeout(&channel->data->breaker);
 }
+/* Only the members that need the filter fail. */
+bool channel_on_filter_refused(void *self, size_t index, const char *reason)
+{
+    const struct channel *channel = self;
+    if (!channel->instance->is_carrier || index >= channel->data->session.filters_count) return false;
+    channel->data->session.filters[index].refusal = reason;
+    return true;
+}
 void channel_on_subscribed(struct channel *channel, int result, const char *reason)
 {
     if (result == 0) {
@@ -502,7 +513,7 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .params = &channel->params,
                                          .session_id = channel->data->session.id,
                                          .workdir = instance->workdir,
-                                         .needs_headers = instance->program->reads_metadata,
+                                         .needs_headers = instance->program->reads_metadata || instance->is_carrier,
                                          .readers = channel->data->session.readers,
                                          .awaits_predecessors = instance->reshard.phase == RUN_RESHARD_WAITING,
                                          .epoch = instance->epoch,

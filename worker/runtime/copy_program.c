@@ -184,6 +184,16 @@ bool copy_program_read(struct run_assignment *out, struct arena *arena, struct b
     return !codec.has_failed;
 }
 
+/* The list of members is omitted, because the log has its own records for them. */
+static void code_feed(struct codec *c, struct run_feed *feed)
+{
+    uint8_t publishes_exactly_once = feed->publishes_exactly_once;
+    code_optional(c, &feed->id);
+    code_optional(c, &feed->first_member);
+    code_bytes(c, &publishes_exactly_once, sizeof publishes_exactly_once);
+    feed->publishes_exactly_once = publishes_exactly_once != 0;
+}
+
 /* ---- What the primary has inherited. A standby could not derive it without the secrets and the live sessions. ---- */
 
 struct retired_channel {
@@ -247,10 +257,14 @@ static struct inheritance inheritance_of(const struct instance *instance, struct
 void copy_program_store(const struct instance *instance)
 {
     OWNED(arena) arena = {0};
-    struct codec codec = {.out = &instance->replication->copy.program, .arena = &arena};
+    struct codec codec = {.out = member_program(instance->member), .arena = &arena};
+    struct run_feed feed = {.id = instance->is_carrier || instance->is_member ? instance->replication->pipeline_id : NULL,
+                            .first_member = instance->first_member,
+                            .publishes_exactly_once = instance->publishes_exactly_once};
     struct inheritance inheritance = inheritance_of(instance, &arena);
     codec.out->length = 0;
     bytes_buffer_append(codec.out, instance->assignment.data, instance->assignment.length);
+    code_feed(&codec, &feed);
     code_inheritance(&codec, &inheritance);
     pipeline_write_routes(instance->pipeline, codec.out);
 }
@@ -295,6 +309,7 @@ int copy_program_build(struct instance **out, struct instance_spec environment, 
     struct run_assignment assignment = {0};
     struct codec codec = {.in = program, .arena = &arena};
     code_assignment(&codec, &assignment);
+    if (codec.in.length > 0) code_feed(&codec, &assignment.feed);
     if (!codec.has_failed && assignment.source != NULL) {
         environment.spec = &assignment;
         environment.is_replay = true;

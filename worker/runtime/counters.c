@@ -36,8 +36,8 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                 .state_rejected = instance->data->rejected,
                                 .watermark_forced = c->watermark_forced,
                                 .timer_periods_skipped = c->timer_periods_skipped,
-                                .clock_steps = instance->feed->time.steps,
-                                .listening_pauses = instance->feed->time.pauses,
+                                .clock_steps = instance->data->clock_steps,
+                                .listening_pauses = instance->is_member ? 0 : instance->feed->time.pauses,
                                 .errors_eval = c->errors_eval,
                                 .errors_publish = instance->data->errors_publish + c->outputs_dropped_format +
                                                   c->outputs_dropped_topic + c->outputs_dropped_size,

@@ -1,19 +1,22 @@
 /* Passes the input backlog to the engine. Each input keeps the time of its arrival, and timers fire in between at their
- * own times. The results are therefore those of a pipeline that never fell behind. Primary only. */
+ * own times. The results are therefore those of a pipeline that never fell behind.
+ *
+ * The primary logs only how many inputs it has processed. A standby reads them from its own backlog. */
 #include <errno.h>
 
 #include "worker/runtime/runtime.h"
 
 #define SLICE_RECORDS 4096u
+#define SLICE_SHARES_MAX 8u /* Members that are behind divide a slice, but a smaller part would be mostly overhead. */
 #define CAUGHT_UP_MS 100u /* From this lag on, the engine runs on the current time again. */
 
 /* To the engine, a gap is downtime. The devices were not silent, but the lookup tables may have missed updates. */
 static void cross_gap(struct instance *instance, const struct input_record *next, uint64_t sequence)
 {
     struct input_record gap = {.kind = INPUT_GAP, .position.offset = sequence - 1, .number = next->number};
-    replication_append(instance->replication, &gap);
-    (void)timekeeping_apply(instance, &gap);
-    instance->feed->backlog.must_restart = false;
+    instance_log(instance, gap);
+    instance_apply_input(instance, &gap);
+    instance->member->must_restart = false;
     for (uint32_t i = 0; i < instance->channels_count; i++) instance->channels[i]->data->listening.is_in_gap = true;
     tables_start(instance, TABLES_LOADABLE);
 }
@@ -26,14 +29,14 @@ static void resume_listening(struct channel *channel, uint64_t time_ms)
                                      .subscription = PIPELINE_LISTENING,
                                      .number = time_ms};
     channel->data->listening.is_in_gap = false;
-    replication_append(channel->instance->replication, &listening);
-    (void)timekeeping_apply(channel->instance, &listening);
+    instance_log(channel->instance, listening);
+    instance_apply_input(channel->instance, &listening);
 }
 
 /* Fires the next timer before `next`, and returns false if there is none. A single jump would skip timer periods. */
 static bool fire_timer(struct instance *instance, const struct input_record *next)
 {
-    uint64_t *cursor_ms = &instance->feed->backlog.position.cursor_ms;
+    uint64_t *cursor_ms = &instance->member->cursor.time_ms;
     if (next->kind == INPUT_RESTART) return false;
     uint64_t until_ms = next->kind == INPUT_CLOCK_STEP ? next->position.offset : next->number;
     if (!pipeline_is_behind(instance->pipeline)) {
@@ -46,34 +49,36 @@ static bool fire_timer(struct instance *instance, const struct input_record *nex
     return true;
 }
 
-/* The record is removed last, because it points into the backlog. */
-static void process(struct instance *instance, struct input_record *record)
+static void extend_run(struct member *member, uint64_t count)
 {
-    struct channel *channel = instance->channels[record->channel];
-    if (record->kind == INPUT_MESSAGE && channel->data->listening.is_in_gap) resume_listening(channel, record->number);
-    record->queuing = INPUT_DEQUEUED;
-    replication_append(instance->replication, record);
-    instance_apply_input(instance, record);
-    INVARIANT(backlog_remove_first(instance, record->number));
-    if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
+    member->feed->run = (struct cursor_run){member, member->feed->run.count + count};
 }
 
-/* Returns false if the backlog cannot be read now. */
+/* Returns false if the backlog cannot be read now. A record stays valid only until the next one is logged. */
 static bool step(struct instance *instance)
 {
-    struct input_backlog *backlog = &instance->feed->backlog;
+    struct member *member = instance->member;
+    struct feed *feed = instance->feed;
     struct input_record record;
     uint64_t sequence;
-    int rc = backlog_read(instance, 0, &record, &sequence);
-    backlog->read_error = rc == ERR_IO ? errno : 0;
+    int rc = backlog_read(feed, instance, member->cursor.index, &record, &sequence);
+    member->read_error = rc == ERR_IO ? errno : 0;
     if (rc == ERR_IO) return false;
-    if (rc != 0)
-        backlog_discard(instance, queue_rest_of_span(&backlog->records, 0),
+    if (rc != 0) {
+        feed_end_run(feed, false);
+        backlog_discard(feed, queue_rest_of_span(&feed->backlog.records, member->cursor.index),
                         "a file of the input backlog is missing or damaged", DAMAGED_QUEUE_FIX);
-    else if (sequence != backlog->position.cursor + 1 || backlog->must_restart)
+    } else if (sequence != member->cursor.sequence + 1 || member->must_restart) {
         cross_gap(instance, &record, sequence);
-    else if (!fire_timer(instance, &record))
-        process(instance, &record);
+    } else if (fire_timer(instance, &record)) {
+        return true;
+    } else if (record.kind == INPUT_MESSAGE && instance->channels[record.channel]->data->listening.is_in_gap) {
+        resume_listening(instance->channels[record.channel], record.number);
+    } else {
+        extend_run(member, 1);
+        cursor_take(member, record.number);
+        instance_apply_input(instance, &record);
+    }
     return true;
 }
 
@@ -86,24 +91,59 @@ bool cursor_can_advance(const struct instance *instance)
            (instance_queues_have_capacity(instance) || instance_queued_outputs(instance) <= SEND_WINDOW);
 }
 
+/* A damaged file can end the backlog with a gap. The added clock reading then reveals it. */
+static void reach_end(struct instance *instance)
+{
+    struct member *member = instance->member;
+    if (member->cursor.sequence != instance->feed->backlog.last || member->must_restart ||
+        pipeline_is_behind(instance->pipeline) || timekeeping_peek(instance) > member->cursor.time_ms + CAUGHT_UP_MS) {
+        timekeeping_queue_clock(instance);
+        return;
+    }
+    extend_run(member, 0);
+    feed_end_run(instance->feed, true);
+}
+
+static uint32_t slice_shares(const struct feed *feed)
+{
+    uint32_t count = 0;
+    EACH_READER (member, feed)
+        count += member->cursor.is_behind && instance_is_open(member->instance) && !instance_is_halted(member->instance);
+    return count == 0 ? 1 : count < SLICE_SHARES_MAX ? count : SLICE_SHARES_MAX;
+}
+
 void cursor_advance(struct instance *instance)
 {
     struct instance_data *data = instance->data;
-    uint64_t first_step = pipeline_steps(instance->pipeline);
-    for (uint32_t i = 0; i < SLICE_RECORDS && instance->feed->backlog.records.count > 0 && cursor_can_advance(instance);
-         i++) {
-        if (pipeline_steps(instance->pipeline) - first_step >= SLICE_STEPS) return;
+    const struct cursor *cursor = &instance->member->cursor;
+    uint32_t shares = slice_shares(instance->feed);
+    uint64_t last_step = pipeline_steps(instance->pipeline) + SLICE_STEPS / shares;
+    for (uint32_t i = 0; i < SLICE_RECORDS / shares && cursor->is_behind && cursor_can_advance(instance); i++) {
+        if (pipeline_steps(instance->pipeline) >= last_step) break;
         if (data->suspended.channel != NULL)
             instance_advance(instance, data->suspended.now_ms);
+        else if (cursor->index == instance->feed->backlog.records.count)
+            reach_end(instance);
         else if (!step(instance))
-            return;
-        /* A damaged file can end the backlog with a gap. The added record then reveals it. */
-        const struct backlog_position *position = &instance->feed->backlog.position;
-        bool is_lagging =
-            position->cursor != position->last || timekeeping_peek(instance) > position->cursor_ms + CAUGHT_UP_MS;
-        if (instance->feed->backlog.records.count > 0 || !is_lagging) continue;
-        uint64_t cursor_ms = position->cursor_ms;
-        timekeeping_queue_clock(instance);
-        instance->feed->backlog.position.cursor_ms = cursor_ms;
+            break;
     }
+    feed_end_run(instance->feed, false);
+}
+
+int cursor_replay(struct instance *instance, const struct input_record *record)
+{
+    struct member *member = instance->member;
+    struct feed *feed = instance->feed;
+    if (!member->cursor.is_behind || record->number > feed->backlog.records.count - member->cursor.index)
+        return ERR_PROTOCOL;
+    for (uint64_t i = 0; i < record->number; i++) {
+        struct input_record input;
+        uint64_t sequence;
+        int rc = feed->replication.backlog_error = backlog_read(feed, instance, member->cursor.index, &input, &sequence);
+        if (rc != 0) return rc;
+        cursor_take(member, input.number);
+        instance_apply_input(instance, &input);
+    }
+    cursor_finish(member, record->subscription != 0);
+    return 0;
 }

@@ -9,6 +9,7 @@ enum deferred_kind {
     DEFERRED_ACK,
     DEFERRED_DUPLICATE_ACK,
     DEFERRED_UNMUTE,
+    DEFERRED_START,
     DEFERRED_RESPONSE,
 };
 
@@ -35,7 +36,7 @@ bool deferred_has_capacity(struct deferred_queue *queue)
 static void defer(struct instance *instance, struct deferred action)
 {
     struct deferred_queue *queue = &instance->feed->deferred;
-    action.after = instance->replication->records;
+    action.after = instance->replication->records + (instance->feed->run.member != NULL);
     bytes_buffer_append(&queue->actions, &action, sizeof action);
     queue->count++;
 }
@@ -67,6 +68,25 @@ void defer_unmute(struct channel *channel)
     defer(channel->instance,
           (struct deferred){.kind = DEFERRED_UNMUTE, .channel = channel, .number = channel->data->connections});
     replication_end_group(channel->instance->replication);
+}
+
+void defer_start(struct channel *source)
+{
+    replication_expedite(source->instance->replication);
+    defer(source->instance, (struct deferred){.kind = DEFERRED_START, .channel = source});
+}
+
+bool instance_has_unacked(const struct instance *instance)
+{
+    return primary_has_unacked(instance->replication) &&
+           (!instance->is_member || instance->feed->deferred.committed < instance->member->last_record);
+}
+
+bool instance_is_committed(const struct instance *instance)
+{
+    const struct deferred_queue *queue = &instance->feed->deferred;
+    if (!instance->is_member) return queue->count == 0 && !primary_has_unacked(instance->replication);
+    return !replication_is_deferring(instance->replication) || queue->committed >= instance->member->last_record;
 }
 
 void instance_respond(struct instance *instance, struct thread_task *response, int *result)
@@ -116,19 +136,22 @@ static void release_ack(struct channel *channel, const struct deferred *action)
 static void run_action(struct instance *instance, const struct deferred *action)
 {
     struct channel *channel = action->channel;
+    if (channel != NULL) channel->instance->member->has_commits = true;
     switch (action->kind) {
     case DEFERRED_OUTPUT: channel_queue(channel)->uncommitted -= action->number; break;
     case DEFERRED_COMMIT: channel_commit(channel, action->number); break;
     case DEFERRED_ACK:
     case DEFERRED_DUPLICATE_ACK: release_ack(channel, action); break;
     case DEFERRED_UNMUTE: unmute(channel, action->number); break;
+    case DEFERRED_START: channel->instance->data->is_start_committed = true; break;
     case DEFERRED_RESPONSE: mailbox_post(instance->control, &action->response->item); break;
     }
 }
 
-bool deferred_release(struct instance *instance, uint64_t count)
+bool deferred_release(struct feed *feed, uint64_t count)
 {
-    struct deferred_queue *queue = &instance->feed->deferred;
+    struct instance *instance = feed->instance;
+    struct deferred_queue *queue = &feed->deferred;
     struct deferred action;
     bool is_too_late = instance_is_closing(instance) && instance->data->channels_open == 0;
     queue->committed = count;
@@ -151,17 +174,27 @@ bool deferred_regained_capacity(struct deferred_queue *queue)
     return true;
 }
 
-void deferred_continue(struct instance *instance)
+static bool is_forgotten(const struct deferred *action, const struct member *member, const struct instance *keep)
 {
-    struct deferred_queue *queue = &instance->feed->deferred;
+    if (action->channel == NULL || action->channel->instance->member != member) return false;
+    return action->channel->instance != keep || action->kind == DEFERRED_OUTPUT;
+}
+
+void deferred_forget(struct member *member, const struct instance *keep)
+{
+    struct deferred_queue *queue = &member->feed->deferred;
     OWNED(bytes_buffer) kept = {0};
     struct deferred action;
     for (size_t at = queue->from; next_action(queue, &at, &action);)
-        if (action.channel == NULL || (action.channel->instance == instance && action.kind != DEFERRED_OUTPUT))
-            bytes_buffer_append(&kept, &action, sizeof action);
+        if (!is_forgotten(&action, member, keep)) bytes_buffer_append(&kept, &action, sizeof action);
     queue->actions.length = queue->from = 0;
     bytes_buffer_append(&queue->actions, kept.data, kept.length);
     queue->count = (uint32_t)(kept.length / sizeof action);
+}
+
+void deferred_continue(struct instance *instance)
+{
+    deferred_forget(instance->member, instance);
     for (uint32_t i = 0; replication_is_deferring(instance->replication) && i < instance->channels_count; i++) {
         const struct output_queue *outputs = channel_queue(instance->channels[i]);
         if (outputs != NULL) defer_outputs(instance->channels[i], outputs->records.count - outputs->sent);

@@ -3,7 +3,8 @@
  *
  * - In an edit, the primary closes the connections that the next version cannot use, and passes on the others.
  * - In a takeover, the instance that was built from the assignment replaces the standby's.
- * - Both log INPUT_PROGRAM. A standby or a replay builds its next instance from that record.
+ * - A member that opens replaces the last instance that the feed has for its id, which has closed or never ran.
+ * - All of these log INPUT_PROGRAM. A standby or a replay builds its next instance from that record.
  *
  * The state of an operator moves in constant time unless its layout changes. A large conversion runs on the thread
  * pool, and the inputs wait in the input backlog. */
@@ -39,11 +40,12 @@ static bool is_on_data_thread(const struct feed *feed)
     return feed->replication.standby == NULL || standby_is_live(&feed->replication);
 }
 
-/* Frees an instance that never opened. The control loop frees any other after REPORT_CLOSED. */
+/* Ends the feed's use of an instance. The control loop frees one that was open after REPORT_CLOSED. */
 static void release(struct instance *before)
 {
     output_queues_clear(before);
-    if (before->data->phase != INSTANCE_BUILT) {
+    if (before->data->holds > 0) {
+        if (before->is_member) instance_free(before); /* Its pipeline slot has another reference. */
         instance_release(before);
     } else if (pipeline_memory_bytes(before->pipeline) < SNAPSHOT_INLINE_BYTES || !is_on_data_thread(before->feed)) {
         instance_free(before);
@@ -81,7 +83,7 @@ static void finish_conversion(struct instance *next, struct text_builder *loss, 
     report->kind = REPORT_CONVERTED;
     text_append(&report->text, text_builder_view(loss));
     instance_report(next, report);
-    replication_append(next->replication, &(struct input_record){.kind = INPUT_CONVERTED, .number = was_slow});
+    instance_log(next, (struct input_record){.kind = INPUT_CONVERTED, .number = was_slow});
 }
 
 static void on_convert(uv_work_t *work)
@@ -98,7 +100,8 @@ static void on_converted(uv_work_t *work, int status UNUSED)
     convert(next, next->pipeline, job->converted, &job->loss);
     pipeline_free(job->converted);
     release(job->before);
-    next->feed->is_converting = false;
+    next->member->is_converting = false;
+    next->feed->conversions--;
     finish_conversion(next, &job->loss, true);
     text_builder_free(&job->loss);
     free(job);
@@ -112,17 +115,19 @@ static void on_converted(uv_work_t *work, int status UNUSED)
 static void take_engine_state(struct instance *next, struct instance *before, enum program_effect effect)
 {
     OWNED(text_builder) loss = {0};
-    bool is_slow = effect == PROGRAM_KEEPS_STATE && is_on_data_thread(next->feed) &&
+    bool keeps_state = effect == PROGRAM_KEEPS_STATE && !next->is_carrier;
+    bool is_slow = keeps_state && is_on_data_thread(next->feed) &&
                    pipeline_conversion_bytes(next->pipeline, before->pipeline) >= SNAPSHOT_INLINE_BYTES;
     if (!is_slow) {
-        if (effect == PROGRAM_KEEPS_STATE) convert(next, next->pipeline, before->pipeline, &loss);
+        if (keeps_state) convert(next, next->pipeline, before->pipeline, &loss);
         release(before);
         finish_conversion(next, &loss, false);
         return;
     }
     struct conversion_job *job = mem_zalloc(sizeof *job);
     *job = (struct conversion_job){.next = next, .before = before};
-    next->feed->is_converting = true;
+    next->member->is_converting = true;
+    next->feed->conversions++;
     if (next->replication->standby == NULL) instance_report_kind(next, REPORT_CONVERTING);
     INVARIANT(uv_queue_work(&next->replication->thread->loop, &job->work, on_convert, on_converted) == 0);
 }
@@ -149,36 +154,66 @@ static void take_runtime_state(struct instance *next, struct instance *before, e
     next->handoff.skips_engine_state = false;
     output_queues_take(next, before);
     take_sequences(next, before);
+    if (!next->is_carrier || before->is_carrier) return;
+    OWNED(bytes_buffer) state = {0};
+    if (effect == PROGRAM_KEEPS_STATE) instance_write_state_without_queues(before, &state);
+    feed_adopt_state(next, bytes_buffer_view(&state));
+}
+
+/* Releases the member's previous instance, if there is one. */
+static void replace_instance(struct instance *next, enum program_effect effect)
+{
+    struct member *member = next->member;
+    struct instance *before = member->instance;
+    member_set_instance(member, next);
+    if (effect == PROGRAM_RESETS_STATE) bytes_buffer_free(&member->inherited);
+    if (before != NULL && effect == PROGRAM_STARTS_LOG)
+        release(before);
+    else if (before != NULL)
+        take_engine_state(next, before, effect);
 }
 
 /* ---- Standbys and replays ---- */
 
-static int apply_program(struct feed *feed, const struct input_record *record, struct text_builder *why)
+/* A crash on a standby or in a replay counts against the whole feed. */
+static int apply_program(struct member *member, const struct input_record *record, struct text_builder *why)
 {
-    struct instance *before = feed->instance, *next;
+    struct feed *feed = member->feed;
+    struct instance *next;
     enum program_effect effect = (enum program_effect)record->subscription;
     if (effect > PROGRAM_STARTS_LOG) return ERR_PROTOCOL;
     int rc = copy_program_build(&next, feed->environment, record->payload, why);
     if (rc != 0) return rc;
+    if (next->is_member != (member->number != 0)) {
+        instance_free(next);
+        return ERR_PROTOCOL;
+    }
+    next->data->owner.pipeline_id = feed->replication.pipeline_id;
     next->data->owner.epoch = feed->replication.epoch;
     feed_join(feed, next);
-    feed_set_instance(next);
-    feed->replication.copy.program.length = 0;
-    bytes_buffer_append(&feed->replication.copy.program, record->payload.data, record->payload.length);
-    if (before != NULL && effect == PROGRAM_STARTS_LOG) {
-        release(before);
-    } else if (before != NULL) {
-        take_runtime_state(next, before, effect);
-        take_engine_state(next, before, effect);
-    }
+    next->member = member;
+    member_program(member)->length = 0;
+    bytes_buffer_append(member_program(member), record->payload.data, record->payload.length);
+    if (member->instance != NULL && effect != PROGRAM_STARTS_LOG) take_runtime_state(next, member->instance, effect);
+    replace_instance(next, effect);
     return 0;
 }
+
+static void free_instance(struct instance *instance)
+{
+    output_queues_clear(instance);
+    instance_free(instance);
+}
+
+const struct feed_ops instance_feed_ops = {.apply_program = apply_program,
+                                           .write_state = feed_write_state,
+                                           .read_state = feed_read_state,
+                                           .free_instance = free_instance};
 
 struct feed *feed_follow(struct instance *assigned, struct data_thread *thread, struct standby_failure_events events)
 {
     struct feed *feed = feed_retain(assigned->feed);
-    feed->instance = NULL;
-    feed->apply_program = apply_program;
+    feed->instance = feed->own.instance = NULL;
     feed->failure_events = events;
     feed->replication.is_stateful = true;
     feed->replication.thread = thread;
@@ -198,7 +233,7 @@ int feed_create_replay(struct feed **out, struct instance_spec environment, stru
     if (rc != 0) return rc;
     instance_make_stateful(instance);
     *out = feed_follow(instance, NULL, (struct standby_failure_events){0});
-    feed_set_instance(instance);
+    member_set_instance(instance->member, instance);
     return 0;
 }
 
@@ -212,22 +247,23 @@ void feed_discard(struct feed *feed)
 
 static enum program_effect effect_of(const struct instance *next)
 {
-    return next->replication->copy.version.epoch < next->handoff.cleared_before ? PROGRAM_RESETS_STATE
-                                                                                : PROGRAM_KEEPS_STATE;
+    uint64_t epoch = next->is_member ? next->member->epoch : next->replication->copy.version.epoch;
+    return epoch < next->handoff.cleared_before ? PROGRAM_RESETS_STATE : PROGRAM_KEEPS_STATE;
 }
 
-/* Makes `next` the feed's instance, and logs that. Releases `before`. */
-static void switch_to(struct instance *next, struct instance *before, enum program_effect effect)
+/* Makes `next` the instance of its member, and logs that. Releases the previous one. */
+static void switch_to(struct instance *next, enum program_effect effect)
 {
-    struct replication *replication = next->replication;
-    feed_set_instance(next);
-    replication->epoch = next->epoch;
+    if (next->is_member)
+        next->references++;
+    else
+        next->replication->epoch = next->epoch;
     copy_program_store(next);
-    replication_append(replication, &(struct input_record){.kind = INPUT_PROGRAM,
-                                                           .subscription = (uint16_t)effect,
-                                                           .payload = bytes_buffer_view(&replication->copy.program)});
-    replication_expedite(replication);
-    take_engine_state(next, before, effect);
+    instance_log(next, (struct input_record){.kind = INPUT_PROGRAM,
+                                             .subscription = (uint16_t)effect,
+                                             .payload = bytes_buffer_view(member_program(next->member))});
+    replication_expedite(next->replication);
+    replace_instance(next, effect);
 }
 
 /* The primary has published and released no output that an in-sync standby does not know of, so its recovery hints
@@ -260,8 +296,57 @@ void instance_promote(struct instance *next)
     take_runtime_state(next, standby, effect);
     take_recovery_hints(next, standby);
     count_repeated_outputs(next);
-    switch_to(next, standby, effect);
+    switch_to(next, effect);
     instance_open(next);
+}
+
+static void load_first_state(struct instance *next, struct bytes state)
+{
+    OWNED(text_builder) loss = {0};
+    int rc = instance_read_state(next, state, &loss);
+    instance_replicate_state(next, rc == 0 ? state : (struct bytes){0});
+    if (rc != 0) text_append_cstr(&loss, "the state cannot be read");
+    finish_conversion(next, &loss, false);
+}
+
+/* True if the engine of `next` must learn the state of the source, because the last one has not run on it. */
+static bool prepare_member(struct instance *next)
+{
+    struct member *member = next->member;
+    bool is_thawed = member->is_frozen && next->reshard.phase != RUN_RESHARD_EXPORTING;
+    next->data->is_frozen |= member->is_frozen && !is_thawed;
+    if (!member->is_frozen || is_thawed) member_fall_behind(member, timekeeping_peek(next));
+    if (member->instance == NULL) return member->inherited.length == 0;
+    /* An earlier epoch has imported the same state, and may have changed it since. */
+    if (member->has_imported && next->handoff.state.length > 0) {
+        next->handoff.state.length = 0;
+        instance_write_state_without_queues(member->instance, &next->handoff.state);
+        return false;
+    }
+    return is_thawed || next->handoff.state.length > 0 ||
+           pipeline_needs_listening(next->pipeline) != pipeline_needs_listening(member->instance->pipeline);
+}
+
+void instance_open_member(struct instance *next)
+{
+    struct member *member = next->member = feed_admit(next->feed, text_of(next->pipeline_id), timekeeping_peek(next));
+    bool is_new = prepare_member(next);
+    OWNED(bytes_buffer) imported = next->handoff.state;
+    next->handoff.state = (struct bytes_buffer){0};
+    enum program_effect effect = imported.length > 0 ? PROGRAM_RESETS_STATE : effect_of(next);
+    if (member->instance != NULL) {
+        take_runtime_state(next, member->instance, effect);
+        take_recovery_hints(next, member->instance);
+        if (member->instance->data->phase == INSTANCE_BUILT) count_repeated_outputs(next);
+    }
+    next->handoff.is_state_new = member->instance == NULL;
+    next->handoff.is_state_outdated = next->feed->instance->handoff.is_state_outdated && member->instance != NULL &&
+                                      member->instance->data->phase == INSTANCE_BUILT;
+    switch_to(next, effect);
+    struct bytes state = bytes_buffer_view(imported.length > 0 ? &imported : &member->inherited);
+    if (state.length > 0) load_first_state(next, state);
+    deferred_continue(next);
+    instance_start_member(next, is_new || (effect == PROGRAM_RESETS_STATE && state.length == 0 && !member->is_frozen));
 }
 
 /* ---- Passing on connections ---- */
@@ -289,12 +374,13 @@ static bool can_continue(const struct channel *channel, const struct channel *he
 {
     static const char *const no_params[] = {NULL};
     if (channel->is_retired || heir->is_retired || channel->class != heir->class) return false;
+    if (channel->is_fed || heir->is_fed) return false;
     bool is_first = channel->first == channel->index;
     if (is_first != (heir->first == heir->index) || (!is_first && channel_has_queued_outputs(channel))) return false;
     return strcmp(channel->name, heir->name) == 0 &&
            connector_params_equal(&channel->params, &heir->params, no_params) && has_same_targets(channel, heir) &&
            channel->has_exactly_once_sink == heir->has_exactly_once_sink &&
-           (!channel->has_inputs ||
+           (!channel->has_inputs || heir->instance->is_carrier ||
             channel->instance->program->reads_metadata == heir->instance->program->reads_metadata) &&
            can_continue_session(channel, heir);
 }
@@ -346,6 +432,8 @@ static void pass_on(struct channel *channel, struct output_queue *queue)
     channel->data->is_new_address = heir->data->is_new_address;
     SWAP(struct table_load, channel->data->load, heir->data->load);
     SWAP(struct gap_watch, channel->data->sequence, heir->data->sequence);
+    SWAP(struct source_session, channel->data->refused, heir->data->refused);
+    channel->data->connection->options.needs_headers |= next->is_carrier;
     take_filters(channel->data, heir->data);
     restart_counters(channel, heir);
     if (next->data->suspended.channel == heir) next->data->suspended.channel = channel;
@@ -363,7 +451,7 @@ static void on_ready_for_edit(struct instance *before)
     take_runtime_state(next, before, effect);
     for (uint32_t i = 0; i < before->channels_count; i++)
         if (channel_is_continued(before->channels[i])) pass_on(before->channels[i], &before->data->queues.items[i]);
-    switch_to(next, before, effect);
+    switch_to(next, effect);
     instance_report_kind(before, REPORT_REPLACED);
     deferred_continue(next);
     instance_continue(next);
@@ -371,7 +459,8 @@ static void on_ready_for_edit(struct instance *before)
 
 void instance_edit(struct instance *next)
 {
-    struct instance *before = next->feed->instance;
+    if (next->is_member) next->member = feed_find_member(next->feed, text_of(next->pipeline_id));
+    struct instance *before = next->member->instance;
     for (uint32_t i = 0; i < before->channels_count; i++) {
         struct channel *channel = before->channels[i];
         const struct source_session *session = &channel->data->session;

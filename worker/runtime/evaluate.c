@@ -110,40 +110,10 @@ void channel_suspend(struct channel *channel, const struct connection_message *m
     input->message.payload.data = input->copy.data + message->topic.length + message->headers.length;
 }
 
-static void start_message(struct channel *channel, const struct connection_message *message, uint64_t now_ms)
+void channel_evaluate(struct channel *channel, const struct connection_message *message, uint64_t now_ms)
 {
     struct pipeline_bookmark bookmark = {0};
     if (!evaluate(channel, message, now_ms, &bookmark)) channel_suspend(channel, message, now_ms, bookmark);
-}
-
-static struct input_record record_of(const struct channel *channel, const struct connection_message *message,
-                                     uint64_t now_ms)
-{
-    return (struct input_record){.kind = INPUT_MESSAGE,
-                                 .channel = (uint16_t)channel->index,
-                                 .position = message->position,
-                                 .number = now_ms,
-                                 .is_retained = message->is_retained,
-                                 .headers = message->headers,
-                                 .topic = message->topic,
-                                 .payload = message->payload};
-}
-
-bool channel_process(struct channel *channel, const struct connection_message *message, uint64_t now_ms)
-{
-    struct instance *instance = channel->instance;
-    if (instance->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
-        return false;
-    if (UNLIKELY(instance_is_behind(instance))) {
-        backlog_add(instance, record_of(channel, message, now_ms));
-        return true;
-    }
-    if (replication_is_logging(instance->replication)) {
-        struct input_record record = record_of(channel, message, now_ms);
-        replication_append(instance->replication, &record);
-    }
-    start_message(channel, message, now_ms);
-    return true;
 }
 
 void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplicate)
@@ -181,22 +151,74 @@ static void advance(struct instance *instance, uint64_t now_ms)
 void instance_advance(struct instance *instance, uint64_t now_ms)
 {
     if (instance->replication->standby == NULL)
-        replication_append(instance->replication, &(struct input_record){.kind = INPUT_CLOCK, .number = now_ms});
+        instance_log(instance, (struct input_record){.kind = INPUT_CLOCK, .number = now_ms});
     advance(instance, now_ms);
+}
+
+static void on_clock_step(struct instance *instance, enum input_kind kind, int64_t step_ms)
+{
+    if (!instance_is_open(instance)) return;
+    instance->data->clock_steps++;
+    instance->data->due_ms = DUE_UNKNOWN;
+    log_event(EVENT_CLOCK_STEPPED, "pipeline=%s by_ms=%" PRId64 " cause=%s fix=%s", log_quote(instance->label), step_ms,
+              log_quote(kind == INPUT_CLOCK_STEP ? "the system clock was set"
+                                                 : "the state was written by a clock that was ahead of this one"),
+              log_quote("synchronize the clocks of all workers with NTP"));
+}
+
+static void apply_time(struct instance *instance, const struct input_record *record)
+{
+    int64_t step_ms = 0;
+    instance->data->logged_ms = record->number;
+    activity_begin(&instance->data->owner);
+    if (record->kind == INPUT_LISTENING) {
+        uint32_t channel = instance->is_member ? instance_source(instance)->index : record->channel;
+        pipeline_set_listening(instance->pipeline, channel, record->subscription, record->number);
+    } else if (record->kind == INPUT_CLOCK_STEP) {
+        pipeline_step_clock(instance->pipeline, record->position.offset, record->number);
+        step_ms = (int64_t)record->number - (int64_t)record->position.offset;
+    } else {
+        step_ms = pipeline_restart(instance->pipeline, record->number);
+    }
+    activity_end();
+    if (record->kind == INPUT_GAP) {
+        instance->member->cursor.sequence = record->position.offset;
+        instance->member->cursor.time_ms = record->number;
+    }
+    if (step_ms != 0) on_clock_step(instance, record->kind, step_ms);
+}
+
+/* A member sees a message as its own subscription would have delivered it. Only a subscription for a lookup table
+ * keeps the retain flag of a live message. */
+static void apply_to_member(struct instance *instance, const struct input_record *record)
+{
+    const struct connection_filter *filter = instance_match(instance, record->topic);
+    if (filter == NULL) return;
+    struct connection_message message = input_record_message(record);
+    message.is_retained &= filter->skips_stored || record->kind == INPUT_RETAINED;
+    if (!instance->program->reads_metadata) message.headers = (struct text){0};
+    instance->member->is_touched = true;
+    instance->member->last_input = record->kind == INPUT_MESSAGE ? instance->feed->inputs : 0;
+    channel_evaluate(instance_source(instance), &message, record->number);
 }
 
 void instance_apply_input(struct instance *instance, const struct input_record *record)
 {
+    bool is_message = record->kind == INPUT_MESSAGE || record->kind == INPUT_RETAINED;
+    instance->member->is_touched |= !is_message || !instance->is_member;
     if (record->kind == INPUT_CLOCK) {
         advance(instance, record->number);
         return;
     }
     instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
-    struct connection_message message = input_record_message(record);
-    if (record->kind == INPUT_MESSAGE)
-        start_message(instance->channels[record->channel], &message, record->number);
-    else
-        (void)timekeeping_apply(instance, record);
+    if (is_message && instance->is_member) {
+        apply_to_member(instance, record);
+    } else if (is_message) {
+        struct connection_message message = input_record_message(record);
+        channel_evaluate(instance->channels[record->channel], &message, record->number);
+    } else if (record->kind != INPUT_LISTENING || !instance->is_member || pipeline_needs_listening(instance->pipeline)) {
+        apply_time(instance, record);
+    }
 }
 
 void instance_finish_input(struct instance *instance)

@@ -1,16 +1,21 @@
-/* Creates feeds, and links them with their instances. */
+/* Creates feeds, and links them with their members and instances. */
 #include "worker/runtime/feed.h"
 
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
 
-struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events)
+struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events,
+                         const struct feed_ops *ops)
 {
     const struct run_assignment *spec = from->spec;
     struct text disk = text_of(spec->state_disk);
-    bool has_disk = !text_is(disk, "off");
+    bool has_disk = !text_is(disk, "off") && !run_is_member(spec);
     struct feed *feed = mem_zalloc(sizeof *feed);
     feed->references = 1;
+    feed->ops = ops;
+    feed->own.feed = feed;
+    feed->members = mem_alloc(sizeof *feed->members);
+    feed->members[feed->members_count++] = &feed->own;
     feed->environment = *from;
     feed->environment.spec = NULL;
     feed->replication = (struct replication){.events = events,
@@ -36,7 +41,8 @@ struct feed *feed_retain(struct feed *feed)
 void feed_release(struct feed *feed)
 {
     if (--feed->references > 0) return;
-    backlog_clear(&feed->backlog);
+    feed_clear(feed);
+    free(feed->members);
     replication_free(&feed->replication);
     free(feed);
 }
@@ -53,6 +59,7 @@ struct instance *feed_instance(const struct feed *feed)
 
 bool feed_fits(const struct feed *feed, const struct instance *next)
 {
+    if (next->is_member) return true;
     return feed->replication.state_dir == next->replication->state_dir &&
            feed->replication.is_state_synced == next->replication->is_state_synced;
 }
@@ -61,15 +68,76 @@ void feed_join(struct feed *feed, struct instance *next)
 {
     struct feed *own = next->feed;
     next->is_stateful = true;
-    next->feed = feed_retain(feed);
+    next->feed = next->is_member ? feed : feed_retain(feed);
+    next->member = next->is_member ? NULL : &feed->own;
+    next->data->borrows_feed = next->is_member;
     next->replication = &feed->replication;
     for (uint32_t i = 0; i < next->data->queues.count; i++)
         next->data->queues.items[i].records.buffer = &feed->replication.buffer;
     feed_release(own);
 }
 
-void feed_set_instance(struct instance *instance)
+/* ---- Members ---- */
+
+void member_set_instance(struct member *member, struct instance *instance)
 {
-    instance->feed->instance = instance;
+    member->instance = instance;
+    member->epoch = instance->epoch;
+    instance->member = member;
+    if (member->number != 0) return;
+    member->feed->instance = instance;
     mem_replace(&instance->replication->label, instance->label);
+}
+
+struct member *feed_find_member(const struct feed *feed, struct text id)
+{
+    EACH_MEMBER_FROM (member, feed, 1)
+        if (text_is(id, member->id)) return member;
+    return NULL;
+}
+
+struct member *feed_member(const struct feed *feed, uint32_t number)
+{
+    return number < feed->members_count ? feed->members[number] : NULL;
+}
+
+uint16_t feed_unused_number(const struct feed *feed)
+{
+    uint16_t number = 1;
+    while (feed_member(feed, number) != NULL) number++;
+    return number;
+}
+
+struct member *feed_add_member(struct feed *feed, uint16_t number, struct text id)
+{
+    if (number >= feed->members_count) feed->members = mem_realloc_array(feed->members, number + 1u, sizeof *feed->members);
+    while (feed->members_count <= number) feed->members[feed->members_count++] = NULL;
+    struct member *member = feed->members[number] = mem_alloc(sizeof *member);
+    *member = (struct member){.feed = feed, .number = number, .id = mem_strndup(id.data, id.length)};
+    feed->replication.buffer.members++;
+    return member;
+}
+
+void feed_remove_member(struct member *member)
+{
+    struct feed *feed = member->feed;
+    feed->members[member->number] = NULL;
+    feed->replication.buffer.members--;
+    if (member->instance != NULL) feed->ops->free_instance(member->instance);
+    bytes_buffer_free(&member->program);
+    bytes_buffer_free(&member->inherited);
+    free(member->fetched);
+    free(member->id);
+    free(member);
+}
+
+void feed_clear(struct feed *feed)
+{
+    for (uint32_t i = 1; i < feed->members_count; i++)
+        if (feed->members[i] != NULL) feed_remove_member(feed->members[i]);
+    queue_free(&feed->backlog.records);
+    bytes_buffer_free(&feed->backlog.scratch);
+    feed->backlog.last = 0;
+    feed->own.cursor = (struct cursor){0};
+    feed->own.discards = (struct discard_totals){0};
 }

@@ -2,6 +2,10 @@
  * inputs that wait for the engine (docs/internals/adr/0018-edits-are-log-records.md). One instance at a time runs on
  * a feed. An edit or a takeover replaces that instance, and the feed continues.
  *
+ * In a shared feed, that instance is the carrier, and the pipelines are its members
+ * (docs/internals/adr/0019-shared-feeds.md). The feed keeps the last instance of each member, open or not, because that
+ * instance has the member's state. A member does not keep its feed alive, so it must close before its carrier.
+ *
  * Every instance is built with a feed of its own, which it gives up if it joins another. A feed belongs to the thread
  * that runs its instance. */
 #pragma once
@@ -19,6 +23,10 @@ struct instance *feed_instance(const struct feed *feed);
 bool feed_fits(const struct feed *feed, const struct instance *next);
 /* Prepares an instance that has no state for instance_edit or instance_promote. Thread-safe. */
 void feed_join(struct feed *feed, struct instance *next);
+
+/* Like instance_write_state and instance_read_state, but these include the members of a carrier. */
+void feed_write_state(const struct instance *instance, struct bytes_buffer *out);
+MUST_CHECK int feed_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
 
 /* ---- Following a log. The feed then builds its instances from the programs in the log. ---- */
 
@@ -45,5 +53,9 @@ void feed_discard(struct feed *feed);
 void instance_edit(struct instance *next);
 /* Like instance_open, but continues from the state of a standby whose link is closed. */
 void instance_promote(struct instance *next);
+/* Like instance_open, for a member. It continues from the state that the feed has for its pipeline id, if any. */
+void instance_open_member(struct instance *next);
+/* Replaces instance_handoff.members of an open carrier. */
+void instance_set_members(struct instance *carrier, struct text ids);
 /* Call on the control loop for REPORT_REPLACED, before the instance is freed or its successor is edited. */
 void instance_disown_channels(struct instance *replaced);

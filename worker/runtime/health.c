@@ -179,6 +179,8 @@ static struct flow check_channels(struct instance *instance)
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = instance->channels[i];
         if (!instance_is_closing(instance)) channel_finish_retired(channel);
+        if (channel->is_fed && channel->data->load.error != NULL)
+            observe_channel(channel, CONDITION_TABLE_INCOMPLETE, channel->data->load.error, NULL);
         if (channel->data->connection == NULL || (channel->is_retired && !channel_has_queued_outputs(channel)))
             continue;
         for (const struct channel_problem *p = channel->data->health.problems; p != NULL; p = p->next)
@@ -223,8 +225,8 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
 static void check_progress(struct instance *instance, const struct flow *flow, uint64_t inputs)
 {
     struct health *health = &instance->data->health;
-    bool has_progress = growth(&health->steps, pipeline_steps(instance->pipeline)) + inputs + flow->settled > 0;
-    bool is_deferring = instance->feed->deferred.count > 0;
+    bool has_progress = growth(&health->steps, instance_steps(instance)) + inputs + flow->settled > 0;
+    bool is_deferring = instance->feed->deferred.count > 0 && !instance->is_member;
     bool is_blocked = flow->is_buffer_full && !instance_queues_have_capacity(instance); /* See buffer_full. */
     if ((!has_progress && ((flow->has_waiting_inputs && !is_blocked) || is_deferring)) ||
         (is_deferring && primary_phase(instance->replication) == REPLICATION_LOST))
@@ -370,19 +372,27 @@ static void check_mistyped(struct instance *instance)
     }
 }
 
-static void check_disk(struct instance *instance)
+/* The carrier reports these for all of its members. */
+static void check_copies(struct instance *instance)
 {
     const struct replication *replication = instance->replication;
+    const char *sync_problem = primary_sync_problem(replication);
+    if (sync_problem != NULL)
+        condition_observe(instance, CONDITION_STANDBY_MISSING, NULL, "the standby is not in sync: %s", sync_problem);
     if (replication->journal_errno != 0)
         condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)",
                           strerror(replication->journal_errno), instance->worker_id);
-    if (replication->buffer.error != 0 && replication->buffer.memory_bytes > 3 * SEGMENT_BYTES)
+    if (replication->buffer.error != 0 && replication->buffer.memory_bytes > (3 + replication->buffer.members) * (uint64_t)SEGMENT_BYTES)
         condition_observe(instance, CONDITION_JOURNAL_FAILED,
                           "repair the disk of the worker's state directory, or free space until more than 256 MiB are "
                           "available; until then, the backlog can grow to 64 MiB in memory",
                           "the backlog cannot be written: %s (worker %s)", strerror(replication->buffer.error),
                           instance->worker_id);
-    int error = instance->feed->backlog.read_error;
+}
+
+static void check_reads(struct instance *instance)
+{
+    int error = instance->member->read_error;
     for (uint32_t i = 0; error == 0 && i < instance->data->queues.count; i++)
         error = instance->data->queues.items[i].read_error;
     if (error != 0)
@@ -394,9 +404,6 @@ static void check_disk(struct instance *instance)
 static void check_state(struct instance *instance)
 {
     const struct pipeline *pipeline = instance->pipeline;
-    const char *sync_problem = primary_sync_problem(instance->replication);
-    if (sync_problem != NULL)
-        condition_observe(instance, CONDITION_STANDBY_MISSING, NULL, "the standby is not in sync: %s", sync_problem);
     if (pipeline_memory_bytes(pipeline) * 100 >= pipeline_budget_bytes(pipeline) * STATE_LIMIT_PERCENT)
         condition_observe(instance, CONDITION_STATE_AT_LIMIT, NULL, "the budget is %" PRIu64 " bytes",
                           pipeline_budget_bytes(pipeline));
@@ -416,11 +423,11 @@ static void count_discards(struct instance *instance, enum condition_type type, 
 /* A discard counts only once it is committed. Otherwise a successor could still deliver those records. */
 static void count_committed_discards(struct instance *instance)
 {
-    const struct output_queues *queues = &instance->data->queues;
-    if (replication_is_logging(instance->replication) && instance->feed->deferred.committed < queues->last_discard)
+    const struct member *member = instance->member;
+    if (replication_is_logging(instance->replication) && instance->feed->deferred.committed < member->last_discard)
         return;
-    count_discards(instance, CONDITION_OUTPUTS_LOST, queues->discards.outputs);
-    count_discards(instance, CONDITION_INPUTS_LOST, queues->discards.inputs);
+    count_discards(instance, CONDITION_OUTPUTS_LOST, member->discards.outputs);
+    count_discards(instance, CONDITION_INPUTS_LOST, member->discards.inputs);
 }
 
 static void inherit_discards(struct instance *instance, enum condition_type type, uint64_t total)
@@ -434,8 +441,8 @@ static void inherit_discards(struct instance *instance, enum condition_type type
 
 void health_inherit_discards(struct instance *instance)
 {
-    inherit_discards(instance, CONDITION_OUTPUTS_LOST, instance->data->queues.discards.outputs);
-    inherit_discards(instance, CONDITION_INPUTS_LOST, instance->data->queues.discards.inputs);
+    inherit_discards(instance, CONDITION_OUTPUTS_LOST, instance->member->discards.outputs);
+    inherit_discards(instance, CONDITION_INPUTS_LOST, instance->member->discards.inputs);
 }
 
 static void count_losses(struct instance *instance, const struct pipeline_counters *now)
@@ -479,11 +486,12 @@ static void on_check(uv_timer_t *timer)
     struct health *health = &instance->data->health;
     if (instance_is_closing(instance)) return;
     const struct pipeline_counters *now = pipeline_counters(instance->pipeline);
-    uint64_t inputs = now->events_in - health->counters.events_in;
+    uint64_t inputs = instance->is_carrier ? growth(&health->consumed, instance->data->consumed)
+                                           : now->events_in - health->counters.events_in;
     if (instance_has_queues(instance)) instance_flush(instance); /* Retries a segment file that could not be read. */
     struct flow flow = check_channels(instance);
     check_progress(instance, &flow, inputs);
-    if (!instance->data->is_paused) {
+    if (!instance->data->is_paused && !instance->is_carrier) {
         check_watermark(instance);
         check_streams(instance);
     }
@@ -492,7 +500,8 @@ static void on_check(uv_timer_t *timer)
     check_fields(instance);
     check_mistyped(instance);
     (void)condition_count(instance, CONDITION_EVALUATION_FAILED, now->errors_eval - health->counters.errors_eval);
-    check_disk(instance);
+    if (!instance->is_member) check_copies(instance);
+    check_reads(instance);
     check_state(instance);
     count_losses(instance, now);
     health->counters = *now;

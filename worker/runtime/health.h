@@ -51,6 +51,7 @@ struct channel_health {
 };
 
 struct health {
+    uint64_t consumed; /* For a carrier, the value of instance_data.consumed at the last check. */
     uv_timer_t timer;
     uint32_t drops_watches;
     struct coverage *coverage; /* See coverage.c. May be NULL. */

@@ -4,6 +4,7 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/base/topic.h"
 #include "worker/runtime/runtime.h"
 
 /* Returns the current channel with this session id, or NULL. Also returns NULL if the sources have several addresses.
@@ -267,7 +268,7 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
                                   memory_order_relaxed);
     for (uint32_t k = 0; k < before->channels_count; k++) {
         const struct channel *from = before->channels[k];
-        if (from->data->session.filters_count + from->data->session.previous_filters_count == 0 ||
+        if (from->is_fed || from->data->session.filters_count + from->data->session.previous_filters_count == 0 ||
             (from->is_retired && from->data->drain == DRAIN_DONE))
             continue;
         struct channel *channel = channel_with_session(next, from);
@@ -294,6 +295,52 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
     for (uint32_t k = 0; k < before->channels_count; k++) inherit_sink(next, before->channels[k]);
     mark_new_addresses(next, before);
     instance_set_origins(next);
+}
+
+/* ---- Filters that a carrier widens ---- */
+
+uint32_t instance_filters_count(const struct instance *instance)
+{
+    return instance->inputs_count == 0 ? 0 : instance_source(instance)->data->session.filters_count;
+}
+
+static bool is_narrower(const struct connection_filter *filter, const char *wider)
+{
+    return strcmp(filter->filter, wider) != 0 && topic_filter_covers(text_of(wider), text_of(filter->filter));
+}
+
+const char *instance_widened_filter(const struct instance *next, const struct instance *running, uint32_t index)
+{
+    const char *filter = instance_source(next)->data->session.filters[index].filter;
+    for (uint32_t i = 0; i < instance_filters_count(running); i++)
+        if (is_narrower(&instance_source(running)->data->session.filters[i], filter)) return filter;
+    return NULL;
+}
+
+void instance_refuse_filter(struct instance *next, const struct instance *running, uint32_t index, const char *reason)
+{
+    struct channel_data *data = instance_source(next)->data;
+    struct connection_filter refused = data->session.filters[index];
+    data->session.filters[index] = data->session.filters[--data->session.filters_count];
+    for (uint32_t i = 0; i < instance_filters_count(running); i++) {
+        const struct connection_filter *old = &instance_source(running)->data->session.filters[i];
+        if (!is_narrower(old, refused.filter)) continue;
+        struct connection_filter kept = refused;
+        kept.filter = mem_strdup(old->filter);
+        source_session_add_filter(&data->session, kept);
+    }
+    /* A session record of the running version has listed these filters as obsolete. */
+    for (uint32_t i = 0; i < data->session.previous_filters_count;) {
+        char **previous = &data->session.previous_filters[i];
+        if (!has_filter(instance_source(next), &(struct connection_filter){.filter = *previous})) {
+            i++;
+            continue;
+        }
+        free(*previous);
+        *previous = data->session.previous_filters[--data->session.previous_filters_count];
+    }
+    refused.refusal = reason;
+    source_session_add_filter(&data->refused, refused);
 }
 
 /* ---- Stored sessions ---- */

@@ -54,8 +54,9 @@ static int resume(const struct instance *instance, struct injection *injection, 
 /* An injection normally waits for the input backlog, but not during a pause or a close. */
 static uint64_t event_time_ms(struct instance *instance)
 {
-    const struct input_backlog *backlog = &instance->feed->backlog;
-    return backlog->records.count > 0 ? backlog->position.cursor_ms : timekeeping_read(instance);
+    const struct cursor *cursor = &instance->member->cursor;
+    uint64_t now_ms = cursor->is_behind ? 0 : timekeeping_read(instance);
+    return cursor->is_behind ? cursor->time_ms : now_ms; /* Reading the clock can make a member fall behind. */
 }
 
 bool instance_inject_slice(struct instance *instance, struct injection *injection)
@@ -77,7 +78,7 @@ bool instance_inject_slice(struct instance *instance, struct injection *injectio
                                      .topic = injection->events[i].type,
                                      .payload = bytes_of(fields.data, fields.length),
                                      .headers = tag};
-        replication_append(instance->replication, &event);
+        instance_log(instance, event);
         run_event(instance, &event, injection);
     }
     injection->processing_us += (clock_monotonic_ns() - start_ns) / 1000;

@@ -3,6 +3,70 @@
 #include "common/base/clock.h"
 #include "worker/runtime/runtime.h"
 
+static struct input_record record_of(const struct channel *channel, const struct connection_message *message)
+{
+    return (struct input_record){.kind = INPUT_MESSAGE,
+                                 .channel = (uint16_t)channel->index,
+                                 .position = message->position,
+                                 .number = channel->data->received_wall_ms,
+                                 .is_retained = message->is_retained,
+                                 .is_duplicate = message->is_duplicate,
+                                 .headers = message->headers,
+                                 .topic = message->topic,
+                                 .payload = message->payload};
+}
+
+static void count_input(struct channel *channel, const struct connection_message *message, double seconds)
+{
+    if (!message->is_durable) health_on_volatile_input(channel, message->topic);
+    if (channel->instance->processing_seconds != NULL) metric_observe(channel->instance->processing_seconds, seconds);
+}
+
+static double seconds_since(const struct instance *instance, const struct connection_message *message)
+{
+    return instance->processing_seconds == NULL ? 0 : (double)(clock_monotonic_ns() - message->received_ns) / 1e9;
+}
+
+/* Counts a message for the members that read its topic. This is the only writer of their statistics. */
+static void count_for_members(const struct channel *source, const struct connection_message *message)
+{
+    double seconds = seconds_since(source->instance, message);
+    EACH_READER (member, source->instance->feed) {
+        struct instance *instance = member->instance;
+        bool has_matched = member->last_input == source->instance->feed->inputs;
+        if (!instance_is_open(instance) || member->is_frozen) continue;
+        if (!has_matched && (!member->cursor.is_behind || instance_match(instance, message->topic) == NULL)) continue;
+        struct channel *channel = instance_source(instance);
+        struct connection_stats *stats = &channel->shared.stats;
+        instance->data->consumed++;
+        member->is_touched = true;
+        atomic_store_explicit(&stats->messages_received, instance->data->consumed, memory_order_relaxed);
+        atomic_store_explicit(&stats->last_message_wall_ms, source->data->received_wall_ms, memory_order_relaxed);
+        count_input(channel, message, seconds);
+    }
+}
+
+/* Returns false if the message was skipped as a duplicate. */
+static bool process(struct channel *channel, const struct connection_message *message)
+{
+    struct instance *instance = channel->instance;
+    if (UNLIKELY(message->is_stored) && instance->is_carrier) return true; /* Members fetch these for themselves. */
+    if (instance->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
+        return false;
+    if (instance->is_carrier || UNLIKELY(instance_is_behind(instance))) {
+        instance->feed->inputs++;
+        feed_broadcast(instance->feed, record_of(channel, message));
+    } else {
+        if (replication_is_logging(instance->replication)) instance_log(instance, record_of(channel, message));
+        channel_evaluate(channel, message, channel->data->received_wall_ms);
+    }
+    if (instance->is_carrier)
+        count_for_members(channel, message);
+    else
+        count_input(channel, message, seconds_since(instance, message));
+    return true;
+}
+
 void channel_on_message(void *self, const struct connection_message *message)
 {
     struct channel *channel = self;
@@ -18,10 +82,7 @@ void channel_on_message(void *self, const struct connection_message *message)
     if (is_closing && (!is_queued || instance->data->suspended.needs_ack)) instance_finish_input(instance);
     instance->data->cause = ++instance->data->consumed;
     channel->data->consumed++;
-    bool is_new = channel_process(channel, message, channel->data->received_wall_ms);
-    if (is_new && !message->is_durable) health_on_volatile_input(channel, message->topic);
-    if (is_new && instance->processing_seconds != NULL)
-        metric_observe(instance->processing_seconds, (double)(clock_monotonic_ns() - message->received_ns) / 1e9);
+    bool is_new = process(channel, message);
     if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
     if (LIKELY(instance->data->suspended.channel == NULL) || is_queued) {
         channel_ack_when_safe(channel, message->ack, !is_new);
@@ -39,9 +100,7 @@ void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count)
 {
     struct channel *channel = self;
     channel->class->source->progress->trim(channel->data->progress, unconfirmed_count);
-    replication_append(channel->instance->replication, &(struct input_record){.kind = INPUT_ACKS_CONFIRMED,
-                                                                              .channel = (uint16_t)channel->index,
-                                                                              .number = unconfirmed_count});
+    instance_log(channel->instance, (struct input_record){.kind = INPUT_ACKS_CONFIRMED, .channel = (uint16_t)channel->index, .number = unconfirmed_count});
     replication_flush(channel->instance->replication);
 }
 
@@ -50,7 +109,5 @@ void channel_on_progress(void *self, struct bytes saved)
     const struct channel *channel = self;
     bool is_valid = channel->class->source->progress->load(channel->data->progress, saved);
     INVARIANT(is_valid);
-    replication_append(
-        channel->instance->replication,
-        &(struct input_record){.kind = INPUT_PROGRESS, .channel = (uint16_t)channel->index, .payload = saved});
+    instance_log(channel->instance, (struct input_record){.kind = INPUT_PROGRESS, .channel = (uint16_t)channel->index, .payload = saved});
 }

@@ -1,6 +1,7 @@
 /* The lifecycle of an instance on its data thread. See enum instance_phase. */
 #include <inttypes.h>
 
+#include "common/base/clock.h"
 #include "common/base/log.h"
 #include "worker/replication/journal.h"
 #include "worker/runtime/runtime.h"
@@ -11,6 +12,8 @@
 /* How long an instance with a successor sends queued outputs. Its sinks then close within 2 s, which must be over
  * before the coordinators start the successor after 3.5 s. */
 #define SETTLE_BACKLOG_MS 500u
+#define DRAIN_POLL_MS 20u
+#define DRAIN_BUSY_MS 1000u /* How long a draining member waits for a source that is never quiet. */
 
 /* ---- Draining ---- */
 static bool is_busy(const struct channel *channel)
@@ -32,17 +35,21 @@ static void freeze(struct instance *instance)
         instance_finish_injection(instance);
         instance_finish_input(instance);
         timekeeping_stop(instance);
-        replication_stop_grouping(instance->replication);
+        if (instance->is_member)
+            member_change(instance->member, MEMBER_FROZEN, (struct bytes){0});
+        else
+            replication_stop_grouping(instance->replication);
         instance->data->is_frozen = true;
         instance_batch_end(instance);
     }
-    if (!has_busy_sink(instance) && instance->feed->deferred.count == 0 && !primary_has_unacked(instance->replication))
+    if (!has_busy_sink(instance) && instance_is_committed(instance))
         instance_report_kind(instance, REPORT_DRAINED);
 }
 static void instance_check_drained(struct instance *instance)
 {
-    if (instance->data->phase != INSTANCE_DRAINING || instance->feed->backlog.records.count > 0) return;
-    if (instance->feed->is_converting) return;
+    if (instance->data->phase != INSTANCE_DRAINING || instance->member->cursor.is_behind) return;
+    if (instance->member->is_converting) return;
+    if (instance->is_member && instance_source(instance)->data->drain != DRAIN_DONE) return;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (instance->channels[i]->data->session.previous_filters_count > 0 &&
             instance->channels[i]->data->drain != DRAIN_DONE)
@@ -53,7 +60,7 @@ static void instance_check_drained(struct instance *instance)
     }
     /* Process the buffered events now. They are acknowledged and would otherwise be lost. */
     instance_finish_input(instance);
-    pipeline_drain_reorder_buffer(instance->pipeline);
+    member_change(instance->member, MEMBER_FLUSHED, (struct bytes){0});
     instance_batch_end(instance);
     if (!has_busy_sink(instance)) instance_report_kind(instance, REPORT_DRAINED);
 }
@@ -65,10 +72,34 @@ static void on_drained(void *self)
     channel_finish_retired(channel);
     instance_check_drained(channel->instance);
 }
+/* The carrier stays subscribed, so a member waits only for the messages that the broker had when the drain started. */
+static void on_drain_timer(uv_timer_t *timer)
+{
+    struct instance *instance = timer->data;
+    const struct instance *carrier = instance->feed->instance;
+    struct channel *source = instance_source(carrier);
+    if (instance_is_closing(instance) || instance_is_closing(carrier) || source->data->phase != CHANNEL_READY) {
+        instance->data->drain_started_ms = uv_now(timer->loop);
+        return;
+    }
+    bool keeps_up = uv_now(timer->loop) >= instance->data->drain_started_ms + DRAIN_BUSY_MS &&
+                    (carrier->data->health.backlog_samples & 1) == 0;
+    if (!keeps_up && instance->feed->time.quiet_ms <= instance->data->drain_started_ms) {
+        listening_on_ready(source);
+        return;
+    }
+    (void)uv_timer_stop(timer);
+    on_drained(instance_source(instance));
+}
 void instance_drain(struct instance *instance)
 {
     if (instance->data->phase != INSTANCE_RUNNING) return;
     instance_enter(instance, INSTANCE_DRAINING);
+    if (instance->is_member) {
+        instance->data->drain_started_ms = uv_now(&instance->thread->loop);
+        (void)uv_timer_start(&instance->data->listening.timer, on_drain_timer, 0, DRAIN_POLL_MS);
+        return;
+    }
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = instance->channels[i];
         source_session_retire_filters(&channel->data->session);
@@ -130,8 +161,8 @@ static bool has_settled_for_edit(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = instance->channels[i];
-        if (channel->data->phase == CHANNEL_READY && !channel_is_continued(channel) &&
-            (awaits_queue(channel) || primary_has_unacked(instance->replication)))
+        if (channel->data->phase == CHANNEL_READY && !channel->is_fed && !channel_is_continued(channel) &&
+            (awaits_queue(channel) || instance_has_unacked(instance)))
             return false;
     }
     return true;
@@ -142,7 +173,7 @@ static bool has_settled_for_edit(const struct instance *instance)
 static bool has_settled(const struct instance *instance)
 {
     if (instance->data->successor != NULL) return has_settled_for_edit(instance);
-    if (has_input_to_finish(instance) || primary_has_unacked(instance->replication)) return false;
+    if (has_input_to_finish(instance) || instance_has_unacked(instance)) return false;
     for (uint32_t i = 0; instance->data->channels_open > 0 && i < instance->channels_count; i++)
         if (awaits_queue(instance->channels[i])) return false;
     return instance->data->channels_open == 0 || !instance_has_waiting_acks(instance);
@@ -169,10 +200,25 @@ static void on_journal_finished(void *instance)
     instance_report_kind(instance, REPORT_CLOSED); /* The control loop may free the instance after this line. */
 }
 
+/* A carrier closes after its members, because they need its log until then. */
+static void release_member(struct instance *instance)
+{
+    struct feed *feed = instance->feed;
+    if (instance->data->successor == NULL) {
+        member_on_closed(instance->member, timekeeping_peek(instance));
+        replication_flush(&feed->replication);
+    }
+    instance_report_kind(instance, REPORT_CLOSED);
+    if (--feed->open_members == 0 && feed->instance->data->is_close_pending)
+        instance_close(feed->instance, feed->instance->handoff.how);
+}
+
 void instance_release(struct instance *instance)
 {
     if (--instance->data->holds > 0) return;
-    if (instance->data->successor != NULL)
+    if (instance->is_member)
+        release_member(instance);
+    else if (instance->data->successor != NULL)
         instance_report_kind(instance, REPORT_CLOSED);
     else
         journal_finish(instance->replication, on_journal_finished, instance);
@@ -198,6 +244,7 @@ static void close_timers(struct instance *instance)
     uv_close((uv_handle_t *)&instance->data->listening.timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->due, on_timer_closed);
     tables_stop(instance, on_timer_closed);
+    retained_stop(instance, on_timer_closed);
 }
 
 /* The log's timer stays open for the next instance, so the edit calls instance_release in its place. */
@@ -210,6 +257,17 @@ static void end_for_edit(struct instance *instance)
     instance->data->on_ready_for_edit(instance);
 }
 
+/* The feed keeps the instance with its queues, until another one continues it or the member is removed. */
+static void leave_feed(struct instance *instance)
+{
+    struct output_queues *queues = &instance->data->queues;
+    deferred_forget(instance->member, NULL);
+    for (uint32_t i = 0; i < queues->count; i++) queues->items[i].sent = queues->items[i].uncommitted = 0;
+    if (instance->data->must_freeze && instance->handoff.how == CONNECTION_DELETE_SESSION && instance->member->is_frozen)
+        instance_write_state(instance, &instance->handoff.state);
+    instance->data->holds--;
+}
+
 static void instance_end(struct instance *instance)
 {
     if (instance->data->successor != NULL) {
@@ -217,9 +275,13 @@ static void instance_end(struct instance *instance)
         return;
     }
     instance_enter(instance, INSTANCE_CLOSED);
-    deferred_close(instance);
     if (!has_other_copy(instance)) instance->data->outputs_undelivered += instance_queued_outputs(instance);
-    replication_close(instance->replication, on_timer_closed, instance);
+    if (instance->is_member) {
+        leave_feed(instance);
+    } else {
+        deferred_close(instance);
+        replication_close(instance->replication, on_timer_closed, instance);
+    }
     instance_log_undelivered(instance);
     instance_batch_end(instance);
     close_timers(instance);
@@ -304,14 +366,19 @@ void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance_is_closing(instance)) return;
     instance->handoff.how = how;
-    instance->data->is_close_pending = close_replaced_sinks(instance) || instance->feed->is_converting;
+    instance->data->is_close_pending = close_replaced_sinks(instance) || instance->member->is_converting ||
+                                       (instance->is_carrier && instance->data->successor == NULL && instance->feed->open_members > 0);
     if (instance->data->is_close_pending) return;
     instance_finish_injection(instance);
     if (instance->data->successor != NULL) start_edit(instance);
     if (how == CONNECTION_KEEP_SESSION) timekeeping_stop(instance);
     /* Release the deferred outputs, because no successor will publish them. */
-    if (how == CONNECTION_DELETE_SESSION) instance_set_standby(instance, &(struct standby_config){0});
-    replication_stop_grouping(instance->replication);
+    if (how == CONNECTION_DELETE_SESSION && !instance->is_member)
+        instance_set_standby(instance, &(struct standby_config){0});
+    if (instance->is_member)
+        replication_end_group(instance->replication);
+    else
+        replication_stop_grouping(instance->replication);
     start_settling(instance, INSTANCE_SETTLING);
     if (has_input_to_finish(instance)) (void)uv_timer_start(&instance->data->due, on_closing_slice, 1, 0);
     if (instance->handoff.is_handed_over)
@@ -382,6 +449,7 @@ static const struct connection_events channel_events = {
     .on_connected = channel_on_connected,
     .on_ended = channel_on_ended,
     .on_subscribed = on_subscribed,
+    .on_filter_refused = channel_on_filter_refused,
     .can_take = channel_can_take,
     .on_message = channel_on_message,
     .on_lookahead = channel_on_lookahead,
@@ -415,13 +483,14 @@ static void open_timer(struct instance *instance, uv_timer_t *timer)
 
 static void load_tables(struct instance *instance)
 {
-    if (instance->feed->is_converting) return;
+    if (instance->member->is_converting) return;
     tables_start(instance, instance->handoff.is_state_outdated ? TABLES_LOADABLE : TABLES_UNLOADED);
 }
 
 static void start_logging(struct instance *instance)
 {
     instance_start_series(instance);
+    if (instance->is_member) return;
     instance->replication->is_unverified = false;
     replication_claim_state(instance->replication);
     if (instance->replication->is_journal_stalled) instance_report_kind(instance, REPORT_STALLED);
@@ -437,24 +506,47 @@ static void start(struct instance *instance)
     open_timer(instance, &data->health.timer);
     open_timer(instance, &data->listening.timer);
     open_timer(instance, &data->loads.timer);
-    instance->replication->series = instance->series;
-    replication_open(instance->replication);
+    open_timer(instance, &data->retained.timer);
+    if (instance->is_member) {
+        instance->feed->open_members++;
+    } else {
+        instance->replication->series = instance->series;
+        replication_open(instance->replication);
+    }
     data->holds++;
     data->is_paused = instance->handoff.is_paused;
     data->due_ms = UINT64_MAX;
-    data->slice.first_step = pipeline_steps(instance->pipeline);
+    data->slice.first_step = instance_steps(instance);
     data->channel_events = &channel_events;
     data->on_caught_up = on_caught_up;
+    data->on_fetched = fed_channels_update;
     load_tables(instance);
     start_logging(instance);
     health_inherit_discards(instance);
+    if (instance->is_carrier) feed_set_members(instance->feed, text_of(instance->handoff.members), clock_wall_ms());
+}
+
+void instance_set_members(struct instance *carrier, struct text ids)
+{
+    if (instance_is_closing(carrier)) return;
+    feed_set_members(carrier->feed, ids, timekeeping_peek(carrier));
+    instance_batch_end(carrier);
+}
+
+static void start_feeding(struct instance *instance)
+{
+    if (!instance->is_member) return;
+    retained_start(instance);
+    instance->data->is_start_committed = !replication_is_deferring(instance->replication);
+    if (!instance->data->is_start_committed) defer_start(instance_source(instance));
+    fed_channels_update(instance);
 }
 
 static void open_channels(struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = instance->channels[i];
-        if (channel->data->connection != NULL || channel->data->phase != CHANNEL_DOWN) continue;
+        if (channel->is_fed || channel->data->connection != NULL || channel->data->phase != CHANNEL_DOWN) continue;
         if (!channel->is_retired)
             channel_open(channel);
         else if (channel->is_sink && !channel_is_retired_source(channel))
@@ -471,10 +563,21 @@ void instance_open(struct instance *instance)
     health_start(instance);
 }
 
+void instance_start_member(struct instance *instance, bool is_new)
+{
+    start(instance);
+    open_channels(instance);
+    if (is_new) timekeeping_start(instance);
+    start_feeding(instance);
+    instance_batch_end(instance);
+    health_start(instance);
+}
+
 void instance_continue(struct instance *instance)
 {
     start(instance);
     timekeeping_continue(instance);
+    start_feeding(instance);
     instance_batch_end(instance);
     health_start(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++)
@@ -536,7 +639,7 @@ int instance_discard_queue(struct instance *instance, struct text connector, str
 
 /* ---- Pausing ----
  *
- * A paused instance has a nonempty input backlog, which receives its inputs. Without one, the engine treats the pause
+ * A paused instance is behind, so the input backlog receives its inputs. Without one, the engine treats the pause
  * as downtime, so that it does not count as silence of the devices. */
 
 void instance_pause(struct instance *instance)
@@ -558,7 +661,7 @@ void instance_resume(struct instance *instance)
 {
     if (instance_is_closing(instance)) return;
     instance->data->is_paused = false;
-    if (instance->feed->backlog.records.count == 0) timekeeping_start(instance);
+    if (!instance->member->cursor.is_behind && !instance->is_member) timekeeping_start(instance);
     instance_batch_end(instance);
     instance_resume_inputs(instance);
     instance_report_kind(instance, REPORT_RESUMED);

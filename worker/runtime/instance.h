@@ -17,6 +17,7 @@
 #include "worker/runtime/results.h"
 
 struct feed;
+struct member;
 struct standby_config;
 
 /* ---- Channels ---- */
@@ -45,6 +46,7 @@ struct channel_status { /* Control loop only. Derived from reports. */
 struct channel {
     bool has_inputs; /* False if the channel is only a sink. */
     bool is_retired; /* The channel drains a broker session or the queue of an earlier version, and then closes. */
+    bool is_fed; /* The channel belongs to a member, has no connection, and has the status of the carrier's source. */
     char *name; /* Name of the first connector that uses the channel. */
     const struct connection_class *class;
     struct connector_params params;
@@ -123,6 +125,7 @@ struct instance_status { /* Control loop only. */
     bool is_converting; /* See REPORT_CONVERTING. */
     bool is_stalled; /* See REPORT_STALLED. */
     bool is_replaced; /* See REPORT_REPLACED. */
+    bool is_gated; /* A member takes no input until its databases have accepted its tables. */
     bool is_sink_down; /* See slot_is_sink_down. */
     struct backlog_list backlogs; /* As of the last health check. */
 };
@@ -143,9 +146,14 @@ struct instance_handoff {
     bool has_reported_state; /* REPORT_HAS_STATE was sent or is unnecessary. */
     bool is_handed_over; /* On close, the state and pending outputs pass to the next instance. */
     enum connection_close how;
+    char *members; /* For a carrier, the ids in run_feed.members, separated by spaces. Owned. */
+    bool has_started; /* For a member. An earlier epoch has run, so the retained messages are not fetched again. */
+    /* A snapshot that a member imports when it opens, or that it has exported with REPORT_CLOSED. Usually empty. */
+    struct bytes_buffer state;
 };
 
 struct instance {
+    _Atomic uint32_t references; /* A member has one for its pipeline slot, and one for its feed. */
     char *pipeline_id, *group, *name;
     char *label; /* "group/pipeline", for log lines and dead letters. */
     const char *worker_id, *workdir; /* Borrowed. */
@@ -164,6 +172,9 @@ struct instance {
     bool is_retired; /* The instance only describes a retired version, whose sessions may already be deleted. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
     bool is_local; /* The instance belongs to `perun run`, which saves no state. */
+    bool is_carrier, is_member; /* See struct run_feed, which also describes the next two fields. */
+    char *first_member;
+    bool publishes_exactly_once;
     uint32_t terminal_channel; /* The channel that prints terminal streams in local runs, or PROGRAM_NONE. */
     struct channel **channels;
     uint32_t channels_count;
@@ -181,6 +192,7 @@ struct instance {
     struct pipeline *pipeline; /* The engine. See pipeline.h for the functions that other threads may call. */
     struct feed *feed; /* See feed.h. A direct pipeline has this struct too, but writes no log. */
     struct replication *replication; /* The log of the feed. */
+    struct member *member; /* The instance's place in the feed. NULL until a member has joined its carrier's feed. */
     struct tail *tail; /* Borrowed from the pipeline slot. NULL until the instance opens, and so on a standby. */
 
     struct instance_data *data;
@@ -222,7 +234,14 @@ uint64_t instance_sessions_lost(const struct instance *instance);
 /* Makes `next` inherit the broker sessions of `before`. It will unsubscribe from obsolete filters, and drain and delete
  * obsolete sessions. Lost sessions in excess of `sessions_reported` are carried over. Call before `next` opens. */
 void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported);
-void instance_free(struct instance *instance); /* Call before it opens or after REPORT_CLOSED. Accepts NULL. */
+/* Releases a reference. Call before the instance opens or after REPORT_CLOSED. Accepts NULL. */
+void instance_free(struct instance *instance);
+/* Returns a carrier's filter at `index` if it replaces narrower ones of `running`, and otherwise NULL. */
+const char *instance_widened_filter(const struct instance *next, const struct instance *running, uint32_t index);
+uint32_t instance_filters_count(const struct instance *instance); /* Of the first source. */
+/* Replaces that filter with the narrower ones, because the broker refuses it. This moves the later filters. `reason`
+ * must be static. Call these three functions only while `running` is neither draining nor being edited. */
+void instance_refuse_filter(struct instance *next, const struct instance *running, uint32_t index, const char *reason);
 
 /* ---- Control loop ---- */
 
@@ -265,7 +284,7 @@ void instance_close(struct instance *instance, enum connection_close how); /* Co
 
 /* ---- Snapshots. These functions require exclusive access to the instance. ---- */
 
-/* The result refers to the segment files of this worker. */
+/* The result refers to the segment files of this worker. For a carrier, use feed_write_state and feed_read_state. */
 void instance_write_state(const struct instance *instance, struct bytes_buffer *out);
 /* For a reader that has the same queues. Loading the result leaves them unchanged. */
 void instance_write_state_without_queues(const struct instance *instance, struct bytes_buffer *out);

@@ -3,6 +3,7 @@
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/base/topic.h"
 #include "common/catalog/connector_type.h"
 #include "common/catalog/shard.h"
 #include "common/vpl/program/feed.h"
@@ -93,7 +94,7 @@ static int make_program(struct build_context *build)
                                        .is_local = build->spec->is_local,
                                        .is_declined = spec->declines_feed,
                                        .dead_letters = feed_find_connector(&options, spec->dead_letter.connector)};
-        build->instance->is_stateful = feed_reason_of(build->instance->program, context) != FEED_NONE;
+        build->instance->is_stateful = spec->feed.id != NULL || feed_reason_of(build->instance->program, context) != FEED_NONE;
     }
     vpl_connectors_free(connectors, spec->connectors_count);
     return rc;
@@ -107,6 +108,7 @@ void channel_free(struct channel *channel)
     free(channel->data->load.error);
     if (channel->data->progress != NULL) channel->class->source->progress->free(channel->data->progress);
     source_session_free(&channel->data->session);
+    source_session_free(&channel->data->refused);
     bytes_buffer_free(&channel->data->dead_letters);
     bytes_buffer_free(&channel->data->load.records);
     bytes_buffer_free(&channel->data->sink_positions);
@@ -247,12 +249,13 @@ static void append_group(struct text_builder *group, bool is_one_of_many, const 
     else if (is_one_of_many)
         text_append_format(group, "perun-%s-%.*s", spec->group, length, spec->name);
 }
-/* Returns the channel for the next session of a connection, or NULL if that connection has too many. */
+/* Returns the channel for the next session of a connection, or NULL if that connection has too many. The source
+ * of a member is never its sink, because the carrier has the connection. */
 static struct channel *channel_for_session(struct instance *instance, uint32_t first)
 {
     struct channel *like = instance->channels[first];
     uint32_t count = 0;
-    if (like->data->session.filters_count == 0) return like;
+    if (like->data->session.filters_count == 0 && !instance->is_member) return like;
     for (uint32_t i = first; i < instance->channels_count; i++) count += instance->channels[i]->first == first;
     if (count >= LIMIT_OVERLAPPING_FILTERS_MAX) return NULL;
     struct channel *channel =
@@ -292,7 +295,7 @@ static int make_session_filters(struct build_context *build, const struct layout
         channel->class->source->sessions->add_filter(&channel->data->session, all[i].filter, text_builder_view(&group),
                                                      (enum delivery)all[i].delivery);
         struct connection_filter *filter = &channel->data->session.filters[channel->data->session.filters_count - 1];
-        filter->skips_stored = all[i].is_table_only;
+        filter->skips_stored = all[i].is_table_only || instance->is_carrier;
         if (!all[i].is_table_only) select_partitions(&channel->data->session, build->spec->spec->shard);
         filter->start_ms = all[i].start_ms;
     }
@@ -352,7 +355,7 @@ static int make_filters(struct build_context *build)
         rc = make_session_filters(build, planned, i, layout.sessions[i].tag);
     for (uint32_t i = 0; i < count && rc == 0; i++)
         pipeline_set_route(instance->pipeline, i, channels[i], planned[i].connection);
-    text_append(&build->record, text_builder_view(&layout.text));
+    if (!instance->is_member) text_append(&build->record, text_builder_view(&layout.text));
     free(planned);
     return rc;
 }
@@ -421,12 +424,41 @@ static void collect_inputs(struct instance *instance)
         }
 }
 
+static bool may_reply(const struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->inputs_count; i++)
+        if (instance->inputs[i].from->may_reply) return true;
+    return false;
+}
+
+/* A member connects only for its outputs and queries. */
+static int join_shared_feed(const struct build_context *build)
+{
+    const struct instance *instance = build->instance;
+    uint32_t sources = 0;
+    for (uint32_t i = 0; i < instance->channels_count; i++) sources += instance->channels[i]->has_inputs;
+    struct channel *source = sources == 1 && instance->inputs_count > 0 ? instance_source(instance) : NULL;
+    if (source == NULL || source->class->source->sessions->filters_conflict != topic_filters_overlap) {
+        text_append_cstr(build->why, "the sources of a shared feed must fit into one MQTT session");
+        return ERR_UNSUPPORTED;
+    }
+    source->has_exactly_once_sink |= instance->publishes_exactly_once;
+    for (uint32_t i = 0; instance->is_member && i < instance->channels_count; i++) {
+        struct channel *channel = instance->channels[i];
+        bool has_outputs = channel->is_sink || (i == source->first && may_reply(instance));
+        channel->is_fed = channel == source || (!has_outputs && channel->targets.query == NULL);
+    }
+    return 0;
+}
+
 static int make_sessions(struct build_context *build)
 {
     struct instance *instance = build->instance;
     const struct run_assignment *spec = build->spec->spec;
     instance_identify_sessions(instance, false);
     collect_inputs(instance);
+    int rc = spec->feed.id == NULL ? 0 : join_shared_feed(build);
+    if (rc != 0) return rc;
     session_record_describe(&build->record, instance, spec);
     if (build->record.length > LIMIT_SESSION_RECORD_BYTES_MAX && !build->spec->is_replay && !instance->is_local) {
         text_append_format(build->why,
@@ -549,6 +581,10 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     if (spec->partition_key != NULL) instance->partition_replicas = spec->replicas > 1 ? spec->replicas : 1;
     instance->epoch = spec->epoch;
     instance->is_local = from->is_local;
+    instance->is_carrier = run_is_carrier(spec);
+    instance->is_member = run_is_member(spec);
+    mem_replace(&instance->first_member, spec->feed.first_member);
+    instance->publishes_exactly_once = spec->feed.publishes_exactly_once;
     instance->is_load_balanced = spec->replicas > 1 && spec->partition_key == NULL && spec->shard == NULL;
     text_append_format(&label, "%s%s%s", spec->group, spec->group[0] == '\0' ? "" : "/", spec->name);
     instance->label = text_builder_take(&label);
@@ -559,7 +595,7 @@ static void configure_journal(struct instance *instance, const struct instance_s
     struct text disk = text_of(from->spec->state_disk);
     bool is_requested = text_is(disk, "lazy") || text_is(disk, "sync");
     instance->replication->is_stateful = instance->is_stateful;
-    instance->is_state_dir_missing = is_requested && from->state_dir == NULL && instance->is_stateful;
+    instance->is_state_dir_missing = is_requested && from->state_dir == NULL && instance->is_stateful && !instance->is_member;
 }
 /* A log retains its own records, so its pipeline waits instead of discarding. */
 static void make_queues(struct instance *instance, const struct run_assignment *spec)
@@ -587,11 +623,12 @@ struct instance *instance_create_empty(const struct instance_spec *spec)
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
     instance->data = mem_zalloc(sizeof *instance->data);
+    instance->references = 1;
     injection_keys_init(&instance->data->injection_keys);
     make_identity(instance, spec);
-    instance->feed = feed_create(spec, &instance_replication_events);
+    instance->feed = feed_create(spec, &instance_replication_events, &instance_feed_ops);
     instance->replication = &instance->feed->replication;
-    feed_set_instance(instance);
+    member_set_instance(&instance->feed->own, instance);
     return instance;
 }
 int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why)
@@ -617,10 +654,13 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
 }
 void instance_free(struct instance *instance)
 {
-    if (instance == NULL) return;
+    if (instance == NULL || --instance->references > 0) return;
     backlog_list_free(&instance->status.backlogs);
     output_queues_free(instance);
-    feed_release(instance->feed);
+    if (!instance->data->borrows_feed) feed_release(instance->feed);
+    free(instance->first_member);
+    free(instance->handoff.members);
+    bytes_buffer_free(&instance->handoff.state);
     if (instance->dead_letters != NULL)
         for (uint32_t i = 0; i < instance->program->connectors_count; i++) free(instance->dead_letters[i].topic);
     free(instance->dead_letters);

@@ -12,12 +12,15 @@
 
 static void record_idle_time(struct instance *instance, uint64_t now_ms)
 {
+    if (!instance_is_open(instance) || instance_is_closing(instance) || !pipeline_needs_listening(instance->pipeline))
+        return;
     struct listening *listening = &instance->data->listening;
-    if (listening->logged_index != instance->replication->copy.version.index) {
-        listening->logged_index = instance->replication->copy.version.index;
-        listening->logged_ms = now_ms;
+    uint64_t progress = instance_is_behind(instance) ? instance->feed->backlog.last : instance->data->logged_ms;
+    if (listening->progress != progress) {
+        listening->progress = progress;
+        listening->progress_ms = now_ms;
     }
-    if (now_ms - listening->logged_ms < IDLE_RECORD_MS - PING_MS) return;
+    if (now_ms - listening->progress_ms < IDLE_RECORD_MS - PING_MS) return;
     if (instance_is_behind(instance) && !instance->data->is_frozen) {
         timekeeping_queue_clock(instance);
         instance_batch_end(instance);
@@ -33,7 +36,7 @@ static void on_ping_timer(uv_timer_t *timer)
     if (instance_is_closing(instance)) return;
     (void)timekeeping_read(instance);
     if (instance->feed->time.records != records) instance_batch_end(instance);
-    record_idle_time(instance, now_ms);
+    EACH_READER (member, instance->feed) record_idle_time(member->instance, now_ms);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel_data *data = instance->channels[i]->data;
         if (!data->listening.is_tracked || data->phase != CHANNEL_READY) continue;
@@ -72,7 +75,9 @@ static void observe(struct channel *channel, enum pipeline_listening state)
 
 void listening_on_quiet(void *self)
 {
-    observe(self, PIPELINE_QUIET);
+    struct channel *channel = self;
+    channel->instance->feed->time.quiet_ms = uv_now(&channel->instance->thread->loop);
+    observe(channel, PIPELINE_QUIET);
 }
 
 void listening_on_ended(struct channel *channel)

@@ -6,7 +6,8 @@
 
 struct listening {
     uv_timer_t timer; /* Fires for the next ping. */
-    uint64_t logged_index, logged_ms; /* The last seen index of the input log, and the monotonic time it appeared. */
+    /* A value that changes with each logged input of the instance, and the monotonic time at which it was first seen. */
+    uint64_t progress, progress_ms;
 };
 
 void listening_on_ready(struct channel *channel);

@@ -15,7 +15,7 @@ void instance_start_series(struct instance *instance)
     if (!instance->is_stateful) return;
     uint64_t series = rng_next(&instance->thread->rng);
     instance->data->last_output_id = (struct output_id){.series = series};
-    replication_append(instance->replication, &(struct input_record){.kind = INPUT_SERIES, .number = series});
+    instance_log(instance, (struct input_record){.kind = INPUT_SERIES, .number = series});
 }
 
 /* A direct pipeline publishes on the channel of the input if that belongs to the same connector. The output then

@@ -97,7 +97,6 @@ void output_queues_create(struct instance *instance)
 void output_queues_clear(struct instance *instance)
 {
     struct output_queues *all = &instance->data->queues;
-    all->discards = (struct discard_totals){0};
     for (uint32_t i = 0; i < all->count; i++) {
         struct output_queue *queue = &all->items[i];
         queue_free(&queue->records);
@@ -186,27 +185,58 @@ void output_queue_settle(struct output_queue *queue, uint64_t number)
     queue->sent -= count < queue->sent ? count : queue->sent;
 }
 
+static void count_lost_inputs(struct feed *feed, struct bytes counts)
+{
+    uint64_t messages;
+    for (uint32_t number = 0; bytes_take(&counts, &messages, sizeof messages); number++)
+        if (feed_member(feed, number) != NULL) feed->members[number]->discards.inputs += messages;
+}
+
 bool instance_apply_discard(struct instance *instance, const struct input_record *record)
 {
     struct output_queue *queue = output_queue_of_record(instance, record);
     if (queue == NULL && record->channel != BACKLOG_QUEUE) return false;
-    struct queue *records = queue == NULL ? &instance->feed->backlog.records : &queue->records;
+    const struct queue *records = queue == NULL ? &instance->feed->backlog.records : &queue->records;
     if (record->position.offset > records->count || record->number > records->count - record->position.offset)
         return false;
-    queue_remove(records, record->position.offset, record->number);
-    struct discard_totals *totals = &instance->data->queues.discards;
-    struct bytes payload = record->payload;
-    uint64_t messages;
-    if (queue != NULL) totals->outputs += record->number;
-    if (bytes_take(&payload, &messages, sizeof messages)) totals->inputs += messages;
+    if (queue != NULL) {
+        queue_remove(&queue->records, record->position.offset, record->number);
+        instance->member->discards.outputs += record->number;
+    } else {
+        backlog_remove(instance->feed, (struct queue_range){record->position.offset, record->number});
+        count_lost_inputs(instance->feed, record->payload);
+    }
     return true;
 }
 
 void instance_log_discard(struct instance *instance, const struct input_record *record)
 {
-    replication_append(instance->replication, record);
+    instance_log(instance, *record);
     INVARIANT(instance_apply_discard(instance, record));
-    instance->data->queues.last_discard = instance->replication->records;
+    instance->member->last_discard = instance->replication->records;
+}
+
+void backlog_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix)
+{
+    OWNED(bytes_buffer) counts = {0};
+    backlog_count_losses(feed, range, &counts);
+    instance_log_discard(feed->instance, &(struct input_record){.kind = INPUT_DISCARD,
+                                                                .channel = BACKLOG_QUEUE,
+                                                                .position.offset = range.index,
+                                                                .number = range.count,
+                                                                .payload = bytes_buffer_view(&counts)});
+    EACH_READER (member, feed) {
+        uint64_t messages;
+        memcpy(&messages, counts.data + member->number * sizeof messages, sizeof messages);
+        if (messages == 0 || !instance_is_open(member->instance)) continue;
+        member->last_discard = feed->replication.records;
+        member->is_touched = true;
+        member->instance->data->inputs_discarded += messages;
+        condition_observe(member->instance, CONDITION_INPUTS_LOST, fix, "%s", cause);
+    }
+    /* The engine stops listening at the gap. The next clock reading queues the current states again. */
+    for (uint32_t i = 0; i < feed->instance->channels_count; i++)
+        feed->instance->channels[i]->data->listening.applied = PIPELINE_NOT_LISTENING;
 }
 
 /* ---- Snapshots. A queue belongs to the name of its connector, so it follows that connector through updates. ---- */
@@ -234,8 +264,6 @@ static void add_outputs(struct instance *instance, struct text connector, uint64
 
 void output_queues_take(struct instance *instance, struct instance *before)
 {
-    instance->data->queues.discards = before->data->queues.discards;
-    instance->data->queues.last_discard = before->data->queues.last_discard;
     for (uint32_t i = 0; i < before->data->queues.count; i++) {
         struct output_queue *from = &before->data->queues.items[i];
         uint64_t removed = from->records.removed;

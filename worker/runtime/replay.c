@@ -5,6 +5,12 @@
 
 /* ---- Applying records ---- */
 
+static void note_imported(struct member *member)
+{
+    bytes_buffer_free(&member->inherited);
+    member->has_imported = member->number != 0;
+}
+
 static int apply_state(struct instance *instance, const struct input_record *record, struct text_builder *why)
 {
     OWNED(text_builder) reset_streams = {0};
@@ -13,7 +19,8 @@ static int apply_state(struct instance *instance, const struct input_record *rec
         return ERR_CONFLICT;
     }
     instance->data->queues.is_replaying_release_0_2 = record->subscription == 0;
-    int rc = instance_read_state(instance, record->payload, &reset_streams);
+    int rc = instance->feed->ops->read_state(instance, record->payload, &reset_streams);
+    note_imported(instance->member);
     if (rc != 0) text_append_cstr(why, "the state cannot be read");
     return rc;
 }
@@ -56,19 +63,21 @@ static int apply_input(struct instance *instance, const struct input_record *rec
     bool is_message = record->kind == INPUT_MESSAGE;
     if (!is_message && (record->subscription > PIPELINE_QUIET || record->position.offset > CLOCK_MS_MAX))
         return ERR_PROTOCOL;
-    if (is_message && record->queuing != INPUT_DEQUEUED) {
+    if (record->kind == INPUT_RETAINED && (!instance->is_member || record->is_broadcast)) return ERR_PROTOCOL;
+    if (record->kind == INPUT_GAP && record->is_broadcast) return ERR_PROTOCOL;
+    if (is_message) {
         const struct channel *channel = instance->channels[record->channel];
         struct connection_message message = input_record_message(record);
         if (!channel->class->source->progress->advance(channel->data->progress, &message)) return 0;
     }
-    if (record->queuing == INPUT_DEQUEUED && !backlog_remove_first(instance, record->number)) return ERR_PROTOCOL;
+    if (is_message || record->is_broadcast) {
+        feed_apply_input(instance->feed, record);
+        return 0;
+    }
     /* A timer between two queued inputs moves the cursor's time, as it does on the primary. */
-    if (record->queuing == INPUT_IMMEDIATE && record->kind == INPUT_CLOCK)
-        instance->feed->backlog.position.cursor_ms = record->number;
-    if (record->queuing == INPUT_QUEUED)
-        backlog_append(instance, record);
-    else
-        instance_apply_input(instance, record);
+    if (record->kind == INPUT_CLOCK && instance->member->cursor.is_behind)
+        instance->member->cursor.time_ms = record->number;
+    instance_apply_input(instance, record);
     return 0;
 }
 
@@ -90,8 +99,11 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     switch (record->kind) {
     case INPUT_SETTLED: apply_settled(instance, record); return 0;
     case INPUT_DISCARD: return instance_apply_discard(instance, record) ? 0 : ERR_PROTOCOL;
-    case INPUT_PROGRAM: return instance->feed->apply_program(instance->feed, record, why);
-    case INPUT_SEGMENT: return ERR_PROTOCOL;
+    case INPUT_NEXT: return cursor_replay(instance, record);
+    case INPUT_PROGRAM:
+    case INPUT_MEMBER:
+    case INPUT_SEGMENT:
+    case INPUT_KINDS: return ERR_PROTOCOL;
     case INPUT_ACKS_CONFIRMED:
         channel->class->source->progress->trim(channel->data->progress, record->number);
         return 0;
@@ -108,6 +120,7 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     case INPUT_LETTER: return apply_output(channel, record);
     case INPUT_SERIES: instance->data->last_output_id = (struct output_id){.series = record->number}; return 0;
     case INPUT_MESSAGE:
+    case INPUT_RETAINED:
     case INPUT_CLOCK:
     case INPUT_GAP:
     case INPUT_LISTENING:
@@ -126,15 +139,21 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     UNREACHABLE();
 }
 
+static bool needs_engine(const struct input_record *record)
+{
+    return record->kind == INPUT_CONVERTED || record->kind == INPUT_PROGRAM ||
+           (record->kind == INPUT_MEMBER && record->subscription == MEMBER_REMOVED);
+}
+
 static int apply_record(void *self, const struct input_record *record, struct text_builder *why)
 {
     struct feed *feed = self;
-    if (UNLIKELY(feed->instance == NULL))
-        return record->kind == INPUT_PROGRAM ? feed->apply_program(feed, record, why) : ERR_PROTOCOL;
-    /* The primary does not run its engine before INPUT_CONVERTED, so the records until then need no state. */
-    if (UNLIKELY(feed->is_converting) && (record->kind == INPUT_CONVERTED || record->kind == INPUT_PROGRAM))
-        return ERR_BUSY;
-    return apply_to_instance(feed->instance, record, why);
+    struct member *member = feed_member(feed, record->member);
+    /* The primary does not run an engine before INPUT_CONVERTED, so the records until then need no state. */
+    if (member != NULL && UNLIKELY(member->is_converting) && needs_engine(record)) return ERR_BUSY;
+    if (record->kind == INPUT_MEMBER && feed->instance != NULL) return feed_apply_change(feed, record) ? 0 : ERR_PROTOCOL;
+    if (member != NULL && record->kind == INPUT_PROGRAM) return feed->ops->apply_program(member, record, why);
+    return member == NULL || member->instance == NULL ? ERR_PROTOCOL : apply_to_instance(member->instance, record, why);
 }
 
 /* ---- Writing snapshots ---- */
@@ -146,21 +165,22 @@ static struct input_record state_record(const struct instance *instance)
                                  .number = program_fingerprint(instance->program),
                                  .topic = state_version_encode(&instance->replication->copy.version)};
 }
-static void replicate_state(struct instance *instance)
+void instance_replicate_state(struct instance *instance, struct bytes state)
 {
-    OWNED(bytes_buffer) state = {0};
+    OWNED(bytes_buffer) own = {0};
     struct input_record record = state_record(instance);
-    instance_write_state_without_queues(instance, &state);
-    record.payload = bytes_buffer_view(&state);
-    replication_append(instance->replication, &record);
+    if (state.length == 0) instance_write_state_without_queues(instance, &own);
+    record.payload = state.length == 0 ? bytes_buffer_view(&own) : state;
+    instance_log(instance, record);
+    note_imported(instance->member);
 }
 int instance_restore_checkpoint(struct instance *instance, struct bytes state)
 {
     int rc = pipeline_replace_state(instance->pipeline, state);
     if (rc != 0) return rc;
     instance->replication->copy.version.index++;
-    replicate_state(instance);
-    instance->feed->backlog.must_restart = instance->feed->backlog.records.count > 0;
+    instance_replicate_state(instance, (struct bytes){0});
+    instance->member->must_restart = instance->member->cursor.is_behind && !instance->is_member;
     timekeeping_start(instance);
     tables_start(instance, TABLES_LOADABLE);
     instance_batch_end(instance); /* Reschedule the timer for the restored state. */
@@ -171,34 +191,54 @@ static void write_snapshot(void *self, struct bytes_buffer *out)
     const struct instance *instance = feed_instance(self);
     struct input_record record = state_record(instance);
     size_t begin = input_record_begin(out, &record);
-    instance_write_state(instance, out);
+    instance->feed->ops->write_state(instance, out);
     input_record_end(out, begin);
 }
 
 static size_t state_bytes(void *self)
 {
-    const struct instance *instance = feed_instance(self);
-    return pipeline_memory_bytes(instance->pipeline) + instance->replication->buffer.memory_bytes;
+    const struct feed *feed = self;
+    size_t bytes = feed->replication.buffer.memory_bytes;
+    EACH_MEMBER (member, feed)
+        bytes += member->inherited.length + (member->instance == NULL ? 0 : pipeline_memory_bytes(member->instance->pipeline));
+    return bytes;
 }
 
 static bool is_converting(void *self)
 {
     const struct feed *feed = self;
-    return feed->is_converting;
+    return feed->conversions > 0;
 }
 
 /* ---- Notifications ---- */
 
 static void on_committed(void *self, uint64_t count)
 {
-    struct instance *instance = feed_instance(self);
-    bool is_released = deferred_release(instance, count);
-    if (is_released && !instance_is_closing(instance) && instance_limit_queues(instance))
-        replication_flush(instance->replication);
-    if (is_released) instance_flush(instance);
-    bool must_resume = is_released && deferred_regained_capacity(&instance->feed->deferred);
+    struct feed *feed = self;
+    struct instance *instance = feed->instance;
+    bool is_released = deferred_release(feed, count);
+    if (is_released && !instance_is_closing(instance) && feed_limit_queues(feed)) replication_flush(&feed->replication);
+    EACH_MEMBER (member, feed) {
+        bool has_commits = member->has_commits;
+        member->has_commits = false;
+        if (has_commits) instance_flush(member->instance);
+        if (has_commits && member->number != 0 && !instance_source(member->instance)->data->is_reported_ready)
+            fed_channels_update(member->instance);
+    }
+    bool must_resume = is_released && deferred_regained_capacity(&feed->deferred);
     if (instance_queues_regained_capacity(instance) || must_resume) instance_resume_inputs(instance);
-    if (instance->data->is_frozen) instance_check_settled(instance);
+    EACH_MEMBER (member, feed)
+        if (instance_is_open(member->instance) && member->instance->data->is_frozen)
+            instance_check_settled(member->instance);
+}
+
+static void end_standby_batch(const struct feed *feed)
+{
+    EACH_MEMBER (member, feed) {
+        if (member->instance != NULL && (member->is_touched || member->number == 0))
+            pipeline_batch_end(member->instance->pipeline);
+        member->is_touched = false;
+    }
 }
 
 static void on_status(void *self, enum replication_status status)
@@ -208,15 +248,14 @@ static void on_status(void *self, enum replication_status status)
     switch (status) {
     case STANDBY_STARTED:
         if (instance != NULL) output_queues_clear(instance);
-        backlog_clear(&feed->backlog);
+        feed_clear(feed);
+        feed->replication.backlog_error = 0;
         return;
     case STANDBY_BUFFER_FULL:
     case STANDBY_DISK_FAILED:
         if (feed->failure_events.on_failed != NULL) feed->failure_events.on_failed(feed->failure_events.self, status);
         return;
-    case STANDBY_BATCH_END:
-        if (instance != NULL) pipeline_batch_end(instance->pipeline);
-        return;
+    case STANDBY_BATCH_END: end_standby_batch(feed); return;
     case PRIMARY_STALL_STATUS:
         instance_report_kind(instance, feed->replication.is_journal_stalled ? REPORT_STALLED : REPORT_UNSTALLED);
         return;
@@ -227,7 +266,9 @@ static void on_status(void *self, enum replication_status status)
     case PRIMARY_ACKED:
     case PRIMARY_RETRYING: break;
     }
-    instance_check_settled(instance); /* A close may have been waiting for the standby. */
+    /* A close may have been waiting for the standby. */
+    EACH_MEMBER (member, feed)
+        if (instance_is_open(member->instance)) instance_check_settled(member->instance);
 }
 
 const struct replication_events instance_replication_events = {

@@ -153,4 +153,7 @@ void reshard_finish(struct instance *instance)
     activity_end();
     standby_stop(instance->replication);
     replication_claim_state(instance->replication);
+    if (!instance->is_member) return;
+    instance_write_state(instance, &instance->handoff.state);
+    output_queues_clear(instance);
 }

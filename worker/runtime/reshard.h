@@ -33,5 +33,6 @@ void reshard_free(struct reshard *reshard);
 void reshard_import(struct instance *instance, struct bytes snapshot);
 /* Skips the copy at the share's URL. Continues with the standby's copy if there is one, or else with the next share. */
 void reshard_skip(struct instance *instance, const char *why);
-/* Call after the last share. Outputs of the timers that were due in any share are buffered, as on a standby. */
+/* Call after the last share. Outputs of the timers that were due in any share are buffered, as on a standby.
+ * For a member, the result is instance_handoff.state. */
 void reshard_finish(struct instance *instance);

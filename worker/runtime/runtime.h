@@ -85,43 +85,106 @@ struct output_queues {
      * connectors that an update has removed. They differ between workers, so log records identify them by name. */
     struct output_queue *items;
     uint32_t count, channels_count;
-    struct discard_totals discards; /* Of all queues and the input backlog. */
-    uint64_t last_discard; /* Primary only. The value of replication.records after the newest discard. */
-    bool was_full; /* The inputs were stopped for lack of space. */
     bool is_replaying_release_0_2; /* Outputs are numbered per source session, and queues are not merged. */
 };
 
 #define BACKLOG_QUEUE UINT16_MAX /* Selects the input backlog in an INPUT_DISCARD record. */
 #define DAMAGED_QUEUE_FIX "check the disk of the worker's state directory, and do not delete files in it"
 
-struct backlog_position { /* Part of the snapshot. The inputs have consecutive sequence numbers, which reveal a gap. */
-    uint64_t last; /* The sequence number of the newest input. */
-    uint64_t cursor; /* The sequence number of the last input that was processed. */
-    uint64_t cursor_ms; /* The wall-clock time that the engine has reached. */
-};
-
 struct input_backlog { /* See backlog.c. */
     struct queue records;
-    struct backlog_position position;
+    uint64_t last; /* The sequence number of the newest input. Consecutive numbers reveal a gap. */
     struct bytes_buffer scratch;
+};
+
+struct cursor { /* A pipeline's position in the input backlog. It is part of the snapshot. */
+    uint64_t is_behind; /* Unless this is 1, inputs reach the engine at once, and the other fields are 0. */
+    uint64_t index; /* The index of the next input. */
+    uint64_t sequence; /* The sequence number of the last input that was processed. */
+    uint64_t time_ms; /* The wall-clock time that the engine has reached. */
+};
+
+/* A pipeline's place in a feed, which outlives its instances. Number 0 belongs to the feed's own instance. */
+struct member {
+    struct feed *feed;
+    uint16_t number;
+    struct instance *instance; /* NULL until the log has a program for it. */
+    struct cursor cursor;
+    struct discard_totals discards; /* Of its output queues and of the input backlog. */
+    bool is_converting; /* The thread pool has the state, and the instance's engine is empty. See edit.c. */
+    bool is_touched; /* The current batch has changed the instance. */
+
+    /* These are part of the state, and unused for number 0. */
+    char *id;
+    uint64_t epoch; /* Of the last instance. */
+    struct bytes_buffer program; /* See copy_program.h. */
+    struct bytes_buffer inherited; /* For run_feed.first_member, the snapshot that its first instance loads. */
+    char *fetched; /* The filters whose retained messages were processed, one per line. NULL if unknown. */
+    bool is_frozen; /* See MEMBER_FROZEN. */
+    bool has_imported; /* An INPUT_STATE record has replaced its initial state. */
+
+    /* These are used only by the primary. */
+    bool is_listed; /* See run_feed.members. */
+    bool has_missed_updates; /* The carrier has connected without a session since the member last checked. */
+    bool has_commits; /* deferred_release has run one of its actions. */
     bool must_restart; /* The engine's state was replaced by an older one. */
-    int read_error; /* The errno of the last attempt to read a segment file, or 0. */
+    int read_error; /* The errno of the last attempt to read a segment file of the input backlog, or 0. */
+    uint64_t processed; /* The number of inputs that it has taken from the input backlog or lost. */
+    uint64_t last_record, last_discard; /* The values of replication.records after these records. */
+    uint64_t last_input; /* The value of feed.inputs when the engine last took a message. */
     struct backlog_watch watch;
 };
 
 struct feed { /* See feed.h. */
     _Atomic uint32_t references;
     struct instance_spec environment; /* Has no assignment. */
-    struct instance *instance;
+    struct instance *instance; /* Equals own.instance. */
+    struct member own;
+    struct member **members; /* Indexed by number. NULL marks an unused number. */
+    uint32_t members_count;
+    uint32_t open_members; /* The members' instances that have not sent REPORT_CLOSED. */
+    uint32_t conversions; /* The number of members with is_converting. */
+    uint64_t inputs; /* The number of messages that this primary has broadcast. */
+    uint64_t member_steps; /* The evaluation steps that the members have taken for broadcast inputs. */
+    struct cursor_run { /* The INPUT_NEXT record that cursor_advance is extending. */
+        struct member *member; /* NULL if there is none. */
+        uint64_t count;
+    } run;
+    bool was_full; /* The inputs were stopped for lack of space. */
     struct replication replication;
     struct input_backlog backlog;
     struct deferred_queue deferred;
     struct timekeeping time;
-    bool is_converting; /* The thread pool has the state, and the instance's engine is empty. See edit.c. */
-    /* These are set while the feed follows a log. */
-    int (*apply_program)(struct feed *feed, const struct input_record *record, struct text_builder *why);
-    struct standby_failure_events failure_events;
+    const struct feed_ops *ops;
+    struct standby_failure_events failure_events; /* Set while the feed follows a log. */
 };
+
+struct feed_ops { /* These build or free instances, so the files below instance_build.c cannot call them directly. */
+    int (*apply_program)(struct member *member, const struct input_record *record, struct text_builder *why);
+    void (*write_state)(const struct instance *instance, struct bytes_buffer *out);
+    int (*read_state)(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
+    void (*free_instance)(struct instance *instance);
+};
+
+/* Visits the members from the number `first` on. */
+#define EACH_MEMBER_FROM(member_, feed_, first) \
+    for (struct member *member_ = feed_next_member(feed_, first); member_ != NULL; \
+         member_ = feed_next_member(feed_, member_->number + 1u))
+#define EACH_MEMBER(member_, feed_) EACH_MEMBER_FROM (member_, feed_, 0)
+/* Visits the members that take inputs, which are all but a carrier. */
+#define EACH_READER(member_, feed_) EACH_MEMBER_FROM (member_, feed_, (feed_)->instance->is_carrier)
+
+static inline struct bytes_buffer *member_program(struct member *member)
+{
+    return member->number == 0 ? &member->feed->replication.copy.program : &member->program;
+}
+
+static inline struct member *feed_next_member(const struct feed *feed, uint32_t number)
+{
+    for (; number < feed->members_count; number++)
+        if (feed->members[number] != NULL) return feed->members[number];
+    return NULL;
+}
 
 /* Evaluation steps after which a pipeline yields to the others on its thread. This takes about 10 ms. */
 #define SLICE_STEPS 1000000u
@@ -187,6 +250,16 @@ struct table_loads {
     uint64_t incomplete; /* Number of times that a table failed to load. */
 };
 
+struct retained_fetch { /* The retained messages that a member requests for itself. See retained.c. */
+    enum { FETCH_DONE, FETCH_WAITING, FETCH_READING, FETCH_APPLYING } phase;
+    struct loader *loader; /* Set in FETCH_READING. */
+    uint32_t attempts;
+    struct bytes_buffer records; /* The messages as INPUT_RETAINED records. */
+    size_t applied_bytes;
+    uv_timer_t timer;
+    uv_close_cb on_closed; /* Set by retained_stop. */
+};
+
 struct channel_data {
     struct channel *channel; /* Set by channel_open. */
     struct connection *connection; /* NULL before opening and after closing. */
@@ -197,6 +270,8 @@ struct channel_data {
     enum connect_permission permission;
     enum drain_phase drain;
     struct source_session session;
+    struct source_session refused; /* Has only filters. See instance_refuse_filter. */
+    bool is_reported_ready; /* For a fed channel. */
     /* The session id was used at another address, which may or may not be the same broker. Cleared on connect. */
     bool may_abandon_session;
     bool is_other_broker; /* The previous version drained a separate session at this address. */
@@ -261,6 +336,7 @@ struct instance_data {
     uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
     struct output_queues queues;
     void (*on_caught_up)(struct instance *instance); /* Called when the input backlog becomes empty. */
+    void (*on_fetched)(struct instance *instance); /* Called after each attempt to fetch retained messages. */
     struct output_id last_output_id;
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
@@ -269,6 +345,11 @@ struct instance_data {
     struct time_problems time_problems;
     char late_topic[SHOWN_TOPIC_BYTES]; /* Topic of the last late input. */
     struct table_loads loads;
+    struct retained_fetch retained;
+    bool borrows_feed; /* The instance is a member that has joined a feed, and has no reference to it. */
+    bool is_start_committed; /* For a member, the log's record of this instance is committed. */
+    uint64_t drain_started_ms; /* For a member. Loop time. */
+    uint64_t clock_steps;
     struct slice slice;
     struct suspended_input suspended;
     struct activity_owner owner;
@@ -322,17 +403,50 @@ static inline bool instance_can_queue_inputs(const struct instance *instance)
     return instance_has_queues(instance) && instance->reads_ahead;
 }
 
+static inline bool instance_is_open(const struct instance *instance) /* Accepts NULL. */
+{
+    return instance != NULL && instance->data->phase != INSTANCE_BUILT && instance->data->phase != INSTANCE_CLOSED;
+}
+
 /* True if new inputs go to the input backlog instead of the engine. */
 static inline bool instance_is_behind(const struct instance *instance)
 {
-    return instance->feed->backlog.records.count > 0 ||
+    return instance->member->cursor.is_behind ||
            (instance->data->loads.is_active && instance_can_queue_inputs(instance));
 }
 
-/* True if neither inputs nor timers may reach the engine. The input backlog is then not empty, if there is one. */
+/* True if neither inputs nor timers may reach the engine. The instance is then behind, if it has an input backlog. */
 static inline bool instance_is_halted(const struct instance *instance)
 {
-    return instance->data->is_paused || instance->feed->is_converting;
+    return instance->data->is_paused || instance->member->is_converting ||
+           (instance->is_member &&
+            (instance->handoff.input_gate != GATE_OPEN || instance->data->retained.phase != FETCH_DONE));
+}
+
+/* Returns the evaluation steps so far. Those of a carrier are the work of its members. */
+static inline uint64_t instance_steps(const struct instance *instance)
+{
+    return instance->is_carrier ? instance->feed->member_steps : pipeline_steps(instance->pipeline);
+}
+
+static inline bool instance_must_yield(const struct instance *instance)
+{
+    const struct instance_data *data = instance->data;
+    return data->slice.is_yielding || data->suspended.channel != NULL ||
+           instance_steps(instance) - data->slice.first_step >= SLICE_STEPS;
+}
+
+/* Returns the first source. Carriers and members have no other, except for retired channels. */
+static inline struct channel *instance_source(const struct instance *instance)
+{
+    return instance->channels[instance->inputs[0].channel];
+}
+
+/* Returns the connection that supplies a loader's settings. NULL unless the channel is ready. */
+static inline const struct connection *channel_peer(const struct channel *channel)
+{
+    if (channel->data->phase != CHANNEL_READY) return NULL;
+    return (channel->is_fed ? instance_source(channel->instance->feed->instance) : channel)->data->connection;
 }
 
 /* True if an edit that takes effect now passes the channel's connection to the next instance. */
@@ -371,8 +485,41 @@ void channel_enter(struct channel *channel, enum channel_phase phase);
 
 /* ---- feed.c ---- */
 
-struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events);
-void feed_set_instance(struct instance *instance); /* Makes it the one that runs on its feed. */
+struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events,
+                         const struct feed_ops *ops);
+void member_set_instance(struct member *member, struct instance *instance);
+struct member *feed_find_member(const struct feed *feed, struct text id); /* Or NULL. */
+struct member *feed_member(const struct feed *feed, uint32_t number); /* Or NULL. */
+uint16_t feed_unused_number(const struct feed *feed);
+struct member *feed_add_member(struct feed *feed, uint16_t number, struct text id); /* The number must be unused. */
+void feed_remove_member(struct member *member); /* Frees it. Its instance must not be open or converting. */
+void feed_clear(struct feed *feed); /* Removes the members and empties the input backlog. */
+
+/* ---- backlog.c ---- */
+
+/* Appends a record to the log, if there is one, and addresses it to the member. */
+void member_log(struct member *member, struct input_record record);
+static inline void instance_log(const struct instance *instance, struct input_record record)
+{
+    member_log(instance->member, record);
+}
+void feed_end_run(struct feed *feed, bool has_caught_up); /* Logs feed.run, if there is one. */
+/* Ends a series of cursor_take calls, and removes the inputs that no member needs. */
+void cursor_finish(struct member *member, bool has_caught_up);
+void cursor_take(struct member *member, uint64_t time_ms); /* Moves the cursor past its next input. */
+void cursor_start(struct member *member, uint64_t time_ms); /* Makes the member behind, unless it already is. */
+void backlog_append(struct feed *feed, const struct input_record *record);
+void backlog_remove(struct feed *feed, struct queue_range range); /* Adjusts the cursors. */
+/* Reads an input, with the index of its channel in the instance. `instance` may be NULL. The errors are those of
+ * queue_read. */
+MUST_CHECK int backlog_read(struct feed *feed, const struct instance *instance, uint64_t index,
+                            struct input_record *out, uint64_t *sequence);
+/* Returns the member's filter that matches the topic, or NULL. */
+const struct connection_filter *instance_match(const struct instance *instance, struct text topic);
+/* Writes the payload of the INPUT_DISCARD record for this range to *out, which must be empty. */
+void backlog_count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out);
+void backlog_write(const struct feed *feed, struct bytes_buffer *out); /* Includes the cursor of member 0. */
+bool backlog_load(struct feed *feed, struct bytes in); /* Returns false if the bytes are malformed. */
 
 /* ---- sessions.c ---- */
 bool channel_has_session_id(const struct channel *channel, struct text id);
@@ -449,24 +596,13 @@ void output_queue_settle(struct output_queue *queue, uint64_t number); /* Remove
 /* Applies an INPUT_DISCARD record. Returns false if the records do not exist. */
 bool instance_apply_discard(struct instance *instance, const struct input_record *record);
 void instance_log_discard(struct instance *instance, const struct input_record *record); /* Also applies the record. */
+/* Logs and counts a discard from the input backlog. `fix` must be static. */
+void backlog_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix);
 void output_queue_write(const struct output_queue *queue, struct bytes_buffer *out);
 /* Adds a result of output_queue_write, after the channels were restored. Returns false if it is malformed. */
 bool output_queue_read(struct instance *instance, struct bytes in);
 /* Moves the outputs of the previous instance of the same feed, after the channels were restored. */
 void output_queues_take(struct instance *instance, struct instance *before);
-
-/* ---- backlog.c ---- */
-
-void backlog_add(struct instance *instance, struct input_record record); /* Logs an input as queued, and appends it. */
-void backlog_append(struct instance *instance, const struct input_record *record);
-bool backlog_remove_first(struct instance *instance, uint64_t time_ms); /* Returns false if the backlog is empty. */
-void backlog_clear(struct input_backlog *backlog);
-/* Reads an input, with the index of its channel in this version. The errors are those of queue_read. */
-MUST_CHECK int backlog_read(struct instance *instance, uint64_t index, struct input_record *out, uint64_t *sequence);
-/* Logs and counts a discard. `fix` must be static. */
-void backlog_discard(struct instance *instance, struct queue_range range, const char *cause, const char *fix);
-void backlog_write(const struct instance *instance, struct bytes_buffer *out);
-bool backlog_load(struct instance *instance, struct bytes in); /* Returns false if the bytes are malformed. */
 
 /* ---- send.c, output.c, deferred.c and dead_letter.c ---- */
 
@@ -478,8 +614,8 @@ void instance_publish(struct instance *instance, uint32_t channel_index, struct 
 void channel_publish(struct channel *channel, const struct connection_publication *publication);
 void channel_send(struct channel *channel); /* Passes committed outputs from the queue until the connection is full. */
 void channel_settle_outputs(struct channel *channel); /* Logs the deliveries, and removes them from the queue. */
-/* Discards committed outputs if the buffer is full, and returns true if there were any. */
-bool instance_limit_queues(struct instance *instance);
+/* Discards inputs or committed outputs if the buffer is full, and returns true if there were any. */
+bool feed_limit_queues(struct feed *feed);
 /* Discards the committed outputs from the index `from` on, at the user's request. Returns their number. */
 uint64_t output_queue_discard(struct instance *instance, struct output_queue *queue, uint64_t from);
 bool instance_queues_have_capacity(const struct instance *instance);
@@ -496,11 +632,17 @@ void defer_outputs(struct channel *channel, uint64_t count); /* Applies to the n
 void defer_commit(struct channel *channel, uint64_t number);
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
 void defer_unmute(struct channel *channel);
+void defer_start(struct channel *source); /* Sets is_start_committed of a member. */
 bool deferred_has_capacity(struct deferred_queue *queue);
-/* Runs the actions that depend only on the first `count` records. Returns true if a flush is needed. */
-bool deferred_release(struct instance *instance, uint64_t count);
+/* Runs the actions that depend only on the first `count` records. Returns true if there may have been any. */
+bool deferred_release(struct feed *feed, uint64_t count);
+/* True if a standby has yet to acknowledge a record that concerns the instance. */
+bool instance_has_unacked(const struct instance *instance);
+bool instance_is_committed(const struct instance *instance); /* True if none of its effects waits for a commit. */
+/* Drops the actions of the member's channels. Of `keep`, which may be NULL, it drops only the outputs. */
+void deferred_forget(struct member *member, const struct instance *keep);
 bool deferred_regained_capacity(struct deferred_queue *queue); /* True once after the queue was full. */
-/* Drops the actions of the channels that an edit has closed, and defers all unsent outputs until it is committed. */
+/* Drops the actions of the previous instance, and defers all unsent outputs until the records so far are committed. */
 void deferred_continue(struct instance *instance);
 void deferred_close(struct instance *instance);
 
@@ -519,9 +661,8 @@ void instance_send_dead_letters(struct instance *instance);
 
 /* ---- evaluate.c ---- */
 
-/* Runs a message through the engine, and suspends it if it exceeds a slice. Returns false if it was skipped as a
- * duplicate. */
-bool channel_process(struct channel *channel, const struct connection_message *message, uint64_t now_ms);
+/* Runs a message through the engine, and suspends it if it exceeds a slice. */
+void channel_evaluate(struct channel *channel, const struct connection_message *message, uint64_t now_ms);
 /* Passes a logged message, clock reading or timekeeping record to the engine. */
 void instance_apply_input(struct instance *instance, const struct input_record *record);
 /* Stores a copy of the message as the suspended input. */
@@ -534,6 +675,19 @@ void instance_advance(struct instance *instance, uint64_t now_ms);
 void instance_finish_input(struct instance *instance); /* Completes the suspended input without yielding. */
 void instance_drop_input(struct instance *instance);
 
+/* ---- members.c ---- */
+
+/* Applies an INPUT_MEMBER record. Returns false if it is invalid. */
+bool feed_apply_change(struct feed *feed, const struct input_record *record);
+void member_change(struct member *member, enum member_change change, struct bytes payload); /* Logs and applies it. */
+void member_fall_behind(struct member *member, uint64_t time_ms); /* Does nothing if it already is behind. */
+struct member *feed_admit(struct feed *feed, struct text id, uint64_t time_ms); /* Finds the member, or adds it. */
+void feed_set_members(struct feed *feed, struct text ids, uint64_t time_ms); /* See instance_handoff.members. */
+void member_on_closed(struct member *member, uint64_t time_ms); /* Call when its instance ends without a successor. */
+/* Passes a broadcast input to the pipelines that are not behind, and queues it for the others. */
+void feed_apply_input(struct feed *feed, const struct input_record *record);
+void feed_broadcast(struct feed *feed, struct input_record record); /* Logs and applies an input. Primary only. */
+
 /* ---- inject.c ---- */
 
 /* Injects the next events for one slice. Returns true if none remain. */
@@ -543,7 +697,8 @@ void instance_replay_event(struct instance *instance, const struct input_record 
 /* ---- cursor.c ---- */
 
 bool cursor_can_advance(const struct instance *instance);
-void cursor_advance(struct instance *instance); /* Processes one slice of the input backlog. */
+void cursor_advance(struct instance *instance); /* Processes one slice of the input backlog. Primary only. */
+MUST_CHECK int cursor_replay(struct instance *instance, const struct input_record *record); /* Applies INPUT_NEXT. */
 
 /* ---- batch.c ---- */
 
@@ -565,6 +720,14 @@ MUST_CHECK int tables_replay(struct instance *instance, const struct input_recor
  * Returns false if the arguments are invalid. */
 bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint64_t offset, struct bytes part);
 
+/* ---- retained.c and fed_channel.c ---- */
+
+void retained_start(struct instance *instance); /* Fetches for the filters that member.fetched lacks, if any. */
+void retained_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the fetch and closes its timer. */
+void fed_channels_update(struct instance *instance); /* Gives a member's channels the status of the carrier's source. */
+void fed_channels_update_all(const struct channel *source); /* Does nothing unless `source` is that of a carrier. */
+void fed_channels_on_connected(const struct channel *source, bool has_session); /* Likewise. */
+
 /* ---- takeover.c ---- */
 
 void takeover_on_in_sync(struct instance *instance, uint64_t epoch);
@@ -583,6 +746,7 @@ void instance_open_retired(struct instance *instance);
 void channel_report_if_finished(struct channel *channel); /* Reports a retired channel that is no longer needed. */
 void channel_on_connected(void *self, bool has_session);
 void channel_subscribe(struct channel *channel);
+bool channel_on_filter_refused(void *self, size_t index, const char *reason);
 void channel_on_subscribed(struct channel *channel, int result, const char *reason);
 void channel_on_ended(void *self, enum connection_end end, const char *reason);
 void channel_close(struct channel *channel, enum connection_close how);
@@ -599,12 +763,23 @@ void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count);
 void instance_check_settled(struct instance *instance); /* Continues a drain or a close if nothing is outstanding. */
 
 void instance_continue(struct instance *instance); /* Like instance_open, but after an edit. */
+/* Like instance_open, for a member whose state is ready. `is_new` means that this state has not run in the feed. */
+void instance_start_member(struct instance *instance, bool is_new);
 void instance_on_converted(struct instance *instance);
 void instance_release(struct instance *instance); /* Ends one of instance_data.holds. */
 
 /* ---- replay.c ---- */
 
 extern const struct replication_events instance_replication_events;
+/* Logs the instance's state. If `state` is not empty, it is the snapshot that the instance has just loaded. */
+void instance_replicate_state(struct instance *instance, struct bytes state);
+
+/* ---- feed_state.c and edit.c ---- */
+
+/* Passes the cursor and the state of the pipeline that a carrier replaces to its first member. `snapshot` is empty if
+ * that state is reset. */
+void feed_adopt_state(struct instance *carrier, struct bytes snapshot);
+extern const struct feed_ops instance_feed_ops;
 
 /* ---- session_record.c, writing ---- */
 

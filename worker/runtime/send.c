@@ -2,7 +2,6 @@
  * queues within the pipeline's buffer. Only this file decides on discards, and the standby follows its records. */
 #include <errno.h>
 
-#include "common/base/limits.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/trace_delivery.h"
 
@@ -32,6 +31,8 @@ static void discard(struct instance *instance, const struct output_queue *queue,
     record.position.offset = range.index;
     record.number = range.count;
     instance_log_discard(instance, &record);
+    if (!instance_is_open(instance)) return;
+    instance->member->is_touched = true;
     instance->data->outputs_discarded += range.count;
     condition_observe(instance, CONDITION_OUTPUTS_LOST, fix, "connector %s: %s", queue->connector, cause);
 }
@@ -43,51 +44,60 @@ static uint64_t committed_count(const struct output_queue *queue)
 
 static bool is_memory_full(const struct instance *instance)
 {
-    return instance->replication->buffer.memory_bytes > LIMIT_BUFFER_MEMORY_BYTES;
+    return instance->replication->buffer.memory_bytes > buffer_memory_limit(&instance->replication->buffer);
 }
 
 static bool is_buffer_full(const struct instance *instance)
 {
     const struct buffer *buffer = &instance->replication->buffer;
-    return is_memory_full(instance) || buffer->memory_bytes + buffer->disk_bytes > instance->buffer_bytes;
+    return is_memory_full(instance) || buffer->memory_bytes + buffer->disk_bytes > instance->feed->instance->buffer_bytes;
+}
+
+struct victim { /* A segment that may be discarded. */
+    struct instance *instance;
+    const struct output_queue *queue;
+    struct queue_range range;
+    uint64_t queue_bytes;
+};
+
+static void find_victim(struct instance *instance, struct victim *victim)
+{
+    const struct output_queues *all = &instance->data->queues;
+    for (const struct output_queue *queue = all->items; queue < all->items + all->count; queue++) {
+        struct queue_range range = queue_find_evictable(
+            &queue->records, queue->sent > SEND_WINDOW ? queue->sent : SEND_WINDOW, is_memory_full(instance));
+        uint64_t bytes = range.count == 0 ? 0 : queue_bytes(&queue->records);
+        if (range.index + range.count <= committed_count(queue) && bytes > victim->queue_bytes)
+            *victim = (struct victim){instance, queue, range, bytes};
+    }
 }
 
 /* Discards the oldest segment outside the send window from the largest queue, which may be the input backlog.
  * Returns false if there is none. */
-static bool evict(struct instance *instance)
+static bool evict(struct feed *feed)
 {
-    const struct output_queues *all = &instance->data->queues;
-    struct queue_range victim = {0};
-    uint64_t victim_bytes = 0;
-    uint32_t victim_index = 0;
-    for (uint32_t i = 0; i < all->count; i++) {
-        const struct output_queue *queue = &all->items[i];
-        struct queue_range range = queue_find_evictable(
-            &queue->records, queue->sent > SEND_WINDOW ? queue->sent : SEND_WINDOW, is_memory_full(instance));
-        uint64_t bytes = range.count == 0 ? 0 : queue_bytes(&queue->records);
-        if (range.index + range.count > committed_count(queue) || bytes <= victim_bytes) continue;
-        victim = range;
-        victim_bytes = bytes;
-        victim_index = i;
-    }
-    const struct queue *inputs = &instance->feed->backlog.records;
-    struct queue_range oldest = queue_find_evictable(inputs, 0, is_memory_full(instance));
-    if (oldest.count > 0 && queue_bytes(inputs) > victim_bytes) {
-        backlog_discard(instance, oldest, "the buffer is full, so the oldest queued inputs were discarded",
+    struct victim victim = {0};
+    EACH_MEMBER (member, feed)
+        if (member->instance != NULL) find_victim(member->instance, &victim);
+    const struct queue *inputs = &feed->backlog.records;
+    struct queue_range oldest = queue_find_evictable(inputs, 0, is_memory_full(feed->instance));
+    if (oldest.count > 0 && queue_bytes(inputs) > victim.queue_bytes) {
+        backlog_discard(feed, oldest, "the buffer is full, so the oldest queued inputs were discarded",
                         "resume the pipeline, or raise its buffer");
         return true;
     }
-    if (victim.count > 0)
-        discard(instance, &all->items[victim_index], victim,
+    if (victim.queue != NULL)
+        discard(victim.instance, victim.queue, victim.range,
                 "the buffer is full, so the oldest queued outputs were discarded",
                 "restore the sink, or raise the pipeline's buffer");
-    return victim.count > 0;
+    return victim.queue != NULL;
 }
 
-bool instance_limit_queues(struct instance *instance)
+bool feed_limit_queues(struct feed *feed)
 {
     bool has_discarded = false;
-    while (UNLIKELY(is_buffer_full(instance)) && !instance->blocks_when_full && evict(instance)) has_discarded = true;
+    while (UNLIKELY(is_buffer_full(feed->instance)) && !feed->instance->blocks_when_full && evict(feed))
+        has_discarded = true;
     return has_discarded;
 }
 
@@ -104,18 +114,19 @@ uint64_t output_queue_discard(struct instance *instance, struct output_queue *qu
 bool instance_queues_have_capacity(const struct instance *instance)
 {
     if (LIKELY(!is_buffer_full(instance))) return true;
+    const struct instance *owner = instance->feed->instance;
     const struct buffer *buffer = &instance->replication->buffer;
-    bool must_block = instance->blocks_when_full || is_memory_full(instance) ||
-                      buffer->memory_bytes + buffer->disk_bytes > instance->buffer_bytes + LIMIT_BUFFER_MEMORY_BYTES;
-    instance->data->queues.was_full |= must_block;
+    bool must_block = owner->blocks_when_full || is_memory_full(instance) ||
+                      buffer->memory_bytes + buffer->disk_bytes > owner->buffer_bytes + buffer_memory_limit(buffer);
+    instance->feed->was_full |= must_block;
     return !must_block;
 }
 
 bool instance_queues_regained_capacity(struct instance *instance)
 {
-    if (LIKELY(!instance->data->queues.was_full)) return false;
-    instance->data->queues.was_full = false;
-    instance_limit_queues(instance);
+    if (LIKELY(!instance->feed->was_full)) return false;
+    instance->feed->was_full = false;
+    (void)feed_limit_queues(instance->feed);
     replication_flush(instance->replication);
     return instance_queues_have_capacity(instance);
 }
@@ -138,6 +149,7 @@ void channel_replicate_hint(const struct channel *channel)
         channel->data->connection == NULL)
         return;
     struct input_record settled = settled_record(channel);
+    settled.member = channel->instance->member->number;
     primary_replicate(channel->instance->replication, &settled);
     replication_end_group(channel->instance->replication);
 }
@@ -160,7 +172,7 @@ void channel_settle_outputs(struct channel *channel)
     output_queue_settle(queue, number);
     channel->data->sink_state = connection->sink_state;
     struct input_record settled = settled_record(channel);
-    replication_append(instance->replication, &settled);
+    instance_log(instance, settled);
     bool is_deferred = replication_is_deferring(instance->replication);
     if (is_deferred) defer_commit(channel, queue->settled_number);
     replication_flush(instance->replication);
@@ -202,10 +214,19 @@ static bool send_next(struct channel *channel)
     return true;
 }
 
+/* The carrier delivers the outputs that its first member queued before the feed was shared. These go first. */
+static bool awaits_carrier(const struct channel *channel)
+{
+    const struct instance *instance = channel->instance, *carrier = instance->feed->instance;
+    if (!instance->is_member || carrier->first_member == NULL || instance_queued_outputs(carrier) == 0) return false;
+    const struct output_queue *earlier = output_queue_find(carrier, text_of(channel->name));
+    return earlier != NULL && earlier->records.count > 0 && strcmp(carrier->first_member, instance->pipeline_id) == 0;
+}
+
 void channel_send(struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
-    if (queue == NULL) return;
+    if (queue == NULL || queue->records.count == 0 || awaits_carrier(channel)) return;
     while (can_send(channel) && send_next(channel)) continue;
     /* A refusal becomes a dead letter before it is settled. */
     bool has_only_refusals = queue->sent > 0 && channel->data->settled == channel->data->published;

@@ -14,10 +14,15 @@
 
 /* ---- Writing ---- */
 
+static bool has_session(const struct channel *channel)
+{
+    return channel->has_inputs && !channel->is_fed;
+}
+
 static bool has_channel_named(const struct instance *instance, struct text connector)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if ((instance->channels[i]->has_inputs || instance->channels[i]->is_sink) &&
+        if ((has_session(instance->channels[i]) || instance->channels[i]->is_sink) &&
             text_is(connector, instance->channels[i]->name))
             return true;
     return false;
@@ -99,10 +104,10 @@ void session_record_describe(struct text_builder *out, const struct instance *in
     json_end_array(&w);
     json_field_array(&w, "sessions");
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i]->has_inputs) put_session(&w, instance->channels[i]);
+        if (has_session(instance->channels[i])) put_session(&w, instance->channels[i]);
     json_end_array(&w);
     json_field_array(&w, "inputs");
-    for (uint32_t i = 0; i < instance->inputs_count; i++) put_input(&w, instance, &instance->inputs[i]);
+    for (uint32_t i = 0; !instance->is_member && i < instance->inputs_count; i++) put_input(&w, instance, &instance->inputs[i]);
     json_end_array(&w);
     json_field_array(&w, "sinks");
     for (uint32_t i = 0; i < instance->channels_count; i++)

@@ -25,7 +25,7 @@ static bool replicate_change(const struct channel *channel, struct bytes now)
     struct input_record record = output_queue_record(channel->instance, channel_queue(channel), INPUT_SINK_POSITIONS);
     record.position.offset = same;
     record.payload = now;
-    replication_append(channel->instance->replication, &record);
+    instance_log(channel->instance, record);
     return true;
 }
 

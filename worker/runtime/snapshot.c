@@ -18,10 +18,11 @@ enum section_kind {
     SECTION_UNUSED_8 = 8,
     SECTION_STAGED = 9, /* A struct staged_head, then the staged result of a query. See tables.c. */
     SECTION_QUEUE = 10, /* One for each output queue that is not empty. They follow the channels. */
-    SECTION_BACKLOG = 11, /* The input backlog, unless it is empty. */
+    SECTION_BACKLOG = 11, /* The input backlog, unless no pipeline is behind. */
     SECTION_SINK_POSITIONS = 12, /* See channel_write_positions. */
     SECTION_INJECTION_KEYS = 13, /* See injection_keys_write. */
     SECTION_DISCARDS = 14, /* A struct discard_totals, unless both are 0. */
+    SECTION_MEMBERS = 15, /* Precedes the snapshot of a carrier, and has its own checksum. See feed_state.c. */
 };
 
 /* Increment a section's version when its layout changes. */
@@ -29,7 +30,7 @@ static const uint32_t versions[] = {
     [SECTION_ENGINE] = 1,         [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
     [SECTION_UNVERIFIED] = 1,     [SECTION_UNUSED_5] = 2,        [SECTION_UNUSED_6] = 1,  [SECTION_SUSPENDED] = 2,
     [SECTION_UNUSED_8] = 1,       [SECTION_STAGED] = 1,          [SECTION_QUEUE] = 1,     [SECTION_SINK_POSITIONS] = 1,
-    [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 1,         [SECTION_DISCARDS] = 1,
+    [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 2,         [SECTION_DISCARDS] = 1, [SECTION_MEMBERS] = 1,
 };
 
 struct section_head {
@@ -146,17 +147,21 @@ static void write_keys(struct bytes_buffer *out, const struct injection_keys *ke
 static void write_queues(struct bytes_buffer *out, const struct instance *instance)
 {
     const struct output_queues *queues = &instance->data->queues;
-    if (queues->discards.outputs + queues->discards.inputs > 0)
-        write_section(out, SECTION_DISCARDS, bytes_of(&queues->discards, sizeof queues->discards));
+    const struct discard_totals *discards = &instance->member->discards;
+    bool is_any_behind = false;
+    if (!instance->is_member && discards->outputs + discards->inputs > 0)
+        write_section(out, SECTION_DISCARDS, bytes_of(discards, sizeof *discards));
     for (uint32_t i = 0; i < queues->count; i++) {
         if (queues->items[i].records.count == 0) continue;
         size_t body_at = begin_section(out, SECTION_QUEUE);
         output_queue_write(&queues->items[i], out);
         end_section(out, body_at);
     }
-    if (instance->feed->backlog.records.count == 0) return;
+    if (instance->is_member) return;
+    EACH_MEMBER (member, instance->feed) is_any_behind |= member->cursor.is_behind != 0;
+    if (!is_any_behind) return;
     size_t body_at = begin_section(out, SECTION_BACKLOG);
-    backlog_write(instance, out);
+    backlog_write(instance->feed, out);
     end_section(out, body_at);
 }
 
@@ -168,7 +173,7 @@ static void write_runtime(const struct instance *instance, bool has_queues, stru
     for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, instance->channels[i]);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_positions(out, instance->channels[i]);
     write_keys(out, &instance->data->injection_keys);
-    write_number(out, SECTION_UNVERIFIED, instance->replication->is_unverified);
+    write_number(out, SECTION_UNVERIFIED, instance->replication->is_unverified && !instance->is_member);
     if (instance->is_stateful && instance->data->suspended.channel != NULL)
         write_suspended(out, &instance->data->suspended);
 }
@@ -254,8 +259,7 @@ static bool read_suspended(struct instance *instance, struct bytes body)
                                          .is_retained = head.is_retained != 0};
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = instance->channels[i];
-        if (channel->class->source != NULL &&
-            text_is(text_slice((const char *)id.data, id.length), channel->data->session.id))
+        if (instance->is_member ? channel->has_inputs : channel_has_session_id(channel, text_slice((const char *)id.data, id.length)))
             channel_suspend(channel, &message, head.now_ms, head.bookmark);
     }
     return true;
@@ -280,14 +284,15 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     switch (kind) {
     case SECTION_OUTPUT_ID: return bytes_take(&body, &instance->data->last_output_id, sizeof(struct output_id));
     case SECTION_QUEUE: return output_queue_read(instance, body);
-    case SECTION_BACKLOG: return backlog_load(instance, body);
-    case SECTION_DISCARDS: return bytes_take(&body, &instance->data->queues.discards, sizeof(struct discard_totals));
+    case SECTION_BACKLOG: return !instance->is_member && backlog_load(instance->feed, body);
+    case SECTION_DISCARDS: return bytes_take(&body, &instance->member->discards, sizeof(struct discard_totals));
     case SECTION_CHANNEL: return read_channel(instance, body);
     case SECTION_SUSPENDED: return read_suspended(instance, body);
     case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);
     case SECTION_SINK_POSITIONS: return instance_add_positions(instance, body);
     case SECTION_INJECTION_KEYS: return injection_keys_read(&instance->data->injection_keys, body);
     case SECTION_UNVERIFIED: instance->replication->is_unverified = true; return true;
+    case SECTION_MEMBERS: return false;
     case SECTION_ENGINE:
     case SECTION_PENDING_OUTPUTS:
     case SECTION_UNUSED_5:
@@ -380,10 +385,45 @@ int instance_read_state(struct instance *instance, struct bytes in, struct text_
     clear_inheritable(instance);
     instance_drop_input(instance);
     output_queues_clear(instance);
-    backlog_clear(&instance->feed->backlog);
+    if (!instance->is_member) feed_clear(instance->feed);
     for (uint32_t i = 0; i < instance->channels_count; i++)
         (void)load_progress(instance->channels[i], (struct bytes){0});
     return rc;
+}
+
+/* ---- Shared feeds ---- */
+
+size_t snapshot_begin_members(struct bytes_buffer *out)
+{
+    return begin_section(out, SECTION_MEMBERS);
+}
+
+void snapshot_end_members(struct bytes_buffer *out, size_t body_at)
+{
+    bytes_buffer_append_crc(out, body_at);
+    end_section(out, body_at);
+}
+
+bool snapshot_take_members(struct bytes *snapshot, struct bytes *out)
+{
+    struct section_head head;
+    struct bytes rest = *snapshot;
+    if (!bytes_take(&rest, &head, sizeof head) || head.kind != SECTION_MEMBERS || head.version != versions[head.kind] ||
+        !bytes_cut(&rest, head.length, out) || !bytes_strip_crc(out))
+        return false;
+    *snapshot = rest;
+    return true;
+}
+
+void snapshot_copy_rules(struct bytes snapshot, struct bytes_buffer *out)
+{
+    struct section_head head;
+    struct bytes body;
+    size_t begin = out->length;
+    while (bytes_take(&snapshot, &head, sizeof head) && bytes_cut(&snapshot, head.length, &body))
+        if (head.kind == SECTION_ENGINE || head.kind == SECTION_SUSPENDED || head.kind == SECTION_INJECTION_KEYS)
+            write_section(out, (enum section_kind)head.kind, body);
+    bytes_buffer_append_crc(out, begin);
 }
 
 /* ---- Inspecting ---- */

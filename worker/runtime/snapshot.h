@@ -12,3 +12,11 @@ void snapshot_copy_runtime(struct instance *instance, const struct instance *bef
 /* Adds the state of a replaced shard that belongs to no partition key. Every successor needs the idempotency keys,
  * but only the heir takes the sink positions. The snapshot must have passed snapshot_engine_state. */
 void snapshot_inherit(struct instance *instance, struct bytes snapshot, bool is_heir);
+
+/* These enclose the members of a carrier, which precede its snapshot. */
+size_t snapshot_begin_members(struct bytes_buffer *out);
+void snapshot_end_members(struct bytes_buffer *out, size_t body_at);
+/* Removes the members from the front of *snapshot, and verifies their checksum. Returns false if there are none. */
+bool snapshot_take_members(struct bytes *snapshot, struct bytes *out);
+/* Appends a snapshot with only those parts that do not depend on the pipeline id, its sessions or its queues. */
+void snapshot_copy_rules(struct bytes snapshot, struct bytes_buffer *out);

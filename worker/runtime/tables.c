@@ -59,7 +59,7 @@ static void replicate_staged(const struct channel *channel, size_t offset)
         .kind = INPUT_STAGED, .channel = (uint16_t)channel->index, .position.offset = offset, .number = load->staging};
     if (offset < load->staged_bytes)
         record.payload = bytes_of(load->records.data + offset, load->staged_bytes - offset);
-    replication_append(channel->instance->replication, &record);
+    instance_log(channel->instance, record);
     replication_flush(channel->instance->replication);
 }
 
@@ -107,8 +107,8 @@ static uint64_t offset_of(const struct table_load *load)
 /* A row must not be newer than the queued inputs that look it up. */
 static uint64_t engine_time_ms(const struct instance *instance)
 {
-    const struct input_backlog *backlog = &instance->feed->backlog;
-    return backlog->records.count > 0 ? backlog->position.cursor_ms : timekeeping_peek(instance);
+    const struct cursor *cursor = &instance->member->cursor;
+    return cursor->is_behind ? cursor->time_ms : timekeeping_peek(instance);
 }
 
 static const char *load_rows(struct instance *instance, const struct input_record *record)
@@ -151,8 +151,7 @@ static void log_rejection(struct instance *instance, struct text topic, const ch
 
 static void append_record(const struct channel *channel, enum input_kind kind, uint64_t time_ms)
 {
-    replication_append(channel->instance->replication,
-                       &(struct input_record){.kind = kind,
+    instance_log(channel->instance, (struct input_record){.kind = kind,
                                               .channel = (uint16_t)channel->index,
                                               .position.offset = offset_of(&channel->data->load),
                                               .number = time_ms});
@@ -188,7 +187,7 @@ static void apply_slice(struct channel *channel)
         record.channel = (uint16_t)channel->index;
         record.number = load->rows_ms;
         record.position.offset = offset_of(load);
-        replication_append(instance->replication, &record);
+        instance_log(instance, record);
         const char *rejection = load_rows(instance, &record);
         if (rejection != NULL) log_rejection(instance, record.topic, rejection);
     }
@@ -264,7 +263,7 @@ static void start_attempt(struct channel *channel, bool is_refresh)
     OWNED(text_builder) why = {0};
     struct table_load *load = &channel->data->load;
     struct load_request request = {
-        .connection = channel->data->connection, .on_message = on_message, .on_done = on_done, .self = channel};
+        .connection = channel_peer(channel), .session_id = channel->data->session.id, .on_message = on_message, .on_done = on_done, .self = channel};
     struct text *filters =
         pipeline_table_filters(channel->instance->pipeline, is_refresh ? TABLES_LOADABLE : load->scope, channel->index,
                                &request.filters_count);
@@ -305,7 +304,7 @@ static void finish_table(struct instance *instance, uint32_t index)
             log_quote(
                 "check the query, or the broker's access rules and queue limit; the load is retried automatically"));
     } else if (was_loading && pipeline_mark_loaded(instance->pipeline, index)) {
-        replication_append(instance->replication, &(struct input_record){.kind = INPUT_TABLE_LOADED,
+        instance_log(instance, (struct input_record){.kind = INPUT_TABLE_LOADED,
                                                                          .position.offset = index,
                                                                          .number = engine_time_ms(instance)});
         log_event(EVENT_TABLE_LOADED, "pipeline=%s table=%.*s rows=%u rejected=%" PRIu64 " deleted=%" PRIu64,
@@ -380,7 +379,7 @@ static void on_timer(uv_timer_t *timer)
     struct instance *instance = timer->data;
     bool is_done = true, has_applied = false, has_loads = false;
     if (instance_is_closing(instance)) return;
-    if ((instance->data->is_paused && instance_is_behind(instance)) || instance->feed->is_converting) {
+    if ((instance->data->is_paused && instance_is_behind(instance)) || instance->member->is_converting) {
         (void)uv_timer_start(timer, on_timer, POSTPONED_POLL_MS, 0);
         return;
     }
@@ -388,13 +387,13 @@ static void on_timer(uv_timer_t *timer)
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = instance->channels[i];
         const struct table_load *load = &channel->data->load;
-        if (may_apply && channel->data->phase == CHANNEL_READY && !instance->data->is_frozen) {
+        if (may_apply && channel_peer(channel) != NULL && !instance->data->is_frozen) {
             has_applied |= stage_slice(channel);
             refresh_if_due(channel);
             has_applied |= mark_stale(channel);
             begin_if_due(channel);
         }
-        if (load->phase == LOAD_WAITING && channel->data->phase == CHANNEL_READY &&
+        if (load->phase == LOAD_WAITING && channel_peer(channel) != NULL &&
             uv_now(timer->loop) >= load->retry_at_ms)
             start_attempt(channel, false);
         if (load->phase == LOAD_APPLYING && may_apply) {

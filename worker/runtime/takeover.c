@@ -27,7 +27,9 @@ void instance_set_standby(struct instance *instance, const struct standby_config
 void takeover_on_in_sync(struct instance *instance, uint64_t epoch)
 {
     report_standby(instance, REPORT_STANDBY_IN_SYNC, epoch);
-    for (uint32_t i = 0; i < instance->channels_count; i++) channel_replicate_hint(instance->channels[i]);
+    EACH_MEMBER (member, instance->feed)
+        for (uint32_t i = 0; instance_is_open(member->instance) && i < member->instance->channels_count; i++)
+            channel_replicate_hint(member->instance->channels[i]);
 }
 
 /* ---- 2. The primary loses its standby ---- */
@@ -55,7 +57,7 @@ void takeover_on_connected(struct channel *channel)
     struct replication *replication = channel->instance->replication;
     channel->data->connections++;
     if (channel->class->source == NULL) return;
-    commit_group_on_connected(&replication->group, &channel->data->window);
+    if (!channel->instance->is_member) commit_group_on_connected(&replication->group, &channel->data->window);
     channel->data->connection->is_muted = primary_awaits_standby(replication);
     if (!channel->data->connection->is_muted) return;
     primary_ping(replication);

@@ -12,44 +12,10 @@
 #define PAUSE_LOG_INTERVAL_MS 60000u
 
 /* ---- Records ---- */
-int64_t timekeeping_apply(struct instance *instance, const struct input_record *record)
-{
-    int64_t step_ms = 0;
-    instance->data->logged_ms = record->number;
-    activity_begin(&instance->data->owner);
-    if (record->kind == INPUT_LISTENING) {
-        pipeline_set_listening(instance->pipeline, record->channel, record->subscription, record->number);
-    } else if (record->kind == INPUT_GAP) {
-        instance->feed->backlog.position.cursor = record->position.offset;
-        instance->feed->backlog.position.cursor_ms = record->number;
-        step_ms = pipeline_restart(instance->pipeline, record->number);
-    } else if (record->kind == INPUT_RESTART) {
-        step_ms = pipeline_restart(instance->pipeline, record->number);
-    } else {
-        pipeline_step_clock(instance->pipeline, record->position.offset, record->number);
-        step_ms = (int64_t)record->number - (int64_t)record->position.offset;
-    }
-    activity_end();
-    return step_ms;
-}
-
 static void submit(struct instance *instance, struct input_record record)
 {
     instance->feed->time.records++;
-    /* The downtime precedes the lookup tables that a starting instance loads. */
-    if (instance_is_behind(instance) && (record.kind != INPUT_RESTART || instance->feed->backlog.records.count > 0)) {
-        backlog_add(instance, record);
-        return;
-    }
-    replication_append(instance->replication, &record);
-    int64_t step_ms = timekeeping_apply(instance, &record);
-    if (step_ms == 0) return;
-    instance->feed->time.steps++;
-    instance->data->due_ms = DUE_UNKNOWN;
-    log_event(EVENT_CLOCK_STEPPED, "pipeline=%s by_ms=%" PRId64 " cause=%s fix=%s", log_quote(instance->label), step_ms,
-              log_quote(record.kind == INPUT_RESTART ? "the state was written by a clock that was ahead of this one"
-                                                     : "the system clock was set"),
-              log_quote("synchronize the clocks of all workers with NTP"));
+    feed_broadcast(instance->feed, record);
 }
 
 /* The engine must not change within a message or during a pause, but the input backlog can. */
@@ -57,7 +23,7 @@ static bool accepts_changes(const struct instance *instance)
 {
     const struct instance_data *data = instance->data;
     if (data->is_frozen || instance_is_closing(instance)) return false;
-    return instance->feed->backlog.records.count > 0 ||
+    return instance->member->cursor.is_behind ||
            (data->suspended.channel == NULL && !instance_is_halted(instance));
 }
 
@@ -122,6 +88,7 @@ uint64_t timekeeping_read(struct instance *instance)
 {
     struct timekeeping *time = &instance->feed->time;
     uint64_t monotonic_ms, wall_ms;
+    instance = instance->feed->instance;
     if (!accepts_changes(instance)) return timekeeping_peek(instance);
     read_clocks(&monotonic_ms, &wall_ms);
     uint64_t expected_ms = time->wall_ms + (monotonic_ms - time->monotonic_ms);
@@ -156,14 +123,16 @@ uint64_t timekeeping_observe(struct channel *channel, enum pipeline_listening st
 
 void timekeeping_queue_clock(struct instance *instance)
 {
-    backlog_add(instance, (struct input_record){.kind = INPUT_CLOCK, .number = timekeeping_peek(instance)});
+    uint64_t now_ms = timekeeping_peek(instance);
+    member_fall_behind(instance->member, now_ms);
+    feed_broadcast(instance->feed, (struct input_record){.kind = INPUT_CLOCK, .number = now_ms});
 }
 
 /* A source that was not tracked so far starts with `state`. */
 static void track_sources(struct instance *instance, enum pipeline_listening state)
 {
     struct timekeeping *time = &instance->feed->time;
-    bool needs_listening = instance->is_stateful && pipeline_needs_listening(instance->pipeline);
+    bool needs_listening = instance->is_carrier || (instance->is_stateful && pipeline_needs_listening(instance->pipeline));
     time->tracked_count = 0;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = instance->channels[i];
@@ -183,27 +152,10 @@ static bool must_queue_inputs(const struct instance *instance)
     return instance_is_halted(instance) && instance_can_queue_inputs(instance) && !instance->data->is_frozen;
 }
 
-void timekeeping_start(struct instance *instance)
+/* An engine has a default state for each source that is new to it, so every state is repeated. */
+static void repeat_listening(struct instance *instance)
 {
-    struct timekeeping *time = &instance->feed->time;
-    read_clocks(&time->monotonic_ms, &time->wall_ms);
-    time->has_restarted = !instance->is_stateful;
-    for (uint32_t i = 0; i < instance->channels_count; i++) instance->channels[i]->data->listening.is_tracked = false;
-    track_sources(instance, PIPELINE_NOT_LISTENING);
-    if (must_queue_inputs(instance)) {
-        backlog_add(instance, (struct input_record){.kind = INPUT_RESTART, .number = time->wall_ms});
-        time->has_restarted = true;
-    }
     (void)timekeeping_read(instance);
-}
-
-void timekeeping_continue(struct instance *instance)
-{
-    instance->feed->time.steps = instance->feed->time.pauses = 0;
-    track_sources(instance, PIPELINE_LISTENING);
-    if (must_queue_inputs(instance)) timekeeping_queue_clock(instance);
-    (void)timekeeping_read(instance);
-    /* The engine has a default state for each source that the edit has changed, so every state is repeated. */
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel_listening *listening = &instance->channels[i]->data->listening;
         if (!listening->is_tracked) continue;
@@ -213,10 +165,46 @@ void timekeeping_continue(struct instance *instance)
     }
 }
 
+/* The first message proves that the source was listening. */
+static void restart_member(struct instance *instance)
+{
+    member_fall_behind(instance->member, timekeeping_peek(instance));
+    struct input_record restart = {.kind = INPUT_RESTART, .number = instance->member->cursor.time_ms};
+    instance_log(instance, restart);
+    instance_apply_input(instance, &restart);
+    instance_source(instance)->data->listening.is_in_gap = true;
+    repeat_listening(instance->feed->instance);
+}
+
+void timekeeping_start(struct instance *instance)
+{
+    struct timekeeping *time = &instance->feed->time;
+    if (instance->is_member) {
+        restart_member(instance);
+        return;
+    }
+    read_clocks(&time->monotonic_ms, &time->wall_ms);
+    time->has_restarted = !instance->is_stateful;
+    for (uint32_t i = 0; i < instance->channels_count; i++) instance->channels[i]->data->listening.is_tracked = false;
+    track_sources(instance, PIPELINE_NOT_LISTENING);
+    if (must_queue_inputs(instance)) member_fall_behind(instance->member, time->wall_ms);
+    (void)timekeeping_read(instance);
+}
+
+void timekeeping_continue(struct instance *instance)
+{
+    if (!instance->is_member) {
+        instance->feed->time.pauses = 0;
+        track_sources(instance, PIPELINE_LISTENING);
+    }
+    if (must_queue_inputs(instance)) timekeeping_queue_clock(instance);
+    repeat_listening(instance->feed->instance);
+}
+
 void timekeeping_stop(struct instance *instance)
 {
     /* The close would wait in vain for a lost standby to acknowledge the records. */
-    if (instance->feed->time.tracked_count == 0 || !accepts_changes(instance) ||
+    if (instance->is_member || instance->feed->time.tracked_count == 0 || !accepts_changes(instance) ||
         primary_phase(instance->replication) == REPLICATION_LOST)
         return;
     (void)timekeeping_read(instance);

@@ -2,7 +2,9 @@
  * through the input log, so that a standby and a journal reproduce them.
  *
  * A source is listening for LISTENING_MS after an input or an answered ping (listening.h). The engine measures silence
- * and advances the watermark only while its sources are listening. Only changes of that state are logged. */
+ * and advances the watermark only while its sources are listening. Only changes of that state are logged.
+ *
+ * A shared feed has one clock and one source, which belong to the carrier. */
 #pragma once
 
 #include "worker/runtime/instance.h"
@@ -24,7 +26,8 @@ struct timekeeping {
     bool has_restarted; /* The engine has accounted for the downtime since its state was written. */
     uint32_t tracked_count; /* Number of tracked channels. */
     uint64_t records; /* Number of changes passed to the engine. */
-    uint64_t steps, pauses;
+    uint64_t pauses;
+    uint64_t quiet_ms; /* The loop time at which a source last answered a ping without sending an input first. */
     uint64_t next_pause_log_ms;
 };
 
@@ -41,7 +44,5 @@ uint64_t timekeeping_read(struct instance *instance);
 uint64_t timekeeping_observe(struct channel *channel, enum pipeline_listening state);
 /* Returns the engine's current wall-clock time without side effects. It excludes steps that are not yet applied. */
 uint64_t timekeeping_peek(const struct instance *instance);
-void timekeeping_queue_clock(struct instance *instance); /* Adds the current time to the input backlog. */
-/* Applies an INPUT_LISTENING, INPUT_RESTART, INPUT_GAP or INPUT_CLOCK_STEP record.
- * Returns the size of any clock step in ms. */
-int64_t timekeeping_apply(struct instance *instance, const struct input_record *record);
+/* Makes the instance fall behind, and adds the current time to the input backlog. */
+void timekeeping_queue_clock(struct instance *instance);

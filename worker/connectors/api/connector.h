@@ -91,6 +91,9 @@ struct connection_events {
     void (*on_ended)(void *self, enum connection_end end, const char *reason);
     /* `result` is 0 if the broker accepted every filter, and ERR_BUSY if its refusal is temporary. */
     void (*on_subscribed)(void *self, int result, const char *reason);
+    /* Precedes on_subscribed if the peer refuses the filter at `index` for good. `reason` is static. If the result is
+     * true, the refusal does not fail the request. May be NULL. */
+    bool (*on_filter_refused)(void *self, size_t index, const char *reason);
     /* Called before each on_message. Returning false pauses delivery until source_ops.resume. */
     bool (*can_take)(void *self);
     void (*on_message)(void *self, const struct connection_message *message);

@@ -11,6 +11,7 @@ struct loader { /* The first member of each implementation's struct. */
 
 struct load_request { /* Callbacks never run inside source_ops.load or loader.cancel. */
     const struct connection *connection; /* Supplies the peer and the credentials. Borrowed for the call. */
+    const char *session_id; /* The loader derives its own id from this. NULL selects that of the connection. */
     const struct text *filters; /* The topic filters of the tables' sources. Borrowed for the call. */
     uint32_t filters_count;
     /* If not 0, new messages are delivered too, and the load ends after this time. UINT32_MAX means never. */

@@ -29,6 +29,7 @@ struct connection_message { /* Valid only during the callback. */
     bool has_new_id; /* A redelivery may have a different position than the original. */
     bool is_durable; /* The source redelivers this message unless it is acknowledged. */
     bool is_retained;
+    bool is_stored; /* The broker sent this retained message on subscription, because it ignores skips_stored. */
     struct text headers; /* See struct metadata. Empty unless connection_options.needs_headers is set. */
 };
 

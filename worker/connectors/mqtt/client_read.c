@@ -75,6 +75,12 @@ static bool client_is_old_rabbit(const struct mqtt_client *c)
 {
     return c->mqtt.is_v5 && !c->is_v5 && c->publish_limits.broker.qos_max < 2;
 }
+static bool client_may_skip_filter(const struct mqtt_client *c, size_t index, uint8_t code)
+{
+    const struct connection_options *options = &c->base.options;
+    return !mqtt_is_overload(code) && options->events->on_filter_refused != NULL &&
+           options->events->on_filter_refused(options->self, index, mqtt_reason_text(code));
+}
 static void client_on_suback(struct mqtt_client *c, const struct mqtt_suback *suback)
 {
     c->subscriptions.is_subscribing = false;
@@ -85,10 +91,12 @@ static void client_on_suback(struct mqtt_client *c, const struct mqtt_suback *su
     if (c->subscriptions.is_probing_qos_2 && suback->codes.data[count] < 2)
         c->publish_limits.broker.qos_max = suback->codes.data[count];
     for (size_t i = 0; i < count && c->subscriptions.refused == 0; i++) {
-        if (suback->codes.data[i] >= 0x80)
-            c->subscriptions.refused = suback->codes.data[i];
-        else if (suback->codes.data[i] > granted)
-            granted = suback->codes.data[i];
+        uint8_t code = suback->codes.data[i];
+        if (code >= 0x80 && client_may_skip_filter(c, i, code)) code = c->subscriptions.qos_requested;
+        if (code >= 0x80)
+            c->subscriptions.refused = code;
+        else if (code > granted)
+            granted = code;
     }
     if (granted < c->subscriptions.qos_requested && granted < c->base.delivery_max)
         c->base.delivery_max = c->publish_limits.broker.qos_max = granted;
@@ -293,7 +301,8 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
         .is_duplicate = publish->is_duplicate,
         .has_new_id = c->inputs.has_new_ids,
         .is_durable = publish->qos > 0 && !c->mqtt.is_clean,
-        .is_retained = publish->is_retained};
+        .is_retained = publish->is_retained,
+        .is_stored = publish->is_retained && !c->is_v5};
     if (c->base.options.needs_headers) message.headers = client_read_headers(c, publish->properties);
     if (publish->is_duplicate && c->inputs.has_new_ids && client_was_fresh(&c->eviction, publish))
         message.is_duplicate = false;

@@ -162,7 +162,8 @@ static void set_param(struct connector_params *params, const char *name, const c
 static void plan_session(struct source_session *session, const struct load_request *request)
 {
     struct text_builder id = {0};
-    text_append_format(&id, "%s-%s", request->connection->options.session_id,
+    text_append_format(&id, "%s-%s",
+                       request->session_id != NULL ? request->session_id : request->connection->options.session_id,
                        request->live_ms == UINT32_MAX ? "stats" : "load");
     session->id = text_builder_take(&id);
     for (uint32_t i = 0; i < request->filters_count; i++)

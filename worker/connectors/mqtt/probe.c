@@ -21,6 +21,7 @@ struct mqtt_probe {
     bool is_v5; /* The current attempt uses MQTT 5. */
     bool has_sent_connect;
     bool must_authenticate;
+    char *filter; /* See probe_request.filter. */
     const char *error; /* The setup error that prevented connecting, or NULL. */
     uv_timer_t timer;
     void (*on_result)(void *self, const char *error); /* NULL once called. */
@@ -61,6 +62,24 @@ static void on_open(void *self)
 }
 static void on_end(void *self, const char *reason);
 
+static void probe_disconnect(const struct mqtt_probe *probe)
+{
+    mqtt_disconnect_write(tcp_link_out(probe->link), probe->is_v5, true);
+    tcp_link_flush(probe->link);
+}
+static void probe_on_suback(struct mqtt_probe *probe, struct bytes body)
+{
+    struct mqtt_suback suback;
+    if (mqtt_suback_read(body, probe->is_v5, &suback) != 0 || suback.codes.length != 1) {
+        probe_finish(probe, "protocol error");
+        return;
+    }
+    const char *refusal = suback.codes.data[0] < 0x80 ? NULL : mqtt_reason_text(suback.codes.data[0]);
+    bool is_temporary = mqtt_is_overload(suback.codes.data[0]);
+    probe->base.refusal = is_temporary ? NULL : refusal;
+    probe_disconnect(probe);
+    probe_finish(probe, is_temporary ? refusal : NULL);
+}
 /* A refusal also proves that the broker is reachable, unless the broker is busy or shutting down. */
 static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
 {
@@ -69,29 +88,44 @@ static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
         probe_finish(probe, "protocol error");
         return;
     }
-    if (connack.code == 0) {
-        mqtt_disconnect_write(tcp_link_out(probe->link), probe->is_v5, true);
+    if (connack.code == 0 && probe->filter != NULL) {
+        struct mqtt_filter filter = {.filter = probe->filter, .has_read_retained = true};
+        mqtt_subscribe_write(tcp_link_out(probe->link), &(struct mqtt_subscribe){.id = 1, .filters = &filter, .count = 1},
+                             probe->is_v5);
         tcp_link_flush(probe->link);
+        return;
     }
+    if (connack.code == 0) probe_disconnect(probe);
     bool is_ok = connack.code == 0 || (!probe->must_authenticate && mqtt_connack_end(connack.code) != CONNECTION_BUSY);
     if (!is_ok && mqtt_is_version_refusal(connack.code))
         on_end(probe, mqtt_reason_text(connack.code));
     else
         probe_finish(probe, is_ok ? NULL : mqtt_reason_text(connack.code));
 }
+/* Returns false if the first packet is incomplete or ends the probe with an error. */
+static bool read_packet(struct mqtt_probe *probe)
+{
+    struct mqtt_frame frame;
+    OWNED(bytes_buffer) body = {0};
+    struct bytes all = bytes_buffer_view(&probe->rx);
+    int rc = mqtt_frame_read(all, &frame);
+    if (rc == ERR_BUSY) return false;
+    if (rc != 0 || (mqtt_frame_type(&frame) != MQTT_CONNACK && probe->filter == NULL)) {
+        probe_finish(probe, "protocol error");
+        return false;
+    }
+    if (all.length < frame.head_bytes + frame.body_bytes) return false;
+    bytes_buffer_append(&body, all.data + frame.head_bytes, frame.body_bytes);
+    bytes_buffer_consume(&probe->rx, frame.head_bytes + frame.body_bytes);
+    if (mqtt_frame_type(&frame) == MQTT_CONNACK) probe_on_connack(probe, bytes_buffer_view(&body));
+    if (mqtt_frame_type(&frame) == MQTT_SUBACK) probe_on_suback(probe, bytes_buffer_view(&body));
+    return true;
+}
 static void on_bytes(void *self, struct bytes bytes)
 {
     struct mqtt_probe *probe = self;
-    struct mqtt_frame frame;
-    bytes_buffer_append(&probe->rx, bytes.data, bytes.length);
-    struct bytes all = bytes_buffer_view(&probe->rx);
-    int rc = mqtt_frame_read(all, &frame);
-    bool is_complete = rc == 0 && all.length >= frame.head_bytes + frame.body_bytes;
-    if (rc == ERR_BUSY || (rc == 0 && mqtt_frame_type(&frame) == MQTT_CONNACK && !is_complete)) return;
-    if (rc == 0 && is_complete && mqtt_frame_type(&frame) == MQTT_CONNACK)
-        probe_on_connack(probe, (struct bytes){.data = all.data + frame.head_bytes, .length = frame.body_bytes});
-    else
-        probe_finish(probe, "protocol error");
+    if (probe->on_result != NULL) bytes_buffer_append(&probe->rx, bytes.data, bytes.length);
+    while (probe->on_result != NULL && read_packet(probe)) continue;
 }
 static void on_drained(void *self)
 {
@@ -128,6 +162,7 @@ static void on_timer_closed(uv_handle_t *handle)
     bytes_buffer_free(&probe->rx);
     mqtt_options_free(&probe->mqtt);
     tls_context_close(probe->tls);
+    free(probe->filter);
     free(probe);
 }
 
@@ -153,6 +188,7 @@ static struct probe *probe_open(const struct probe_request *request)
                                  .on_result = request->on_result,
                                  .self = request->self};
     const struct mqtt_options *o = &probe->mqtt;
+    mem_replace(&probe->filter, request->filter);
     uint32_t timeout_ms = request->timeout_ms == 0 ? o->response_timeout_ms : request->timeout_ms;
     (void)snprintf(probe->client_id, sizeof probe->client_id, "%s-probe", request->session_id);
     (void)uv_timer_init(request->loop, &probe->timer);

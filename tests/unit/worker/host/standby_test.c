@@ -96,11 +96,11 @@ TEST(standby_applies_no_input_until_its_own_conversion_has_finished)
     OWNED(text_builder) why = {0};
     uint64_t applied;
     send_snapshot(standby, primary);
-    standby->feed->is_converting = true;
+    standby->feed->conversions = 1;
     CHECK_INT(replicate(standby, (struct input_record){.kind = INPUT_CONVERTED, .number = 1}, &applied), 0);
     CHECK_INT(replicate(standby, message(1, "{\"n\":1}"), &applied), 0);
     CHECK(applied == 1 && !pipeline_has_state(standby->pipeline));
-    standby->feed->is_converting = false;
+    standby->feed->conversions = 0;
     CHECK_INT(standby_apply(standby->replication, (struct bytes){0}, &applied, &why), 0);
     CHECK(applied == 3 && pipeline_has_state(standby->pipeline));
     instance_free(primary);

@@ -1,0 +1,95 @@
+/* A member's source has no connection. It is ready while the carrier's source is subscribed to all of its filters. */
+#include "common/base/mem.h"
+#include "common/base/topic.h"
+#include "worker/runtime/runtime.h"
+
+static const struct connection_filter *find_cover(const struct source_session *session, const char *filter)
+{
+    for (uint32_t i = 0; i < session->filters_count; i++)
+        if (topic_filter_covers(text_of(session->filters[i].filter), text_of(filter))) return &session->filters[i];
+    return NULL;
+}
+
+/* If the broker has refused one of the missing filters, appends the error to *refusal. */
+static bool is_subscribed(const struct channel *source, const struct channel *fed, struct text_builder *refusal)
+{
+    const struct source_session *wanted = &fed->data->session;
+    for (uint32_t i = 0; i < wanted->filters_count; i++) {
+        const struct connection_filter *cover = find_cover(&source->data->session, wanted->filters[i].filter);
+        if (cover != NULL && cover->refusal == NULL) continue;
+        if (cover == NULL) cover = find_cover(&source->data->refused, wanted->filters[i].filter);
+        if (cover != NULL)
+            text_append_format(refusal, "broker %s: subscription refused: %s (topic filter \"%s\")",
+                               source->data->connection->address, cover->refusal, cover->filter);
+        return false;
+    }
+    return true;
+}
+
+static void report(struct channel *channel, const char *error, bool is_refused)
+{
+    bool is_known = error == NULL ? channel->data->is_reported_ready : text_is(text_of(channel->data->health.error), error);
+    if (is_known) return;
+    channel->data->is_reported_ready = error == NULL;
+    mem_replace(&channel->data->health.error, error);
+    struct instance_report *message = mem_alloc(sizeof *message);
+    /* A move would take the whole feed along, so the carrier alone decides on that. */
+    *message = (struct instance_report){.kind = error == NULL ? REPORT_READY : REPORT_DOWN,
+                                        .channel = channel,
+                                        .end = is_refused ? CONNECTION_REFUSED : CONNECTION_UNREACHABLE,
+                                        .is_worker_independent = !is_refused};
+    if (error != NULL) text_append_cstr(&message->text, error);
+    instance_report(channel->instance, message);
+}
+
+static void enter_ready(struct channel *fed)
+{
+    struct member *member = fed->instance->member;
+    if (fed->data->phase != CHANNEL_READY) {
+        channel_enter(fed, CHANNEL_CONNECTING);
+        channel_enter(fed, CHANNEL_READY);
+    }
+    if (!member->has_missed_updates) return;
+    member->has_missed_updates = false;
+    member_change(member, MEMBER_FETCHED, bytes_of("", 0));
+    tables_on_connected(fed, false);
+    retained_start(fed->instance);
+    replication_flush(fed->instance->replication);
+}
+
+void fed_channels_update(struct instance *instance)
+{
+    OWNED(text_builder) refusal = {0};
+    if (!instance_is_open(instance) || instance_is_closing(instance)) return;
+    const struct channel *source = instance_source(instance->feed->instance);
+    struct channel *fed = instance_source(instance);
+    bool is_source_up = source->data->phase == CHANNEL_READY;
+    if (!is_source_up && source->data->health.error == NULL) return; /* The first attempt or an edit is in progress. */
+    bool is_up = is_source_up && is_subscribed(source, fed, &refusal);
+    if (is_up)
+        enter_ready(fed);
+    else
+        channel_enter(fed, CHANNEL_DOWN);
+    const char *error = !is_source_up ? source->data->health.error : refusal.length > 0 ? refusal.data : NULL;
+    bool is_fetching = instance->data->retained.phase == FETCH_WAITING || instance->data->retained.phase == FETCH_READING;
+    if (error == NULL && (!is_up || is_fetching || !instance->data->is_start_committed)) return;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i]->is_fed) report(instance->channels[i], error, refusal.length > 0);
+}
+
+static bool is_shared_source(const struct channel *channel)
+{
+    return channel->instance->is_carrier && channel == instance_source(channel->instance);
+}
+
+void fed_channels_update_all(const struct channel *source)
+{
+    if (!is_shared_source(source)) return;
+    EACH_READER (member, source->instance->feed) fed_channels_update(member->instance);
+}
+
+void fed_channels_on_connected(const struct channel *source, bool has_session)
+{
+    if (!is_shared_source(source) || (has_session && source->data->session.is_persistent)) return;
+    EACH_READER (member, source->instance->feed) member->has_missed_updates = true;
+}

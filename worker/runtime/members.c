@@ -1,0 +1,149 @@
+/* Passes a feed's inputs to its pipelines, and changes the members of a shared feed
+ * (docs/internals/adr/0019-shared-feeds.md). A member that cannot take an input falls behind, so it never delays the
+ * others. Only the primary decides that, and logs the decision before the input. */
+#include "common/base/mem.h"
+#include "worker/runtime/runtime.h"
+
+/* ---- Changes ---- */
+
+static void flush_engine(struct instance *instance)
+{
+    instance_finish_input(instance);
+    activity_begin(&instance->data->owner);
+    pipeline_drain_reorder_buffer(instance->pipeline);
+    activity_end();
+}
+
+bool feed_apply_change(struct feed *feed, const struct input_record *record)
+{
+    struct member *member = feed_member(feed, record->member);
+    if ((member == NULL) != (record->subscription == MEMBER_ADDED)) return false;
+    switch ((enum member_change)record->subscription) {
+    case MEMBER_ADDED:
+        cursor_start(feed_add_member(feed, record->member, record->topic), record->number);
+        return true;
+    case MEMBER_REMOVED:
+        if (member->number == 0) return false;
+        cursor_finish(member, true);
+        feed_remove_member(member);
+        return true;
+    case MEMBER_BEHIND:
+        member->is_frozen = false;
+        member->is_touched = true;
+        cursor_start(member, record->number);
+        return true;
+    case MEMBER_FROZEN: member->is_frozen = member->number != 0; return member->is_frozen;
+    case MEMBER_FETCHED:
+        if (member->number == 0) return false;
+        free(member->fetched);
+        member->fetched = mem_strndup((const char *)record->payload.data, record->payload.length);
+        return true;
+    case MEMBER_FLUSHED:
+        if (member->instance != NULL) flush_engine(member->instance);
+        return true;
+    }
+    return false;
+}
+
+static void log_change(struct feed *feed, struct input_record record)
+{
+    record.kind = INPUT_MEMBER;
+    feed_end_run(feed, false);
+    replication_append(&feed->replication, &record);
+    struct member *member = feed_member(feed, record.member);
+    if (member != NULL) member->last_record = feed->replication.records;
+    INVARIANT(feed_apply_change(feed, &record));
+}
+
+void member_change(struct member *member, enum member_change change, struct bytes payload)
+{
+    log_change(member->feed,
+               (struct input_record){.member = member->number, .subscription = (uint16_t)change, .payload = payload});
+}
+
+void member_fall_behind(struct member *member, uint64_t time_ms)
+{
+    if (member->cursor.is_behind) return;
+    log_change(member->feed,
+               (struct input_record){.member = member->number, .subscription = MEMBER_BEHIND, .number = time_ms});
+}
+
+struct member *feed_admit(struct feed *feed, struct text id, uint64_t time_ms)
+{
+    if (feed_find_member(feed, id) == NULL)
+        log_change(feed, (struct input_record){.member = feed_unused_number(feed),
+                                               .subscription = MEMBER_ADDED,
+                                               .number = time_ms,
+                                               .topic = id});
+    struct member *member = feed_find_member(feed, id);
+    member->is_listed = true;
+    return member;
+}
+
+static bool is_in_use(const struct member *member)
+{
+    return member->instance != NULL && member->instance->data->holds > 0;
+}
+
+void feed_set_members(struct feed *feed, struct text ids, uint64_t time_ms)
+{
+    struct text id;
+    EACH_MEMBER (member, feed) member->is_listed = false;
+    while (ids.length > 0) {
+        (void)text_cut(ids, ' ', &id, &ids);
+        (void)feed_admit(feed, id, time_ms);
+    }
+    for (uint32_t i = 1; i < feed->members_count; i++) {
+        struct member *member = feed->members[i];
+        if (member != NULL && !member->is_listed && !is_in_use(member))
+            member_change(member, MEMBER_REMOVED, (struct bytes){0});
+    }
+}
+
+void member_on_closed(struct member *member, uint64_t time_ms)
+{
+    if (!member->is_listed)
+        member_change(member, MEMBER_REMOVED, (struct bytes){0});
+    else if (!member->is_frozen)
+        member_fall_behind(member, time_ms);
+}
+
+/* ---- Inputs ---- */
+
+void feed_apply_input(struct feed *feed, const struct input_record *record)
+{
+    bool is_needed = false;
+    EACH_READER (member, feed) {
+        is_needed |= member->cursor.is_behind != 0;
+        if (member->cursor.is_behind || member->is_frozen || member->instance == NULL) continue;
+        if (record->kind == INPUT_CLOCK) continue;
+        uint64_t first_step = pipeline_steps(member->instance->pipeline);
+        instance_apply_input(member->instance, record);
+        feed->member_steps += pipeline_steps(member->instance->pipeline) - first_step;
+    }
+    if (is_needed) backlog_append(feed, record);
+}
+
+/* The downtime precedes the lookup tables that a starting instance loads. */
+static bool must_wait(const struct instance *instance, enum input_kind kind)
+{
+    if (instance == NULL) return true;
+    if (!instance->is_member) return kind != INPUT_RESTART && instance_is_behind(instance);
+    const struct instance_data *data = instance->data;
+    return data->phase == INSTANCE_BUILT || instance_is_closing(instance) || data->is_frozen ||
+           data->loads.is_active || instance_is_halted(instance) || instance_must_yield(instance) ||
+           pipeline_is_behind(instance->pipeline);
+}
+
+void feed_broadcast(struct feed *feed, struct input_record record)
+{
+    uint64_t time_ms = record.kind == INPUT_CLOCK_STEP ? record.position.offset : record.number;
+    EACH_READER (member, feed) {
+        if (!member->cursor.is_behind && !member->is_frozen && must_wait(member->instance, record.kind))
+            member_fall_behind(member, time_ms);
+        member->is_touched |= member->cursor.is_behind && member->cursor.index == feed->backlog.records.count;
+    }
+    record.is_broadcast = true;
+    member_log(&feed->own, record);
+    feed_apply_input(feed, &record);
+}

@@ -1,0 +1,180 @@
+/* Fetches the retained messages for a member's new filters. The carrier's session delivers none, because they would
+ * reach the other members too. The member processes them after its lookup tables and before its input backlog. */
+#include "common/base/limits.h"
+#include "common/base/mem.h"
+#include "common/base/topic.h"
+#include "worker/runtime/runtime.h"
+
+#define ATTEMPTS_MAX 3u
+#define RETRY_MS 250u
+#define POLL_MS 20u
+#define PAUSED_POLL_MS 500u
+
+/* ---- Filters ---- */
+
+/* True if a fetched filter covers `filter`, which can also be a topic. */
+static bool is_fetched(const struct member *member, struct text filter)
+{
+    struct text fetched;
+    for (struct text rest = text_of(member->fetched); rest.length > 0;) {
+        (void)text_cut(rest, '\n', &fetched, &rest);
+        if (topic_filter_covers(fetched, filter)) return true;
+    }
+    return false;
+}
+
+/* Returns the filters that need a fetch. The caller frees the array. */
+static struct text *missing_filters(const struct instance *instance, uint32_t *count)
+{
+    const struct source_session *session = &instance_source(instance)->data->session;
+    struct text *filters = mem_zalloc_array(session->filters_count, sizeof *filters);
+    *count = 0;
+    for (const struct connection_filter *at = session->filters; at < session->filters + session->filters_count; at++)
+        if (!at->skips_stored && !at->has_read_stored && !is_fetched(instance->member, text_of(at->filter)))
+            filters[(*count)++] = text_of(at->filter);
+    return filters;
+}
+
+static void record_fetched(const struct instance *instance)
+{
+    OWNED(text_builder) list = {0};
+    const struct source_session *session = &instance_source(instance)->data->session;
+    for (uint32_t i = 0; i < session->filters_count; i++)
+        if (!session->filters[i].skips_stored) text_append_format(&list, "%s\n", session->filters[i].filter);
+    if (instance->member->fetched == NULL || strcmp(instance->member->fetched, text_builder_cstr(&list)) != 0)
+        member_change(instance->member, MEMBER_FETCHED, bytes_of(text_builder_cstr(&list), list.length));
+}
+
+/* ---- Reading ---- */
+
+static void on_timer(uv_timer_t *timer);
+
+static void on_message(void *self, const struct connection_message *message)
+{
+    const struct instance *instance = self;
+    struct retained_fetch *fetch = &instance->data->retained;
+    struct bytes payload = message->payload;
+    if (is_fetched(instance->member, message->topic)) return;
+    /* The engine rejects the payload at this length too. */
+    if (payload.length > LIMIT_BODY_BATCH_BYTES_MAX) payload.length = LIMIT_BODY_BATCH_BYTES_MAX;
+    input_record_write(&fetch->records, &(struct input_record){.kind = INPUT_RETAINED,
+                                                               .is_retained = true,
+                                                               .topic = message->topic,
+                                                               .headers = message->headers,
+                                                               .payload = payload});
+    if (fetch->records.length <= LIMIT_TABLE_LOAD_BYTES_MAX) return;
+    fetch->attempts = ATTEMPTS_MAX;
+    fetch->loader->cancel(fetch->loader, "they exceed 256 MiB");
+}
+
+static void on_done(void *self, const char *error)
+{
+    struct instance *instance = self;
+    struct retained_fetch *fetch = &instance->data->retained;
+    fetch->loader = NULL;
+    if (fetch->on_closed != NULL) {
+        bytes_buffer_free(&fetch->records);
+        uv_close((uv_handle_t *)&fetch->timer, fetch->on_closed);
+        return;
+    }
+    fetch->phase = error != NULL && fetch->attempts < ATTEMPTS_MAX ? FETCH_WAITING : FETCH_APPLYING;
+    if (fetch->phase == FETCH_WAITING)
+        bytes_buffer_free(&fetch->records);
+    else if (error != NULL && condition_count(instance, CONDITION_INPUTS_LOST, 1))
+        condition_observe(instance, CONDITION_INPUTS_LOST, "check the broker's access rules and connection limit",
+                          "the retained messages could not be read: %s", error);
+    (void)uv_timer_start(&fetch->timer, on_timer, fetch->phase == FETCH_WAITING ? RETRY_MS : 0, 0);
+    instance->data->on_fetched(instance);
+}
+
+static void start_attempt(struct instance *instance)
+{
+    OWNED(text_builder) why = {0}, id = {0};
+    struct retained_fetch *fetch = &instance->data->retained;
+    const struct channel *source = instance_source(instance);
+    text_append_format(&id, "%s-retained", source->data->session.id);
+    struct load_request request = {.connection = channel_peer(source),
+                                   .session_id = text_builder_cstr(&id),
+                                   .on_message = on_message,
+                                   .on_done = on_done,
+                                   .self = instance};
+    struct text *filters = missing_filters(instance, &request.filters_count);
+    request.filters = filters;
+    fetch->phase = FETCH_READING;
+    fetch->attempts++;
+    fetch->loader = source->class->source->load(&request, &why);
+    free(filters);
+    if (fetch->loader == NULL) on_done(instance, text_builder_cstr(&why));
+}
+
+/* ---- Processing ---- */
+
+static void apply_slice(struct instance *instance)
+{
+    struct retained_fetch *fetch = &instance->data->retained;
+    uint64_t last_step = pipeline_steps(instance->pipeline) + SLICE_STEPS;
+    struct bytes rest = bytes_buffer_view(&fetch->records), done;
+    struct input_record record;
+    INVARIANT(bytes_cut(&rest, fetch->applied_bytes, &done));
+    while (pipeline_steps(instance->pipeline) < last_step && input_record_read(&rest, &record) == INPUT_FOUND) {
+        instance_finish_input(instance);
+        record.number = instance->member->cursor.time_ms;
+        instance_log(instance, record);
+        instance_apply_input(instance, &record);
+    }
+    fetch->applied_bytes = fetch->records.length - rest.length;
+    if (rest.length > 0) return;
+    record_fetched(instance);
+    bytes_buffer_free(&fetch->records);
+    fetch->phase = FETCH_DONE;
+}
+
+static bool may_apply(const struct instance *instance)
+{
+    return !instance->data->is_paused && !instance->member->is_converting && !instance->data->loads.is_active &&
+           instance->handoff.input_gate == GATE_OPEN && !primary_is_ahead(instance->replication, 0);
+}
+
+static void on_timer(uv_timer_t *timer)
+{
+    struct instance *instance = timer->data;
+    const struct retained_fetch *fetch = &instance->data->retained;
+    if (instance_is_closing(instance)) return;
+    bool is_applying = fetch->phase == FETCH_APPLYING && may_apply(instance);
+    if (fetch->phase == FETCH_WAITING && channel_peer(instance_source(instance)) != NULL) {
+        start_attempt(instance);
+        return;
+    }
+    if (is_applying) apply_slice(instance);
+    if (fetch->phase != FETCH_DONE)
+        (void)uv_timer_start(timer, on_timer, is_applying ? 1 : instance->data->is_paused ? PAUSED_POLL_MS : POLL_MS, 0);
+    if (is_applying) instance_batch_end(instance);
+}
+
+void retained_start(struct instance *instance)
+{
+    struct retained_fetch *fetch = &instance->data->retained;
+    uint32_t count;
+    if (fetch->phase != FETCH_DONE || instance->member->is_frozen) return;
+    free(missing_filters(instance, &count));
+    /* The pipeline has received its retained messages in a session of its own. */
+    if (count == 0 || (instance->member->fetched == NULL && instance->handoff.has_started)) {
+        record_fetched(instance);
+        return;
+    }
+    member_fall_behind(instance->member, timekeeping_peek(instance));
+    fetch->phase = FETCH_WAITING;
+    fetch->attempts = 0;
+    fetch->applied_bytes = 0;
+    (void)uv_timer_start(&fetch->timer, on_timer, 0, 0);
+}
+
+void retained_stop(struct instance *instance, uv_close_cb on_closed)
+{
+    struct retained_fetch *fetch = &instance->data->retained;
+    fetch->on_closed = on_closed;
+    if (fetch->loader != NULL)
+        fetch->loader->cancel(fetch->loader, "the pipeline stopped");
+    else
+        on_done(instance, NULL);
+}
