@@ -51,7 +51,11 @@ static void hide_sessions(char **list)
 
 static void hide_spec(struct spec *spec)
 {
-    for (uint32_t i = 0; spec != NULL && i < spec->pipelines.count; i++) hide_source(&spec->pipelines.items[i].source);
+    for (uint32_t i = 0; spec != NULL && i < spec->pipelines.count; i++) {
+        struct spec_pipeline *pipeline = &spec->pipelines.items[i];
+        hide_source(&pipeline->source);
+        if (pipeline->reads.declaration != NULL) hide_source(&pipeline->reads.declaration);
+    }
 }
 
 static void hide_version(struct group_version *version)
@@ -88,6 +92,7 @@ void backup_hide_secrets(struct control *c)
         struct instance *instance = entry->value;
         hide_program(instance->program);
         hide_program(instance->current.program);
+        hide_program(instance->sharing.program);
         for (uint32_t i = 0; i < instance->previous.count; i++) hide_program(&instance->previous.items[i]);
         for (uint32_t i = 0; i < instance->retired.count; i++) hide_program(&instance->retired.items[i]);
         hide_sessions(&instance->sessions);

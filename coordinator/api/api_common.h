@@ -62,7 +62,8 @@ struct api_compiled { /* Owned by the request. */
     const char *diagnostics; /* A JSON array. */
 };
 /* Compiles the spec of a write. On NULL the handler must return without touching req. The request then either fails, or
- * its handler runs again when the result is ready. On success, the spec has its default shards (default_shards.h). */
+ * its handler runs again when the result is ready. On success, the spec has its reads, its feeds and its default
+ * shards (default_shards.h). */
 const struct api_compiled *api_compile(struct request *req, struct spec *spec);
 /* Responds with the effect that a PUT of this spec would have. Call it only in a job (job.h). */
 void api_respond_dry_run(struct request *req, struct spec *spec, const struct group *group);

@@ -2,6 +2,7 @@
  * handler starts over afterwards and uses the result only if its inputs are unchanged. */
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inspect.h"
+#include "coordinator/control/state/sharing.h"
 
 #define PROBE_TIMEOUT_MS 3000u
 
@@ -9,6 +10,7 @@ struct compilation { /* Allocated in the request's arena. */
     struct text spec; /* The group spec in normal form. */
     uint64_t inputs_hash; /* Hash of the replicated state that the job read. */
     struct api_compiled result;
+    const char *reads; /* See spec_write_reads. */
     const char **probes; /* See compiled.probes. */
     uint32_t *partitions; /* The result of each probe, or 0. */
     uint32_t probed; /* The number of pipelines that need no further probe. */
@@ -47,8 +49,9 @@ static uint64_t hash_inputs(const struct control *control, const struct spec *sp
     return group == NULL ? hash : bytes_hash(hash, &group->version, sizeof group->version);
 }
 
-/* The job's result is this header followed by compiled.shard_changes and NUL-terminated strings: first the diagnostics,
- * then for each pipeline the names of its connectors, an empty string, its outline, its time zones and its probe. */
+/* The job's result is this header followed by compiled.shard_changes and NUL-terminated strings: the diagnostics, the
+ * reads, and for each pipeline the names of its connectors, an empty string, its outline, its time zones and its probe.
+ */
 struct result_header {
     uint64_t inputs_hash, pipelines_count;
 };
@@ -65,13 +68,16 @@ static const char *take_string(const char **at)
     return string;
 }
 
-static void respond_compiled(struct request *req, const struct compiled *compiled, uint64_t inputs_hash)
+static void respond_compiled(struct request *req, const struct compiled *compiled, const struct spec *spec,
+                             uint64_t inputs_hash)
 {
     struct result_header header = {inputs_hash, compiled->pipelines_count};
     OWNED(text_builder) out = {0};
     text_append(&out, text_slice((const char *)&header, sizeof header));
     text_append(&out, text_slice((const char *)compiled->shard_changes, header.pipelines_count));
     put_string(&out, compiled->diagnostics);
+    spec_write_reads(&out, spec);
+    put_string(&out, "");
     for (uint32_t i = 0; i < header.pipelines_count; i++) {
         for (uint32_t k = 0; k < compiled->uses[i].count; k++) put_string(&out, compiled->uses[i].connectors[k]);
         put_string(&out, "");
@@ -91,7 +97,7 @@ static void compile_in_sandbox(struct request *req)
     if (compile_group(&compiled, control, spec, &why) != 0)
         api_fail_compile(req, &why);
     else
-        respond_compiled(req, &compiled, hash_inputs(control, spec, compiled.uses));
+        respond_compiled(req, &compiled, spec, hash_inputs(control, spec, compiled.uses));
     spec_free(spec);
 }
 
@@ -123,6 +129,7 @@ static void on_compiled(struct request *req, struct text body)
                                                 .zones = zones,
                                                 .shard_changes = (const uint8_t *)copy + sizeof header,
                                                 .diagnostics = take_string(&at)};
+    compilation->reads = take_string(&at);
     for (uint32_t i = 0; i < header.pipelines_count; i++) {
         uses[i] = take_use(&req->arena, &at);
         outlines[i] = take_string(&at);
@@ -132,10 +139,24 @@ static void on_compiled(struct request *req, struct text body)
     request_to_leader(req);
 }
 
-static bool is_current(const struct compilation *compilation, const struct control *control, const struct spec *spec)
+/* A solo that the job has chosen as a carrier may have begun to move or fail since. */
+static bool can_demote_all(const struct control *control, const struct spec *spec)
+{
+    for (uint32_t i = 0; i < spec->pipelines.count; i++) {
+        const struct spec_pipeline *pipeline = &spec->pipelines.items[i];
+        const struct instance *host = control_instance(control, pipeline->reads.feed_id);
+        if (host != NULL && strcmp(host->name, pipeline->name) == 0 && !sharing_may_demote(host, pipeline))
+            return false;
+    }
+    return true;
+}
+
+/* Also sets the reads of `spec` from the job's result. */
+static bool is_current(const struct compilation *compilation, const struct control *control, struct spec *spec)
 {
     const struct plan_use *uses = compilation->result.uses;
-    return uses != NULL && compilation->inputs_hash == hash_inputs(control, spec, uses);
+    return uses != NULL && compilation->inputs_hash == hash_inputs(control, spec, uses) &&
+           spec_parse_reads(spec, text_of(compilation->reads)) == 0 && can_demote_all(control, spec);
 }
 
 /* ---- Counting partitions ---- */

@@ -7,6 +7,7 @@
 #include "common/catalog/connector_type.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inspect.h"
+#include "coordinator/control/state/sharing.h"
 
 static void put_connector(struct json_writer *w, const void *item, const struct request *req)
 {
@@ -219,6 +220,7 @@ static void find_affected_pipelines(struct request *req, bool is_stored, struct 
     roll->ids = arena_alloc(&req->arena, (control->instances.count + 1) * sizeof *roll->ids);
     MAP_EACH (entry, &control->instances) {
         const struct instance *instance = entry->value;
+        if (instance_is_carrier(instance)) continue;
         if (!(is_stored ? instance_has_old_connector(instance, roll->name) : instance_uses(instance, roll->name)))
             continue;
         OWNED(text_builder) name = {0};
@@ -310,6 +312,14 @@ void api_connector_put(struct request *req)
     if (!api_query_wait(req, &wait_ms)) return;
     const struct connector *stored = connector_of_path(req);
     if (stored == NULL || !read_connector(req, stored, &spec)) return;
+    const char *fixed = sharing_fixed_param(backend_control(req->backend), &spec);
+    if (fixed != NULL) {
+        request_fail(req, 409, "connector_in_use",
+                     "Connector '%s': \"%s\" cannot change while pipelines share a subscription on it. Create another "
+                     "connector, and change their programs to use it",
+                     spec.name, fixed);
+        return;
+    }
     struct connector_update *roll = request_state(req, sizeof *roll);
     roll->name = request_copy(req, spec.name);
     roll->wait_ms = wait_ms;

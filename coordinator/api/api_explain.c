@@ -157,7 +157,9 @@ static const char *change_of(const struct update *u, uint32_t at, const struct s
     if (before == NULL) return "new";
     const struct spec *old = u->group->spec, *new = u->spec;
     if (strcmp(before->source, new->pipelines.items[at].source) != 0) return "program";
-    if (!has_same_shards(before, &new->pipelines.items[at])) return "settings";
+    if (!has_same_shards(before, &new->pipelines.items[at]) ||
+        !text_equal(text_of(before->feed_name), text_of(new->pipelines.items[at].feed_name)))
+        return "settings";
     struct program_view a = {before, &none, old->dead_letter_connector, old->dead_letter_topic, NULL, 0, false};
     struct program_view b = {
         &new->pipelines.items[at], &none, new->dead_letter_connector, new->dead_letter_topic, NULL, 0, false};

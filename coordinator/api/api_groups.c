@@ -183,7 +183,8 @@ static bool poll_deployed(struct request *req, bool is_late)
     if (!is_late && !is_settled(group)) return false;
     if (is_settled(group))
         cluster_metrics_deployed(req->api, (double)(clock_monotonic_ms() - deploy->committed_ms) / 1000,
-                                 group->status_counts[INSTANCE_RUNNING] == group->instances.count);
+                                 group->status_counts[INSTANCE_RUNNING] ==
+                                     group->instances.count + group->carriers.count);
     api_respond_group(req, deploy->status, group);
     return true;
 }
@@ -302,7 +303,7 @@ static const char *drain_obstacle(const struct control *control, const struct gr
         const struct instance *instance = group->instances.items[i];
         struct instance_health health;
         if (strcmp(instance_spec(instance)->name, pipeline->name) != 0) continue;
-        if (instance->quarantine.reason != NULL) return "it is quarantined. Update its program or release it first";
+        if (instance_must_pause(instance)) return "it is quarantined. Update its program or release it first";
         if (!instance->has_run || instance_is_draining(instance) || instance_awaits_predecessors(instance, UINT64_MAX))
             continue;
         health_of_instance(control, instance, clock_wall_ms(), &health);
@@ -332,18 +333,18 @@ static bool check_shard_changes(struct request *req, const struct put *put, cons
         if (pipeline != busy && changes[i] == SHARDS_KEPT) continue;
         const char *obstacle = pipeline == busy ? "the previous change has not finished. Wait for it"
                                                 : drain_obstacle(backend_control(req->backend), put->group, pipeline);
+        bool changes_feed = compile_changes_feed(put->group, pipeline);
         if (obstacle != NULL)
-            request_fail(req, 409, "shards_busy", "The shards of pipeline '%s' cannot change while %s", pipeline->name,
-                         obstacle);
+            request_fail(req, 409, "shards_busy", "The %s of pipeline '%s' cannot change while %s",
+                         changes_feed ? "subscription" : "shards", pipeline->name, obstacle);
         else if (changes[i] == SHARDS_REPLACED_WITH_LOSS)
             request_fail(req, 422, "invalid_spec",
                          "In pipeline '%s', " COMPILE_LOSS_ERROR ". Remove `client` from the connector",
                          pipeline->name);
         else if (changes[i] == SHARDS_REPLACED_WITH_DUPLICATES && !allows_duplicates)
             request_fail(req, 409, "confirmation_required",
-                         "Pipeline '%s' is stateful, and " COMPILE_DUPLICATES_WARNING
-                         ". Set allow_duplicates=true to accept that",
-                         pipeline->name);
+                         "Pipeline '%s' is stateful, and %s. Set allow_duplicates=true to accept that", pipeline->name,
+                         changes_feed ? COMPILE_FEED_WARNING : COMPILE_DUPLICATES_WARNING);
         else
             continue;
         return false;

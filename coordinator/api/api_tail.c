@@ -180,8 +180,8 @@ static void update_feeds(struct tail *tail, uint64_t now_ms)
     for (const struct instance *instance = inspect_replica_from(tail->req, 0); instance != NULL;
          instance = inspect_replica_from(tail->req, instance->replica + 1)) {
         struct feed *primary = assign_feed(tail, instance, instance->current.worker);
-        (void)assign_feed(tail, instance, instance->standby.worker);
-        (void)assign_feed(tail, instance, instance->target.worker);
+        (void)assign_feed(tail, instance, instance_host(instance)->standby.worker);
+        (void)assign_feed(tail, instance, instance_host(instance)->target.worker);
         if (primary != NULL) primary->may_have_outputs = true;
         emit_status(tail, instance, primary, now_ms);
     }

@@ -3,6 +3,7 @@
 #include "common/base/mem.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
+#include "coordinator/control/state/sharing.h"
 
 void api_topology(struct request *req)
 {
@@ -132,7 +133,19 @@ struct manual_move {
     const char *migration_id;
     const char *pipeline;
     const char *group_id;
+    const char *pipeline_id; /* May be NULL. */
 };
+
+/* Lists the other pipelines of a shared feed, which move too. Writes nothing for a solo. */
+static void put_neighbours(struct json_writer *w, const struct instance *instance)
+{
+    const struct instance *other;
+    if (instance == NULL || !instance_is_member(instance)) return;
+    json_field_array(w, "moves_with");
+    for (uint32_t at = 0; (other = sharing_next_pipeline(instance->sharing.carrier, &at)) != NULL;)
+        if (other != instance) json_put_cstr(w, other->name);
+    json_end_array(w);
+}
 
 static void respond_migrate(struct request *req, unsigned status, const struct manual_move *manual_move,
                             const char *status_name)
@@ -143,6 +156,7 @@ static void respond_migrate(struct request *req, unsigned status, const struct m
     json_field_cstr(w, "pipeline", manual_move->pipeline);
     json_field_cstr(w, "group_id", manual_move->group_id);
     json_field_cstr(w, "status", status_name);
+    put_neighbours(w, control_instance(backend_control(req->backend), manual_move->pipeline_id));
     json_end_object(w);
     if (manual_move->migration_id != NULL) request_location(req, "migrations", manual_move->migration_id);
     request_respond_json(req, status);
@@ -153,7 +167,8 @@ static void fail_moving(struct request *req, const struct instance *instance)
     OWNED(text_builder) extra = {0};
     struct json_writer w = json_writer_of(&extra);
     text_append_cstr(&extra, ",\"migration_id\":");
-    json_put_cstr(&w, instance->migration == NULL ? NULL : instance->migration->id);
+    const struct migration *migration = instance_host(instance)->migration;
+    json_put_cstr(&w, migration == NULL ? NULL : migration->id);
     request_fail_extra(req, 409, "move_in_progress", text_builder_cstr(&extra), "Pipeline '%s' is already migrating",
                        instance->name);
 }
@@ -187,7 +202,7 @@ static void resume_migrate(struct request *req, const char *migration_id)
     const struct migration *migration = control_migration(backend_control(req->backend), migration_id);
     const struct group *group = control_group(backend_control(req->backend), req->args[0]);
     const char *group_id = migration != NULL ? migration->group_id : group != NULL ? group->id : NULL;
-    respond_migrate(req, 202, &(struct manual_move){migration_id, req->args[1], group_id}, "started");
+    respond_migrate(req, 202, &(struct manual_move){migration_id, req->args[1], group_id, NULL}, "started");
 }
 
 static void respond_released(struct request *req, const struct instance *instance)
@@ -212,17 +227,24 @@ static void on_released(struct request *req, uint64_t index, int result)
     if (instance != NULL) respond_released(req, instance);
 }
 
-/* Ends a pipeline's quarantine or its wait for state. Otherwise responds with its current status. */
+static bool is_held(const struct instance *instance)
+{
+    return instance_is_quarantined(instance) || instance->status == INSTANCE_WAITING_FOR_STATE;
+}
+
+/* Ends the quarantine or the wait for state of a pipeline, or else of its shared feed. Otherwise responds with its
+ * current status. */
 void api_release(struct request *req)
 {
     const struct instance *instance = api_find_instance(req);
     if (instance == NULL) return;
-    if (!instance_is_quarantined(instance) && instance->status != INSTANCE_WAITING_FOR_STATE) {
+    const struct instance *held = is_held(instance) ? instance : instance_host(instance);
+    if (!is_held(held)) {
         respond_released(req, instance);
         return;
     }
     struct command *command = request_command(req, COMMAND_PLACEMENT_RELEASED);
-    command->placement_released.pipeline_id = command_text(command, text_of(instance->pipeline_id));
+    command->placement_released.pipeline_id = command_text(command, text_of(held->pipeline_id));
     request_propose(req, command, on_released);
 }
 
@@ -259,6 +281,7 @@ void api_migrate(struct request *req)
     }
     struct manual_move *manual_move = request_state(req, sizeof *manual_move);
     manual_move->pipeline = request_copy(req, instance->name);
+    manual_move->pipeline_id = request_copy(req, instance->pipeline_id);
     manual_move->group_id = request_copy(req, instance->group->id);
     if (rc == ERR_EXISTS) {
         respond_migrate(req, 200, manual_move, "unchanged");

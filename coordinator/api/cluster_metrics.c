@@ -142,6 +142,7 @@ static void collect_health(struct api *api)
     metrics_remove_named(api->metrics, NAME("condition"));
     MAP_EACH (entry, &control->instances) {
         struct instance_health health;
+        if (instance_is_carrier(entry->value)) continue;
         health_of_instance(control, entry->value, clock_wall_ms(), &health);
         pipelines[health.worst]++;
         for (enum condition_type type = 0; type < CONDITION_TYPES; type++)

@@ -13,6 +13,9 @@
 #include "coordinator/api/zone_rules.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/control/state/instance_index.h"
+#include "coordinator/api/reads.h"
+#include "coordinator/control/plan/plan_feeds.h"
+#include "coordinator/control/state/sharing.h"
 
 /* ---- Feedback loops and mismatches between pipelines ---- */
 
@@ -156,6 +159,14 @@ bool compile_has_state(const struct group *group, uint32_t pipeline)
     for (uint32_t i = 0; i < group->instances.count; i++)
         if (group->instances.items[i]->pipeline == pipeline && group->instances.items[i]->has_state) return true;
     return false;
+}
+
+bool compile_changes_feed(const struct group *group, const struct spec_pipeline *next)
+{
+    const struct spec_pipeline *before = group == NULL ? NULL : spec_pipeline_find(group->spec, text_of(next->name));
+    if (before == NULL || text_equal(text_of(before->reads.feed_id), text_of(next->reads.feed_id))) return false;
+    const struct instance *only = sharing_only_instance(group, next->name);
+    return only == NULL || instance_position(only, next) == POSITION_NONE;
 }
 
 struct loss_report {
@@ -324,7 +335,9 @@ static struct division_change put_shard_changes(const struct loss_report *report
         is_position_lost |= has_condition(instance, CONDITION_POSITION_LOST);
         if (instance_position(instance, next) != POSITION_NONE)
             division.any_remains = true;
-        else if ((has_shards || instance->shard != NULL) && !add_replaced(&division, report, instance, next, is_taken))
+        else if ((has_shards || instance->shard != NULL || instance_is_member(instance) ||
+                  next->reads.feed_id != NULL) &&
+                 !add_replaced(&division, report, instance, next, is_taken))
             put_removed_shard(report, instance);
     }
     if (division.is_replaced && is_position_lost)
@@ -403,8 +416,9 @@ static enum shard_change put_state_losses(const struct loss_report *report, cons
     if (!division.is_replaced) return SHARDS_KEPT;
     if (reads_only_logs(report->program)) return SHARDS_REPLACED;
     bool loses_messages = has_source_that_acks_early(report->program);
+    const char *duplicates = compile_changes_feed(group, pipeline) ? COMPILE_FEED_WARNING : COMPILE_DUPLICATES_WARNING;
     put_state_message(&(struct loss_report){report->diagnostics, NULL, report->pipeline, report->program}, DIAG_WARNING,
-                      TEXT(""), NULL, loses_messages ? COMPILE_LOSS_ERROR : COMPILE_DUPLICATES_WARNING);
+                      TEXT(""), NULL, loses_messages ? COMPILE_LOSS_ERROR : duplicates);
     if (loses_messages) return SHARDS_REPLACED_WITH_LOSS;
     bool needs_consent = division.has_state || (division.has_feed && excludes_duplicates(report->program));
     return needs_consent ? SHARDS_REPLACED_WITH_DUPLICATES : SHARDS_REPLACED;
@@ -527,21 +541,28 @@ static void put_feed_note(const struct loss_report *report, const struct group *
 
 /* ---- Compiling a pipeline ---- */
 
-static int compile_pipeline(struct compiled *out, const struct control *control, uint32_t at, const struct spec *spec,
-                            const struct vpl_options *options, struct json_writer *warnings,
-                            struct compile_failure *why, struct program **out_program)
+static struct vpl_options options_for(const struct spec_pipeline *pipeline, const struct vpl_options *options,
+                                      struct arena *arena)
 {
-    const struct spec_pipeline *pipeline = &spec->pipelines.items[at];
-    struct program *program = NULL;
-    OWNED(diag_list) list = {0};
     struct vpl_options own = *options;
     own.replicas = pipeline->replicas;
     own.partition_key = pipeline->partition_key;
     own.shards = pipeline->shards.items;
     own.shards_count = pipeline->shards.count;
-    own.bundle = spec_bundle(&pipeline->files, &out->arena);
+    own.bundle = spec_bundle(&pipeline->files, arena);
+    return own;
+}
+
+static int compile_pipeline(struct compiled *out, uint32_t at, struct spec *spec, const struct vpl_options *options,
+                            struct json_writer *warnings, struct compile_failure *why, struct program **out_program)
+{
+    struct spec_pipeline *pipeline = &spec->pipelines.items[at];
+    struct program *program = NULL;
+    OWNED(diag_list) list = {0};
+    struct vpl_options own = options_for(pipeline, options, &out->arena);
     int rc = compile_program(&program, text_of(pipeline->source), &own, &list);
     const char *conflict = rc == 0 ? feed_conflict(pipeline, program) : NULL;
+    const char *unshared = rc == 0 ? reads_describe(pipeline, program) : NULL;
     if (rc != 0) {
         struct json_writer w = json_writer_of(&why->diagnostics);
         json_begin_array(&w);
@@ -554,30 +575,49 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
     } else if (conflict != NULL) {
         rc = fail_spec(why, "Pipeline '%s' needs a feed, because ", pipeline->name);
         text_append_format(&why->message, "%s. Remove `feed: none`", conflict);
+    } else if (unshared != NULL && pipeline->feed_name != NULL) {
+        rc = fail_spec(why, "Pipeline '%s' cannot share a feed, because ", pipeline->name);
+        text_append_format(&why->message, "%s. Remove `feed: %s`", unshared, pipeline->feed_name);
     } else {
         collect_connectors(out, &out->uses[at], program);
         out->zones[at] = zone_rules_list(&out->arena, program);
         put_diags(warnings, &list, pipeline->name);
-        OWNED(text_builder) losses = {0};
-        struct json_writer w = json_writer_of(&losses);
-        json_begin_array(&w);
-        out->shard_changes[at] =
-            put_state_losses(&(struct loss_report){warnings, &w, pipeline->name, program}, control, spec, at, options);
-        json_end_array(&w);
-        out->state_losses[at] = arena_strndup(&out->arena, losses.data, losses.length);
-        const struct group *group = control_group(control, spec->name);
-        put_feed_note(&(struct loss_report){warnings, NULL, pipeline->name, program}, group,
-                      (struct feed_context){.is_declined = pipeline->declines_feed,
-                                            .dead_letters = feed_find_connector(options, spec->dead_letter_connector)});
-        bool is_new = group == NULL || spec_pipeline_find(group->spec, text_of(pipeline->name)) == NULL;
-        out->probes[at] = is_new ? default_shards_probe(&out->arena, pipeline, program, own) : "";
-        if (out->probes[at][0] != '\0')
-            put_state_message(&(struct loss_report){warnings, NULL, pipeline->name, program}, DIAG_INFO, TEXT(""), NULL,
-                              "`shards` defaults to one shard per partition, up to 64");
         *out_program = program;
     }
     if (rc != 0) program_free(program);
     return rc;
+}
+
+static int assign_feeds(const struct control *control, struct spec *spec, struct compile_failure *why)
+{
+    uint64_t seed = text_hash(text_hash(control->applied_index, text_of(control->cluster_id)), text_of(spec->name));
+    int rc = plan_feeds(control_group(control, spec->name), spec, seed, &why->message);
+    why->is_spec = rc != 0;
+    return rc;
+}
+
+/* Reports how pipeline `at` differs from the deployed one. The feeds must be assigned. */
+static void describe_update(struct compiled *out, const struct control *control, const struct spec *spec, uint32_t at,
+                            const struct vpl_options *options, struct loss_report notes)
+{
+    const struct spec_pipeline *pipeline = &spec->pipelines.items[at];
+    const struct group *group = control_group(control, spec->name);
+    OWNED(text_builder) losses = {0};
+    struct json_writer w = json_writer_of(&losses);
+    json_begin_array(&w);
+    out->shard_changes[at] = put_state_losses(
+        &(struct loss_report){notes.diagnostics, &w, notes.pipeline, notes.program}, control, spec, at, options);
+    json_end_array(&w);
+    out->state_losses[at] = arena_strndup(&out->arena, losses.data, losses.length);
+    put_feed_note(&notes, group,
+                  (struct feed_context){.is_declined = pipeline->declines_feed,
+                                        .dead_letters = feed_find_connector(options, spec->dead_letter_connector)});
+    bool is_new = group == NULL || spec_pipeline_find(group->spec, text_of(pipeline->name)) == NULL;
+    out->probes[at] =
+        is_new ? default_shards_probe(&out->arena, pipeline, notes.program, options_for(pipeline, options, &out->arena))
+               : "";
+    if (out->probes[at][0] != '\0')
+        put_state_message(&notes, DIAG_INFO, TEXT(""), NULL, "`shards` defaults to one shard per partition, up to 64");
 }
 
 static int check_dead_letter(const struct control *control, const struct spec *spec, struct compile_failure *why)
@@ -615,8 +655,7 @@ static void collect_outlines(struct compiled *out, struct program *const *progra
     }
 }
 
-int compile_group(struct compiled *out, const struct control *control, const struct spec *spec,
-                  struct compile_failure *why)
+int compile_group(struct compiled *out, const struct control *control, struct spec *spec, struct compile_failure *why)
 {
     *out = (struct compiled){.pipelines_count = spec->pipelines.count};
     *why = (struct compile_failure){0};
@@ -633,7 +672,11 @@ int compile_group(struct compiled *out, const struct control *control, const str
     if (rc == 0) rc = check_shard_numbers(control, spec, why);
     json_begin_array(&w);
     for (uint32_t i = 0; rc == 0 && i < spec->pipelines.count; i++)
-        rc = compile_pipeline(out, control, i, spec, &options, &w, why, &programs[i]);
+        rc = compile_pipeline(out, i, spec, &options, &w, why, &programs[i]);
+    if (rc == 0) rc = assign_feeds(control, spec, why);
+    for (uint32_t i = 0; rc == 0 && i < spec->pipelines.count; i++)
+        describe_update(out, control, spec, i, &options,
+                        (struct loss_report){&w, NULL, spec->pipelines.items[i].name, programs[i]});
     if (rc == 0) collect_outlines(out, programs);
     if (rc == 0) put_feedback(&w, control, spec, (const struct program *const *)programs, &options);
     for (uint32_t i = 0; i < spec->pipelines.count; i++) program_free(programs[i]);

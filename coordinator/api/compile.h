@@ -13,6 +13,8 @@ enum shard_change {
     SHARDS_REPLACED_WITH_LOSS, /* A source acknowledges on receipt, so a waiting shard would lose its messages. */
 };
 #define COMPILE_DUPLICATES_WARNING "messages that are published while the shards change may be processed twice"
+#define COMPILE_FEED_WARNING \
+    "the pipeline moves to another subscription, and messages that are published meanwhile may be processed twice"
 #define COMPILE_LOSS_ERROR "the shards cannot change with `client: \"paho\"`, which would lose messages"
 
 struct compiled { /* Free with compiled_free. */
@@ -35,12 +37,15 @@ struct compile_failure { /* Free with compile_failure_free. */
     struct text_builder diagnostics; /* A JSON array. */
 };
 
-/* Compiles every pipeline of the spec. Returns 0, or ERR_INVALID with details in *why. */
-MUST_CHECK int compile_group(struct compiled *out, const struct control *control, const struct spec *spec,
+/* Compiles every pipeline of the spec, and sets its reads and its feed. Returns 0, or ERR_INVALID with details in *why.
+ */
+MUST_CHECK int compile_group(struct compiled *out, const struct control *control, struct spec *spec,
                              struct compile_failure *why);
 void compiled_free(struct compiled *compiled);
 void compile_failure_free(struct compile_failure *why);
 
+/* True if the update moves the deployed pipeline into or out of a shared feed. `group` may be NULL. */
+bool compile_changes_feed(const struct group *group, const struct spec_pipeline *next);
 /* Returns true if a replica of the group's pipeline with this index has reported that it holds state. */
 bool compile_has_state(const struct group *group, uint32_t pipeline);
 /* Returns compiler options that declare the cluster's connectors. The result points into `control` and `arena`. */

@@ -5,6 +5,7 @@
 #include "common/base/url.h"
 #include "common/vpl/syntax/secrets.h"
 #include "common/base/clock.h"
+#include "coordinator/control/state/sharing.h"
 
 /* ---- Sorting ---- */
 static int compare_entries(const void *a, const void *b)
@@ -31,10 +32,21 @@ static uint32_t count_running(const struct worker *worker)
 {
     uint32_t count = 0;
     LIST_EACH (node, &worker->assigned) {
-        const struct instance *instance = container_of(node, struct instance, current.node);
-        if (instance_accepts_requests(instance)) count++;
+        const struct instance *host = container_of(node, struct instance, current.node), *instance;
+        for (uint32_t at = 0; (instance = sharing_next_pipeline(host, &at)) != NULL;)
+            count += instance_accepts_requests(instance);
     }
     return count;
+}
+
+static void put_assigned(struct json_writer *w, const struct worker *worker)
+{
+    json_field_array(w, "assigned_pipelines");
+    LIST_EACH (node, &worker->assigned) {
+        const struct instance *host = container_of(node, struct instance, current.node), *instance;
+        for (uint32_t at = 0; (instance = sharing_next_pipeline(host, &at)) != NULL;) json_put_cstr(w, instance->name);
+    }
+    json_end_array(w);
 }
 
 static void put_labels(struct json_writer *w, const struct label_list *labels)
@@ -59,9 +71,7 @@ void view_worker(struct json_writer *w, const struct worker *worker, const struc
     json_field_u64(w, "pipelines_running", count_running(worker));
     json_field_u64(w, "max_pipelines", worker->max_pipelines);
     json_field_u64(w, "cpu_cores", worker->cpu_cores);
-    json_field_array(w, "assigned_pipelines");
-    LIST_EACH (node, &worker->assigned) json_put_cstr(w, container_of(node, struct instance, current.node)->name);
-    json_end_array(w);
+    put_assigned(w, worker);
     json_field_u64(w, "events_processed", counts == NULL ? 0 : counts->events_processed);
     telemetry_put_memory(w, telemetry, worker->id);
     field_or_null(w, "status_reason", worker_reason_name(worker->reason));
@@ -95,7 +105,9 @@ static const char *worker_address_of(const struct instance *instance)
 
 const char *view_reason(const struct instance *instance)
 {
-    return instance->quarantine.reason != NULL ? instance->quarantine.reason : health_placement_reason(instance);
+    if (instance->quarantine.reason != NULL) return instance->quarantine.reason;
+    const struct instance *host = instance_host(instance);
+    return host->quarantine.reason != NULL ? host->quarantine.reason : health_placement_reason(instance);
 }
 
 void view_conditions(struct json_writer *w, const struct instance *instance, const struct instance_health *health)
@@ -163,6 +175,7 @@ static void put_standby(struct json_writer *w, const struct control *control, co
 
 void view_placement(struct json_writer *w, const struct control *control, const struct instance *instance)
 {
+    const struct instance *host = instance_host(instance);
     json_field_cstr(w, "pipeline_name", instance->name);
     if (instance->shard != NULL) json_field_cstr(w, "shard", instance->shard);
     json_field_cstr(w, "worker_id", worker_id_of(instance));
@@ -172,14 +185,15 @@ void view_placement(struct json_writer *w, const struct control *control, const 
     json_field_u64(w, "epoch", instance->current.epoch);
     json_field_u64(w, "version", instance_running_version(instance));
     json_field_time(w, "since", instance->since_ms);
-    json_field_cstr(w, "target_worker_id", instance->target.worker == NULL ? NULL : instance->target.worker->id);
+    json_field_cstr(w, "target_worker_id", host->target.worker == NULL ? NULL : host->target.worker->id);
+    json_field_cstr(w, "feed_id", instance->sharing.feed_id);
     json_field_cstr(w, "error", view_reason(instance));
     json_field_bool(w, "paused", instance_is_pause_requested(instance));
     if (instance_is_pause_pending(instance)) json_field_bool(w, "pause_pending", true);
     json_field_bool(w, "has_state", instance->has_state);
-    json_field_u64(w, "states_lost", instance->states_lost);
+    json_field_u64(w, "states_lost", instance->states_lost + (host != instance ? host->states_lost : 0));
     put_health(w, control, instance);
-    put_standby(w, control, instance);
+    put_standby(w, control, host);
 }
 
 static void put_placement(struct json_writer *w, const struct control *control, const struct instance *instance)
@@ -371,7 +385,8 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
         json_field_cstr(w, "error", view_reason(instance));
         json_field_bool(w, "paused", instance_is_pause_requested(instance));
         put_health(w, control, instance);
-        put_standby(w, control, instance);
+        put_standby(w, control, instance_host(instance));
+        json_field_cstr(w, "feed_id", instance->sharing.feed_id);
         json_end_object(w);
     }
     json_end_array(w);

@@ -10,6 +10,7 @@
 #include "common/net/ticket.h"
 #include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/instance_index.h"
+#include "coordinator/control/state/sharing.h"
 
 /* ---- Building assignments from the replicated state ---- */
 /* The fields of an assignment that can change within its epoch. */
@@ -17,7 +18,7 @@ struct role {
     uint64_t epoch;
     uint64_t standby, target; /* The epochs in run_assignment.standby and run_assignment.target. */
     uint64_t coverage_version; /* The version of the group that run_assignment.history describes, or 0. */
-    uint64_t sessions_hash;
+    uint64_t sessions_hash, members_hash;
     bool has_standby_url, is_local, is_primary, is_standby, is_paused, is_draining, is_group_paused, must_reach;
     bool may_lack_journal, is_standby_renewed, is_confirmed_standby;
 };
@@ -31,13 +32,34 @@ static const struct spec_pipeline *pipeline_to_cover(const struct instance *inst
     return instance_position(instance, pipeline) == 0 ? pipeline : NULL;
 }
 
+/* The source of an urgent move pauses while it replicates to the target. */
+static bool is_paused_for_move(const struct instance *instance, uint64_t epoch)
+{
+    return epoch == instance->current.epoch && instance_is_target_copying(instance) &&
+           instance_is_move_urgent(instance);
+}
+
+static struct role member_role(const struct instance *member, uint64_t epoch)
+{
+    const struct instance *carrier = member->sharing.carrier;
+    bool is_prepared = epoch == member->sharing.prepared_epoch;
+    return (struct role){.epoch = epoch,
+                         .sessions_hash = text_hash(0, text_of(member->sessions)),
+                         .is_paused = is_prepared,
+                         .is_draining = instance_program_at(member, epoch).is_draining,
+                         .is_group_paused = instance_must_pause(member) ||
+                                            (!is_prepared && is_paused_for_move(carrier, carrier->current.epoch))};
+}
+
 static struct role role_of(const struct instance *instance, const struct worker *worker, uint64_t epoch)
 {
+    if (instance_is_member(instance)) return member_role(instance, epoch);
     bool is_current = epoch == instance->current.epoch, is_target = epoch == instance->target.epoch;
     bool is_local = copy_role_is(&instance->copies.primary, worker->id);
     struct role role = {.epoch = epoch,
                         .coverage_version = pipeline_to_cover(instance) == NULL ? 0 : instance->group->version,
                         .sessions_hash = text_hash(0, text_of(instance->sessions)),
+                        .members_hash = sharing_carries_at(instance, epoch) ? instance->sharing.members_hash : 0,
                         .is_local = is_local,
                         .is_primary = is_local && instance->copies.generation != 0};
     if (instance_is_served_by(instance, worker)) {
@@ -57,7 +79,7 @@ static struct role role_of(const struct instance *instance, const struct worker 
     if (instance->standby.worker == NULL && is_local && !role.is_paused) role.standby = instance->copies.standby.epoch;
     if (is_current && instance_is_target_copying(instance)) role.target = instance->target.epoch;
     bool is_urgent = instance_is_move_urgent(instance);
-    role.is_group_paused = instance_must_pause(instance) || (role.target != 0 && is_urgent);
+    role.is_group_paused = instance_must_pause(instance) || is_paused_for_move(instance, epoch);
     role.may_lack_journal =
         role.is_standby && epoch != instance->standby.epoch && (is_urgent || instance->target_sync == TARGET_SYNC_NONE);
     return role;
@@ -70,7 +92,8 @@ static bool is_same(const struct role *a, const struct role *b)
            a->is_primary == b->is_primary && a->is_standby == b->is_standby && a->is_paused == b->is_paused &&
            a->is_draining == b->is_draining && a->is_group_paused == b->is_group_paused &&
            a->must_reach == b->must_reach && a->may_lack_journal == b->may_lack_journal &&
-           a->sessions_hash == b->sessions_hash && a->is_standby_renewed == b->is_standby_renewed;
+           a->sessions_hash == b->sessions_hash && a->members_hash == b->members_hash &&
+           a->is_standby_renewed == b->is_standby_renewed;
 }
 
 /* Appends the URL on `worker` for transferring the pipeline's state from epoch `from` to epoch `to`. */
@@ -111,14 +134,16 @@ static struct run_predecessor predecessor_of(const struct control *control, cons
 {
     const char *primary = share_url(control, old, &old->copies.primary, arena),
                *standby = share_url(control, old, &old->copies.standby, arena);
-    return (struct run_predecessor){.pipeline_id = old->pipeline_id,
-                                    .shard = old->shard,
-                                    .is_same_program =
-                                        old->has_run && strcmp(instance_spec(old)->source, pipeline->source) == 0,
-                                    .has_state = old->reshard == RESHARD_PREDECESSOR && copies_are_needed(old),
-                                    .url = primary != NULL ? primary : standby,
-                                    .standby_url = primary != NULL ? standby : NULL,
-                                    .is_awaited = copies_awaited_holder(control, old) != NULL};
+    /* A member has no copy until it has exported its state. */
+    bool is_member = instance_is_member(old), has_state = is_member ? old->sharing.has_started : copies_are_needed(old);
+    return (struct run_predecessor){
+        .pipeline_id = old->pipeline_id,
+        .shard = old->shard,
+        .is_same_program = old->has_run && strcmp(instance_spec(old)->source, pipeline->source) == 0,
+        .has_state = old->reshard == RESHARD_PREDECESSOR && has_state,
+        .url = primary != NULL ? primary : standby,
+        .standby_url = primary != NULL ? standby : NULL,
+        .is_awaited = copies_awaited_holder(control, old) != NULL || (is_member && old->status != INSTANCE_STOPPED)};
 }
 
 static struct run_reshard reshard_of(const struct control *control, const struct instance *instance, uint64_t epoch,
@@ -163,6 +188,33 @@ static struct run_history history_of(const struct instance *instance, struct are
                             arena);
 }
 
+static struct run_feed feed_of(const struct instance *instance, uint64_t epoch, struct arena *arena)
+{
+    const struct sharing *sharing = &instance->sharing;
+    if (!sharing_carries_at(instance, epoch))
+        return (struct run_feed){.id = instance_is_member(instance) ? sharing->feed_id : NULL};
+    const char **members = arena_alloc(arena, (instance->group->instances.count + 1) * sizeof *members);
+    struct run_feed feed = {.id = sharing->feed_id,
+                            .members = members,
+                            .first_member = sharing->first_member,
+                            .publishes_exactly_once = sharing->publishes_exactly_once};
+    const struct instance *member;
+    for (uint32_t at = 0; (member = sharing_next_pipeline(instance, &at)) != NULL;)
+        if (sharing_is_listed(member)) members[feed.members_count++] = member->pipeline_id;
+    return feed;
+}
+
+static struct run_origin origin_of(const struct instance *instance, const struct role *role)
+{
+    const struct copies *copies = &instance->copies;
+    if (instance_is_member(instance))
+        return (struct run_origin){.epoch = instance->sharing.has_started, .cleared_before = instance->cleared_before};
+    return (struct run_origin){.epoch = role->is_confirmed_standby ? copies->standby.epoch : copies->primary.epoch,
+                               .generation = copies->generation,
+                               .is_local = role->is_local,
+                               .cleared_before = instance->cleared_before};
+}
+
 static struct run_assignment assignment_of(const struct control *control, const struct instance *instance,
                                            const struct role *role, struct arena *arena)
 {
@@ -200,11 +252,8 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .is_group_paused = role->is_group_paused,
         .has_run = instance->has_run,
         .sessions = instance->sessions,
-        .origin = {.epoch =
-                       role->is_confirmed_standby ? instance->copies.standby.epoch : instance->copies.primary.epoch,
-                   .generation = instance->copies.generation,
-                   .is_local = role->is_local,
-                   .cleared_before = instance->cleared_before},
+        .origin = origin_of(instance, role),
+        .feed = feed_of(instance, epoch, arena),
         .is_standby = role->is_standby,
         .may_lack_journal = role->may_lack_journal,
         .standby = link_to(instance, instance->standby.worker, epoch, role->standby, arena),

@@ -260,9 +260,9 @@ static enum verdict evaluate(const struct control *control, const struct pending
 static void drop(struct reports *reports, struct pending *pending)
 {
     const struct instance *instance = control_instance(control_of(reports), pending->pipeline_id);
-    bool is_known =
-        instance != NULL && (pending->epoch == instance->current.epoch || pending->epoch == instance->target.epoch ||
-                             pending->epoch == instance->standby.epoch);
+    bool is_known = instance != NULL &&
+                    (pending->epoch == instance->current.epoch || pending->epoch == instance->target.epoch ||
+                     pending->epoch == instance->standby.epoch || pending->epoch == instance->sharing.prepared_epoch);
     reports->counts.stale += !is_known;
     reports->counts.repeated += is_known;
     pending_free(reports, pending);

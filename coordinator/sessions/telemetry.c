@@ -297,7 +297,7 @@ void telemetry_record_rates(struct telemetry *telemetry, const struct control *c
     MAP_EACH (entry, &control->instances) {
         const struct instance *instance = entry->value;
         const struct telemetry_row *row = row_of(telemetry, instance);
-        if (row == NULL) continue;
+        if (row == NULL || instance_is_carrier(instance)) continue;
         rate_history_record(&telemetry->rates, instance->group->name, instance->name, instance->current.worker->id,
                             &row->reading);
     }

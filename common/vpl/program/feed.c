@@ -5,7 +5,7 @@
 
 #include "common/vpl/program/program_key.h"
 
-static bool is_topic_param(struct text name)
+bool feed_is_topic_param(struct text name)
 {
     static const char *const names[] = {PROGRAM_TOPIC_PARAMS};
     for (size_t i = 0; i < ARRAY_COUNT(names); i++)
@@ -16,13 +16,13 @@ static bool is_topic_param(struct text name)
 static bool has_params_of(const struct program_connector *connector, const struct program_connector *other)
 {
     for (uint32_t i = 0; i < other->params_count; i++)
-        if (!is_topic_param(other->params[i].name) &&
+        if (!feed_is_topic_param(other->params[i].name) &&
             !text_equal(program_connector_param(connector, other->params[i].name), other->params[i].value))
             return false;
     return true;
 }
 
-static bool share_connection(const struct program_connector *a, const struct program_connector *b)
+bool feed_shares_connection(const struct program_connector *a, const struct program_connector *b)
 {
     return a == b || (text_equal(a->kind, b->kind) && has_params_of(a, b) && has_params_of(b, a));
 }
@@ -36,7 +36,7 @@ static bool holds_up_broker(const struct program *program, const struct program_
     bool holds_up = false;
     for (uint32_t i = 0; i < count; i++) {
         const struct program_connector *source = &program->connectors[sources[i].connector];
-        holds_up |= !program_connector_has(source, CONNECTOR_LOG) && !share_connection(source, sink);
+        holds_up |= !program_connector_has(source, CONNECTOR_LOG) && !feed_shares_connection(source, sink);
     }
     free(sources);
     return holds_up;
@@ -62,7 +62,7 @@ enum feed_reason feed_reason_of(const struct program *program, struct feed_conte
             const struct program_connector *connector = &program->connectors[op->sink.connector];
             if (op->sink.delivery == 2 || program_connector_has(connector, CONNECTOR_NEEDS_IDS))
                 return FEED_FOR_IDENTITIES;
-            has_several |= sink != NULL && !share_connection(sink, connector);
+            has_several |= sink != NULL && !feed_shares_connection(sink, connector);
             sink = connector;
         }
     if (context.is_local || context.is_declined) return FEED_NONE;

@@ -19,6 +19,8 @@ struct feed_context {
     const struct vpl_connector *dead_letters; /* The dead letter connector of the group, or NULL. */
 };
 
+bool feed_is_topic_param(struct text name); /* True for one of PROGRAM_TOPIC_PARAMS. */
+bool feed_shares_connection(const struct program_connector *a, const struct program_connector *b);
 enum feed_reason feed_reason_of(const struct program *program, struct feed_context context);
 const char *feed_reason_text(enum feed_reason reason); /* A clause such as "it has state". NULL for FEED_NONE. */
 /* Returns the cluster connector with this name, or NULL. `name` may be NULL. */

@@ -12,6 +12,14 @@ void copies_reported(struct change *change, struct instance *instance, const str
     bool is_stateful = report->is_stateful || report->has_state;
     if (report->epoch == instance->processing_epoch) instance->is_sink_down = is_processing;
     if (!is_running && report->claim != RUN_CLAIM_READY) return;
+    if (instance_is_member(instance)) {
+        instance->sharing.has_started |= is_running && !instance_awaits_predecessors(instance, report->epoch);
+        instance->copies.lacks_share = false;
+        if (is_processing) instance->processing_epoch = report->epoch;
+        instance->is_sink_down = is_processing;
+        instance_touch_feed(change, instance);
+        return;
+    }
     if (is_stateful && copies_may_claim(instance, worker, report->epoch)) {
         standby_end(change, instance, NULL, false);
         holders_name_primary(change, instance, worker, report->epoch);

@@ -6,6 +6,7 @@
 #include "coordinator/control/state/instance_index.h"
 #include "coordinator/control/apply/machine.h"
 #include "coordinator/control/state/snapshot_fields.h"
+#include "coordinator/control/state/sharing.h"
 
 struct put { /* Context for applying one GROUP_PUT. */
     struct change *change;
@@ -42,6 +43,7 @@ static int parse_spec(struct put *put)
         body = parsed;
     }
     int rc = spec_read_stored(&put->spec, body);
+    if (rc == 0) rc = spec_parse_reads(put->spec, text_of(put->cmd->reads));
     json_free(parsed);
     return rc == 0 ? 0 : ERR_INVALID;
 }
@@ -115,6 +117,36 @@ static int check_placements(const struct put *put)
     return rc;
 }
 
+/* Returns the solo that the pipeline's feed id names, which becomes the carrier. Returns NULL if there is none. */
+static struct instance *solo_to_demote(const struct put *put, const struct spec_pipeline *pipeline)
+{
+    struct instance *host = control_instance(put->change->c, pipeline->reads.feed_id);
+    return host != NULL && !instance_is_carrier(host) && instance_index_find(&put->existing, pipeline, 0) == host
+               ? host
+               : NULL;
+}
+
+/* Checks that each feed is new, or has a carrier in this group, or has a solo that can still become one. */
+static int check_feeds(const struct put *put)
+{
+    OWNED(map) demoted = {0};
+    const struct spec_pipeline *pipelines = put->spec->pipelines.items;
+    for (uint32_t i = 0; i < put->spec->pipelines.count; i++) {
+        struct instance *solo = solo_to_demote(put, &pipelines[i]);
+        if (solo != NULL && sharing_may_demote(solo, &pipelines[i])) map_put_cstr(&demoted, solo->pipeline_id, solo);
+    }
+    for (uint32_t i = 0; i < put->spec->pipelines.count; i++) {
+        const struct spec_reads *reads = &pipelines[i].reads;
+        const struct instance *host = control_instance(put->change->c, reads->feed_id);
+        if (reads->feed_id != NULL && reads->declaration == NULL &&
+            !text_list_has(&put->connectors[i], reads->connector))
+            return ERR_INVALID;
+        if (host == NULL || map_get_cstr(&demoted, host->pipeline_id) != NULL) continue;
+        if (!instance_is_carrier(host) || host->group != put->group) return ERR_CONFLICT;
+    }
+    return 0;
+}
+
 static int check(struct put *put)
 {
     if (put->cmd->id == NULL || put->cmd->spec == NULL || put->cmd->version == 0) return ERR_INVALID;
@@ -124,7 +156,8 @@ static int check(struct put *put)
     if (rc != 0) return rc;
     if (put->group != NULL && group_reshard_conflict(put->group, put->spec) != NULL) return ERR_CONFLICT;
     instance_index_build(&put->existing, put->group);
-    return check_placements(put);
+    rc = check_feeds(put);
+    return rc == 0 ? check_placements(put) : rc;
 }
 
 /* ---- Execution ---- */
@@ -239,9 +272,10 @@ static struct instance *make_instance(struct put *put, uint32_t pipeline, uint32
     if (!put->group->has_keyed_replicas || spec->shards.count > 0)
         mem_replace(&instance->shard, instance_shard_name(spec, position, &name));
     struct worker *worker = control_worker(put->change->c, placement->worker_id);
+    if (spec->reads.feed_id != NULL) carriers_add_member(put->change, instance);
     if (put->cmd->version > 1)
         instance->roll = ROLL_WAITING;
-    else if (worker != NULL && worker_is_ready(worker) && worker_has_capacity(worker))
+    else if (!instance_is_member(instance) && worker != NULL && worker_is_ready(worker) && worker_has_capacity(worker))
         instance_assign(put->change, instance, worker, MOVE_DEPLOY, NULL);
     return instance;
 }
@@ -263,6 +297,8 @@ static void match_instances(struct put *put)
             instance_rename(instance);
             mem_replace(&instance->preferred_worker,
                         instance->roll == ROLL_WAITING ? put->cmd->placements.items[at].worker_id : NULL);
+            if (instance_is_member(instance))
+                mem_replace(&instance->sharing.carrier->preferred_worker, put->cmd->placements.items[at].worker_id);
             group->instances.items[at] = instance;
             group->instances.count = at + 1;
         }
@@ -270,6 +306,16 @@ static void match_instances(struct put *put)
     add_leaving(put);
     for (uint32_t i = 0; put->cmd->version > 1 && i < at; i++)
         if (group->instances.items[i]->last_epoch == 0) reshard_add(group->instances.items[i]);
+}
+
+static void demote_solos(struct put *put)
+{
+    for (uint32_t i = 0; i < put->spec->pipelines.count; i++) {
+        struct instance *solo = solo_to_demote(put, &put->spec->pipelines.items[i]);
+        if (solo != NULL) carriers_demote(put->change, solo, &put->spec->pipelines.items[i]);
+    }
+    map_free(&put->existing);
+    instance_index_build(&put->existing, put->group);
 }
 
 static enum history_kind kind_of(const struct put *put, bool is_update)
@@ -283,6 +329,7 @@ static void execute(struct put *put)
     bool is_update = put->group != NULL;
     if (is_update) {
         forget_deleted_pauses(put->group);
+        demote_solos(put);
         rollout_pin_changed(put->group, put->spec, put->connectors);
     } else {
         create_group(put);
@@ -317,6 +364,8 @@ int apply_group_deleted(struct change *change, const struct command_group_delete
     add_event(change, HISTORY_GROUP_DELETED, group);
     for (uint32_t i = 0; i < group->instances.count; i++)
         instance_remove(change, group->instances.items[i], "its group was deleted");
+    for (uint32_t i = 0; i < group->carriers.count; i++)
+        instance_remove(change, group->carriers.items[i], "its group was deleted");
     map_remove_cstr(&c->groups_by_name, group->name);
     map_remove_cstr(&c->groups, group->id);
     group_free(group);
@@ -392,6 +441,15 @@ static void reset_state(struct change *change, struct instance *instance)
         instance_reassign(change, instance, NULL);
 }
 
+/* A reset of one member must not end the wait for the state of the others. */
+static bool selects_all(const struct instance *carrier, const struct command_state_reset *cmd)
+{
+    const struct instance *member;
+    for (uint32_t at = 0; (member = sharing_next_pipeline(carrier, &at)) != NULL;)
+        if (!belongs_to(member, cmd->pipeline)) return false;
+    return true;
+}
+
 int apply_state_reset(struct change *change, const struct command_state_reset *cmd)
 {
     const struct group *group = cmd->id == NULL ? NULL : map_get_cstr(&change->c->groups, cmd->id);
@@ -400,5 +458,9 @@ int apply_state_reset(struct change *change, const struct command_state_reset *c
         if (is_selected(group->instances.items[i], cmd) && !can_reset(group->instances.items[i])) return ERR_BUSY;
     for (uint32_t i = 0; i < group->instances.count; i++)
         if (is_selected(group->instances.items[i], cmd)) reset_state(change, group->instances.items[i]);
+    for (uint32_t i = 0; i < group->carriers.count; i++)
+        if (group->carriers.items[i]->status == INSTANCE_WAITING_FOR_STATE &&
+            selects_all(group->carriers.items[i], cmd))
+            copies_end_wait(change, group->carriers.items[i]);
     return 0;
 }

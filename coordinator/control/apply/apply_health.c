@@ -121,8 +121,11 @@ int apply_conditions_acknowledged(struct change *change, const struct command_co
 {
     const struct group *group = control_group(change->c, cmd->group_id);
     if (group == NULL) return ERR_NOT_FOUND;
-    for (uint32_t i = 0; i < group->instances.count; i++)
-        if (health_selects(group->instances.items[i], cmd->pipeline))
-            acknowledge(change, group->instances.items[i], cmd->type);
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        struct instance *instance = group->instances.items[i];
+        if (!health_selects(instance, cmd->pipeline)) continue;
+        acknowledge(change, instance, cmd->type);
+        if (instance_is_member(instance)) acknowledge(change, instance->sharing.carrier, cmd->type);
+    }
     return 0;
 }

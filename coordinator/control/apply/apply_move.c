@@ -39,11 +39,20 @@ static bool has_been_taken_over(const struct control *c, const struct instance *
     return is_promoted && !worker_is_lost(instance->target.worker);
 }
 
+/* members.c gives the member its new epoch, on whichever worker the carrier has by now. */
+static bool retry_member(struct change *change, struct instance *member)
+{
+    if (member->status != INSTANCE_FAILED) return false;
+    instance_unplace(change, member, INSTANCE_DEPLOYING, NULL);
+    return true;
+}
+
 /* Applies one move and returns false if it was skipped. In a failover, an in-sync standby overrides the planned target
  * because it may have caught up since planning. */
 static bool move_apply(struct change *change, struct instance *instance, const struct command_move *move)
 {
     struct worker *target = control_worker(change->c, move->worker_id);
+    if (instance_is_member(instance)) return retry_member(change, instance);
     if (move->reason == MOVE_STANDBY) return standby_begin(change, instance, target);
     if (move->reason == MOVE_FAILOVER && is_switching_to_standby(instance)) return false;
     if (has_been_taken_over(change->c, instance, move->reason)) return false;
@@ -199,10 +208,17 @@ static void handle_current_waiting(struct change *change, struct instance *insta
 
 static void owner_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
+    /* The history shows a takeover once for the whole feed. */
+    bool is_following = instance_is_member(instance) && instance->has_run && instance->failures == 0 &&
+                        instance->previous.count == 0 && instance->logged_error == NULL;
+    if (instance_is_member(instance) && report->state == RUN_STOPPED) { /* Its carrier has closed. */
+        instance_unplace(change, instance, INSTANCE_DEPLOYING, NULL);
+        return;
+    }
     switch (report->state) {
     case RUN_RUNNING:
         mark_running(change, instance);
-        history_add_instance(change, HISTORY_PLACEMENT_RUNNING, instance, "");
+        if (!is_following) history_add_instance(change, HISTORY_PLACEMENT_RUNNING, instance, "");
         return;
     case RUN_STARTING:
         instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);

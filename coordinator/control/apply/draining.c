@@ -81,6 +81,11 @@ bool draining_ended(struct change *change, struct instance *instance)
     /* The report that would have completed this rollout step was missed. */
     if (instance->is_unsubscribed && instance->roll == ROLL_STARTED) rollout_running(change, instance);
     if (instance->roll != ROLL_DRAINING) return false;
+    if (instance_is_member(instance) && instance->reshard == RESHARD_PREDECESSOR) {
+        /* The worker has exported the state, which the successors download from its memory. */
+        holders_name_primary(change, instance, instance->current.worker, instance->current.epoch);
+        copies_holder(instance, instance->current.worker->id)->is_on_disk = false;
+    }
     retire(change, instance, "no longer part of its group");
     return true;
 }

@@ -120,11 +120,12 @@ void history_put_failover(struct json_writer *w, const struct control *c, const 
     size_t moved = 0, waiting_count = 0;
     MAP_EACH (entry, &c->instances) {
         const struct instance *instance = entry->value;
-        const struct migration *move = map_get_cstr(&moves, instance->pipeline_id);
-        if (move != NULL && move->error == NULL && instance->current.waiting.error == NULL)
+        if (instance_is_carrier(instance)) continue;
+        const struct instance *host = instance_host(instance);
+        const struct migration *move = map_get_cstr(&moves, host->pipeline_id);
+        if (move != NULL && move->error == NULL && host->current.waiting.error == NULL)
             after_ms[moved++] = move->finished_at_ms - start_ms;
-        else if (move != NULL ||
-                 (instance->current.worker == NULL && text_is(text_of(instance->last_worker), lost->id)))
+        else if (move != NULL || (host->current.worker == NULL && text_is(text_of(host->last_worker), lost->id)))
             waiting[waiting_count++] = instance;
     }
     qsort(after_ms, moved, sizeof *after_ms, compare_ms);

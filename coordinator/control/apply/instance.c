@@ -10,6 +10,19 @@
 #define BACKOFF_MS_MIN 1000u
 #define BACKOFF_MS_MAX 30000u
 
+void instance_touch_feed(struct change *change, const struct instance *instance)
+{
+    if (instance->sharing.feed_id != NULL) (void)map_put_cstr(&change->feeds, instance->sharing.feed_id, change);
+}
+
+void instance_drop_prepared(struct change *change, struct instance *instance)
+{
+    struct worker *worker = control_worker(change->c, instance->sharing.prepared_worker);
+    if (worker != NULL) worker_mark_desired_changed(change, worker);
+    mem_free_at(&instance->sharing.prepared_worker);
+    instance->sharing.prepared_epoch = 0;
+}
+
 struct instance *instance_new(struct change *change, struct group *group, uint32_t pipeline, uint32_t replica,
                               const char *pipeline_id)
 {
@@ -39,6 +52,7 @@ struct instance *instance_new(struct change *change, struct group *group, uint32
 void instance_remove(struct change *change, struct instance *instance, const char *why)
 {
     quarantine_reset(change, instance);
+    instance_drop_prepared(change, instance);
     holders_notify_primary(change, instance);
     migration_end(change, instance, why);
     instance_set_target(change, instance, NULL, 0);
@@ -54,6 +68,7 @@ void instance_set_status(struct change *change, struct instance *instance, enum 
                          const char *error)
 {
     mem_replace(&instance->error, error);
+    instance_touch_feed(change, instance);
     if (status == INSTANCE_RUNNING || status == INSTANCE_FAILED || status == INSTANCE_QUARANTINED)
         waiting_end(&instance->current.waiting);
     if (status == INSTANCE_QUARANTINED || status == INSTANCE_STOPPED) quarantine_clear(&instance->quarantine);
@@ -93,7 +108,14 @@ void instance_place(struct change *change, struct instance *instance, struct wor
 {
     struct worker *old = instance->current.worker;
     if (worker != NULL) worker_mark_desired_changed(change, worker);
+    instance_touch_feed(change, instance);
     if (old == worker) return;
+    if (instance_is_member(instance)) {
+        if (old != NULL) worker_mark_desired_changed(change, old);
+        instance->current.worker = worker;
+        instance_clear_source_program(instance);
+        return;
+    }
     standby_end(change, instance, NULL, false);
     if (old != NULL) {
         list_remove(&instance->current.node);
@@ -119,6 +141,7 @@ void instance_set_target(struct change *change, struct instance *instance, struc
         if (instance->standby.is_in_sync && instance->copies.standby.worker != NULL)
             holders_release_spares(change, instance, instance->target.epoch + 1);
     }
+    instance_touch_feed(change, instance);
     instance->target_was_standby = false;
     instance->target_sync = TARGET_SYNC_NONE;
     instance->target.epoch = epoch;

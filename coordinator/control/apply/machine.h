@@ -9,6 +9,7 @@ struct change { /* Context for applying one command. */
     struct control *c;
     uint64_t index;
     const struct command *cmd;
+    struct map feeds; /* The ids of the carriers that members_settle must look at. */
 };
 
 /* ---- history.c ---- */
@@ -31,6 +32,8 @@ void migration_end(struct change *change, struct instance *instance, const char 
 void migration_prune(struct control *c, uint64_t finished_before_ms);
 
 /* ---- instance.c ---- */
+void instance_touch_feed(struct change *change, const struct instance *instance); /* Does nothing for a solo. */
+void instance_drop_prepared(struct change *change, struct instance *instance); /* See sharing.prepared_worker. */
 void instance_clear_source_program(struct instance *instance);
 void worker_mark_desired_changed(struct change *change, struct worker *worker);
 void group_mark_desired_changed(struct change *change, const struct group *group); /* Applies to all its workers. */
@@ -259,6 +262,7 @@ void rollout_pin_changed(struct group *group, const struct spec *spec, const str
 void rollout_take_base(struct group *group);
 /* Starts a rollout. The instances must be in the order of the new spec. */
 void rollout_begin(struct change *change, struct group *group);
+void rollout_continue(struct change *change, struct group *group); /* Starts the next step, if it is due. */
 /* Rolls out a connector change. `old` holds the previous settings. */
 void rollout_connector(struct change *change, struct group *group, const struct connector_spec *old);
 /* Retries a connector change that was rolled back. Called when the stored settings are submitted again. */
@@ -267,6 +271,22 @@ void rollout_running(struct change *change, struct instance *instance);
 /* Rolls the group back if the instance failed during its rollout step. Returns true after a rollback, which may have
  * freed the instance. */
 bool rollout_failed(struct change *change, struct instance *instance, const char *error);
+
+/* ---- carriers.c ---- */
+/* Adds a new instance to the feed that its spec names. Creates the carrier if there is none. */
+void carriers_add_member(struct change *change, struct instance *member);
+/* Turns a solo into a carrier, which keeps its id, session, copies and standby. A new member takes its place in the
+ * group. `next` is the pipeline in the spec that is about to become active. */
+void carriers_demote(struct change *change, struct instance *solo, const struct spec_pipeline *next);
+void carriers_touch(struct change *change, const struct group *group); /* Call when the desired programs change. */
+/* Gives each touched carrier the program that its members need. */
+void carriers_update(struct change *change, const struct group *group);
+bool carriers_are_rolling(const struct group *group); /* True during the rollout step of a carrier. */
+void carriers_remove_unused(struct change *change, struct group *group); /* Removes touched carriers without members. */
+
+/* ---- members.c ---- */
+/* Updates the touched feeds. Call it at the end of a command, and before a worker is freed. It can free instances. */
+void members_settle(struct change *change);
 
 /* ---- reshard.c ---- */
 void reshard_add(struct instance *instance); /* Call for a new instance, once the removed ones are in its group. */

@@ -28,12 +28,14 @@ static void unplace(struct change *change, struct instance *instance)
 {
     bool stays = instance->status == INSTANCE_STOPPED || instance->status == INSTANCE_QUARANTINED;
     rollout_postpone(change, instance);
+    instance_drop_prepared(change, instance);
     instance_unplace(change, instance, stays ? instance->status : INSTANCE_DEPLOYING,
                      "the cluster was restored from a backup");
     /* The pipeline may have moved since the backup, so none of its copies is known to be in sync. */
     for (uint32_t i = 0; i < instance->copies.holders.count; i++)
         holders_demote(change, instance, instance->copies.holders.items[i].worker);
-    if (copies_are_needed(instance)) restored_await_copies(change, instance, change->c->cluster_id);
+    if (copies_are_needed(instance) && !instance_is_member(instance))
+        restored_await_copies(change, instance, change->c->cluster_id);
     /* The time also exceeds the epochs that were issued after an earlier restore of the same backup. */
     uint64_t now_ms = change->cmd->at_ms;
     bool is_clock_usable = now_ms > instance->last_epoch && now_ms > 2ull * EPOCHS_SKIPPED;
@@ -48,6 +50,7 @@ void control_move_to_new_cluster(struct control *c, const char *cluster_id, uint
     const struct command now = {.at_ms = now_ms};
     struct change change = {.c = c, .index = c->applied_index + 1, .cmd = &now};
     MAP_EACH (entry, &c->instances) unplace(&change, entry->value);
+    map_free(&change.feeds);
     clear_workers(c);
     clear_members(c);
     mem_replace(&c->cluster_id, cluster_id);

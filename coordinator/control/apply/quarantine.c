@@ -2,6 +2,8 @@
  * before it exits. The second such report quarantines the instance. It stays placed with a paused engine, so its inputs
  * go to the input backlog. If it crashes even then, it is stopped.
  *
+ * A member of a shared feed is quarantined by its first report.
+ *
  * An out-of-memory crash does not reveal the cause, so all instances on the worker become suspects. Placement spreads
  * them over different workers until one stands out. That instance is stopped, because a pause would not free its
  * memory.
@@ -128,14 +130,16 @@ void quarantine_record_crash(struct change *change, const struct command_report 
     struct instance *instance = control_instance(change->c, report->pipeline_id);
     if (instance == NULL || !instance_crash_is_new(instance, report->epoch)) return;
     bool is_paused = instance->quarantine.reason != NULL;
-    if (!is_paused && instance->crashed_epoch == 0) {
+    /* A second crash of a member would stop the other copy of all its neighbours. */
+    if (!is_paused && instance->crashed_epoch == 0 && !instance_is_member(instance)) {
         instance->crashed_epoch = report->epoch;
         return;
     }
     OWNED(text_builder) why = {0};
     text_append_format(&why, "this pipeline %s (%s: %s); update it, or release it from quarantine",
-                       is_paused ? "crashed a worker in quarantine and no longer reads its inputs"
-                                 : "crashed a worker twice",
+                       is_paused                      ? "crashed a worker in quarantine and no longer reads its inputs"
+                       : instance_is_member(instance) ? "crashed a worker"
+                                                      : "crashed a worker twice",
                        report->worker_id, report->error == NULL ? "unknown cause" : report->error);
     isolate(change, instance, report->epoch, text_builder_cstr(&why));
 }

@@ -140,12 +140,35 @@ static bool has_affinity_for(const struct instance *instance, const struct worke
     return affinity != NULL && strcmp(affinity, preferred->id) == 0;
 }
 
+/* A member gets its new epoch in place, or from members.c once its carrier has a worker. The change may have fixed the
+ * reason for the carrier's quarantine. */
+static void reassign_member(struct change *change, struct instance *member)
+{
+    struct instance *carrier = member->sharing.carrier;
+    if (instance_is_quarantined(carrier)) {
+        quarantine_reset(change, carrier);
+        quarantine_clear(&carrier->quarantine);
+        if (carrier->status == INSTANCE_QUARANTINED) instance_set_status(change, carrier, INSTANCE_DEPLOYING, NULL);
+        history_add_instance(change, HISTORY_PLACEMENT_RELEASED, carrier, "");
+        instance_notify_workers(change, carrier);
+    }
+    instance_drop_prepared(change, member);
+    if (member->current.worker != NULL)
+        instance_assign(change, member, member->current.worker, MOVE_DEPLOY, NULL);
+    else
+        instance_set_status(change, member, INSTANCE_DEPLOYING, NULL);
+}
+
 void instance_reassign(struct change *change, struct instance *instance, struct worker *preferred)
 {
     quarantine_reset(change, instance);
     mem_replace(&instance->logged_error, NULL);
     instance->failures = 0;
     instance->retry_at_ms = 0;
+    if (instance_is_member(instance)) {
+        reassign_member(change, instance);
+        return;
+    }
     const struct label_list *selector = &instance_spec(instance)->worker_selector;
     struct worker *worker = instance->current.worker;
     bool may_stay =

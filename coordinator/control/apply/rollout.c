@@ -17,6 +17,7 @@
 #include "coordinator/control/state/instance_index.h"
 #include "coordinator/control/apply/machine.h"
 #include "coordinator/control/state/snapshot_fields.h"
+#include "coordinator/control/state/sharing.h"
 
 #define NOT_IN_SPEC UINT32_MAX /* Value of instance.pipeline for an instance that is not in the active spec. */
 
@@ -191,9 +192,11 @@ static void start_leaving(struct change *change, struct instance *instance)
     instance_reassign(change, instance, NULL);
 }
 
-static void step(struct change *change, struct group *group)
+void rollout_continue(struct change *change, struct group *group)
 {
     struct instance *next = NULL;
+    carriers_update(change, group);
+    if (carriers_are_rolling(group)) return;
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
         if (instance->roll == ROLL_STARTED) return;
@@ -219,7 +222,8 @@ void rollout_begin(struct change *change, struct group *group)
         group->rollout.total += roll == ROLL_WAITING || roll == ROLL_STARTED;
     }
     rescale_plan(change, group);
-    step(change, group);
+    carriers_touch(change, group);
+    rollout_continue(change, group);
 }
 
 /* Advances the rollout when an instance reports that it is running. */
@@ -227,14 +231,17 @@ void rollout_running(struct change *change, struct instance *instance)
 {
     struct group *group = instance->group;
     if (update_is_postponed(instance)) return; /* rollout_resume starts the postponed update. */
-    if (instance->roll == ROLL_STARTED) {
+    if (instance_is_carrier(instance)) {
+        instance->roll = ROLL_NONE;
+        instance_touch_feed(change, instance); /* The next step may update this carrier again, so it must wait. */
+    } else if (instance->roll == ROLL_STARTED) {
         instance->roll = instance->is_unsubscribed ? ROLL_DRAINING : ROLL_NONE;
         group->rollout.done += !instance->is_unsubscribed;
-        step(change, group);
+        rollout_continue(change, group);
     } else if (group->rollout.state != ROLLOUT_ROLLING) {
         drain_removed_replicas(change, group);
     } else if (rescale_is_pending(instance)) {
-        step(change, group);
+        rollout_continue(change, group);
     }
 }
 
@@ -332,7 +339,7 @@ static bool is_rejected_by_all_users(const struct control *c, const char *connec
     bool has_users = false;
     MAP_EACH (entry, &c->instances) {
         const struct instance *instance = entry->value;
-        if (!instance_uses(instance, connector)) continue;
+        if (!instance_uses(instance, connector) || instance_is_carrier(instance)) continue;
         if (!instance_has_old_connector(instance, connector) || instance->group->rollout.state == ROLLOUT_ROLLING)
             return false;
         has_users = true;
@@ -512,6 +519,15 @@ static void add_rollback_event(const struct rollback *rollback)
     text_builder_free(&detail);
 }
 
+/* Returns the pipeline that a failed step is attributed to. For a carrier, this is a member that needed the step. */
+static const char *failed_name(const struct instance *failed)
+{
+    const struct instance *first = sharing_next_pipeline(failed, &(uint32_t){0}), *other;
+    for (uint32_t at = 0; (other = sharing_next_pipeline(failed, &at)) != NULL;)
+        if (other->roll != ROLL_NONE) return other->name;
+    return first != NULL ? first->name : failed->name;
+}
+
 bool rollout_failed(struct change *change, struct instance *instance, const char *error)
 {
     struct group *group = instance->group;
@@ -528,7 +544,7 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
     rollback.connectors = has_spec ? rollback.base->connectors : group->connectors;
     group->base = NULL;
     group->rollout.state = ROLLOUT_ROLLED_BACK;
-    mem_replace(&group->rollout.failed_pipeline, instance->name);
+    mem_replace(&group->rollout.failed_pipeline, failed_name(instance));
     mem_replace(&group->rollout.error, error);
     group->updated_at_ms = change->cmd->at_ms;
     index_pipelines(&rollback.at, rollback.spec);
@@ -536,6 +552,8 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
     qsort(group->instances.items, group->instances.count, sizeof(struct instance *), compare_spec_order);
     restore_spec(&rollback);
     revert_instances(&rollback);
+    for (uint32_t i = 0; i < group->carriers.count; i++) group->carriers.items[i]->roll = ROLL_NONE;
+    carriers_touch(change, group);
     shard_history_update(change, group);
     drain_removed_replicas(change, group);
     add_rollback_event(&rollback);

@@ -35,6 +35,7 @@ void standby_place(struct change *change, struct instance *instance, struct work
     instance->standby.worker = worker;
     list_append(&worker->standbys, &instance->standby.node);
     worker->standbys_count++;
+    instance_touch_feed(change, instance);
     instance_notify_workers(change, instance);
     standby_update_wanted(change->c, instance);
 }
@@ -56,6 +57,7 @@ void standby_release(struct change *change, struct instance *instance)
 {
     struct standby *standby = &instance->standby;
     instance_notify_workers(change, instance);
+    instance_touch_feed(change, instance);
     list_remove(&standby->node);
     standby->worker->standbys_count--;
     standby->worker = NULL;
@@ -206,6 +208,7 @@ void standby_renew(struct change *change, struct instance *instance)
 {
     instance->standby.epoch = ++instance->last_epoch;
     instance->standby.seq = 0;
+    instance_touch_feed(change, instance);
     instance_notify_workers(change, instance);
 }
 

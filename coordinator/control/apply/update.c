@@ -77,7 +77,8 @@ bool update_is_postponed(const struct instance *instance)
 
 void rollout_postpone(struct change *change, struct instance *instance)
 {
-    if (instance_previous_program(instance) == NULL) return;
+    /* A member starts with its desired program. If that fails, the feed keeps its inputs until the rollback. */
+    if (instance_previous_program(instance) == NULL || instance_is_member(instance)) return;
     update_add_previous(change->c, instance);
     if (instance->current.program == NULL) standby_end(change, instance, NULL, false);
     update_pin_current_program(change, instance);

@@ -95,6 +95,7 @@ void placement_free(struct placement *p)
     free(p->candidates);
     free(p->pairs.items);
     map_free(&p->reached);
+    map_free(&p->feeds);
     *p = (struct placement){0};
 }
 
@@ -369,8 +370,9 @@ static void reserve(struct placement *p, struct placement_candidate *candidate, 
 const struct worker *placement_stay(const struct placement *p, const struct spec_pipeline *pipeline,
                                     const struct instance *existing)
 {
-    if (existing == NULL) return NULL;
     const struct control *c = p->control;
+    if (pipeline->reads.feed_id != NULL) existing = control_instance(c, pipeline->reads.feed_id);
+    if (existing == NULL) return NULL;
     const char *before = instance_spec(existing)->worker_affinity, *now = pipeline->worker_affinity;
     bool is_new = now != NULL && (before == NULL || strcmp(before, now) != 0);
     const struct placement_candidate *named = is_new ? placement_find(p, control_worker(c, now)) : NULL;
@@ -379,7 +381,7 @@ const struct worker *placement_stay(const struct placement *p, const struct spec
     return should_move ? NULL : existing->current.worker;
 }
 
-int placement_choose(struct placement *p, const struct placement_request *request)
+static int choose_and_reserve(struct placement *p, const struct placement_request *request)
 {
     struct placement_candidate *chosen = placement_find(p, request->stay);
     if (chosen != NULL && may_stay(chosen, request)) {
@@ -399,4 +401,17 @@ int placement_choose(struct placement *p, const struct placement_request *reques
         p->is_exhausted = true; /* Skip the scan for the remaining instances in this plan. */
     for (uint32_t i = 0; is_replicated && i < p->count; i++) p->candidates[i].siblings = 0;
     return chosen == NULL ? -1 : (int)(chosen - p->candidates);
+}
+
+int placement_choose(struct placement *p, const struct placement_request *request)
+{
+    const char *feed_id = request->pipeline->reads.feed_id;
+    const struct placement_candidate *shared = feed_id == NULL ? NULL : map_get_cstr(&p->feeds, feed_id);
+    if (shared != NULL) {
+        if (request->reason != NULL) text_append_cstr(request->reason, "shares a subscription with other pipelines");
+        return (int)(shared - p->candidates);
+    }
+    int chosen = choose_and_reserve(p, request);
+    if (feed_id != NULL && chosen >= 0) (void)map_put_cstr(&p->feeds, feed_id, &p->candidates[chosen]);
+    return chosen;
 }

@@ -66,6 +66,7 @@ struct placement {
     uint64_t wall_ms;
     /* How long a connection failure counts against a worker. Defaults to PLACEMENT_UNREACHABLE_MS. */
     uint64_t unreachable_ms;
+    struct map feeds; /* Maps the id of a shared feed to the candidate that was chosen for its first member. */
     struct map reached; /* Caches, per connector name, whether any running pipeline uses it. */
     struct {
         struct placement_pair *items;

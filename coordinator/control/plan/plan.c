@@ -273,6 +273,14 @@ static bool plan_rollout(struct planner *p, const struct instance *instance)
     return true;
 }
 
+/* A member never moves its feed. After a failure it is retried on the carrier's worker. */
+static void plan_member(struct planner *p, const struct instance *member)
+{
+    const struct worker *worker = instance_next(member->sharing.carrier)->worker;
+    if (member->status != INSTANCE_FAILED || worker == NULL || !may_retry(p, member)) return;
+    if (planner_can_add_move(p, planner_moves(p))) planner_move_to(p, planner_moves(p), member, worker, MOVE_RETRY);
+}
+
 static void plan_attention(struct planner *p)
 {
     LIST_EACH (node, &p->in->control->attention) {
@@ -282,7 +290,9 @@ static void plan_attention(struct planner *p)
             (placement_is_excluded(&p->placement, worker) || placement_is_excluded(&p->placement, target)))
             continue;
         if (plan_rollout(p, instance) || plan_state_wait(p, instance) || plan_decline(p, instance)) continue;
-        if (instance->status == INSTANCE_FAILED)
+        if (instance_is_member(instance))
+            plan_member(p, instance);
+        else if (instance->status == INSTANCE_FAILED)
             plan_failed(p, instance);
         else
             plan_waiting(p, instance);

@@ -56,7 +56,8 @@ void control_plan(const struct plan_input *in, struct command_list *out);
 struct command *plan_group_put(const struct plan_input *in, const struct spec *spec, const struct plan_use *uses,
                                const char *diagnostics, const struct group *group, enum version_action action,
                                uint32_t *unplaced);
-/* Builds an ASSIGNED command for a manual migration. The migration id is moves.items[0].migration_id. Errors:
+/* Builds an ASSIGNED command for a manual migration. The migration id is moves.items[0].migration_id. A member
+ * of a shared feed moves together with the others. Errors:
  * - ERR_EXISTS: the instance is already on the target.
  * - ERR_BUSY: another move is in progress.
  * - ERR_NOT_FOUND: the instance has no worker.

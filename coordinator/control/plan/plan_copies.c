@@ -1,10 +1,12 @@
 /* Decides how long an instance without a reachable in-sync copy waits for the workers that may have one. */
 #include "coordinator/control/plan/planner.h"
+#include "coordinator/control/state/sharing.h"
 
 #define DISKLESS_WAIT_MS 15000u /* Without a disk, only a worker that is disconnected but alive can have a copy. */
 #define LISTING_MS 10000u /* Time allowed for a connected worker to list its copies. */
 #define INCOMPATIBLE_MS 60000u /* Covers the retries of a rejected worker, and its restart with the new version. */
 
+/* A shared feed waits as long as the most patient of its members. */
 static uint64_t wait_limit_ms(const struct planner *p, const struct instance *instance, const struct copies_wait *wait)
 {
     const struct spec *spec = instance->group->spec;
@@ -13,12 +15,14 @@ static uint64_t wait_limit_ms(const struct planner *p, const struct instance *in
     /* The default limit is for workers that may never return. This worker is connected, and its copy exists. */
     if (wait->is_unreadable_in_sync) limit_ms = UINT64_MAX;
     /* The active version applies at once, because a waiting instance cannot be updated. */
-    for (uint32_t i = 0; i < spec->pipelines.count; i++) {
-        const struct spec_pipeline *pipeline = &spec->pipelines.items[i];
-        if (pipeline->has_state_wait && strcmp(pipeline->name, instance_spec(instance)->name) == 0)
-            return pipeline->state_wait_ms;
+    uint64_t longest_ms = 0;
+    const struct instance *user;
+    for (uint32_t at = 0; (user = sharing_next_pipeline(instance, &at)) != NULL;) {
+        const struct spec_pipeline *pipeline = spec_pipeline_find(spec, text_of(instance_spec(user)->name));
+        uint64_t own_ms = pipeline != NULL && pipeline->has_state_wait ? pipeline->state_wait_ms : limit_ms;
+        if (own_ms > longest_ms) longest_ms = own_ms;
     }
-    return limit_ms;
+    return longest_ms;
 }
 
 static bool has_lasted(const struct planner *p, uint64_t since_ms, uint64_t span_ms)

@@ -7,10 +7,11 @@
 
 /* ---- Deploy and update ---- */
 
-static char *normal_form(struct command *cmd, const struct spec *spec)
+static char *serialize(struct command *cmd, const struct spec *spec,
+                       void (*write)(struct text_builder *out, const struct spec *spec))
 {
     struct text_builder text = {0};
-    spec_write(&text, spec);
+    write(&text, spec);
     char *copy = command_text(cmd, text_builder_view(&text));
     text_builder_free(&text);
     return copy;
@@ -87,7 +88,8 @@ struct command *plan_group_put(const struct plan_input *in, const struct spec *s
     cmd->group_put.version = group == NULL ? 1 : group->last_version + 1;
     cmd->group_put.action = action;
     cmd->group_put.groups_max = LIMIT_GROUPS_MAX;
-    cmd->group_put.spec = normal_form(cmd, spec);
+    cmd->group_put.spec = serialize(cmd, spec, spec_write);
+    cmd->group_put.reads = serialize(cmd, spec, spec_write_reads);
     cmd->group_put.diagnostics = command_text(cmd, text_of(diagnostics));
     add_uses(cmd, spec, uses);
     placement_init(&p.placement, in->control, in->wall_ms);
@@ -124,6 +126,7 @@ int plan_migrate(const struct plan_input *in, const struct instance *instance, c
                  enum placement_obstacle *obstacle, struct command **out)
 {
     *obstacle = PLACEMENT_FREE;
+    instance = instance_host(instance);
     if (instance->target.worker != NULL && !instance_is_update_preparing(instance)) return ERR_BUSY;
     if (instance->current.worker == NULL) return ERR_NOT_FOUND;
     if (instance->current.worker == target) return ERR_EXISTS;

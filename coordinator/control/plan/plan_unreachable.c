@@ -66,7 +66,8 @@ static struct planner_reach *get_reachability(struct planner *p, const struct in
     } else {
         const struct group *group = instance->group;
         *own = reach;
-        for (uint32_t i = 0; i < group->instances.count; i++)
+        if (instance_is_carrier(instance)) add_observation(p, reach, instance, connector);
+        for (uint32_t i = 0; !instance_is_carrier(instance) && i < group->instances.count; i++)
             if (group->instances.items[i]->pipeline == instance->pipeline)
                 add_observation(p, reach, group->instances.items[i], connector);
     }

@@ -29,9 +29,18 @@ static uint32_t count_lagging(const struct control *c)
     uint32_t count = 0;
     MAP_EACH (entry, &c->instances) {
         struct instance_health health;
+        if (instance_is_carrier(entry->value)) continue;
         health_of_instance(c, entry->value, 0, &health);
         count += health.conditions[CONDITION_CONSUMER_LAG].is_present;
     }
+    return count;
+}
+
+/* A shared feed counts once, because it cannot be spread over several workers. */
+static uint32_t count_placed(const struct control *c)
+{
+    uint32_t count = 0;
+    MAP_EACH (entry, &c->instances) count += !instance_is_member(entry->value);
     return count;
 }
 
@@ -40,7 +49,7 @@ void scaling_advise(const struct control *c, struct scaling_advice *out)
     const struct scaling_policy *policy = &c->scaling;
     struct control_counts counts;
     control_count(c, &counts);
-    uint32_t ready = counts.workers[WORKER_READY], pipelines = (uint32_t)c->instances.count;
+    uint32_t ready = counts.workers[WORKER_READY], pipelines = count_placed(c);
     *out = (struct scaling_advice){.current_workers = ready,
                                    .pipelines = pipelines,
                                    .lagging = count_lagging(c),

@@ -63,6 +63,7 @@ const char *health_placement_reason(const struct instance *instance)
         instance->status == INSTANCE_DEPLOYING && instance->current.worker == NULL && instance->target.worker == NULL;
     if (error != NULL || !is_unplaced) return error;
     if (instance->roll == ROLL_WAITING) return "waiting for its turn in the rolling update";
+    if (instance_is_member(instance)) return health_placement_reason(instance->sharing.carrier);
     if (instance->oom_count >= QUARANTINE_OOM_COUNT)
         return "workers ran out of memory while running this pipeline, so it is waiting for a worker with no other "
                "suspect pipeline";
@@ -81,6 +82,8 @@ static enum condition_type placement_condition(const struct instance *instance, 
     if (instance->status == INSTANCE_WAITING_FOR_STATE) return CONDITION_WAITING_FOR_STATE;
     if (instance->status == INSTANCE_FAILED) return CONDITION_NOT_RUNNING;
     if (instance->status == INSTANCE_STOPPED) return CONDITION_TYPES;
+    /* The carrier has the condition that explains why a member has no worker. */
+    if (instance_is_member(instance) && instance->current.worker == NULL) return CONDITION_STARTING;
     if (instance_is_running(instance)) return has_reason ? CONDITION_UPDATE_BLOCKED : CONDITION_TYPES;
     if (instance_next(instance)->worker == NULL)
         return instance->roll == ROLL_WAITING && !instance->has_run ? CONDITION_STARTING : CONDITION_UNPLACED;
@@ -144,6 +147,21 @@ static void excuse_rare_type(struct instance_health *health, const struct instan
     all[CONDITION_INPUTS_UNUSABLE].is_present &= all[CONDITION_INPUTS_REJECTED].is_present;
 }
 
+/* Adds the conditions of a member's feed. The member's own description of a condition takes precedence. */
+static void add_feed(struct instance_health *health, const struct control *c, const struct instance *carrier,
+                     uint64_t wall_ms)
+{
+    struct instance_health feed;
+    health_of_instance(c, carrier, wall_ms, &feed);
+    for (enum condition_type type = 0; type < CONDITION_TYPES; type++) {
+        if (!feed.conditions[type].is_present) continue;
+        if (health->conditions[type].is_present)
+            health->conditions[type].count += feed.conditions[type].count;
+        else
+            health->conditions[type] = feed.conditions[type];
+    }
+}
+
 void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,
                         struct instance_health *out)
 {
@@ -164,10 +182,15 @@ void health_of_instance(const struct control *c, const struct instance *instance
         placement != CONDITION_CONNECTOR_DOWN && !out->conditions[CONDITION_BUFFER_FULL].is_present;
     if (placement == CONDITION_TYPES && instance_awaits_predecessors(instance, epoch))
         add(out, wall_ms < instance->since_ms + START_GRACE_MS ? CONDITION_STARTING : CONDITION_STALLED,
-            instance->since_ms, "waiting for the replaced shards to deliver their outputs and stop");
+            instance->since_ms,
+            instance->shard != NULL ? "waiting for the replaced shards to deliver their outputs and stop"
+                                    : "waiting for the replaced instances to deliver their outputs and stop");
     if (instance->quarantine.reason != NULL)
         add(out, CONDITION_QUARANTINED, instance->quarantine.since_ms, instance->quarantine.reason);
-    add_standby(out, c, instance, wall_ms);
+    if (instance_is_member(instance))
+        add_feed(out, c, instance->sharing.carrier, wall_ms);
+    else
+        add_standby(out, c, instance, wall_ms);
     add_outdated_connector(out, c, instance);
     for (enum condition_type type = 0; type < CONDITION_TYPES; type++)
         if (out->conditions[type].is_present && condition_defs[type].severity > out->worst)

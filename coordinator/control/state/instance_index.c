@@ -11,9 +11,13 @@ const char *instance_shard_name(const struct spec_pipeline *pipeline, uint32_t p
     return text_builder_cstr(scratch);
 }
 
-static struct text make_key(struct text_builder *key, const char *pipeline, uint32_t replica, const char *shard)
+static struct text make_key(struct text_builder *key, const char *pipeline, uint32_t replica, const char *shard,
+                            const char *feed_id)
 {
-    if (shard != NULL)
+    text_builder_clear(key);
+    if (feed_id != NULL)
+        text_append_format(key, "%s@%s", pipeline, feed_id);
+    else if (shard != NULL)
         text_append_format(key, "%s %s", pipeline, shard);
     else
         text_append_format(key, "%s#%u", pipeline, replica);
@@ -25,25 +29,30 @@ void instance_index_build(struct map *index, const struct group *group)
     for (uint32_t i = 0; group != NULL && i < group->instances.count; i++) {
         OWNED(text_builder) key = {0};
         struct instance *instance = group->instances.items[i];
-        map_put(index, make_key(&key, instance_spec(instance)->name, instance->replica, instance->shard), instance);
+        map_put(index,
+                make_key(&key, instance_spec(instance)->name, instance->replica, instance->shard,
+                         instance->sharing.feed_id),
+                instance);
     }
 }
 
 struct instance *instance_index_find(const struct map *index, const struct spec_pipeline *pipeline, uint32_t position)
 {
     OWNED(text_builder) key = {0}, name = {0};
-    struct instance *replica = map_get(index, make_key(&key, pipeline->name, position, NULL));
+    struct instance *replica = map_get(index, make_key(&key, pipeline->name, position, NULL, pipeline->reads.feed_id));
+    if (replica == NULL) replica = map_get(index, make_key(&key, pipeline->name, position, NULL, NULL));
     if (replica != NULL && instance_position(replica, pipeline) == position) return replica;
     const char *shard = instance_shard_name(pipeline, position, &name);
-    text_builder_clear(&key);
-    return shard == NULL ? NULL : map_get(index, make_key(&key, pipeline->name, position, shard));
+    return shard == NULL ? NULL : map_get(index, make_key(&key, pipeline->name, position, shard, NULL));
 }
 
 struct instance *instance_index_take(struct map *index, const struct spec_pipeline *pipeline, uint32_t position)
 {
     OWNED(text_builder) key = {0};
     const struct instance *found = instance_index_find(index, pipeline, position);
-    return found == NULL ? NULL : map_remove(index, make_key(&key, pipeline->name, found->replica, found->shard));
+    return found == NULL ? NULL
+                         : map_remove(index, make_key(&key, pipeline->name, found->replica, found->shard,
+                                                      found->sharing.feed_id));
 }
 
 uint32_t instance_index_number(const struct map *index, const struct spec_pipeline *pipeline, uint32_t position)
@@ -70,6 +79,10 @@ uint32_t instance_index_number(const struct map *index, const struct spec_pipeli
 uint32_t instance_position(const struct instance *instance, const struct spec_pipeline *pipeline)
 {
     OWNED(text_builder) name = {0};
+    struct text feed_id = text_of(pipeline->reads.feed_id);
+    /* A solo whose id names the feed is about to become its carrier and its first member. */
+    if (!text_equal(feed_id, text_of(instance->sharing.feed_id)) && !text_is(feed_id, instance->pipeline_id))
+        return POSITION_NONE;
     if (pipeline->shards.count == 0) {
         if (instance->replica >= pipeline->replicas) return POSITION_NONE;
         const char *shard =

@@ -1,5 +1,6 @@
 /* Matches the instances that a spec describes to those of a group. A replica is identified by its number and a shard by
- * its name, so a shard keeps its instance when others are added, removed or reordered.
+ * its name, so a shard keeps its instance when others are added, removed or reordered. An instance also belongs to one
+ * shared feed or to none, so a pipeline that changes its feed gets a new instance.
  *
  * A position counts the replicas or shards of one pipeline in spec order. */
 #pragma once

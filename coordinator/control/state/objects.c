@@ -25,6 +25,7 @@ void instance_delete(struct instance *instance)
     free(instance->name);
     program_copy_free(instance->program);
     program_copy_free(instance->current.program);
+    program_copy_free(instance->sharing.program);
     free(instance);
 }
 
@@ -73,6 +74,7 @@ void group_free(struct group *group)
     spec_free(group->spec);
     rollout_base_free(group->base);
     free(group->instances.items);
+    free(group->carriers.items);
     fields_free(group_fields(), group);
     free(group);
 }
@@ -111,6 +113,7 @@ void standby_update_wanted(struct control *c, struct instance *instance)
 {
     struct standby *standby = &instance->standby;
     list_remove(&standby->wanted);
+    if (instance_is_member(instance)) return;
     if (!instance_is_stateful(instance) || !instance_is_processing(instance) || standby->is_in_sync) return;
     list_insert_before(standby->worker != NULL ? c->standbys_wanted.next : &c->standbys_wanted, &standby->wanted);
 }

@@ -223,7 +223,8 @@ struct instance *instance_next_predecessor(const struct instance *successor, uin
     while (*at < group->instances.count) {
         struct instance *old = group->instances.items[(*at)++];
         if (old->pipeline == UINT32_MAX && !instance_awaits_predecessors(old, UINT64_MAX) &&
-            (old->shard != NULL || successor->shard != NULL) &&
+            (old->shard != NULL || successor->shard != NULL || instance_is_member(old) ||
+             instance_is_member(successor)) &&
             strcmp(instance_spec(old)->name, instance_spec(successor)->name) == 0)
             return old;
     }

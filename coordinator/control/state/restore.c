@@ -114,6 +114,7 @@ static int read_connector_names(struct text_list *uses, uint32_t count, const st
 static int read_spec(struct spec **spec, struct text_list **connectors, const struct json *object)
 {
     int rc = spec_read_stored(spec, json_get(object, "spec"));
+    if (rc == 0) rc = spec_read_reads(*spec, json_get(object, "reads"));
     if (rc != 0) return rc;
     *connectors = mem_zalloc_array((*spec)->pipelines.count, sizeof **connectors);
     return read_connector_names(*connectors, (*spec)->pipelines.count, json_get(object, "connectors"));
@@ -137,9 +138,11 @@ static int read_group_body(struct group *group, const struct json *line, uint32_
     if (rc != 0) return rc;
     if (group->last_version == 0) group->last_version = group->version;
     uint32_t wanted = spec_instances(group->spec);
-    uint64_t count = json_u64_or(line, "instances", wanted);
-    if (count < wanted || count > *lines_left) return ERR_CORRUPT;
-    *lines_left -= (uint32_t)count;
+    uint64_t count = json_u64_or(line, "instances", wanted), carriers = json_u64_or(line, "carriers", 0);
+    if (count < wanted || count > *lines_left || carriers > *lines_left - count) return ERR_CORRUPT;
+    *lines_left -= (uint32_t)(count + carriers);
+    group->carriers.count = (uint32_t)carriers;
+    group->carriers.items = mem_zalloc_array(group->carriers.count, sizeof(struct instance *));
     group->instances.count = (uint32_t)count;
     group->instances.items = mem_zalloc_array(group->instances.count, sizeof(struct instance *));
     return group->name == NULL ? ERR_CORRUPT : 0;
@@ -164,14 +167,17 @@ static int link_instance(struct control *c, struct instance *instance, const str
 {
     struct group *group = map_get_cstr(&c->groups, json_text_or(line, "group", ""));
     uint64_t at = json_u64_or(line, "at", UINT64_MAX);
-    if (group == NULL || at >= group->instances.count || group->instances.items[at] != NULL) return ERR_CORRUPT;
+    bool is_carrier = instance_is_carrier(instance);
+    if (group == NULL || at >= (is_carrier ? group->carriers.count : group->instances.count)) return ERR_CORRUPT;
+    struct instance **slot = is_carrier ? &group->carriers.items[at] : &group->instances.items[at];
+    if (*slot != NULL || (is_carrier && instance->pipeline != UINT32_MAX)) return ERR_CORRUPT;
     bool is_in_spec = instance->pipeline < group->spec->pipelines.count;
     bool is_being_removed =
         instance->roll == ROLL_LEAVING || instance->roll == ROLL_DRAINING || instance->is_unsubscribed;
-    if (!is_in_spec && (!is_being_removed || instance->program == NULL)) return ERR_CORRUPT;
+    if (!is_in_spec && !is_carrier && (!is_being_removed || instance->program == NULL)) return ERR_CORRUPT;
     int rc = put_new(&c->instances, instance->pipeline_id, instance);
     if (rc != 0) return rc;
-    group->instances.items[at] = instance;
+    *slot = instance;
     group->status_counts[instance->status]++;
     c->suspects += instance->oom_count > 0;
     instance->group = group;
@@ -212,6 +218,7 @@ static int read_instance(struct control *c, const struct json *line)
     for (uint32_t i = 0; rc == 0 && i < crashed->count; i++) rc = check_program(&crashed->items[i]);
     if (rc == 0) rc = read_program(&instance->program, json_get(line, "program"));
     if (rc == 0) rc = read_program(&instance->current.program, json_get(line, "source_program"));
+    if (rc == 0) rc = read_program(&instance->sharing.program, json_get(line, "carrier_program"));
     if (rc == 0) rc = link_instance(c, instance, line);
     if (rc != 0) instance_delete(instance);
     return rc;
@@ -297,6 +304,19 @@ static int read_line(struct control *c, struct text source, uint32_t *lines_left
     return rc == 0 || rc == ERR_UNSUPPORTED || rc == ERR_OBSOLETE ? rc : ERR_CORRUPT;
 }
 
+/* A carrier's line can follow those of its members. */
+static int link_members(struct control *c)
+{
+    MAP_EACH (entry, &c->instances) {
+        struct instance *member = entry->value, *carrier = control_instance(c, member->sharing.feed_id);
+        if (member->sharing.feed_id == NULL || instance_is_carrier(member)) continue;
+        if (carrier == NULL || !instance_is_carrier(carrier) || carrier->group != member->group) return ERR_CORRUPT;
+        member->sharing.carrier = carrier;
+        standby_update_wanted(c, member);
+    }
+    return 0;
+}
+
 /* Checks that no instance is missing and that list memberships match the instances' fields. */
 static int check_references(const struct control *c)
 {
@@ -304,10 +324,13 @@ static int check_references(const struct control *c)
         const struct group *group = entry->value;
         for (uint32_t i = 0; i < group->instances.count; i++)
             if (group->instances.items[i] == NULL) return ERR_CORRUPT;
+        for (uint32_t i = 0; i < group->carriers.count; i++)
+            if (group->carriers.items[i] == NULL) return ERR_CORRUPT;
     }
     MAP_EACH (entry, &c->instances) {
         const struct instance *instance = entry->value;
-        if ((instance->current.worker != NULL) == list_is_empty(&instance->current.node)) return ERR_CORRUPT;
+        bool is_assigned = instance->current.worker != NULL && !instance_is_member(instance);
+        if (is_assigned == list_is_empty(&instance->current.node)) return ERR_CORRUPT;
         if ((instance->target.worker != NULL) == list_is_empty(&instance->target.node)) return ERR_CORRUPT;
         if ((instance->standby.worker != NULL) == list_is_empty(&instance->standby.node)) return ERR_CORRUPT;
         bool is_settled = !status_needs_attention(instance->status);
@@ -357,6 +380,7 @@ static int read_body(struct control *c, struct text body)
         if (!text_cut(rest, '\n', &line, &body)) return ERR_CORRUPT;
         rc = read_line(c, line, &lines_left);
     }
+    if (rc == 0) rc = link_members(c);
     return rc == 0 ? check_references(c) : rc;
 }
 

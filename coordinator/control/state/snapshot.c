@@ -40,12 +40,15 @@ static void write_plain(struct writer *writer, const char *type, const struct fi
     end(writer);
 }
 
-/* Writes the "spec" and "connectors" fields. */
+/* Writes the "spec", "reads" and "connectors" fields. */
 static void write_spec(struct json_writer *w, const struct spec *spec, const struct text_list *connectors)
 {
     struct text_builder text = {0};
     spec_write(&text, spec);
     json_field_raw(w, "spec", text_builder_view(&text));
+    text_builder_clear(&text);
+    spec_write_reads(&text, spec);
+    if (text.length > 0) json_field_raw(w, "reads", text_builder_view(&text));
     text_builder_free(&text);
     json_put_key(w, "connectors");
     json_begin_array(w);
@@ -62,6 +65,7 @@ static void write_group(struct writer *writer, const struct group *group)
     begin(writer, "group");
     fields_write(&writer->w, group_fields(), group);
     json_field_u64(&writer->w, "instances", group->instances.count);
+    if (group->carriers.count > 0) json_field_u64(&writer->w, "carriers", group->carriers.count);
     write_spec(&writer->w, group->spec, group->connectors);
     if (group->base != NULL) {
         json_put_key(&writer->w, "base");
@@ -78,7 +82,8 @@ static uint32_t index_in_group(const struct instance *instance)
     const struct group *group = instance->group;
     /* The pipeline index is a lower bound for the instance's position. */
     uint32_t at = instance->pipeline < group->instances.count ? instance->pipeline : 0;
-    while (group->instances.items[at] != instance) at++;
+    struct instance *const *items = instance_is_carrier(instance) ? group->carriers.items : group->instances.items;
+    while (items[at] != instance) at++;
     return at;
 }
 
@@ -97,6 +102,7 @@ static void write_instance(struct writer *writer, const struct instance *instanc
     fields_write(&writer->w, instance_fields(), instance);
     write_program(writer, "program", instance->program);
     write_program(writer, "source_program", instance->current.program);
+    write_program(writer, "carrier_program", instance->sharing.program);
     json_field_cstr(&writer->w, "group", instance->group->id);
     json_field_u64(&writer->w, "at", index_in_group(instance));
     if (instance->current.worker != NULL) json_field_cstr(&writer->w, "worker", instance->current.worker->id);

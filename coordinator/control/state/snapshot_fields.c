@@ -265,9 +265,15 @@ static const struct fields *condition_fields(void)
     }
 
 #define SHARD_FIELDS \
-    TEXT_FIELD(shard), NAMED_FIELD("sharded_ms", FIELD_U64, history.since_ms), \
+    U32_FIELD(pipeline), U32_FIELD(replica), TEXT_FIELD(shard), \
+        NAMED_FIELD("sharded_ms", FIELD_U64, history.since_ms), \
         NAMED_FIELD("removed_shards", FIELD_TEXT, history.readers), ENUM_FIELD(reshard_role, reshard), \
         U64_FIELD(first_epoch)
+
+#define SHARING_FIELDS \
+    TEXT_FIELD(sharing.feed_id), BOOL_FIELD(sharing.has_started), U64_FIELD(sharing.incarnation), \
+        TEXT_FIELD(sharing.prepared_worker), U64_FIELD(sharing.prepared_epoch), U64_FIELD(sharing.first_epoch), \
+        U64_FIELD(sharing.members_hash), TEXT_FIELD(sharing.first_member), BOOL_FIELD(sharing.publishes_exactly_once)
 
 #define QUARANTINE_FIELDS \
     NAMED_FIELD("quarantine_reason", FIELD_TEXT, quarantine.reason), \
@@ -288,9 +294,8 @@ const struct fields *instance_fields(void)
     typedef struct instance self;
     static const struct field list[] = {
         TEXT_FIELD(pipeline_id),
-        U32_FIELD(pipeline),
-        U32_FIELD(replica),
         SHARD_FIELDS,
+        SHARING_FIELDS,
         ENUM_FIELD(instance_status, status),
         {"epoch", FIELD_U64, offsetof(self, current.epoch), NULL, NULL},
         U64_FIELD(last_epoch),

@@ -209,9 +209,11 @@ static int read_feed(struct reader *r, const struct json *item, struct spec_pipe
     out->blocks_when_full = strcmp(on_full, "block") == 0;
     if (breaks_rule(r, !out->blocks_when_full && strcmp(on_full, "discard") != 0))
         return reject(r, ERR_INVALID, "on_full", "must be discard or block");
-    out->declines_feed = strcmp(json_text_or(item, "feed", ""), "none") == 0;
-    if (breaks_rule(r, !out->declines_feed && field_of(item, "feed") != NULL))
-        return reject(r, ERR_INVALID, "feed", "must be none; omit it to get a feed whenever the pipeline needs one");
+    const char *feed = json_text_or(item, "feed", "");
+    out->declines_feed = strcmp(feed, "none") == 0;
+    if (breaks_rule(r, field_of(item, "feed") != NULL && !text_is_name(text_of(feed), LIMIT_NAME_BYTES_MAX)))
+        return reject(r, ERR_INVALID, "feed", "must be none or a name; omit it to let perun choose the feed");
+    if (!out->declines_feed && feed[0] != '\0') out->feed_name = mem_strdup(feed);
     if (breaks_rule(r, out->declines_feed && (out->buffer != NULL || out->blocks_when_full)))
         return reject(r, ERR_INVALID, "feed", "is none, so the pipeline has no buffer; remove buffer and on_full");
     return 0;
@@ -499,12 +501,18 @@ bool spec_has_hash_shards(const struct spec_pipeline *pipeline)
     return pipeline->replicas > 1 && pipeline->partition_key != NULL;
 }
 
+bool spec_is_undivided(const struct spec_pipeline *pipeline)
+{
+    return pipeline->shards.count == 0 && pipeline->replicas == 1 && pipeline->partition_key == NULL;
+}
+
 bool spec_has_same_division(const struct spec_pipeline *a, const struct spec_pipeline *b)
 {
     uint32_t common = 0;
     for (uint32_t i = 0; i < a->shards.count; i++)
         for (uint32_t k = 0; k < b->shards.count; k++) common += strcmp(a->shards.items[i], b->shards.items[k]) == 0;
     return a->replicas == b->replicas && common == a->shards.count && common == b->shards.count &&
+           text_equal(text_of(a->reads.feed_id), text_of(b->reads.feed_id)) &&
            (a->replicas <= 1 || text_equal(text_of(a->partition_key), text_of(b->partition_key)));
 }
 
@@ -548,6 +556,8 @@ static void free_pipeline(struct spec_pipeline *pipeline)
     free(pipeline->state_disk);
     free(pipeline->state_budget);
     free(pipeline->buffer);
+    free(pipeline->feed_name);
+    spec_reads_free(&pipeline->reads);
 }
 
 static void free_route(struct spec_route *route)

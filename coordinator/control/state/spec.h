@@ -20,6 +20,17 @@ struct label_list { /* Sorted by key, without duplicates. */
     uint32_t count;
 };
 
+/* What a pipeline subscribes to. It is derived from the program at deployment, and is not part of the normal form. It
+ * is zeroed if the pipeline cannot share a feed, or was last deployed by release 0.2. */
+struct spec_reads {
+    char *feed_id; /* The id of the carrier (sharing.h), or NULL if the pipeline shares with no other. */
+    char *connector; /* The name of the MQTT connector. */
+    char *declaration; /* Its declaration in VPL, which may contain secrets. NULL for a cluster connector. */
+    uint32_t qos;
+    struct text_list filters;
+    bool has_exactly_once_sink; /* The pipeline publishes with QoS 2 on the connection of its source. */
+};
+
 struct spec_pipeline {
     char *name;
     char *source;
@@ -35,6 +46,8 @@ struct spec_pipeline {
     char *buffer; /* A size such as "4GiB", or NULL for the default. */
     bool blocks_when_full; /* `on_full` is "block". */
     bool declines_feed; /* `feed` is "none". */
+    char *feed_name; /* Any other value of `feed`, or NULL. */
+    struct spec_reads reads;
     bool has_state_wait;
     uint64_t state_wait_ms; /* UINT64_MAX means forever. A change does not restart the pipeline. */
 };
@@ -79,6 +92,13 @@ struct spec *spec_of_normal_form(struct text normal);
 void spec_write_route(struct json_writer *w, const struct spec_route *route);
 void spec_write_shards(struct json_writer *w,
                        const struct spec_pipeline *pipeline); /* Writes the field if it is set. */
+/* Appends the reads of all pipelines as a JSON array. Appends nothing if no pipeline has any. */
+void spec_write_reads(struct text_builder *out, const struct spec *spec);
+/* Replaces the reads with the output of spec_write_reads. `list` may be NULL. Fails with ERR_INVALID. */
+MUST_CHECK int spec_read_reads(struct spec *spec, const struct json *list);
+MUST_CHECK int spec_parse_reads(struct spec *spec, struct text list); /* The same for a string, which may be empty. */
+const struct fields *spec_reads_fields(void);
+void spec_reads_free(struct spec_reads *reads);
 bool spec_equal(const struct spec *a, const struct spec *b);
 /* Reads the optional `files` field of `object`. Fails like spec_parse. The caller frees *out even after a failure. */
 MUST_CHECK int spec_parse_files(struct label_list *out, const struct json *object, struct text_builder *why);
@@ -86,7 +106,8 @@ MUST_CHECK int spec_parse_files(struct label_list *out, const struct json *objec
 struct file_bundle spec_bundle(const struct label_list *files, struct arena *arena);
 uint32_t spec_pipeline_instances(const struct spec_pipeline *pipeline); /* The number of replicas or shards. */
 bool spec_has_hash_shards(const struct spec_pipeline *pipeline); /* True for several replicas with a partition key. */
-/* True if both have the same replicas or shards, in any order. */
+bool spec_is_undivided(const struct spec_pipeline *pipeline); /* True without replicas, shards and partition key. */
+/* True if both have the same replicas or shards, in any order, and the same shared feed. */
 bool spec_has_same_division(const struct spec_pipeline *a, const struct spec_pipeline *b);
 /* Divides the partitions of a log among `count` shards. The pipeline must have no shards yet. */
 void spec_set_partition_shards(struct spec_pipeline *pipeline, uint32_t count);

@@ -1,4 +1,4 @@
-/* Writes the normal form of a spec. Also contains the helpers for label lists. */
+/* Writes the normal form of a spec. Also contains the helpers for reads and label lists. */
 #include "coordinator/control/state/spec.h"
 
 #include <stdlib.h>
@@ -50,6 +50,7 @@ static void write_pipeline(struct json_writer *w, const struct spec_pipeline *pi
     if (pipeline->buffer != NULL) json_field_cstr(w, "buffer", pipeline->buffer);
     if (pipeline->blocks_when_full) json_field_cstr(w, "on_full", "block");
     if (pipeline->declines_feed) json_field_cstr(w, "feed", "none");
+    if (pipeline->feed_name != NULL) json_field_cstr(w, "feed", pipeline->feed_name);
     json_end_object(w);
 }
 
@@ -104,6 +105,69 @@ bool spec_equal(const struct spec *a, const struct spec *b)
     text_builder_free(&left);
     text_builder_free(&right);
     return is_equal;
+}
+
+/* ---- Reads ---- */
+
+const struct fields *spec_reads_fields(void)
+{
+    typedef struct spec_reads self;
+    static const struct field list[] = {
+        {"feed_id", FIELD_TEXT, offsetof(self, feed_id), NULL, NULL},
+        {"connector", FIELD_TEXT, offsetof(self, connector), NULL, NULL},
+        {"declaration", FIELD_TEXT, offsetof(self, declaration), NULL, NULL},
+        {"qos", FIELD_U32, offsetof(self, qos), NULL, NULL},
+        {"filters", FIELD_TEXTS, offsetof(self, filters), NULL, NULL},
+        {"has_exactly_once_sink", FIELD_BOOL, offsetof(self, has_exactly_once_sink), NULL, NULL},
+    };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
+    return &table;
+}
+
+void spec_reads_free(struct spec_reads *reads)
+{
+    fields_free(spec_reads_fields(), reads);
+    *reads = (struct spec_reads){0};
+}
+
+void spec_write_reads(struct text_builder *out, const struct spec *spec)
+{
+    struct json_writer w = json_writer_of(out);
+    bool has_any = false;
+    for (uint32_t i = 0; i < spec->pipelines.count; i++) has_any |= spec->pipelines.items[i].reads.connector != NULL;
+    if (!has_any) return;
+    json_begin_array(&w);
+    for (uint32_t i = 0; i < spec->pipelines.count; i++) {
+        json_begin_object(&w);
+        fields_write(&w, spec_reads_fields(), &spec->pipelines.items[i].reads);
+        json_end_object(&w);
+    }
+    json_end_array(&w);
+}
+
+int spec_read_reads(struct spec *spec, const struct json *list)
+{
+    const struct json *item = json_first(list);
+    if (list != NULL && json_count(list) != spec->pipelines.count) return ERR_INVALID;
+    for (uint32_t i = 0; i < spec->pipelines.count; i++) {
+        struct spec_reads *reads = &spec->pipelines.items[i].reads;
+        spec_reads_free(reads);
+        if (item == NULL) continue;
+        if (fields_read(item, spec_reads_fields(), reads, NULL) != 0) return ERR_INVALID;
+        bool can_share = reads->connector != NULL && reads->filters.count > 0;
+        if (reads->feed_id != NULL && !(can_share && spec_is_undivided(&spec->pipelines.items[i]))) return ERR_INVALID;
+        item = json_next(item);
+    }
+    return 0;
+}
+
+int spec_parse_reads(struct spec *spec, struct text list)
+{
+    struct json *parsed = NULL;
+    if (list.length > 0 && json_parse_trusted(&parsed, list) != 0) return ERR_INVALID;
+    int rc = spec_read_reads(spec, parsed);
+    json_free(parsed);
+    return rc;
 }
 
 /* ---- Labels ---- */

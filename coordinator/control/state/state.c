@@ -192,10 +192,10 @@ enum group_status group_status(const struct group *group)
 
 struct program_view instance_program(const struct instance *instance)
 {
+    const struct program_copy *own = instance->program != NULL ? instance->program : instance->sharing.program;
     struct program_view program =
-        instance->program != NULL
-            ? program_view_of(instance->program)
-            : program_view_in(instance->group->spec, instance->group->connectors, instance->pipeline);
+        own != NULL ? program_view_of(own)
+                    : program_view_in(instance->group->spec, instance->group->connectors, instance->pipeline);
     program.version = instance->version;
     program.is_draining = instance->is_unsubscribed;
     return program;
@@ -266,8 +266,8 @@ bool instance_awaits_target(const struct instance *instance)
 
 const struct spec_pipeline *instance_spec(const struct instance *instance)
 {
-    return instance->program != NULL ? &instance->program->pipeline
-                                     : &instance->group->spec->pipelines.items[instance->pipeline];
+    const struct program_copy *own = instance->program != NULL ? instance->program : instance->sharing.program;
+    return own != NULL ? &own->pipeline : &instance->group->spec->pipelines.items[instance->pipeline];
 }
 
 bool instance_uses(const struct instance *instance, const char *connector)
@@ -334,20 +334,36 @@ bool migration_is_probe(const struct migration *migration)
     return migration != NULL && migration->reason == MOVE_CONNECTOR_FAILURE;
 }
 
+/* Visits an instance, followed by its members on that worker if it is a carrier. */
+static void visit_with_members(const struct instance *instance, uint64_t epoch, const struct worker *worker,
+                               control_desired_fn visit, void *arg)
+{
+    visit(arg, instance, epoch);
+    for (uint32_t i = 0; instance_is_carrier(instance) && i < instance->group->instances.count; i++) {
+        const struct instance *member = instance->group->instances.items[i];
+        if (member->sharing.carrier != instance) continue;
+        if (member->current.worker == worker)
+            visit(arg, member, member->current.epoch);
+        else if (text_is(text_of(member->sharing.prepared_worker), worker->id))
+            visit(arg, member, member->sharing.prepared_epoch);
+    }
+}
+
 void control_desired(const struct control *c, const struct worker *worker, control_desired_fn visit, void *arg)
 {
     LIST_EACH (node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
         uint64_t epoch = instance_desired_epoch(instance, worker);
-        if (epoch != 0 && instance->target.worker != worker) visit(arg, instance, epoch);
+        if (epoch != 0 && instance->target.worker != worker) visit_with_members(instance, epoch, worker, visit, arg);
     }
     LIST_EACH (node, &worker->incoming) {
         const struct instance *instance = container_of(node, struct instance, target.node);
-        visit(arg, instance, instance->target.epoch);
+        visit_with_members(instance, instance->target.epoch, worker, visit, arg);
     }
     LIST_EACH (node, &worker->standbys) {
         const struct instance *instance = container_of(node, struct instance, standby.node);
-        if (instance->target.worker != worker) visit(arg, instance, instance->standby.epoch);
+        if (instance->target.worker != worker)
+            visit_with_members(instance, instance->standby.epoch, worker, visit, arg);
     }
     LIST_EACH (node, &c->attention) {
         const struct instance *instance = container_of(node, struct instance, attention);
@@ -441,7 +457,10 @@ bool instance_was_as_down(const struct instance *instance)
 
 enum instance_status instance_shown_status(const struct instance *instance)
 {
-    if (instance_is_quarantined(instance)) return INSTANCE_QUARANTINED;
+    const struct instance *host = instance_host(instance);
+    if (instance_is_quarantined(instance) || instance_is_quarantined(host)) return INSTANCE_QUARANTINED;
+    bool follows_host = instance->status == INSTANCE_RUNNING || instance->status == INSTANCE_DEPLOYING;
+    if (follows_host && host->status != INSTANCE_RUNNING && host->status != INSTANCE_DEPLOYING) return host->status;
     bool is_running = instance->status == INSTANCE_DEPLOYING && instance_is_sink_down(instance);
     return is_running ? INSTANCE_RUNNING : instance->status;
 }
@@ -460,6 +479,8 @@ const char *instance_error(const struct instance *instance)
     if (instance->status == INSTANCE_FAILED || instance->status == INSTANCE_QUARANTINED ||
         instance->status == INSTANCE_WAITING_FOR_STATE)
         return instance->error;
+    if (instance_is_member(instance) && instance->current.waiting.error == NULL)
+        return instance_error(instance->sharing.carrier);
     if (instance->target.waiting.error != NULL) return instance->target.waiting.error;
     if (instance_awaits_target(instance))
         return "no ready worker has free capacity and matching labels for the new version; the previous version keeps "
@@ -498,6 +519,8 @@ static bool group_uses(const struct group *group, const char *connector)
         return true;
     for (uint32_t i = 0; i < group->instances.count; i++)
         if (instance_references(group->instances.items[i], connector)) return true;
+    for (uint32_t i = 0; i < group->carriers.count; i++)
+        if (instance_references(group->carriers.items[i], connector)) return true;
     return false;
 }
 

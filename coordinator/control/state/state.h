@@ -237,16 +237,37 @@ struct quarantine {
     struct program_list programs; /* The program that crashed. It is empty after a reset of the state. */
 };
 
-/* One replica or shard of one pipeline. */
+/* An instance's part in a shared feed (see sharing.h). It is zeroed for a solo. */
+struct sharing {
+    char *feed_id; /* The pipeline_id of the carrier. A member never changes its feed. */
+
+    /* ---- Of a member ---- */
+    struct instance *carrier;
+    bool has_started; /* The feed has the member's state. */
+    uint64_t incarnation; /* The process of current.worker that received the assignment. */
+    char *prepared_worker; /* The worker that has a paused assignment at prepared_epoch, or NULL. */
+    uint64_t prepared_epoch;
+
+    /* ---- Of a carrier ---- */
+    struct program_copy *program; /* The generated program. It takes the place of a pipeline in the group's spec. */
+    uint64_t first_epoch; /* Earlier epochs belong to the solo that was demoted to this carrier. */
+    uint64_t members_hash; /* Identifies the listed members. */
+    char *first_member; /* See struct run_feed. */
+    bool publishes_exactly_once;
+};
+
+/* One replica or shard of one pipeline, or the carrier of a shared feed. */
 struct instance {
     char *pipeline_id; /* UUID that stays the same across moves and versions. */
     char *name; /* NAME, or NAME#REPLICA if there are shards or several replicas. */
     struct group *group;
-    /* Index in group->spec->pipelines. UINT32_MAX if the instance is being removed, in which case `program` is set. */
+    /* Index in group->spec->pipelines. UINT32_MAX for a carrier, or if the instance is being removed. In the second
+     * case, `program` is set. */
     uint32_t pipeline;
     uint32_t replica; /* The number of the replica or shard. */
     char *shard; /* The name of the shard (common/catalog/shard.h), or NULL. It never changes. */
     struct read_history history;
+    struct sharing sharing;
     enum reshard_role reshard; /* A predecessor gets its role when it starts to drain. */
     uint64_t first_epoch; /* The first epoch in which a successor processes inputs, or 0 while it waits. */
     enum instance_status status;
@@ -306,6 +327,21 @@ struct instance {
     struct list attention; /* Node in control.attention. */
 };
 
+static inline bool instance_is_carrier(const struct instance *instance)
+{
+    return instance->sharing.program != NULL;
+}
+/* A member has a current worker, but is in none of that worker's lists. It has no target, standby or stored copy. */
+static inline bool instance_is_member(const struct instance *instance)
+{
+    return instance->sharing.carrier != NULL;
+}
+/* Returns the instance that has the placement, the standby and the copies: a member's carrier, or else `instance`. */
+static inline const struct instance *instance_host(const struct instance *instance)
+{
+    return instance_is_member(instance) ? instance->sharing.carrier : instance;
+}
+
 struct group_version {
     uint32_t version;
     enum version_action action;
@@ -356,8 +392,12 @@ struct group {
         struct instance **items;
         uint32_t count;
     } instances;
+    struct {
+        struct instance **items;
+        uint32_t count;
+    } carriers; /* The carriers of the group's shared feeds, oldest first. They are not in `instances`. */
     bool has_keyed_replicas; /* The format is that of release 0.2, in which hash shards are replicas without a name. */
-    uint32_t status_counts[INSTANCE_QUARANTINED + 1]; /* Instance counts, indexed by enum instance_status. */
+    uint32_t status_counts[INSTANCE_QUARANTINED + 1]; /* Counts instances and carriers by their status. */
 };
 
 struct migration {
@@ -502,7 +542,8 @@ bool instance_is_pause_pending(const struct instance *instance);
 /* True if the instance's engine must not run, because of a pause or a quarantine. */
 static inline bool instance_must_pause(const struct instance *instance)
 {
-    return instance_is_pause_requested(instance) || instance->quarantine.reason != NULL;
+    return instance_is_pause_requested(instance) || instance->quarantine.reason != NULL ||
+           instance_host(instance)->quarantine.reason != NULL;
 }
 /* True if the instance's worker ran out of memory and the instance has not run for QUARANTINE_CLEAR_MS since. */
 bool instance_is_suspect(const struct instance *instance, uint64_t now_ms);

@@ -1,0 +1,34 @@
+/* Queries on shared feeds (docs/internals/adr/0019-shared-feeds.md).
+ *
+ * A carrier is a hidden instance with a generated program. It has the broker session, the state copies, the standby and
+ * the placement. Its members are the user's pipelines. They run wherever the carrier runs. A pipeline that shares with
+ * no other is a solo, and has no carrier. */
+#pragma once
+
+#include "coordinator/control/state/state.h"
+
+/* Iterates over the user's pipelines that an entry of a worker's lists stands for: the members of a carrier, or else
+ * the instance itself. Start with *at = 0. Returns NULL at the end. */
+struct instance *sharing_next_pipeline(const struct instance *host, uint32_t *at);
+/* True if the feed keeps the member's state and inputs. See run_feed.members. */
+bool sharing_is_listed(const struct instance *member);
+/* True if `instance` is a carrier at this epoch. Before that, it was the pipeline that has become its first member. */
+bool sharing_carries_at(const struct instance *instance, uint64_t epoch);
+/* True if `solo` can become a carrier now, with `next` as the spec of its first member. */
+bool sharing_may_demote(const struct instance *solo, const struct spec_pipeline *next);
+/* Returns the pipeline's instance if it has exactly one that is not being removed, otherwise NULL. */
+struct instance *sharing_only_instance(const struct group *group, const char *pipeline);
+
+/* Returns the setting that keeps two pipelines from using one session, such as "QoS", or NULL. Ignores their filters
+ * and feed names. */
+const char *sharing_difference(const struct spec_pipeline *a, const struct spec_pipeline *b);
+/* True if two MQTT filters have common topics, but neither covers the other. They need separate sessions. */
+bool sharing_overlaps_partly(const char *a, const char *b);
+/* Returns a parameter of a cluster connector that `next` changes although a shared feed depends on it, or NULL. Such a
+ * parameter is a default of .from, so only a compilation shows its effect. */
+const char *sharing_fixed_param(const struct control *c, const struct connector_spec *next);
+
+/* Returns the program that the carrier needs for its members, which the caller owns. Returns NULL if all members are
+ * being removed. The program contains the settings of its cluster connector. */
+struct program_copy *sharing_carrier_program(const struct control *c, const struct instance *carrier);
+void sharing_append_string(struct text_builder *out, struct text value); /* Appends a VPL string literal. */
