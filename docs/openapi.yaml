@@ -360,8 +360,15 @@ coordinator:
     summary: Migrate a pipeline to another worker
     request: {properties: {target_worker_id: string}, additionalProperties: true}
     responses:
-      200: {properties: {migration_id: "null", pipeline: string, group_id: string, status: {const: unchanged}}}
-      202: {properties: {migration_id: string, pipeline: string, group_id: [string, "null"], status: {const: started}}}
+      200:
+        properties:
+          {migration_id: "null", pipeline: string, group_id: string, status: {const: unchanged}, moves_with: {items: string}}
+        optional: [moves_with]
+      202:
+        properties:
+          {migration_id: string, pipeline: string, group_id: [string, "null"], status: {const: started},
+           moves_with: {items: string}}
+        optional: [moves_with]
     errors: [group_not_found, pipeline_not_found, worker_not_found, worker_draining, worker_not_ready, worker_full,
              move_in_progress]
   release:
@@ -727,7 +734,7 @@ schemas:
       state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"], wait: [integer, string, "null"], budget: [{type: string, pattern: "^[0-9]+ ?[KMG]iB$"}, "null"]}, optional: [disk, wait, budget]}, "null"]
       buffer: [{type: string, pattern: "^[0-9]+ ?[KMG]iB$"}, "null"]
       on_full: [{enum: [discard, block]}, "null"]
-      feed: [{enum: [none]}, "null"]
+      feed: [string, "null"]
     optional: [files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, feed]
   SpecPipelineUpdate:
     properties: *pipeline_properties
@@ -763,6 +770,7 @@ schemas:
       version: integer
       since: Time
       target_worker_id: [string, "null"]
+      feed_id: [string, "null"]
       error: [string, "null"]
       has_state: boolean
       paused: boolean

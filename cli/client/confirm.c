@@ -60,8 +60,9 @@ static bool confirm_duplicates(const char *group, const struct json *plan, bool 
         if (json_bool_or(p, "may_duplicate", false))
             text_append_format(&names, "%s%s", names.length == 0 ? "" : ", ", json_text_or(p, "name", "?"));
     if (names.length == 0) return true;
-    fprintf(stderr, "perun: group %s: while the shards of %s change, new messages may be processed twice\n", group,
-            text_builder_cstr(&names));
+    fprintf(stderr,
+            "perun: group %s: while the shards or subscriptions of %s change, new messages may be processed twice\n",
+            group, text_builder_cstr(&names));
     *is_accepted = prompt("Continue?");
     if (!*is_accepted)
         fprintf(stderr, "perun: group %s was not changed; pass --allow-duplicates to accept that\n", group);

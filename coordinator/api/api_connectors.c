@@ -314,7 +314,7 @@ void api_connector_put(struct request *req)
     if (stored == NULL || !read_connector(req, stored, &spec)) return;
     const char *fixed = sharing_fixed_param(backend_control(req->backend), &spec);
     if (fixed != NULL) {
-        request_fail(req, 409, "connector_in_use",
+        request_fail(req, 400, "connector_validation",
                      "Connector '%s': \"%s\" cannot change while pipelines share a subscription on it. Create another "
                      "connector, and change their programs to use it",
                      spec.name, fixed);

@@ -386,7 +386,6 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
         json_field_bool(w, "paused", instance_is_pause_requested(instance));
         put_health(w, control, instance);
         put_standby(w, control, instance_host(instance));
-        json_field_cstr(w, "feed_id", instance->sharing.feed_id);
         json_end_object(w);
     }
     json_end_array(w);

@@ -115,7 +115,7 @@ void history_put_failover(struct json_writer *w, const struct control *c, const 
                                            (other->error != NULL || move->finished_at_ms > other->finished_at_ms));
         if (is_better) (void)map_put_cstr(&moves, move->pipeline_id, move);
     }
-    uint64_t *after_ms = mem_zalloc_array(moves.count + 1, sizeof *after_ms);
+    uint64_t *after_ms = mem_zalloc_array(c->instances.count + 1, sizeof *after_ms);
     const struct instance **waiting = mem_zalloc_array(c->instances.count + 1, sizeof(struct instance *));
     size_t moved = 0, waiting_count = 0;
     MAP_EACH (entry, &c->instances) {

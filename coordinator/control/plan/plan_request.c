@@ -8,10 +8,10 @@
 /* ---- Deploy and update ---- */
 
 static char *serialize(struct command *cmd, const struct spec *spec,
-                       void (*write)(struct text_builder *out, const struct spec *spec))
+                       void (*append)(struct text_builder *out, const struct spec *spec))
 {
     struct text_builder text = {0};
-    write(&text, spec);
+    append(&text, spec);
     char *copy = command_text(cmd, text_builder_view(&text));
     text_builder_free(&text);
     return copy;

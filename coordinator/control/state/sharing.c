@@ -4,6 +4,9 @@
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
 
+#define FILTERS_MAX 256u /* A program cannot have more streams. */
+#define NAME_BYTES_MAX 120 /* The part of a carrier's name that is taken from the spec. */
+
 /* ---- Members ---- */
 
 struct instance *sharing_next_pipeline(const struct instance *host, uint32_t *at)
@@ -130,7 +133,7 @@ void sharing_append_string(struct text_builder *out, struct text value)
 }
 
 struct filters { /* No filter covers another. The strings are borrowed. */
-    const char *items[LIMIT_VPL_STREAMS_MAX];
+    const char *items[FILTERS_MAX];
     uint32_t count;
 };
 
@@ -227,9 +230,9 @@ struct program_copy *sharing_carrier_program(const struct control *c, const stru
     if (model == NULL) return NULL;
     OWNED(text_builder) name = {0}, source = {0};
     if (model->feed_name != NULL)
-        text_append_format(&name, "feed:%s", model->feed_name);
+        text_append_format(&name, "feed:%.*s", NAME_BYTES_MAX, model->feed_name);
     else
-        text_append_format(&name, "%s+others", model->name);
+        text_append_format(&name, "%.*s+others", NAME_BYTES_MAX, model->name);
     append_source(&source, carrier, &model->reads);
     struct spec_pipeline pipeline = {.name = name.data,
                                      .source = source.data,

@@ -156,7 +156,7 @@ def test_only_a_pipeline_that_a_sink_could_hold_up_gets_a_feed(scene):
         (READ + ".emit(n: prev(seq))" + ECHO, {"feed": "none"}, "because it has state. Remove `feed: none`"),
         ("stream T = timer(1s)" + ECHO, {"feed": "none"}, "because it has state"),
         (READ + '.to(mq, topic: "out", qos: 2)', {"feed": "none"}, "because a sink needs output identities"),
-        (READ, {"feed": "shared"}, "pipelines[0].feed must be none"),
+        (READ, {"feed": "no name"}, "pipelines[0].feed must be none or a name"),
         (READ, {"feed": "none", "buffer": "2MiB"}, "remove buffer and on_full"),
         (READ, {"buffer": "512KiB"}, "pipelines[0].buffer must be a size from 1MiB"),
         (READ, {"on_full": "wait"}, "pipelines[0].on_full must be discard or block"),

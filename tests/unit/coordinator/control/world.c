@@ -167,7 +167,11 @@ static struct plan_input input_of(struct world *w)
 
 int world_put(struct world *w, const char *spec_json, const char *connector)
 {
-    struct spec *spec = world_spec(spec_json);
+    return world_put_spec(w, world_spec(spec_json), connector);
+}
+
+int world_put_spec(struct world *w, struct spec *spec, const char *connector)
+{
     const struct group *group = control_group(w->control, spec->name);
     struct plan_use *uses = mem_zalloc_array(spec->pipelines.count, sizeof *uses);
     for (uint32_t i = 0; connector != NULL && i < spec->pipelines.count; i++)

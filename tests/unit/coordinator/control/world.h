@@ -45,6 +45,7 @@ int world_connector(struct world *w, const char *name, const char *host);
 struct spec *world_spec(const char *json);
 /* Creates or updates a pipeline group. Every pipeline uses `connector`, unless it is NULL. */
 int world_put(struct world *w, const char *spec_json, const char *connector);
+int world_put_spec(struct world *w, struct spec *spec, const char *connector); /* Frees `spec`. */
 /* Deploys a group named "g" with pipelines named p0, p1 and so on. */
 int world_deploy(struct world *w, uint32_t pipelines);
 
