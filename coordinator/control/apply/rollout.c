@@ -366,6 +366,7 @@ static void restore_connector(struct change *change, const struct connector_spec
     if (connector_spec_difference(&connector->spec, working) == NULL) return;
     if (!is_rejected_by_all_users(change->c, working->name)) return;
     MAP_EACH (entry, &change->c->instances) {
+        if (instance_is_carrier(entry->value)) continue; /* Its programs always contain their settings. */
         pin_connector_in_earlier_programs(entry->value, &connector->spec);
         unpin_connector(entry->value, working);
     }

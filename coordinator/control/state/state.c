@@ -378,7 +378,10 @@ static bool is_new_error(const struct waiting *waiting, const char *error)
 
 enum instance_status instance_source_status(const struct instance *instance)
 {
-    bool is_outdated = is_replacing(instance) || instance->current.epoch < instance->first_epoch;
+    /* A demoted solo has no previous program, although it still runs its rules. */
+    bool is_demoting = instance_is_carrier(instance) && instance->roll == ROLL_STARTED && instance->program == NULL &&
+                       instance->current.program == NULL;
+    bool is_outdated = is_replacing(instance) || is_demoting || instance->current.epoch < instance->first_epoch;
     return instance->current.is_running && !is_outdated ? INSTANCE_RUNNING : INSTANCE_DEPLOYING;
 }
 

@@ -308,6 +308,31 @@ TEST(a_connector_change_that_the_carrier_cannot_use_is_rolled_back)
     world_free(&w);
 }
 
+TEST(a_rollback_during_a_takeover_does_not_change_the_program_of_an_epoch)
+{
+    struct world w;
+    setup(&w, "a=t/1 b=t/1");
+    const struct instance *carrier = carrier_of(&w, "a");
+    CHECK_INT(world_lose(&w, "w1") + world_connector(&w, "mq", "b2") + put(&w, "a=t/1 b=t/#"), 0);
+    uint64_t epoch = carrier->target.epoch;
+    report(&w, carrier, &carrier->target, RUN_FAILED);
+    CHECK_INT(group_of(&w)->rollout.state, ROLLOUT_ROLLED_BACK);
+    CHECK(carrier->target.epoch == epoch && reads(carrier, "t/1"));
+    world_free(&w);
+}
+
+TEST(a_demotion_ends_although_a_move_was_aborted_meanwhile)
+{
+    struct world w;
+    setup(&w, "a=t");
+    CHECK_INT(world_join(&w, "w3", 1) + put(&w, "a=t b=t") + world_move(&w, world_instance(&w, "a"), "w3"), 0);
+    CHECK_INT(world_lose(&w, "w3"), 0);
+    CHECK_INT(carrier_of(&w, "a")->status, INSTANCE_DEPLOYING);
+    converge(&w);
+    CHECK_INT(group_of(&w)->rollout.state, ROLLOUT_DONE);
+    world_free(&w);
+}
+
 TEST(a_member_that_leaves_exports_its_state_again_after_a_takeover)
 {
     struct world w;
