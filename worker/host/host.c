@@ -220,7 +220,8 @@ static struct instance *slot_take_next(struct pipeline_slot *slot, struct slot_m
     instance->handoff.sessions_reported = slot->sessions_reported;
     mem_replace(&instance->handoff.members, slot->members);
     instance->handoff.has_started = slot->origin.epoch != 0;
-    instance->status.is_gated = instance->is_member && !instance->handoff.has_started && instance_writes_tables(instance);
+    instance->status.is_gated =
+        instance->is_member && !instance->handoff.has_started && instance_writes_tables(instance);
     if (instance->status.is_gated) instance->handoff.input_gate = GATE_CLOSED;
     return instance;
 }
@@ -248,7 +249,8 @@ static void slot_configure_members(const struct pipeline_slot *slot)
     if (slot->instance == NULL || !slot->instance->is_carrier || slot->is_instance_closing || slot->members == NULL)
         return;
     struct members_task *task = mem_alloc(sizeof *task);
-    *task = (struct members_task){.task.run = on_members_task, .carrier = slot->instance, .ids = mem_strdup(slot->members)};
+    *task =
+        (struct members_task){.task.run = on_members_task, .carrier = slot->instance, .ids = mem_strdup(slot->members)};
     data_thread_post(slot->instance->thread, &task->task);
     slot_advance_members(slot);
 }

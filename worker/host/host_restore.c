@@ -109,7 +109,8 @@ static void locate(struct pipeline_slot *slot)
     bool was_stateful = is_standalone(slot) ? copy != NULL : slot->origin.epoch != 0;
     bool is_elsewhere = !is_standalone(slot) && !slot->origin.is_local;
     if (slot->next->is_member) /* The feed has the state. */
-        slot->restore.phase = slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0 ? RESTORE_GATHERING : RESTORE_DONE;
+        slot->restore.phase =
+            slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0 ? RESTORE_GATHERING : RESTORE_DONE;
     else if (!slot->next->is_stateful && (!was_stateful || is_elsewhere))
         slot->restore.phase = RESTORE_DONE;
     else if (slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0)
@@ -295,7 +296,8 @@ static void gather(struct pipeline_slot *slot)
     const struct reshard_share *share = &reshard->shares[reshard->imported];
     if (reshard->imported == reshard->shares_count) {
         if (!protect_journal(slot)) return;
-        struct state_job *job = lend_next(slot, NULL, save_imported, slot->next->is_member ? on_member_imported : on_imported);
+        struct state_job *job =
+            lend_next(slot, NULL, save_imported, slot->next->is_member ? on_member_imported : on_imported);
         job->is_claim = true;
         state_job_start(job);
     } else if (share->url != NULL) {

@@ -83,7 +83,8 @@ static void save_instance(struct state_job *job)
 static void on_instance_saved(struct state_job *job)
 {
     struct pipeline_slot *slot = job->slot;
-    if (job->instance->epoch == slot->epoch && !job->instance->is_member) slot->has_state |= pipeline_has_state(job->instance->pipeline);
+    if (job->instance->epoch == slot->epoch && !job->instance->is_member)
+        slot->has_state |= pipeline_has_state(job->instance->pipeline);
     stored_copy_set(slot_touch_copy(slot), job->savepoint);
     job->on_saved(slot);
 }
@@ -92,12 +93,13 @@ void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipelin
 {
     struct instance *instance = slot->instance;
     bool is_closing = slot->host->is_closing;
-    bool is_lost =
-        is_closing && !instance->is_member && instance->replication->state_dir == NULL && instance->handoff.how == CONNECTION_KEEP_SESSION;
+    bool is_lost = is_closing && !instance->is_member && instance->replication->state_dir == NULL &&
+                   instance->handoff.how == CONNECTION_KEEP_SESSION;
     if (is_lost && (instance->is_carrier || pipeline_has_state(instance->pipeline)))
         log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label),
                   instance->epoch, log_quote("the worker is shutting down"));
-    if (!instance->handoff.is_handed_over || is_closing || (instance->is_member && instance->handoff.state.length == 0)) {
+    if (!instance->handoff.is_handed_over || is_closing ||
+        (instance->is_member && instance->handoff.state.length == 0)) {
         on_saved(slot);
         return;
     }

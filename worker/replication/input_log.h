@@ -72,7 +72,6 @@ enum input_kind {
     INPUT_NEXT = 29,
     INPUT_MEMBER = 30, /* `subscription` is an enum member_change. */
     INPUT_RETAINED = 31, /* Like INPUT_MESSAGE, for a retained message that was fetched for one member. */
-    INPUT_KINDS
 };
 enum member_change {
     MEMBER_ADDED = 0, /* `topic` is its pipeline id. It is behind from the time `number` on. */

@@ -26,7 +26,8 @@ static bool has_channel(const struct input_record *record)
 void cursor_start(struct member *member, uint64_t time_ms)
 {
     const struct input_backlog *backlog = &member->feed->backlog;
-    if (!member->cursor.is_behind) member->cursor = (struct cursor){true, backlog->records.count, backlog->last, time_ms};
+    if (!member->cursor.is_behind)
+        member->cursor = (struct cursor){true, backlog->records.count, backlog->last, time_ms};
 }
 
 void cursor_take(struct member *member, uint64_t time_ms)

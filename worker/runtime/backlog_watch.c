@@ -64,7 +64,8 @@ static struct candidate candidate_at(struct instance *instance, uint32_t index)
                                   .watch = &instance->member->watch,
                                   .is_stopped = data->is_paused};
     struct output_queue *queue = &data->queues.items[index];
-    struct candidate candidate = {.connector = queue->connector, .queue = extent_of(&queue->records), .watch = &queue->watch};
+    struct candidate candidate = {
+        .connector = queue->connector, .queue = extent_of(&queue->records), .watch = &queue->watch};
     const struct channel *channel = output_queue_channel(instance, queue);
     if (channel != NULL && (!channel->is_retired || queue->records.count > 0))
         candidate.error = channel_sink_error(channel, &candidate.fix);

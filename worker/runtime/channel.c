@@ -275,7 +275,8 @@ void channel_subscribe(struct channel *channel)
         return;
     }
     channel_enter(channel, CHANNEL_SUBSCRIBING);
-    for (uint32_t i = 0; i < channel->data->session.filters_count; i++) channel->data->session.filters[i].refusal = NULL;
+    for (uint32_t i = 0; i < channel->data->session.filters_count; i++)
+        channel->data->session.filters[i].refusal = NULL;
     channel->class->source->subscribe(
         channel->data->connection,
         &(struct connection_filters){.items = channel->data->session.filters,

@@ -258,7 +258,8 @@ void copy_program_store(const struct instance *instance)
 {
     OWNED(arena) arena = {0};
     struct codec codec = {.out = member_program(instance->member), .arena = &arena};
-    struct run_feed feed = {.id = instance->is_carrier || instance->is_member ? instance->replication->pipeline_id : NULL,
+    struct run_feed feed = {.id =
+                                instance->is_carrier || instance->is_member ? instance->replication->pipeline_id : NULL,
                             .first_member = instance->first_member,
                             .publishes_exactly_once = instance->publishes_exactly_once};
     struct inheritance inheritance = inheritance_of(instance, &arena);

@@ -108,7 +108,8 @@ static uint32_t slice_shares(const struct feed *feed)
 {
     uint32_t count = 0;
     EACH_READER (member, feed)
-        count += member->cursor.is_behind && instance_is_open(member->instance) && !instance_is_halted(member->instance);
+        count +=
+            member->cursor.is_behind && instance_is_open(member->instance) && !instance_is_halted(member->instance);
     return count == 0 ? 1 : count < SLICE_SHARES_MAX ? count : SLICE_SHARES_MAX;
 }
 
@@ -139,7 +140,8 @@ int cursor_replay(struct instance *instance, const struct input_record *record)
     for (uint64_t i = 0; i < record->number; i++) {
         struct input_record input;
         uint64_t sequence;
-        int rc = feed->replication.backlog_error = backlog_read(feed, instance, member->cursor.index, &input, &sequence);
+        int rc = feed->replication.backlog_error =
+            backlog_read(feed, instance, member->cursor.index, &input, &sequence);
         if (rc != 0) return rc;
         cursor_take(member, input.number);
         instance_apply_input(instance, &input);

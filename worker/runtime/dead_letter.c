@@ -226,7 +226,8 @@ static void channel_send_dead_letters(struct channel *channel)
     struct bytes left = bytes_buffer_view(&letters);
     for (struct bytes written = left; pending_output_read(&left, NULL, &letter); written = left) {
         written.length -= left.length;
-        instance_log(instance, (struct input_record){.kind = INPUT_LETTER, .channel = (uint16_t)to->index, .payload = written});
+        instance_log(instance,
+                     (struct input_record){.kind = INPUT_LETTER, .channel = (uint16_t)to->index, .payload = written});
         instance_publish(instance, to->index, &letter);
     }
     replication_flush(instance->replication);

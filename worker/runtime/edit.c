@@ -199,21 +199,17 @@ static int apply_program(struct member *member, const struct input_record *recor
     return 0;
 }
 
-static void free_instance(struct instance *instance)
+int feed_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
 {
-    output_queues_clear(instance);
-    instance_free(instance);
+    instance->feed->apply_program = apply_program;
+    return feed_read_snapshot(instance, in, reset_streams);
 }
-
-const struct feed_ops instance_feed_ops = {.apply_program = apply_program,
-                                           .write_state = feed_write_state,
-                                           .read_state = feed_read_state,
-                                           .free_instance = free_instance};
 
 struct feed *feed_follow(struct instance *assigned, struct data_thread *thread, struct standby_failure_events events)
 {
     struct feed *feed = feed_retain(assigned->feed);
     feed->instance = feed->own.instance = NULL;
+    feed->apply_program = apply_program;
     feed->failure_events = events;
     feed->replication.is_stateful = true;
     feed->replication.thread = thread;

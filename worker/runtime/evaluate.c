@@ -216,7 +216,8 @@ void instance_apply_input(struct instance *instance, const struct input_record *
     } else if (is_message) {
         struct connection_message message = input_record_message(record);
         channel_evaluate(instance->channels[record->channel], &message, record->number);
-    } else if (record->kind != INPUT_LISTENING || !instance->is_member || pipeline_needs_listening(instance->pipeline)) {
+    } else if (record->kind != INPUT_LISTENING || !instance->is_member ||
+               pipeline_needs_listening(instance->pipeline)) {
         apply_time(instance, record);
     }
 }

@@ -28,7 +28,8 @@ static bool is_subscribed(const struct channel *source, const struct channel *fe
 
 static void report(struct channel *channel, const char *error, bool is_refused)
 {
-    bool is_known = error == NULL ? channel->data->is_reported_ready : text_is(text_of(channel->data->health.error), error);
+    bool is_known =
+        error == NULL ? channel->data->is_reported_ready : text_is(text_of(channel->data->health.error), error);
     if (is_known) return;
     channel->data->is_reported_ready = error == NULL;
     mem_replace(&channel->data->health.error, error);
@@ -71,7 +72,8 @@ void fed_channels_update(struct instance *instance)
     else
         channel_enter(fed, CHANNEL_DOWN);
     const char *error = !is_source_up ? source->data->health.error : refusal.length > 0 ? refusal.data : NULL;
-    bool is_fetching = instance->data->retained.phase == FETCH_WAITING || instance->data->retained.phase == FETCH_READING;
+    bool is_fetching =
+        instance->data->retained.phase == FETCH_WAITING || instance->data->retained.phase == FETCH_READING;
     if (error == NULL && (!is_up || is_fetching || !instance->data->is_start_committed)) return;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (instance->channels[i]->is_fed) report(instance->channels[i], error, refusal.length > 0);

@@ -4,15 +4,13 @@
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
 
-struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events,
-                         const struct feed_ops *ops)
+struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events)
 {
     const struct run_assignment *spec = from->spec;
     struct text disk = text_of(spec->state_disk);
     bool has_disk = !text_is(disk, "off") && !run_is_member(spec);
     struct feed *feed = mem_zalloc(sizeof *feed);
     feed->references = 1;
-    feed->ops = ops;
     feed->own.feed = feed;
     feed->members = mem_alloc(sizeof *feed->members);
     feed->members[feed->members_count++] = &feed->own;
@@ -110,7 +108,8 @@ uint16_t feed_unused_number(const struct feed *feed)
 
 struct member *feed_add_member(struct feed *feed, uint16_t number, struct text id)
 {
-    if (number >= feed->members_count) feed->members = mem_realloc_array(feed->members, number + 1u, sizeof *feed->members);
+    if (number >= feed->members_count)
+        feed->members = mem_realloc_array(feed->members, number + 1u, sizeof *feed->members);
     while (feed->members_count <= number) feed->members[feed->members_count++] = NULL;
     struct member *member = feed->members[number] = mem_alloc(sizeof *member);
     *member = (struct member){.feed = feed, .number = number, .id = mem_strndup(id.data, id.length)};
@@ -123,7 +122,7 @@ void feed_remove_member(struct member *member)
     struct feed *feed = member->feed;
     feed->members[member->number] = NULL;
     feed->replication.buffer.members--;
-    if (member->instance != NULL) feed->ops->free_instance(member->instance);
+    if (member->instance != NULL) feed->free_instance(member->instance);
     bytes_buffer_free(&member->program);
     bytes_buffer_free(&member->inherited);
     free(member->fetched);

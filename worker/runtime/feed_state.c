@@ -1,8 +1,7 @@
-/* Serializes the members of a shared feed. Each has a struct member_head, followed by five parts with a 64-bit length:
- * its id, its fetched filters, its program, its inherited state and the snapshot of its instance. */
+/* Serializes the members of a shared feed. Each has a struct member_head, followed by six parts with a 64-bit length:
+ * its id, its name, its fetched filters, its program, its inherited state and the snapshot of its instance. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "worker/runtime/copy_program.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/snapshot.h"
 
@@ -15,7 +14,7 @@ struct member_head {
 
 struct stored_member {
     struct member_head head;
-    struct bytes id, fetched, program, inherited, snapshot;
+    struct bytes id, name, fetched, program, inherited, snapshot;
 };
 
 /* ---- Writing ---- */
@@ -32,6 +31,8 @@ static void write_member(const struct member *member, struct bytes_buffer *out)
                                member->is_frozen, member->has_imported, member->fetched != NULL};
     bytes_buffer_append(out, &head, sizeof head);
     write_part(out, member->id, strlen(member->id));
+    struct text name = text_of(member->instance == NULL ? NULL : member->instance->name);
+    write_part(out, name.data, name.length);
     write_part(out, member->fetched, text_of(member->fetched).length);
     write_part(out, member->program.data, member->program.length);
     write_part(out, member->inherited.data, member->inherited.length);
@@ -56,7 +57,7 @@ void feed_write_state(const struct instance *instance, struct bytes_buffer *out)
 
 static bool take_member(struct bytes *in, struct stored_member *out)
 {
-    struct bytes *parts[] = {&out->id, &out->fetched, &out->program, &out->inherited, &out->snapshot};
+    struct bytes *parts[] = {&out->id, &out->name, &out->fetched, &out->program, &out->inherited, &out->snapshot};
     uint64_t length;
     if (!bytes_take(in, &out->head, sizeof out->head)) return false;
     for (size_t i = 0; i < ARRAY_COUNT(parts); i++)
@@ -77,14 +78,15 @@ static int read_member(struct feed *feed, const struct stored_member *stored)
     struct member *member =
         feed_add_member(feed, head->number, text_slice((const char *)stored->id.data, stored->id.length));
     struct input_record program = {.kind = INPUT_PROGRAM, .payload = stored->program};
-    int rc = stored->program.length == 0 ? 0 : feed->ops->apply_program(member, &program, &ignored);
+    int rc = stored->program.length == 0 ? 0 : feed->apply_program(member, &program, &ignored);
     member->cursor = head->cursor;
     member->discards = head->discards;
     member->epoch = head->epoch;
     member->is_frozen = head->is_frozen != 0;
     member->has_imported = head->has_imported != 0;
     if (head->has_fetched) member->fetched = mem_strndup((const char *)stored->fetched.data, stored->fetched.length);
-    if (stored->inherited.length > 0) bytes_buffer_append(&member->inherited, stored->inherited.data, stored->inherited.length);
+    if (stored->inherited.length > 0)
+        bytes_buffer_append(&member->inherited, stored->inherited.data, stored->inherited.length);
     return rc != 0 || member->instance == NULL ? rc : instance_read_state(member->instance, stored->snapshot, &ignored);
 }
 
@@ -114,12 +116,9 @@ static int read_own_member(struct instance *instance, struct bytes in, struct te
 {
     struct stored_member stored;
     while (take_member(&in, &stored)) {
-        OWNED(arena) arena = {0};
         OWNED(bytes_buffer) rules = {0};
-        struct run_assignment assignment;
-        if (stored.inherited.length == 0 &&
-            (!copy_program_read(&assignment, &arena, stored.program) || strcmp(assignment.name, instance->name) != 0))
-            continue;
+        struct text name = text_slice((const char *)stored.name.data, stored.name.length);
+        if (stored.inherited.length == 0 && !text_is(name, instance->name)) continue;
         if (!is_valid(instance->feed, &stored.head.cursor)) return ERR_CORRUPT;
         instance->member->cursor = stored.head.cursor;
         cursor_finish(instance->member, false);
@@ -131,7 +130,7 @@ static int read_own_member(struct instance *instance, struct bytes in, struct te
     return 0;
 }
 
-int feed_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
+int feed_read_snapshot(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
 {
     struct bytes members;
     bool has_members = !instance->is_member && snapshot_take_members(&in, &members);
@@ -144,7 +143,8 @@ int feed_read_state(struct instance *instance, struct bytes in, struct text_buil
     if (rc == 0 && !has_members)
         feed_adopt_state(instance, is_cleared ? (struct bytes){0} : in);
     else if (rc == 0)
-        rc = instance->is_carrier ? read_members(instance->feed, members) : read_own_member(instance, members, reset_streams);
+        rc = instance->is_carrier ? read_members(instance->feed, members)
+                                  : read_own_member(instance, members, reset_streams);
     if (rc != 0) feed_clear(instance->feed);
     return rc;
 }

@@ -382,7 +382,8 @@ static void check_copies(struct instance *instance)
     if (replication->journal_errno != 0)
         condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)",
                           strerror(replication->journal_errno), instance->worker_id);
-    if (replication->buffer.error != 0 && replication->buffer.memory_bytes > (3 + replication->buffer.members) * (uint64_t)SEGMENT_BYTES)
+    if (replication->buffer.error != 0 &&
+        replication->buffer.memory_bytes > (3 + replication->buffer.members) * (uint64_t)SEGMENT_BYTES)
         condition_observe(instance, CONDITION_JOURNAL_FAILED,
                           "repair the disk of the worker's state directory, or free space until more than 256 MiB are "
                           "available; until then, the backlog can grow to 64 MiB in memory",

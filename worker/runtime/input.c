@@ -100,7 +100,9 @@ void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count)
 {
     struct channel *channel = self;
     channel->class->source->progress->trim(channel->data->progress, unconfirmed_count);
-    instance_log(channel->instance, (struct input_record){.kind = INPUT_ACKS_CONFIRMED, .channel = (uint16_t)channel->index, .number = unconfirmed_count});
+    instance_log(channel->instance, (struct input_record){.kind = INPUT_ACKS_CONFIRMED,
+                                                          .channel = (uint16_t)channel->index,
+                                                          .number = unconfirmed_count});
     replication_flush(channel->instance->replication);
 }
 
@@ -109,5 +111,6 @@ void channel_on_progress(void *self, struct bytes saved)
     const struct channel *channel = self;
     bool is_valid = channel->class->source->progress->load(channel->data->progress, saved);
     INVARIANT(is_valid);
-    instance_log(channel->instance, (struct input_record){.kind = INPUT_PROGRESS, .channel = (uint16_t)channel->index, .payload = saved});
+    instance_log(channel->instance,
+                 (struct input_record){.kind = INPUT_PROGRESS, .channel = (uint16_t)channel->index, .payload = saved});
 }

@@ -42,8 +42,7 @@ static void freeze(struct instance *instance)
         instance->data->is_frozen = true;
         instance_batch_end(instance);
     }
-    if (!has_busy_sink(instance) && instance_is_committed(instance))
-        instance_report_kind(instance, REPORT_DRAINED);
+    if (!has_busy_sink(instance) && instance_is_committed(instance)) instance_report_kind(instance, REPORT_DRAINED);
 }
 static void instance_check_drained(struct instance *instance)
 {
@@ -263,7 +262,8 @@ static void leave_feed(struct instance *instance)
     struct output_queues *queues = &instance->data->queues;
     deferred_forget(instance->member, NULL);
     for (uint32_t i = 0; i < queues->count; i++) queues->items[i].sent = queues->items[i].uncommitted = 0;
-    if (instance->data->must_freeze && instance->handoff.how == CONNECTION_DELETE_SESSION && instance->member->is_frozen)
+    if (instance->data->must_freeze && instance->handoff.how == CONNECTION_DELETE_SESSION &&
+        instance->member->is_frozen)
         instance_write_state(instance, &instance->handoff.state);
     instance->data->holds--;
 }
@@ -366,8 +366,9 @@ void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance_is_closing(instance)) return;
     instance->handoff.how = how;
-    instance->data->is_close_pending = close_replaced_sinks(instance) || instance->member->is_converting ||
-                                       (instance->is_carrier && instance->data->successor == NULL && instance->feed->open_members > 0);
+    instance->data->is_close_pending =
+        close_replaced_sinks(instance) || instance->member->is_converting ||
+        (instance->is_carrier && instance->data->successor == NULL && instance->feed->open_members > 0);
     if (instance->data->is_close_pending) return;
     instance_finish_injection(instance);
     if (instance->data->successor != NULL) start_edit(instance);

@@ -94,7 +94,8 @@ static int make_program(struct build_context *build)
                                        .is_local = build->spec->is_local,
                                        .is_declined = spec->declines_feed,
                                        .dead_letters = feed_find_connector(&options, spec->dead_letter.connector)};
-        build->instance->is_stateful = spec->feed.id != NULL || feed_reason_of(build->instance->program, context) != FEED_NONE;
+        build->instance->is_stateful =
+            spec->feed.id != NULL || feed_reason_of(build->instance->program, context) != FEED_NONE;
     }
     vpl_connectors_free(connectors, spec->connectors_count);
     return rc;
@@ -439,7 +440,7 @@ static int join_shared_feed(const struct build_context *build)
     for (uint32_t i = 0; i < instance->channels_count; i++) sources += instance->channels[i]->has_inputs;
     struct channel *source = sources == 1 && instance->inputs_count > 0 ? instance_source(instance) : NULL;
     if (source == NULL || source->class->source->sessions->filters_conflict != topic_filters_overlap) {
-        text_append_cstr(build->why, "the sources of a shared feed must fit into one MQTT session");
+        text_append_cstr(build->why, "the sources of a shared feed must fit into one broker session");
         return ERR_UNSUPPORTED;
     }
     source->has_exactly_once_sink |= instance->publishes_exactly_once;
@@ -595,7 +596,8 @@ static void configure_journal(struct instance *instance, const struct instance_s
     struct text disk = text_of(from->spec->state_disk);
     bool is_requested = text_is(disk, "lazy") || text_is(disk, "sync");
     instance->replication->is_stateful = instance->is_stateful;
-    instance->is_state_dir_missing = is_requested && from->state_dir == NULL && instance->is_stateful && !instance->is_member;
+    instance->is_state_dir_missing =
+        is_requested && from->state_dir == NULL && instance->is_stateful && !instance->is_member;
 }
 /* A log retains its own records, so its pipeline waits instead of discarding. */
 static void make_queues(struct instance *instance, const struct run_assignment *spec)
@@ -619,6 +621,12 @@ bool instance_is_editable(const struct instance *instance)
 {
     return instance_has_queues(instance);
 }
+/* The last reference can belong to the control loop, which must not touch the feed's buffer. */
+static void free_member(struct instance *instance)
+{
+    output_queues_clear(instance);
+    instance_free(instance);
+}
 struct instance *instance_create_empty(const struct instance_spec *spec)
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
@@ -626,7 +634,8 @@ struct instance *instance_create_empty(const struct instance_spec *spec)
     instance->references = 1;
     injection_keys_init(&instance->data->injection_keys);
     make_identity(instance, spec);
-    instance->feed = feed_create(spec, &instance_replication_events, &instance_feed_ops);
+    instance->feed = feed_create(spec, &instance_replication_events);
+    instance->feed->free_instance = free_member;
     instance->replication = &instance->feed->replication;
     member_set_instance(&instance->feed->own, instance);
     return instance;

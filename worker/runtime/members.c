@@ -19,9 +19,7 @@ bool feed_apply_change(struct feed *feed, const struct input_record *record)
     struct member *member = feed_member(feed, record->member);
     if ((member == NULL) != (record->subscription == MEMBER_ADDED)) return false;
     switch ((enum member_change)record->subscription) {
-    case MEMBER_ADDED:
-        cursor_start(feed_add_member(feed, record->member, record->topic), record->number);
-        return true;
+    case MEMBER_ADDED: cursor_start(feed_add_member(feed, record->member, record->topic), record->number); return true;
     case MEMBER_REMOVED:
         if (member->number == 0) return false;
         cursor_finish(member, true);
@@ -130,9 +128,8 @@ static bool must_wait(const struct instance *instance, enum input_kind kind)
     if (instance == NULL) return true;
     if (!instance->is_member) return kind != INPUT_RESTART && instance_is_behind(instance);
     const struct instance_data *data = instance->data;
-    return data->phase == INSTANCE_BUILT || instance_is_closing(instance) || data->is_frozen ||
-           data->loads.is_active || instance_is_halted(instance) || instance_must_yield(instance) ||
-           pipeline_is_behind(instance->pipeline);
+    return data->phase == INSTANCE_BUILT || instance_is_closing(instance) || data->is_frozen || data->loads.is_active ||
+           instance_is_halted(instance) || instance_must_yield(instance) || pipeline_is_behind(instance->pipeline);
 }
 
 void feed_broadcast(struct feed *feed, struct input_record record)

@@ -19,7 +19,7 @@ static int apply_state(struct instance *instance, const struct input_record *rec
         return ERR_CONFLICT;
     }
     instance->data->queues.is_replaying_release_0_2 = record->subscription == 0;
-    int rc = instance->feed->ops->read_state(instance, record->payload, &reset_streams);
+    int rc = feed_read_snapshot(instance, record->payload, &reset_streams);
     note_imported(instance->member);
     if (rc != 0) text_append_cstr(why, "the state cannot be read");
     return rc;
@@ -102,8 +102,7 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     case INPUT_NEXT: return cursor_replay(instance, record);
     case INPUT_PROGRAM:
     case INPUT_MEMBER:
-    case INPUT_SEGMENT:
-    case INPUT_KINDS: return ERR_PROTOCOL;
+    case INPUT_SEGMENT: return ERR_PROTOCOL;
     case INPUT_ACKS_CONFIRMED:
         channel->class->source->progress->trim(channel->data->progress, record->number);
         return 0;
@@ -151,8 +150,9 @@ static int apply_record(void *self, const struct input_record *record, struct te
     struct member *member = feed_member(feed, record->member);
     /* The primary does not run an engine before INPUT_CONVERTED, so the records until then need no state. */
     if (member != NULL && UNLIKELY(member->is_converting) && needs_engine(record)) return ERR_BUSY;
-    if (record->kind == INPUT_MEMBER && feed->instance != NULL) return feed_apply_change(feed, record) ? 0 : ERR_PROTOCOL;
-    if (member != NULL && record->kind == INPUT_PROGRAM) return feed->ops->apply_program(member, record, why);
+    if (record->kind == INPUT_MEMBER && feed->instance != NULL)
+        return feed_apply_change(feed, record) ? 0 : ERR_PROTOCOL;
+    if (member != NULL && record->kind == INPUT_PROGRAM) return feed->apply_program(member, record, why);
     return member == NULL || member->instance == NULL ? ERR_PROTOCOL : apply_to_instance(member->instance, record, why);
 }
 
@@ -191,7 +191,7 @@ static void write_snapshot(void *self, struct bytes_buffer *out)
     const struct instance *instance = feed_instance(self);
     struct input_record record = state_record(instance);
     size_t begin = input_record_begin(out, &record);
-    instance->feed->ops->write_state(instance, out);
+    feed_write_state(instance, out);
     input_record_end(out, begin);
 }
 
@@ -200,7 +200,8 @@ static size_t state_bytes(void *self)
     const struct feed *feed = self;
     size_t bytes = feed->replication.buffer.memory_bytes;
     EACH_MEMBER (member, feed)
-        bytes += member->inherited.length + (member->instance == NULL ? 0 : pipeline_memory_bytes(member->instance->pipeline));
+        bytes += member->inherited.length +
+                 (member->instance == NULL ? 0 : pipeline_memory_bytes(member->instance->pipeline));
     return bytes;
 }
 

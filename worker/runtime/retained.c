@@ -147,7 +147,11 @@ static void on_timer(uv_timer_t *timer)
     }
     if (is_applying) apply_slice(instance);
     if (fetch->phase != FETCH_DONE)
-        (void)uv_timer_start(timer, on_timer, is_applying ? 1 : instance->data->is_paused ? PAUSED_POLL_MS : POLL_MS, 0);
+        (void)uv_timer_start(timer, on_timer,
+                             is_applying                 ? 1
+                             : instance->data->is_paused ? PAUSED_POLL_MS
+                                                         : POLL_MS,
+                             0);
     if (is_applying) instance_batch_end(instance);
 }
 

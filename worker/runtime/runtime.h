@@ -155,15 +155,10 @@ struct feed { /* See feed.h. */
     struct input_backlog backlog;
     struct deferred_queue deferred;
     struct timekeeping time;
-    const struct feed_ops *ops;
-    struct standby_failure_events failure_events; /* Set while the feed follows a log. */
-};
-
-struct feed_ops { /* These build or free instances, so the files below instance_build.c cannot call them directly. */
+    /* These build and free instances, which only the files of the last sections can do. */
     int (*apply_program)(struct member *member, const struct input_record *record, struct text_builder *why);
-    void (*write_state)(const struct instance *instance, struct bytes_buffer *out);
-    int (*read_state)(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
     void (*free_instance)(struct instance *instance);
+    struct standby_failure_events failure_events; /* Set while the feed follows a log. */
 };
 
 /* Visits the members from the number `first` on. */
@@ -485,8 +480,7 @@ void channel_enter(struct channel *channel, enum channel_phase phase);
 
 /* ---- feed.c ---- */
 
-struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events,
-                         const struct feed_ops *ops);
+struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events);
 void member_set_instance(struct member *member, struct instance *instance);
 struct member *feed_find_member(const struct feed *feed, struct text id); /* Or NULL. */
 struct member *feed_member(const struct feed *feed, uint32_t number); /* Or NULL. */
@@ -768,18 +762,19 @@ void instance_start_member(struct instance *instance, bool is_new);
 void instance_on_converted(struct instance *instance);
 void instance_release(struct instance *instance); /* Ends one of instance_data.holds. */
 
+/* ---- feed_state.c ---- */
+
+/* Implements feed_read_state. Requires feed.apply_program. */
+MUST_CHECK int feed_read_snapshot(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
+/* Passes the cursor and the state of the pipeline that a carrier replaces to its first member. `snapshot` is empty if
+ * that state is reset. */
+void feed_adopt_state(struct instance *carrier, struct bytes snapshot);
+
 /* ---- replay.c ---- */
 
 extern const struct replication_events instance_replication_events;
 /* Logs the instance's state. If `state` is not empty, it is the snapshot that the instance has just loaded. */
 void instance_replicate_state(struct instance *instance, struct bytes state);
-
-/* ---- feed_state.c and edit.c ---- */
-
-/* Passes the cursor and the state of the pipeline that a carrier replaces to its first member. `snapshot` is empty if
- * that state is reset. */
-void feed_adopt_state(struct instance *carrier, struct bytes snapshot);
-extern const struct feed_ops instance_feed_ops;
 
 /* ---- session_record.c, writing ---- */
 

@@ -50,7 +50,8 @@ static bool is_memory_full(const struct instance *instance)
 static bool is_buffer_full(const struct instance *instance)
 {
     const struct buffer *buffer = &instance->replication->buffer;
-    return is_memory_full(instance) || buffer->memory_bytes + buffer->disk_bytes > instance->feed->instance->buffer_bytes;
+    return is_memory_full(instance) ||
+           buffer->memory_bytes + buffer->disk_bytes > instance->feed->instance->buffer_bytes;
 }
 
 struct victim { /* A segment that may be discarded. */

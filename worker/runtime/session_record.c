@@ -107,7 +107,8 @@ void session_record_describe(struct text_builder *out, const struct instance *in
         if (has_session(instance->channels[i])) put_session(&w, instance->channels[i]);
     json_end_array(&w);
     json_field_array(&w, "inputs");
-    for (uint32_t i = 0; !instance->is_member && i < instance->inputs_count; i++) put_input(&w, instance, &instance->inputs[i]);
+    for (uint32_t i = 0; !instance->is_member && i < instance->inputs_count; i++)
+        put_input(&w, instance, &instance->inputs[i]);
     json_end_array(&w);
     json_field_array(&w, "sinks");
     for (uint32_t i = 0; i < instance->channels_count; i++)

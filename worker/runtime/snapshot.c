@@ -30,7 +30,7 @@ static const uint32_t versions[] = {
     [SECTION_ENGINE] = 1,         [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
     [SECTION_UNVERIFIED] = 1,     [SECTION_UNUSED_5] = 2,        [SECTION_UNUSED_6] = 1,  [SECTION_SUSPENDED] = 2,
     [SECTION_UNUSED_8] = 1,       [SECTION_STAGED] = 1,          [SECTION_QUEUE] = 1,     [SECTION_SINK_POSITIONS] = 1,
-    [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 2,         [SECTION_DISCARDS] = 1, [SECTION_MEMBERS] = 1,
+    [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 2,         [SECTION_DISCARDS] = 1,  [SECTION_MEMBERS] = 1,
 };
 
 struct section_head {
@@ -259,7 +259,8 @@ static bool read_suspended(struct instance *instance, struct bytes body)
                                          .is_retained = head.is_retained != 0};
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = instance->channels[i];
-        if (instance->is_member ? channel->has_inputs : channel_has_session_id(channel, text_slice((const char *)id.data, id.length)))
+        if (instance->is_member ? channel->has_inputs
+                                : channel_has_session_id(channel, text_slice((const char *)id.data, id.length)))
             channel_suspend(channel, &message, head.now_ms, head.bookmark);
     }
     return true;

@@ -152,9 +152,9 @@ static void log_rejection(struct instance *instance, struct text topic, const ch
 static void append_record(const struct channel *channel, enum input_kind kind, uint64_t time_ms)
 {
     instance_log(channel->instance, (struct input_record){.kind = kind,
-                                              .channel = (uint16_t)channel->index,
-                                              .position.offset = offset_of(&channel->data->load),
-                                              .number = time_ms});
+                                                          .channel = (uint16_t)channel->index,
+                                                          .position.offset = offset_of(&channel->data->load),
+                                                          .number = time_ms});
 }
 
 /* Records a pending reload in the state, so that it survives a takeover. Returns true if the state has changed. */
@@ -262,8 +262,11 @@ static void start_attempt(struct channel *channel, bool is_refresh)
 {
     OWNED(text_builder) why = {0};
     struct table_load *load = &channel->data->load;
-    struct load_request request = {
-        .connection = channel_peer(channel), .session_id = channel->data->session.id, .on_message = on_message, .on_done = on_done, .self = channel};
+    struct load_request request = {.connection = channel_peer(channel),
+                                   .session_id = channel->data->session.id,
+                                   .on_message = on_message,
+                                   .on_done = on_done,
+                                   .self = channel};
     struct text *filters =
         pipeline_table_filters(channel->instance->pipeline, is_refresh ? TABLES_LOADABLE : load->scope, channel->index,
                                &request.filters_count);
@@ -305,8 +308,8 @@ static void finish_table(struct instance *instance, uint32_t index)
                 "check the query, or the broker's access rules and queue limit; the load is retried automatically"));
     } else if (was_loading && pipeline_mark_loaded(instance->pipeline, index)) {
         instance_log(instance, (struct input_record){.kind = INPUT_TABLE_LOADED,
-                                                                         .position.offset = index,
-                                                                         .number = engine_time_ms(instance)});
+                                                     .position.offset = index,
+                                                     .number = engine_time_ms(instance)});
         log_event(EVENT_TABLE_LOADED, "pipeline=%s table=%.*s rows=%u rejected=%" PRIu64 " deleted=%" PRIu64,
                   log_quote(instance->label), TEXT_ARGS(table.name), table.rows, instance->data->loads.rejected,
                   instance->data->loads.deleted);
@@ -393,8 +396,7 @@ static void on_timer(uv_timer_t *timer)
             has_applied |= mark_stale(channel);
             begin_if_due(channel);
         }
-        if (load->phase == LOAD_WAITING && channel_peer(channel) != NULL &&
-            uv_now(timer->loop) >= load->retry_at_ms)
+        if (load->phase == LOAD_WAITING && channel_peer(channel) != NULL && uv_now(timer->loop) >= load->retry_at_ms)
             start_attempt(channel, false);
         if (load->phase == LOAD_APPLYING && may_apply) {
             apply_slice(channel);

@@ -23,8 +23,7 @@ static bool accepts_changes(const struct instance *instance)
 {
     const struct instance_data *data = instance->data;
     if (data->is_frozen || instance_is_closing(instance)) return false;
-    return instance->member->cursor.is_behind ||
-           (data->suspended.channel == NULL && !instance_is_halted(instance));
+    return instance->member->cursor.is_behind || (data->suspended.channel == NULL && !instance_is_halted(instance));
 }
 
 /* ---- Listening ---- */
@@ -132,7 +131,8 @@ void timekeeping_queue_clock(struct instance *instance)
 static void track_sources(struct instance *instance, enum pipeline_listening state)
 {
     struct timekeeping *time = &instance->feed->time;
-    bool needs_listening = instance->is_carrier || (instance->is_stateful && pipeline_needs_listening(instance->pipeline));
+    bool needs_listening =
+        instance->is_carrier || (instance->is_stateful && pipeline_needs_listening(instance->pipeline));
     time->tracked_count = 0;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = instance->channels[i];

@@ -90,8 +90,8 @@ static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
     }
     if (connack.code == 0 && probe->filter != NULL) {
         struct mqtt_filter filter = {.filter = probe->filter, .has_read_retained = true};
-        mqtt_subscribe_write(tcp_link_out(probe->link), &(struct mqtt_subscribe){.id = 1, .filters = &filter, .count = 1},
-                             probe->is_v5);
+        mqtt_subscribe_write(tcp_link_out(probe->link),
+                             &(struct mqtt_subscribe){.id = 1, .filters = &filter, .count = 1}, probe->is_v5);
         tcp_link_flush(probe->link);
         return;
     }
