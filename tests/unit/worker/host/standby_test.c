@@ -96,11 +96,11 @@ TEST(standby_applies_no_input_until_its_own_conversion_has_finished)
     OWNED(text_builder) why = {0};
     uint64_t applied;
     send_snapshot(standby, primary);
-    standby->feed->conversions = 1;
+    standby->member->is_converting = true;
     CHECK_INT(replicate(standby, (struct input_record){.kind = INPUT_CONVERTED, .number = 1}, &applied), 0);
     CHECK_INT(replicate(standby, message(1, "{\"n\":1}"), &applied), 0);
     CHECK(applied == 1 && !pipeline_has_state(standby->pipeline));
-    standby->feed->conversions = 0;
+    standby->member->is_converting = false;
     CHECK_INT(standby_apply(standby->replication, (struct bytes){0}, &applied, &why), 0);
     CHECK(applied == 3 && pipeline_has_state(standby->pipeline));
     instance_free(primary);
@@ -122,8 +122,8 @@ TEST(unsent_outputs_wait_until_the_edit_is_committed)
     replication->records = 10;
     deferred_continue(instance);
     replication->journal = NULL;
-    CHECK(deferred_release(instance, 9) && queue->uncommitted == 2);
-    CHECK(deferred_release(instance, 10) && queue->uncommitted == 0);
+    CHECK(deferred_release(instance->feed, 9) && queue->uncommitted == 2);
+    CHECK(deferred_release(instance->feed, 10) && queue->uncommitted == 0);
     deferred_close(instance);
     instance_free(empty);
     instance_free(instance);
