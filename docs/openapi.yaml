@@ -697,6 +697,7 @@ schemas:
       status: {enum: worker_status}
       pipelines_running: integer
       max_pipelines: integer
+      capacity_used: integer
       cpu_cores: integer
       assigned_pipelines: {items: string}
       events_processed: integer
@@ -1163,8 +1164,8 @@ schemas:
     properties: {connector: string, inline: boolean, topic: string, table_only: boolean}
     optional: [table_only]
   GraphPipeline:
-    properties: {group: string, pipeline: string, complete: boolean, sources: {items: GraphEndpoint}, sinks: {items: GraphEndpoint}, shards: [{items: string}, integer]}
-    optional: [shards]
+    properties: {group: string, pipeline: string, complete: boolean, sources: {items: GraphEndpoint}, sinks: {items: GraphEndpoint}, shards: [{items: string}, integer], feed: string, feed_id: string}
+    optional: [shards, feed, feed_id]
   CatalogType:
     properties:
       name: string

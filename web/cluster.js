@@ -42,7 +42,7 @@ function worker(w) {
   return html`<tr class="row" data-key="w${w.id}"><td>${icon(mark)}</td>
     <td><a href="#/pipelines/${encodeURIComponent(`worker:${w.id}`)}"><b>${w.id}</b></a>
     <small>${w.address}</small></td><td>${label}${isDown ? ` (${ago(w.status_since)})` : ''}</td>
-    <td>${count(w.pipelines_running)} of ${count(w.max_pipelines)} pipelines</td>
+    <td>${count(w.pipelines_running)}${w.pipelines_running > w.capacity_used ? '' : ` of ${count(w.max_pipelines)}`} pipelines</td>
     <td>${w.version || 'unknown'}</td><td class="why">${
       isDown
         ? REJOIN_HINT

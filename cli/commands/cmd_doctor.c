@@ -380,7 +380,7 @@ static void check_worker(void *arg, const struct json *w)
     struct doctor *d = workers->doctor;
     const char *id = json_text_or(w, "id", ""), *status = json_text_or(w, "status", ""),
                *version = json_text_or(w, "version", "");
-    uint64_t running = json_count(json_get(w, "assigned_pipelines")), capacity = json_u64_or(w, "max_pipelines", 0),
+    uint64_t running = json_u64_or(w, "capacity_used", 0), capacity = json_u64_or(w, "max_pipelines", 0),
              free_capacity = capacity > running ? capacity - running : 0;
     bool is_ready = strcmp(status, "ready") == 0;
     d->workers++;
@@ -456,7 +456,9 @@ static void check_pipelines(struct doctor *d)
 
 /* ---- Topic checks ---- */
 struct source { /* A source of events on a cluster connector. */
-    const char *pipeline, *connector;
+    const char *group, *pipeline, *connector;
+    const char *feed_id; /* NULL unless the pipeline shares a feed. */
+    bool has_feed_setting;
     struct text filter;
     const struct topic_syntax *syntax;
     bool is_log; /* The pipeline itself reports topics without a shard. */
@@ -477,7 +479,10 @@ static void add_sources(struct sources *all, const struct json *pipeline)
     for (const struct json *s = json_first(json_get(pipeline, "sources")); s != NULL; s = json_next(s)) {
         if (json_bool_or(s, "inline", true) || json_bool_or(s, "table_only", false)) continue;
         all->items = mem_realloc_array(all->items, all->count + 1, sizeof *all->items);
-        all->items[all->count++] = (struct source){.pipeline = arena_strndup(&all->arena, path.data, path.length),
+        all->items[all->count++] = (struct source){.group = json_text_or(pipeline, "group", ""),
+                                                   .pipeline = arena_strndup(&all->arena, path.data, path.length),
+                                                   .feed_id = json_text_or(pipeline, "feed_id", NULL),
+                                                   .has_feed_setting = json_get(pipeline, "feed") != NULL,
                                                    .connector = json_text_or(s, "connector", ""),
                                                    .filter = text_of(json_text_or(s, "topic", "")),
                                                    .shards = json_is(shards, JSON_ARRAY) ? shards : NULL};
@@ -495,10 +500,15 @@ static void set_syntax(void *arg, const struct json *connector)
     }
 }
 
+/* Logs and shards cannot share a subscription. With a `feed` setting, the user has already decided. */
+static bool could_share(const struct source *source)
+{
+    return !source->is_log && source->shards == NULL && !source->has_feed_setting;
+}
+
 static bool reads_all_of(const struct source *wide, const struct source *narrow)
 {
-    return strcmp(wide->connector, narrow->connector) == 0 && wide->syntax->covers(wide->filter, narrow->filter) &&
-           (wide->shards == NULL || json_equal(wide->shards, narrow->shards));
+    return strcmp(wide->connector, narrow->connector) == 0 && wide->syntax->covers(wide->filter, narrow->filter);
 }
 
 /* Lists the source under the widest source that covers it, so that each set of pipelines gives one finding. */
@@ -507,11 +517,13 @@ static void check_same_topics(struct doctor *d, const struct sources *all, const
     OWNED(text_builder) cause = {0};
     const struct source *widest = source;
     for (size_t i = 0; i < all->count; i++)
-        if (reads_all_of(&all->items[i], widest)) widest = &all->items[i];
-    if (strcmp(widest->pipeline, source->pipeline) == 0) return;
+        if (could_share(&all->items[i]) && reads_all_of(&all->items[i], widest)) widest = &all->items[i];
+    bool is_shared = source->feed_id != NULL && text_is(text_of(widest->feed_id), source->feed_id);
+    if (is_shared || strcmp(widest->pipeline, source->pipeline) == 0) return;
+    enum finding_kind kind = strcmp(widest->group, source->group) == 0 ? FOUND_NOT_SHARED : FOUND_SAME_TOPICS;
     text_append_format(&cause, "%.*s on connector %s", TEXT_ARGS(widest->filter), widest->connector);
-    add_finding(d, FOUND_SAME_TOPICS, source->pipeline, cause.data);
-    add_finding(d, FOUND_SAME_TOPICS, widest->pipeline, cause.data);
+    add_finding(d, kind, source->pipeline, cause.data);
+    add_finding(d, kind, widest->pipeline, cause.data);
 }
 
 static bool has_shard(const struct source *source, const char *topic)
@@ -553,7 +565,7 @@ static void check_sources(struct doctor *d)
         map_put_cstr(&d->skipped, "connectors", d);
     for (size_t i = 0; i < all.count; i++) {
         if (all.items[i].syntax == NULL || all.items[i].syntax->covers == NULL) continue;
-        check_same_topics(d, &all, &all.items[i]);
+        if (could_share(&all.items[i])) check_same_topics(d, &all, &all.items[i]);
         if (all.items[i].shards != NULL && !all.items[i].is_log) check_shard_coverage(d, &all.items[i]);
     }
     free(all.items);

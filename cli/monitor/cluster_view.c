@@ -23,6 +23,7 @@ static void add_worker(void *arg, const struct json *w)
                              .is_lost = strcmp(status, "unhealthy") == 0 || strcmp(status, "dead") == 0,
                              .pipelines = json_u64_or(w, "pipelines_running", 0),
                              .pipelines_max = json_u64_or(w, "max_pipelines", 0),
+                             .capacity_used = json_u64_or(w, "capacity_used", 0),
                              .memory_bytes = json_u64_or(w, "memory_used_bytes", 0)};
 }
 

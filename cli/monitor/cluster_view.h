@@ -24,7 +24,7 @@ struct view_worker {
     char *id, *status, *since; /* Owned. */
     bool is_lost;
     double in;
-    uint64_t pipelines, pipelines_max, memory_bytes;
+    uint64_t pipelines, pipelines_max, capacity_used, memory_bytes;
 };
 
 struct cluster_view { /* A zeroed struct is an empty view. */

@@ -207,8 +207,12 @@ static void put_worker(struct renderer *r, const struct view_worker *worker)
     text_append_cstr(&r->line, gap);
     put_bar(r, all > 0 ? worker->in / all : 0, r->is_narrow ? 10 : 20);
     if (!r->is_narrow) {
-        (void)snprintf(pipelines, sizeof pipelines, "%" PRIu64 " of %" PRIu64, worker->pipelines,
-                       worker->pipelines_max);
+        /* Pipelines that share a feed count once against the limit, so their number can exceed it. */
+        if (worker->pipelines > worker->capacity_used)
+            (void)snprintf(pipelines, sizeof pipelines, "%" PRIu64, worker->pipelines);
+        else
+            (void)snprintf(pipelines, sizeof pipelines, "%" PRIu64 " of %" PRIu64, worker->pipelines,
+                           worker->pipelines_max);
         text_append_format(&r->line, " %11s", pipelines);
         if (worker->memory_bytes == 0)
             text_append_format(&r->line, "%8s", "-");

@@ -51,6 +51,13 @@ static void put_sinks(struct json_writer *w, const struct program *program)
     map_free(&seen);
 }
 
+static void put_feed(struct json_writer *w, const struct spec_pipeline *pipeline)
+{
+    const char *setting = pipeline->declines_feed ? "none" : pipeline->feed_name;
+    if (setting != NULL) json_field_cstr(w, "feed", setting);
+    if (pipeline->reads.feed_id != NULL) json_field_cstr(w, "feed_id", pipeline->reads.feed_id);
+}
+
 static void put_pipelines(struct json_writer *w, const struct group *group)
 {
     struct text_list outlines = compile_active_outlines(group);
@@ -63,6 +70,7 @@ static void put_pipelines(struct json_writer *w, const struct group *group)
         json_field_cstr(w, "pipeline", group->spec->pipelines.items[i].name);
         json_field_bool(w, "complete", program != NULL);
         spec_write_shards(w, &group->spec->pipelines.items[i]);
+        put_feed(w, &group->spec->pipelines.items[i]);
         put_sources(w, program);
         put_sinks(w, program);
         json_end_object(w);

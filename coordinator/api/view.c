@@ -70,6 +70,7 @@ void view_worker(struct json_writer *w, const struct worker *worker, const struc
     json_field_cstr(w, "status", worker_status_name(worker->status));
     json_field_u64(w, "pipelines_running", count_running(worker));
     json_field_u64(w, "max_pipelines", worker->max_pipelines);
+    json_field_u64(w, "capacity_used", worker->assigned_count);
     json_field_u64(w, "cpu_cores", worker->cpu_cores);
     put_assigned(w, worker);
     json_field_u64(w, "events_processed", counts == NULL ? 0 : counts->events_processed);

@@ -135,6 +135,13 @@ static bool is_engine_behind(const struct candidate *inputs)
            inputs->watch->is_sustained && inputs->backlog.caught_up_in_ms == 0;
 }
 
+const char *instance_overload_fix(const struct instance *instance)
+{
+    if (!(instance->is_member || instance->is_carrier) || instance->data->loads.is_active) return NULL;
+    return "simplify the rule, or move it off the thread that it shares with other rules by setting \"feed: NAME\" on "
+           "its pipeline";
+}
+
 /* The error comes last, because a long cause is truncated. */
 static void observe(struct instance *instance, enum condition_type type, const struct candidate *candidate)
 {
@@ -150,8 +157,10 @@ static void observe(struct instance *instance, enum condition_type type, const s
     else
         backlog_append_summary(&cause, &candidate->backlog);
     if (candidate->error != NULL) text_append_format(&cause, "; %s", candidate->error);
-    condition_observe(instance, type, type == CONDITION_SINK_BACKLOG ? candidate->fix : NULL, "%s",
-                      text_builder_cstr(&cause));
+    const char *fix = type == CONDITION_FALLING_BEHIND ? instance_overload_fix(instance)
+                      : type == CONDITION_SINK_BACKLOG ? candidate->fix
+                                                       : NULL;
+    condition_observe(instance, type, fix, "%s", text_builder_cstr(&cause));
 }
 
 /* True if `a` is a better explanation than `b`, which may be zeroed. */

@@ -201,7 +201,7 @@ static struct flow check_channels(struct instance *instance)
 static void observe_bottleneck(struct instance *instance, enum condition_type type, const struct flow *flow)
 {
     const struct instance_data *data = instance->data;
-    const char *cause = NULL;
+    const char *cause = NULL, *fix = NULL;
     if (instance->replication->is_journal_stalled)
         cause = "the journal can be neither written nor marked as incomplete; repair the disk or add a worker";
     else if (data->loads.is_active)
@@ -210,14 +210,15 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
         cause = "waiting for the replaced shards to deliver their outputs and stop";
     else if (instance->handoff.input_gate != GATE_OPEN)
         cause = "the pipeline's ownership is not confirmed yet";
-    else if (data->slice.is_yielding && flow->wait_checks == 0)
+    else if (data->slice.is_yielding && flow->wait_checks == 0) {
         cause = "evaluating the rules takes too long";
-    else if (flow->slowest == NULL || (flow->wait_checks == 0 && !instance_has_waiting_acks(instance)))
+        fix = instance_overload_fix(instance);
+    } else if (flow->slowest == NULL || (flow->wait_checks == 0 && !instance_has_waiting_acks(instance)))
         cause = instance->feed->deferred.count > 0 && primary_awaits_standby(instance->replication)
                     ? "outputs are waiting for the standby"
                     : "the window of inputs in flight is full";
     if (cause != NULL)
-        condition_observe(instance, type, NULL, "%s", cause);
+        condition_observe(instance, type, fix, "%s", cause);
     else
         observe_channel(flow->slowest, type, "the sink is slower than the inputs", NULL);
 }

@@ -538,6 +538,8 @@ uint64_t drops_total(const struct channel *channel);
 #define THROTTLED_FIX "check the broker's log, and raise its rate limit or quota or publish fewer outputs"
 /* Returns why the channel's sink takes no outputs, or NULL. May set *fix. The channel owns both strings. */
 const char *channel_sink_error(const struct channel *channel, const char **fix);
+/* Returns the fix for an engine that is too slow, or NULL if the condition's default applies. */
+const char *instance_overload_fix(const struct instance *instance);
 bool backlogs_check(struct instance *instance); /* Part of a health check. Returns true if the buffer is full. */
 
 /* ---- coverage.c ---- */

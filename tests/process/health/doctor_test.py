@@ -117,6 +117,7 @@ def test_pipeline_problems_are_reported_with_a_fix():
             "fails": filter_program("c", "d").replace("from(mq", "from(locked"),
         }
         spec = {"name": "g", "pipelines": [{"name": name, "source": source} for name, source in sources.items()]}
+        spec["pipelines"][0]["feed"] = "none"  # It stays direct, although "avg" reads the same topic.
         assert api.post("pipeline-groups?wait=1", spec).status == 201
         unplaceable = {
             "name": "h",

@@ -199,12 +199,34 @@ def test_doctor_finds_topics_without_a_shard(plant):
         assert plant.findings("topic_without_shard") == []
 
 
-def test_doctor_advises_merging_pipelines_that_read_the_same_topics(plant):
-    sources = {"all": TOTALS, "same": INPUT, "part": INPUT.replace("+/+", "a/1"), "other": TOTALS.replace("plant", "x")}
-    pipelines = [{"name": name, "source": source} for name, source in sources.items()]
-    plant.api.put("pipeline-groups/g", {"pipelines": pipelines}).require_success()
-    (finding,) = plant.findings("same_topics")
-    assert sorted(finding["subjects"]) == ["g/all", "g/part", "g/same"]
+def test_doctor_lists_only_the_pipelines_that_could_share_a_subscription(plant):
+    def deploy(group, **pipelines):
+        pipelines = [{"name": name, "source": INPUT, **fields} for name, fields in pipelines.items()]
+        plant.api.put(f"pipeline-groups/{group}", {"pipelines": pipelines}).require_success()
+
+    def subjects(kind):
+        return [sorted(finding["subjects"]) for finding in plant.findings(kind)]
+
+    deploy("g", all={}, part={"source": INPUT.replace("+/+", "a/1")}, split={"feed": "own"})
+    assert subjects("same_topics") == subjects("not_shared") == []
+    deploy("h", same={})
+    deploy("x", a={"source": INPUT.replace("plant", "x")}, b={"source": INPUT.replace("plant", "x"), "buffer": "2MiB"})
+    assert subjects("same_topics") == [["g/all", "g/part", "h/same"]]
+    assert subjects("not_shared") == [["x/a", "x/b"]]
+
+
+def test_pipelines_that_share_a_subscription_count_once_and_show_only_their_own_names():
+    names = [f"rule{n}" for n in range(5)]
+    with Cluster(coordinators=1, workers=2, worker_flags=["--max-pipelines", "3"]) as cluster:
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", dict.fromkeys(names, INPUT))
+        workers = cluster.api().get("workers").json["workers"]
+        assert sorted((w["capacity_used"], w["assigned_pipelines"]) for w in workers) == [(0, []), (1, names)]
+        kinds = {finding["kind"] for finding in json.loads(perun(cluster, "doctor", "-o", "json").stdout)["findings"]}
+        assert "one_coordinator" in kinds and not kinds & {"worker_full", "no_failover_capacity"}
+        for command in ("top", "get pipelines", "get conditions", "describe group g"):
+            result = perun(cluster, *command.split())
+            assert result.stdout and "+others" not in result.stdout, (command, result.stderr)
 
 
 def test_the_example_runs_as_the_guide_describes(cluster, plant):

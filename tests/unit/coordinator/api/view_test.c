@@ -31,7 +31,8 @@ TEST(worker_view_omits_the_api_key)
     view_worker(&w, control_worker(f.control, "w-7"), &telemetry);
     CHECK_STR(text_builder_cstr(&out),
               "{\"id\":\"w-7\",\"address\":\"http://"
-              "10.0.0.7:9000\",\"status\":\"ready\",\"pipelines_running\":1,\"max_pipelines\":100,\"cpu_cores\":8,"
+              "10.0.0.7:9000\",\"status\":\"ready\",\"pipelines_running\":1,\"max_pipelines\":100,"
+              "\"capacity_used\":3,\"cpu_cores\":8,"
               "\"assigned_pipelines\":[\"px\",\"py#0\",\"py#1\"],\"events_processed\":1200,\"memory_used_bytes\":81,"
               "\"memory_limit_bytes\":100,"
               "\"status_reason\":null,"
