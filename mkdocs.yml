@@ -124,3 +124,4 @@ nav:
           - internals/adr/0016-state-copies.md
           - internals/adr/0017-store-and-forward.md
           - internals/adr/0018-edits-are-log-records.md
+          - internals/adr/0019-shared-feeds.md
