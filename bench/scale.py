@@ -21,7 +21,7 @@ from tests.harness.nats import Client, JetStream
 from tests.harness.process import wait_until
 
 SHARDS, RATE, QOS_2_RATE, ROUND_TRIP_S = 8, 5000, 3000, 0.02
-PIPELINES, PIPELINES_RATE = 10, 500  # Pipelines that read the same topics, and their events per second.
+PIPELINES, PIPELINES_RATE = 10, 500  # Pipelines that subscribe separately, and their events per second.
 BULK_EVENTS, BULK_BATCH = 100000, 1000
 SPARSE = 100  # With one result per this many events, the inputs dominate the cost.
 PROGRAM = """stream Out = SensorReading.from({connector}, topic: "{topic}").partition_by(topic(1))
@@ -44,9 +44,12 @@ class DistantBroker(Proxy):
 
 @contextlib.contextmanager
 def deployed(cluster, source, copies=1, **fields):
-    """Runs copies of a pipeline with all primaries on the first worker and all standbys on the second."""
+    """Runs copies of a pipeline, each with its own feed. All primaries are on the first worker, and all standbys on
+    the second."""
     api, path = cluster.api(), "pipeline-groups/g"
     pipelines = [{"name": f"p{n}", "source": source, "worker_affinity": "w1", **fields} for n in range(copies)]
+    if copies > 1:
+        pipelines = [{**pipeline, "feed": pipeline["name"]} for pipeline in pipelines]
     api.put(path, {"pipelines": pipelines}).require_success()
 
     def is_ready(placement):

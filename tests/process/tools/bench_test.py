@@ -3,7 +3,7 @@ import shutil
 
 import pytest
 
-from bench import cluster, control, dashboard, failover, sizing, standby
+from bench import cluster, control, dashboard, failover, sharing, sizing, standby
 
 
 def test_failover_benchmark_runs(monkeypatch):
@@ -54,6 +54,16 @@ def test_standby_benchmark_runs(monkeypatch):
     rows = {row["name"]: row for row in standby.run(quick=True)}
     assert [row["value"] for name, row in rows.items() if name.endswith("_lost")] == [0] * 12
     assert rows["mass_failover_3.results_after_ms.p99"]["n"] == 3 and rows["cpu.both_to_alone"]["value"] > 0
+
+
+def test_sharing_benchmark_runs(monkeypatch):
+    monkeypatch.setattr(sharing, "QUICK", {"rounds": 1, "seconds": 0.5, "kills": 1, "site_seconds": 0.5})
+    monkeypatch.setattr(sharing, "RULES", [3])
+    monkeypatch.setattr(sharing, "SITE_RULES", 3)
+    monkeypatch.setattr(sharing, "RATE", 200)
+    rows = {row["name"]: row["value"] for row in sharing.run(quick=True)}
+    assert 0 < rows["3_rules.egress.ratio"] < 2 and rows["3_rules.takeover.ratio"] > 0
+    assert "site.sync.group" in rows
 
 
 def test_sizing_benchmark_runs(monkeypatch):
