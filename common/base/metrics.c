@@ -162,15 +162,16 @@ void metric_set(struct metric *metric, double value)
     atomic_store_explicit(&metric->bits, double_to_bits(value), memory_order_relaxed);
 }
 
-void metric_observe(struct metric *metric, double seconds)
+void metric_observe_many(struct metric *metric, double seconds, uint64_t times)
 {
     unsigned count = bucket_counts[metric->buckets];
     unsigned at = 0;
     while (at < count && seconds > bucket_bounds[metric->buckets][at]) at++;
-    if (at < count) atomic_fetch_add_explicit(&metric->histogram[at], 1, memory_order_relaxed);
-    atomic_fetch_add_explicit(&metric->count, 1, memory_order_relaxed);
+    if (at < count) atomic_fetch_add_explicit(&metric->histogram[at], times, memory_order_relaxed);
+    atomic_fetch_add_explicit(&metric->count, times, memory_order_relaxed);
     uint64_t old = atomic_load_explicit(&metric->bits, memory_order_relaxed);
-    while (!atomic_compare_exchange_weak_explicit(&metric->bits, &old, double_to_bits(bits_to_double(old) + seconds),
+    double sum = seconds * (double)times;
+    while (!atomic_compare_exchange_weak_explicit(&metric->bits, &old, double_to_bits(bits_to_double(old) + sum),
                                                   memory_order_relaxed, memory_order_relaxed)) {
     }
 }

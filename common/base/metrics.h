@@ -37,7 +37,11 @@ void metric_labels(struct text_builder *out, const char *key, const char *value)
 void metric_add(struct metric *metric, uint64_t count); /* Increments a counter. */
 /* Sets a gauge, or a counter whose total is maintained elsewhere. */
 void metric_set(struct metric *metric, double value);
-void metric_observe(struct metric *metric, double seconds); /* Records a value in a histogram. */
+void metric_observe_many(struct metric *metric, double seconds, uint64_t times); /* Records a value in a histogram. */
+static inline void metric_observe(struct metric *metric, double seconds)
+{
+    metric_observe_many(metric, seconds, 1);
+}
 double metric_value(const struct metric *metric);
 
 /* Appends all series in the Prometheus text format. */

@@ -254,6 +254,7 @@ static void report_has_state(struct instance *instance)
 static void finish_batch(struct instance *instance)
 {
     instance_flush(instance);
+    instance_count_inputs(instance);
     instance_publish_counts(instance);
     if (instance->data->tracer != NULL) trace_flush(instance);
     instance_log_counts(instance);

@@ -1,6 +1,7 @@
 /* Publishes the counters of an instance to other threads, and logs those that indicate a problem. */
 #include <inttypes.h>
 
+#include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/engine/operators/rule_metrics.h"
 #include "worker/runtime/runtime.h"
@@ -54,6 +55,21 @@ static void counts_collect(const struct instance *instance, struct host_counts *
         out->input_restarts += numbers->restarts;
         out->input_unnumbered += numbers->unnumbered;
     }
+}
+/* A member's source has no connection, so this is the only writer of its statistics. */
+void instance_count_inputs(struct instance *instance)
+{
+    uint64_t count = instance->member->uncounted_inputs;
+    if (count == 0) return;
+    const struct channel_data *source = instance_source(instance->feed->instance)->data;
+    struct connection_stats *stats = &instance_source(instance)->shared.stats;
+    instance->member->uncounted_inputs = 0;
+    instance->data->consumed += count;
+    atomic_store_explicit(&stats->messages_received, instance->data->consumed, memory_order_relaxed);
+    if (source->received_ns == 0) return; /* The messages came from a retired channel. */
+    atomic_store_explicit(&stats->last_message_wall_ms, source->received_wall_ms, memory_order_relaxed);
+    if (instance->processing_seconds != NULL)
+        metric_observe_many(instance->processing_seconds, (double)(clock_monotonic_ns() - source->received_ns) / 1e9, count);
 }
 void instance_publish_counts(struct instance *instance)
 {

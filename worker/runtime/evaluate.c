@@ -190,29 +190,27 @@ static void apply_time(struct instance *instance, const struct input_record *rec
 
 /* A member sees a message as its own subscription would have delivered it. Only a subscription for a lookup table
  * keeps the retain flag of a live message. */
-static void apply_to_member(struct instance *instance, const struct input_record *record)
+void member_evaluate(struct instance *instance, const struct input_record *record, const struct connection_filter *filter)
 {
-    const struct connection_filter *filter = instance_match(instance, record->topic);
-    if (filter == NULL) return;
+    instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
     struct connection_message message = input_record_message(record);
     message.is_retained &= filter->skips_stored || record->kind == INPUT_RETAINED;
-    if (!instance->program->reads_metadata) message.headers = (struct text){0};
-    instance->member->is_touched = true;
-    instance->member->last_input = record->kind == INPUT_MESSAGE ? instance->feed->inputs : 0;
+    if (message.headers.length > 0 && !instance->program->reads_metadata) message.headers = (struct text){0};
     channel_evaluate(instance_source(instance), &message, record->number);
 }
 
 void instance_apply_input(struct instance *instance, const struct input_record *record)
 {
     bool is_message = record->kind == INPUT_MESSAGE || record->kind == INPUT_RETAINED;
-    instance->member->is_touched |= !is_message || !instance->is_member;
+    instance->member->is_touched = true;
     if (record->kind == INPUT_CLOCK) {
         advance(instance, record->number);
         return;
     }
     instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
     if (is_message && instance->is_member) {
-        apply_to_member(instance, record);
+        const struct connection_filter *filter = instance_match(instance, record->topic);
+        if (filter != NULL) member_evaluate(instance, record, filter);
     } else if (is_message) {
         struct connection_message message = input_record_message(record);
         channel_evaluate(instance->channels[record->channel], &message, record->number);

@@ -77,12 +77,24 @@ void feed_join(struct feed *feed, struct instance *next)
 
 /* ---- Members ---- */
 
+static uint64_t hash_filters(const struct source_session *session)
+{
+    uint64_t hash = BYTES_HASH_SEED;
+    for (const struct connection_filter *at = session->filters; at < session->filters + session->filters_count; at++)
+        hash = bytes_hash(bytes_hash(hash, at->filter, strlen(at->filter) + 1), &at->skips_stored, 1);
+    return hash;
+}
+
 void member_set_instance(struct member *member, struct instance *instance)
 {
     member->instance = instance;
     member->epoch = instance->epoch;
     instance->member = member;
-    if (member->number != 0) return;
+    if (member->number != 0) {
+        member->filters_hash = hash_filters(&instance_source(instance)->data->session);
+        member->uncounted_inputs = 0;
+        return;
+    }
     member->feed->instance = instance;
     mem_replace(&instance->replication->label, instance->label);
 }

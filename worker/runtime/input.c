@@ -16,33 +16,16 @@ static struct input_record record_of(const struct channel *channel, const struct
                                  .payload = message->payload};
 }
 
-static void count_input(struct channel *channel, const struct connection_message *message, double seconds)
+static void count_volatile_input(struct channel *source, struct text topic)
 {
-    if (!message->is_durable) health_on_volatile_input(channel, message->topic);
-    if (channel->instance->processing_seconds != NULL) metric_observe(channel->instance->processing_seconds, seconds);
-}
-
-static double seconds_since(const struct instance *instance, const struct connection_message *message)
-{
-    return instance->processing_seconds == NULL ? 0 : (double)(clock_monotonic_ns() - message->received_ns) / 1e9;
-}
-
-/* Counts a message for the members that read its topic. This is the only writer of their statistics. */
-static void count_for_members(const struct channel *source, const struct connection_message *message)
-{
-    double seconds = seconds_since(source->instance, message);
+    if (!source->instance->is_carrier) {
+        health_on_volatile_input(source, topic);
+        return;
+    }
     EACH_READER (member, source->instance->feed) {
-        struct instance *instance = member->instance;
-        bool has_matched = member->last_input == source->instance->feed->inputs;
-        if (!instance_is_open(instance) || member->is_frozen) continue;
-        if (!has_matched && (!member->cursor.is_behind || instance_match(instance, message->topic) == NULL)) continue;
-        struct channel *channel = instance_source(instance);
-        struct connection_stats *stats = &channel->shared.stats;
-        instance->data->consumed++;
-        member->is_touched = true;
-        atomic_store_explicit(&stats->messages_received, instance->data->consumed, memory_order_relaxed);
-        atomic_store_explicit(&stats->last_message_wall_ms, source->data->received_wall_ms, memory_order_relaxed);
-        count_input(channel, message, seconds);
+        struct channel *channel = instance_is_open(member->instance) ? instance_source(member->instance) : NULL;
+        if (channel != NULL && channel->data->health.expects_durable && instance_match(member->instance, topic) != NULL)
+            health_on_volatile_input(channel, topic);
     }
 }
 
@@ -54,16 +37,14 @@ static bool process(struct channel *channel, const struct connection_message *me
     if (instance->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
         return false;
     if (instance->is_carrier || UNLIKELY(instance_is_behind(instance))) {
-        instance->feed->inputs++;
         feed_broadcast(instance->feed, record_of(channel, message));
     } else {
         if (replication_is_logging(instance->replication)) instance_log(instance, record_of(channel, message));
         channel_evaluate(channel, message, channel->data->received_wall_ms);
     }
-    if (instance->is_carrier)
-        count_for_members(channel, message);
-    else
-        count_input(channel, message, seconds_since(instance, message));
+    if (!message->is_durable) count_volatile_input(channel, message->topic);
+    if (instance->processing_seconds != NULL)
+        metric_observe(instance->processing_seconds, (double)(clock_monotonic_ns() - message->received_ns) / 1e9);
     return true;
 }
 

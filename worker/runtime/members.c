@@ -108,16 +108,35 @@ void member_on_closed(struct member *member, uint64_t time_ms)
 
 /* ---- Inputs ---- */
 
+/* Most members have the same filters as their predecessor in the list, so the last match is reused. */
+static void share_message(struct feed *feed, const struct input_record *record)
+{
+    const struct connection_filter *filter = NULL;
+    uint64_t filters_hash = 0;
+    EACH_READER (member, feed) {
+        struct instance *instance = member->instance;
+        if (instance == NULL || member->is_frozen) continue;
+        if (member->filters_hash != filters_hash) filter = instance_match(instance, record->topic);
+        filters_hash = member->filters_hash;
+        if (filter == NULL) continue;
+        member->uncounted_inputs++;
+        member->is_touched = true;
+        if (member->cursor.is_behind) continue;
+        uint64_t first_step = pipeline_steps(instance->pipeline);
+        member_evaluate(instance, record, filter);
+        feed->member_steps += pipeline_steps(instance->pipeline) - first_step;
+    }
+}
+
 void feed_apply_input(struct feed *feed, const struct input_record *record)
 {
-    bool is_needed = false;
+    bool is_shared_message = record->kind == INPUT_MESSAGE && feed->instance->is_carrier, is_needed = false;
+    if (is_shared_message) share_message(feed, record);
     EACH_READER (member, feed) {
         is_needed |= member->cursor.is_behind != 0;
-        if (member->cursor.is_behind || member->is_frozen || member->instance == NULL) continue;
-        if (record->kind == INPUT_CLOCK) continue;
-        uint64_t first_step = pipeline_steps(member->instance->pipeline);
-        instance_apply_input(member->instance, record);
-        feed->member_steps += pipeline_steps(member->instance->pipeline) - first_step;
+        if (is_shared_message || record->kind == INPUT_CLOCK) continue;
+        if (!member->cursor.is_behind && !member->is_frozen && member->instance != NULL)
+            instance_apply_input(member->instance, record);
     }
     if (is_needed) backlog_append(feed, record);
 }

@@ -113,6 +113,8 @@ struct member {
     struct discard_totals discards; /* Of its output queues and of the input backlog. */
     bool is_converting; /* The thread pool has the state, and the instance's engine is empty. See edit.c. */
     bool is_touched; /* The current batch has changed the instance. */
+    uint64_t filters_hash; /* Equal for members whose sources match the same messages in the same way. */
+    uint64_t uncounted_inputs; /* The matching messages that have arrived since instance_count_inputs. */
 
     /* These are part of the state, and unused for number 0. */
     char *id;
@@ -131,7 +133,6 @@ struct member {
     int read_error; /* The errno of the last attempt to read a segment file of the input backlog, or 0. */
     uint64_t processed; /* The number of inputs that it has taken from the input backlog or lost. */
     uint64_t last_record, last_discard; /* The values of replication.records after these records. */
-    uint64_t last_input; /* The value of feed.inputs when the engine last took a message. */
     struct backlog_watch watch;
 };
 
@@ -144,7 +145,6 @@ struct feed { /* See feed.h. */
     uint32_t members_count;
     uint32_t open_members; /* The members' instances that have not sent REPORT_CLOSED. */
     uint32_t conversions; /* The number of members with is_converting. */
-    uint64_t inputs; /* The number of messages that this primary has broadcast. */
     uint64_t member_steps; /* The evaluation steps that the members have taken for broadcast inputs. */
     struct cursor_run { /* The INPUT_NEXT record that cursor_advance is extending. */
         struct member *member; /* NULL if there is none. */
@@ -522,6 +522,7 @@ void channel_mark_siblings(const struct channel *disconnected); /* Sets has_lost
 
 /* ---- counters.c ---- */
 
+void instance_count_inputs(struct instance *instance); /* Counts the messages that a member has received in a batch. */
 void instance_publish_counts(struct instance *instance);
 void instance_log_counts(struct instance *instance); /* Logs the counters that indicate a problem. Rate-limited. */
 uint64_t instance_inputs_dropped(const struct instance *instance); /* Summed over all channels. Thread-safe. */
@@ -661,6 +662,8 @@ void instance_send_dead_letters(struct instance *instance);
 void channel_evaluate(struct channel *channel, const struct connection_message *message, uint64_t now_ms);
 /* Passes a logged message, clock reading or timekeeping record to the engine. */
 void instance_apply_input(struct instance *instance, const struct input_record *record);
+/* Like instance_apply_input, for a message that matches the member's `filter` or an equal one. */
+void member_evaluate(struct instance *instance, const struct input_record *record, const struct connection_filter *filter);
 /* Stores a copy of the message as the suspended input. */
 void channel_suspend(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
                      struct pipeline_bookmark bookmark);
