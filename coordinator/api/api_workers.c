@@ -5,6 +5,7 @@
 #include "common/base/mem.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/sessions/ws_hub.h"
+#include "coordinator/control/state/sharing.h"
 
 /* ---- Reading workers ---- */
 static void put_worker(struct json_writer *w, const void *item, const struct request *req)
@@ -56,7 +57,7 @@ static struct drain *drain_begin(struct request *req, const struct worker *worke
 {
     struct drain *drain = request_state(req, sizeof *drain);
     drain->id = request_copy(req, worker->id);
-    drain->pipelines = worker->assigned_count;
+    drain->pipelines = sharing_count_pipelines(worker);
     drain->is_delete = is_delete;
     return drain;
 }
@@ -64,7 +65,7 @@ static struct drain *drain_begin(struct request *req, const struct worker *worke
 static void respond_drained(struct request *req, const struct drain *drain, const struct worker *worker)
 {
     struct json_writer *w = request_json(req);
-    uint32_t remaining = worker == NULL ? 0 : worker_pipelines(worker);
+    uint32_t remaining = worker == NULL ? 0 : sharing_count_pipelines(worker) + worker->incoming_count;
     bool is_done = drain->is_delete ? worker == NULL : remaining == 0;
     json_begin_object(w);
     if (drain->is_delete) {
@@ -113,7 +114,7 @@ static void propose_drain(struct request *req, const struct worker *worker, enum
     command->worker_draining.reason = reason;
     if (reason == WORKER_REASON_DRAIN) {
         char pipelines[16];
-        (void)snprintf(pipelines, sizeof pipelines, "%u", worker->assigned_count);
+        (void)snprintf(pipelines, sizeof pipelines, "%u", sharing_count_pipelines(worker));
         request_claim(req, command, pipelines);
     }
     command->worker_draining.deadline_ms = timeout_ms == 0 ? 0 : clock_wall_ms() + timeout_ms;

@@ -6,9 +6,20 @@
 
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/sharing.h"
 #include "coordinator/control/state/snapshot_fields.h"
 
 #define PRUNE_BATCH 1000u /* Records are evicted in batches because finding the oldest one scans deleted map slots. */
+
+/* Lists the pipelines that move with a carrier. */
+static void put_members(struct json_writer *w, const struct instance *carrier)
+{
+    const struct instance *member;
+    if (carrier == NULL || !instance_is_carrier(carrier)) return;
+    json_field_array(w, "members");
+    for (uint32_t at = 0; (member = sharing_next_pipeline(carrier, &at)) != NULL;) json_put_cstr(w, member->name);
+    json_end_array(w);
+}
 
 static void add_event(struct change *change, enum history_kind kind, const struct migration *migration, const char *why)
 {
@@ -18,6 +29,7 @@ static void add_event(struct change *change, enum history_kind kind, const struc
     json_field_cstr(&w, "group", migration->group_name);
     json_field_cstr(&w, "pipeline", migration->pipeline_name);
     json_field_cstr(&w, "pipeline_id", migration->pipeline_id);
+    if (kind == HISTORY_MIGRATION_STARTED) put_members(&w, control_instance(change->c, migration->pipeline_id));
     json_field_cstr(&w, "source_worker", migration->source_worker);
     json_field_cstr(&w, "target_worker", migration->target_worker);
     json_field_u64(&w, "epoch", migration->epoch);

@@ -1,5 +1,6 @@
 /* Changes the status of a worker and records it in the history. */
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/sharing.h"
 
 void worker_set_status(struct change *change, struct worker *worker, enum worker_status status,
                        enum worker_reason reason)
@@ -20,7 +21,7 @@ void history_add_worker(struct change *change, enum history_kind kind, const str
     struct text_builder detail = {0};
     struct json_writer w = json_writer_of(&detail);
     json_begin_object(&w);
-    json_field_u64(&w, "pipelines", worker->assigned_count);
+    json_field_u64(&w, "pipelines", sharing_count_pipelines(worker));
     json_field_cstr(&w, "status", worker_status_name(worker->status));
     json_field_u64(&w, "incarnation", worker->incarnation);
     json_field_u64(&w, "coordinator", worker->coordinator);

@@ -20,6 +20,16 @@ struct instance *sharing_next_pipeline(const struct instance *host, uint32_t *at
     return NULL;
 }
 
+uint32_t sharing_count_pipelines(const struct worker *worker)
+{
+    uint32_t count = 0;
+    LIST_EACH (node, &worker->assigned) {
+        const struct instance *host = container_of(node, struct instance, current.node);
+        for (uint32_t at = 0; sharing_next_pipeline(host, &at) != NULL;) count++;
+    }
+    return count;
+}
+
 bool sharing_is_listed(const struct instance *member)
 {
     bool has_failed = member->status == INSTANCE_FAILED || member->status == INSTANCE_QUARANTINED;
