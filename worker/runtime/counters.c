@@ -69,7 +69,8 @@ void instance_count_inputs(struct instance *instance)
     if (source->received_ns == 0) return; /* The messages came from a retired channel. */
     atomic_store_explicit(&stats->last_message_wall_ms, source->received_wall_ms, memory_order_relaxed);
     if (instance->processing_seconds != NULL)
-        metric_observe_many(instance->processing_seconds, (double)(clock_monotonic_ns() - source->received_ns) / 1e9, count);
+        metric_observe_many(instance->processing_seconds, (double)(clock_monotonic_ns() - source->received_ns) / 1e9,
+                            count);
 }
 void instance_publish_counts(struct instance *instance)
 {

@@ -190,7 +190,8 @@ static void apply_time(struct instance *instance, const struct input_record *rec
 
 /* A member sees a message as its own subscription would have delivered it. Only a subscription for a lookup table
  * keeps the retain flag of a live message. */
-void member_evaluate(struct instance *instance, const struct input_record *record, const struct connection_filter *filter)
+void member_evaluate(struct instance *instance, const struct input_record *record,
+                     const struct connection_filter *filter)
 {
     instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
     struct connection_message message = input_record_message(record);

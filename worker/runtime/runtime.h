@@ -663,7 +663,8 @@ void channel_evaluate(struct channel *channel, const struct connection_message *
 /* Passes a logged message, clock reading or timekeeping record to the engine. */
 void instance_apply_input(struct instance *instance, const struct input_record *record);
 /* Like instance_apply_input, for a message that matches the member's `filter` or an equal one. */
-void member_evaluate(struct instance *instance, const struct input_record *record, const struct connection_filter *filter);
+void member_evaluate(struct instance *instance, const struct input_record *record,
+                     const struct connection_filter *filter);
 /* Stores a copy of the message as the suspended input. */
 void channel_suspend(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
                      struct pipeline_bookmark bookmark);

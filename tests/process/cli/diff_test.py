@@ -201,7 +201,7 @@ def test_update_matches_the_placement_and_state_that_diff_predicted(tmp_path):
     sums = 'stream Sums = Reading.from(mq, topic: "in/0").window(2).aggregate(sum: sum(n))\n'
     pipelines = [
         {"name": "sums", "source": sums, "worker_affinity": "w1"},
-        *({"name": name, "source": filter_program("a", "b"), "worker_affinity": "w1"} for name in "ab"),
+        *({"name": name, "source": filter_program(name, "out"), "worker_affinity": "w1"} for name in "ab"),
     ]
     path = tmp_path / "g.json"
     with Cluster(coordinators=1, workers=2) as cluster:

@@ -43,7 +43,9 @@ def workers():
         ]
         cluster.add_mqtt_connector("plant", url="mqtt://127.0.0.1:9")
         for n in range(GROUPS):
-            pipelines = [{"name": f"press-{n * PER_GROUP + i}", "source": SOURCE} for i in range(PER_GROUP)]
+            pipelines = [
+                {"name": f"press-{n * PER_GROUP + i}", "source": SOURCE, "feed": "none"} for i in range(PER_GROUP)
+            ]
             assert (
                 cluster.api().post("pipeline-groups?wait=0", {"name": f"hall-{n}", "pipelines": pipelines}).status
                 == 201

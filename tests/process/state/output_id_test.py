@@ -50,6 +50,7 @@ def test_mqtt_5_subscribers_receive_the_identity_of_stateful_outputs(client):
         cluster.add_mqtt_connector(client=client)
         programs = {"a": COUNTER, "b": COUNTER, "stateless": 'stream S = SensorReading.from(mq, topic: "in/0")'}
         pipelines = [{"name": name, "source": f'{text}.to(mq, topic: "out/{name}")'} for name, text in programs.items()]
+        pipelines[-1]["feed"] = "none"
         assert cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": pipelines}).status == 201
         found, subscriptions = {}, []
 

@@ -144,9 +144,10 @@ def test_only_a_pipeline_that_a_sink_could_hold_up_gets_a_feed(scene):
         "other_connection": READ + '.to(other, topic: "out")',
         "two_sources": READ + ECHO + '\nstream T = B.from(other, topic: "b")' + ECHO,
     }
-    scene.cluster.deploy("g", {**direct, **feeds})
+    for name, pipeline in {**direct, **feeds}.items():  # In one group, they would share a feed.
+        scene.cluster.deploy(name, {"p": pipeline})
     scene.cluster.deploy("letters", {"p": READ + ECHO}, dead_letter={"connector": "other", "topic": "dead"})
-    assert {name for name, p in scene.cluster.placements_of("g").items() if p["standby"]} == set(feeds)
+    assert {name for name in {**direct, **feeds} if scene.cluster.placements_of(name)["p"]["standby"]} == set(feeds)
     assert scene.cluster.placements_of("letters")["p"]["standby"]
 
 

@@ -462,7 +462,7 @@ def test_crash_without_a_standby_reports_one_state_reset():
         home = cluster.workers[0].id
         cluster.workers[1].kill()
         pipelines = [
-            {"name": name, "source": source, "worker_affinity": home}
+            {"name": name, "source": source, "worker_affinity": home, "feed": name}
             for name, source in {"p": PROGRAM, "silent": IDLE, "stateless": STATELESS}.items()
         ]
         assert (
