@@ -610,6 +610,8 @@ static void make_queues(struct instance *instance, const struct run_assignment *
         reads_log |= instance->channels[instance->inputs[i].channel]->class->log != NULL;
     instance->blocks_when_full |= reads_log;
     instance->reads_ahead = instance->inputs_count > 0 && !reads_log;
+    /* A waiting shard must not claim a copy, because its next epoch would load that instead of importing its keys. */
+    if (instance->reshard.phase == RUN_RESHARD_WAITING) return;
     /* The broker's queue is too small for a pause, so even a direct pipeline then needs an input backlog. */
     if (spec->is_group_paused && instance->reads_ahead) instance_make_stateful(instance);
 }
