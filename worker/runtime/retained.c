@@ -155,14 +155,20 @@ static void on_timer(uv_timer_t *timer)
     if (is_applying) instance_batch_end(instance);
 }
 
+/* True if the pipeline has had a broker session of its own. The coordinators cannot tell whether it had subscribed when
+ * the carrier replaced it. If it had not, the carrier finds no session, and that causes a fetch (fed_channel.c). */
+static bool had_own_session(const struct instance *instance)
+{
+    return instance->handoff.has_started || text_is(text_of(instance->feed->instance->first_member), instance->pipeline_id);
+}
+
 void retained_start(struct instance *instance)
 {
     struct retained_fetch *fetch = &instance->data->retained;
     uint32_t count;
     if (fetch->phase != FETCH_DONE || instance->member->is_frozen) return;
     free(missing_filters(instance, &count));
-    /* The pipeline has received its retained messages in a session of its own. */
-    if (count == 0 || (instance->member->fetched == NULL && instance->handoff.has_started)) {
+    if (count == 0 || (instance->member->fetched == NULL && had_own_session(instance))) {
         record_fetched(instance);
         return;
     }
