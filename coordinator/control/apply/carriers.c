@@ -71,6 +71,7 @@ void carriers_demote(struct change *change, struct instance *solo, const struct 
     member->has_state = solo->has_state;
     member->is_paused = solo->is_paused;
     member->sharing.has_started = solo->has_run || copies_are_needed(solo);
+    member->sharing.has_run_alone = solo->has_run;
     member->states_lost = solo->states_lost;
     solo->states_lost = 0;
     member->conditions = solo->conditions;

@@ -444,7 +444,7 @@ bool instance_is_sink_down(const struct instance *instance)
 {
     const struct worker *worker = instance->current.worker;
     bool is_unsettled = instance->status == INSTANCE_DEPLOYING || instance->status == INSTANCE_MIGRATING;
-    return is_unsettled && instance->is_sink_down && instance->has_run && instance->roll == ROLL_NONE &&
+    return is_unsettled && instance->is_sink_down && instance_has_ever_run(instance) && instance->roll == ROLL_NONE &&
            worker != NULL && !worker_is_lost(worker) && instance->processing_epoch >= instance->current.epoch;
 }
 
