@@ -50,10 +50,12 @@ static void enter_ready(struct channel *fed)
         channel_enter(fed, CHANNEL_CONNECTING);
         channel_enter(fed, CHANNEL_READY);
     }
-    if (!member->has_missed_updates) return;
-    member->has_missed_updates = false;
-    member_change(member, MEMBER_FETCHED, bytes_of("", 0));
-    tables_on_connected(fed, false);
+    if (!member->has_missed_updates && member->fetched != NULL) return;
+    if (member->has_missed_updates) {
+        member->has_missed_updates = false;
+        member_change(member, MEMBER_FETCHED, bytes_of("", 0));
+        tables_on_connected(fed, false);
+    }
     retained_start(fed->instance);
     replication_flush(fed->instance->replication);
 }
@@ -92,6 +94,10 @@ void fed_channels_update_all(const struct channel *source)
 
 void fed_channels_on_connected(const struct channel *source, bool has_session)
 {
-    if (!is_shared_source(source) || (has_session && source->data->session.is_persistent)) return;
-    EACH_READER (member, source->instance->feed) member->has_missed_updates = true;
+    if (!is_shared_source(source)) return;
+    bool is_resumed = has_session && source->data->session.is_persistent;
+    /* The pipeline that the carrier replaces may have created the session without subscribing. */
+    bool was_subscribed = source->data->has_session || source->data->has_solo_subscribed;
+    EACH_READER (member, source->instance->feed)
+        member->has_missed_updates |= !is_resumed || (member->fetched == NULL && !was_subscribed);
 }

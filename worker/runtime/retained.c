@@ -155,11 +155,13 @@ static void on_timer(uv_timer_t *timer)
     if (is_applying) instance_batch_end(instance);
 }
 
-/* True if the pipeline has had a broker session of its own. The coordinators cannot tell whether it had subscribed when
- * the carrier replaced it. If it had not, the carrier finds no session, and that causes a fetch (fed_channel.c). */
+/* True if the pipeline has run in the session that the carrier continues. It can have subscribed there after the
+ * coordinators decided to replace it, so their record is not enough. */
 static bool had_own_session(const struct instance *instance)
 {
-    return instance->handoff.has_started || text_is(text_of(instance->feed->instance->first_member), instance->pipeline_id);
+    const struct instance *carrier = instance->feed->instance;
+    bool is_first = text_is(text_of(carrier->first_member), instance->pipeline_id);
+    return instance->handoff.has_started || (is_first && instance_source(carrier)->data->has_solo_subscribed);
 }
 
 void retained_start(struct instance *instance)
@@ -167,8 +169,11 @@ void retained_start(struct instance *instance)
     struct retained_fetch *fetch = &instance->data->retained;
     uint32_t count;
     if (fetch->phase != FETCH_DONE || instance->member->is_frozen) return;
+    bool is_inherited = instance->member->fetched == NULL && had_own_session(instance);
+    /* Only the carrier's connection shows whether that session has received them. See fed_channels_on_connected. */
+    if (is_inherited && !instance_source(instance->feed->instance)->data->has_been_up) return;
     free(missing_filters(instance, &count));
-    if (count == 0 || (instance->member->fetched == NULL && had_own_session(instance))) {
+    if (count == 0 || is_inherited) {
         record_fetched(instance);
         return;
     }

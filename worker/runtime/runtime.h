@@ -283,6 +283,7 @@ struct channel_data {
     /* For a retired channel, the loop time at which the session is assumed to have expired. */
     uint64_t retired_until_ms;
     bool has_been_up;
+    bool has_solo_subscribed; /* An instance on this worker that was no carrier has subscribed in this session. */
     uint64_t connections; /* Number of successful connects. */
     bool has_session; /* The broker is expected to have a session from this instance or an earlier one. */
     uint32_t failures; /* Consecutive failed attempts. */
