@@ -1,6 +1,9 @@
 /* Fetches the retained messages for a member's new filters. The carrier's session delivers none, because they would
  * reach the other members too. The member processes them after its lookup tables and before its input backlog. */
+#include <inttypes.h>
+
 #include "common/base/limits.h"
+#include "common/base/map.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 #include "worker/runtime/runtime.h"
@@ -9,6 +12,7 @@
 #define RETRY_MS 250u
 #define POLL_MS 20u
 #define PAUSED_POLL_MS 500u
+#define COMPARED_INPUTS_MAX 65536u /* Limits how long drop_queued blocks the thread. */
 
 /* ---- Filters ---- */
 
@@ -67,6 +71,33 @@ static void on_message(void *self, const struct connection_message *message)
     fetch->loader->cancel(fetch->loader, "they exceed 256 MiB");
 }
 
+static struct text message_key(const struct input_record *record, struct text_builder *key)
+{
+    text_builder_clear(key);
+    text_append(key, record->topic);
+    text_append_format(key, "#%" PRIx64, bytes_hash(BYTES_HASH_SEED, record->payload.data, record->payload.length));
+    return text_builder_view(key);
+}
+
+/* Drops the fetched messages that the carrier has received too, because the input backlog delivers them. */
+static void drop_queued(struct instance *instance)
+{
+    OWNED(map) queued = {0};
+    OWNED(text_builder) key = {0};
+    OWNED(bytes_buffer) fetched = instance->data->retained.records;
+    const struct cursor *cursor = &instance->member->cursor;
+    uint64_t end = instance->feed->backlog.records.count, sequence;
+    uint64_t index = end - cursor->index > COMPARED_INPUTS_MAX ? end - COMPARED_INPUTS_MAX : cursor->index;
+    struct input_record record;
+    instance->data->retained.records = (struct bytes_buffer){0};
+    while (fetched.length > 0 && index < end && backlog_read(instance->feed, NULL, index++, &record, &sequence) == 0)
+        if (record.kind == INPUT_MESSAGE && record.is_retained)
+            (void)map_put(&queued, message_key(&record, &key), instance);
+    for (struct bytes rest = bytes_buffer_view(&fetched); input_record_read(&rest, &record) == INPUT_FOUND;)
+        if (map_get(&queued, message_key(&record, &key)) == NULL)
+            input_record_write(&instance->data->retained.records, &record);
+}
+
 static void on_done(void *self, const char *error)
 {
     struct instance *instance = self;
@@ -83,6 +114,7 @@ static void on_done(void *self, const char *error)
     else if (error != NULL && condition_count(instance, CONDITION_INPUTS_LOST, 1))
         condition_observe(instance, CONDITION_INPUTS_LOST, "check the broker's access rules and connection limit",
                           "the retained messages could not be read: %s", error);
+    drop_queued(instance);
     (void)uv_timer_start(&fetch->timer, on_timer, fetch->phase == FETCH_WAITING ? RETRY_MS : 0, 0);
     instance->data->on_fetched(instance);
 }
