@@ -425,10 +425,11 @@ static void collect_inputs(struct instance *instance)
         }
 }
 
-static bool may_reply(const struct instance *instance)
+/* True if a `.from` publishes rebirth requests or dead letters on its own connector. */
+static bool has_publishing_source(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->inputs_count; i++)
-        if (instance->inputs[i].from->may_reply) return true;
+        if (instance->inputs[i].from->may_reply || instance->inputs[i].from->dead_letter.length > 0) return true;
     return false;
 }
 
@@ -446,7 +447,7 @@ static int join_shared_feed(const struct build_context *build)
     source->has_exactly_once_sink |= instance->publishes_exactly_once;
     for (uint32_t i = 0; instance->is_member && i < instance->channels_count; i++) {
         struct channel *channel = instance->channels[i];
-        bool has_outputs = channel->is_sink || (i == source->first && may_reply(instance));
+        bool has_outputs = channel->is_sink || (i == source->first && has_publishing_source(instance));
         channel->is_fed = channel == source || (!has_outputs && channel->targets.query == NULL);
     }
     return 0;
