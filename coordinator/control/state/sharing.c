@@ -169,8 +169,10 @@ static bool replaces_another(const struct filters *set, const char *filter)
 /* True if the broker has refused a filter of a member that never ran. The error then names that filter. */
 static bool is_refused(const struct instance *member, const char *filter)
 {
-    return !member->sharing.has_started && member->failures > 0 && member->logged_error != NULL &&
-           strstr(member->logged_error, filter) != NULL;
+    OWNED(text_builder) quoted = {0};
+    if (member->sharing.has_started || member->failures == 0 || member->logged_error == NULL) return false;
+    text_append_format(&quoted, "\"%s\"", filter);
+    return strstr(member->logged_error, text_builder_cstr(&quoted)) != NULL;
 }
 
 static void add_accepted(struct filters *set, const struct instance *member, const struct spec_pipeline *version)
