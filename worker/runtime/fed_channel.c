@@ -26,6 +26,17 @@ static bool is_subscribed(const struct channel *source, const struct channel *fe
     return true;
 }
 
+bool fed_channel_is_refused(const struct instance *instance)
+{
+    const struct source_session *wanted = &instance_source(instance)->data->session;
+    const struct source_session *shared = &instance_source(instance->feed->instance)->data->session;
+    for (uint32_t i = 0; i < wanted->filters_count; i++) {
+        const struct connection_filter *cover = find_cover(shared, wanted->filters[i].filter);
+        if (cover != NULL && cover->refusal != NULL) return true;
+    }
+    return false;
+}
+
 static void report(struct channel *channel, const char *error, bool is_refused)
 {
     bool is_known =

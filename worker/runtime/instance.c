@@ -534,9 +534,19 @@ void instance_set_members(struct instance *carrier, struct text ids)
     instance_batch_end(carrier);
 }
 
+/* The broker's access rules may have changed since the member's last attempt. */
+static void retry_refused_filters(const struct instance *instance)
+{
+    const struct instance *carrier = instance->feed->instance;
+    struct channel *source = instance_source(carrier);
+    if (!instance_is_closing(carrier) && source->data->phase == CHANNEL_READY && fed_channel_is_refused(instance))
+        channel_subscribe(source);
+}
+
 static void start_feeding(struct instance *instance)
 {
     if (!instance->is_member) return;
+    retry_refused_filters(instance);
     retained_start(instance);
     instance->data->is_start_committed = !replication_is_deferring(instance->replication);
     if (!instance->data->is_start_committed) defer_start(instance_source(instance));

@@ -725,6 +725,7 @@ bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint
 
 void retained_start(struct instance *instance); /* Fetches for the filters that member.fetched lacks, if any. */
 void retained_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the fetch and closes its timer. */
+bool fed_channel_is_refused(const struct instance *instance); /* True if the last SUBSCRIBE lacks a needed filter. */
 void fed_channels_update(struct instance *instance); /* Gives a member's channels the status of the carrier's source. */
 void fed_channels_update_all(const struct channel *source); /* Does nothing unless `source` is that of a carrier. */
 void fed_channels_on_connected(const struct channel *source, bool has_session); /* Likewise. */
