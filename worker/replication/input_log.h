@@ -71,15 +71,18 @@ enum input_kind {
      */
     INPUT_NEXT = 29,
     INPUT_MEMBER = 30, /* `subscription` is an enum member_change. */
-    INPUT_RETAINED = 31, /* Like INPUT_MESSAGE, for a retained message that was fetched for one member. */
+    INPUT_RETAINED = 31, /* The member processes the oldest of its retained messages. See MEMBER_RETAINED. */
 };
 enum member_change {
     MEMBER_ADDED = 0, /* `topic` is its pipeline id. It is behind from the time `number` on. */
     MEMBER_REMOVED = 1,
     MEMBER_BEHIND = 2, /* Later inputs wait in the input backlog. The engine's time is `number`. */
     MEMBER_FROZEN = 3, /* It takes no more inputs, unless MEMBER_BEHIND follows. */
-    MEMBER_FETCHED = 4, /* It has processed the retained messages of the filters in `payload`. */
+    MEMBER_FETCHED = 4, /* It has received the retained messages of the filters in `payload`. */
     MEMBER_FLUSHED = 5, /* The engine processes the events that wait for the watermark. */
+    /* Adds to the member's retained messages. `payload` has an INPUT_RETAINED record with the content of each, whose
+     * `position.offset` is the sequence number of the input that precedes it in the input backlog. */
+    MEMBER_RETAINED = 6,
 };
 enum program_effect { PROGRAM_KEEPS_STATE = 0, PROGRAM_RESETS_STATE = 1, PROGRAM_STARTS_LOG = 2 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */

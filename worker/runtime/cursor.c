@@ -49,6 +49,30 @@ static bool fire_timer(struct instance *instance, const struct input_record *nex
     return true;
 }
 
+bool cursor_take_retained(struct instance *instance, uint64_t time_ms)
+{
+    struct member *member = instance->member;
+    struct bytes rest = member_retained(member);
+    struct input_record record;
+    if (input_record_read(&rest, &record) != INPUT_FOUND || record.kind != INPUT_RETAINED) return false;
+    record.number = time_ms;
+    instance_apply_input(instance, &record);
+    if (rest.length == 0) bytes_buffer_free(&member->retained);
+    member->retained_from = member->retained.length - rest.length;
+    return true;
+}
+
+/* Processes the next retained message, and returns false if there is none at the cursor. */
+static bool step_retained(struct instance *instance)
+{
+    const struct cursor *cursor = &instance->member->cursor;
+    struct bytes rest = member_retained(instance->member);
+    struct input_record next;
+    if (input_record_read(&rest, &next) != INPUT_FOUND || next.position.offset > cursor->sequence) return false;
+    instance_log(instance, (struct input_record){.kind = INPUT_RETAINED, .number = cursor->time_ms});
+    return cursor_take_retained(instance, cursor->time_ms);
+}
+
 static void extend_run(struct member *member, uint64_t count)
 {
     member->feed->run = (struct cursor_run){member, member->feed->run.count + count};
@@ -123,6 +147,8 @@ void cursor_advance(struct instance *instance)
         if (pipeline_steps(instance->pipeline) >= last_step) break;
         if (data->suspended.channel != NULL)
             instance_advance(instance, data->suspended.now_ms);
+        else if (step_retained(instance))
+            continue;
         else if (cursor->index == instance->feed->backlog.records.count)
             reach_end(instance);
         else if (!step(instance))

@@ -67,7 +67,7 @@ static void enter_ready(struct channel *fed)
         member_change(member, MEMBER_FETCHED, bytes_of("", 0));
         tables_on_connected(fed, false);
     }
-    retained_start(fed->instance);
+    retained_start(fed->instance, false);
     replication_flush(fed->instance->replication);
 }
 
@@ -85,8 +85,7 @@ void fed_channels_update(struct instance *instance)
     else
         channel_enter(fed, CHANNEL_DOWN);
     const char *error = !is_source_up ? source->data->health.error : refusal.length > 0 ? refusal.data : NULL;
-    bool is_fetching =
-        instance->data->retained.phase == FETCH_WAITING || instance->data->retained.phase == FETCH_READING;
+    bool is_fetching = instance->data->retained.phase != FETCH_DONE;
     if (error == NULL && (!is_up || is_fetching || !instance->data->is_start_committed)) return;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (instance->channels[i]->is_fed) report(instance->channels[i], error, refusal.length > 0);

@@ -137,6 +137,7 @@ void feed_remove_member(struct member *member)
     if (member->instance != NULL) feed->free_instance(member->instance);
     bytes_buffer_free(&member->program);
     bytes_buffer_free(&member->inherited);
+    bytes_buffer_free(&member->retained);
     free(member->fetched);
     free(member->id);
     free(member);

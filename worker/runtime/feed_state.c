@@ -1,5 +1,5 @@
-/* Serializes the members of a shared feed. Each has a struct member_head, followed by six parts with a 64-bit length:
- * its id, its name, its fetched filters, its program, its inherited state and the snapshot of its instance. */
+/* Serializes the members of a shared feed. Each has a struct member_head, followed by seven parts with a 64-bit length:
+ * its id, name, fetched filters, retained messages, program and inherited state, and the snapshot of its instance. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
@@ -14,7 +14,7 @@ struct member_head {
 
 struct stored_member {
     struct member_head head;
-    struct bytes id, name, fetched, program, inherited, snapshot;
+    struct bytes id, name, fetched, retained, program, inherited, snapshot;
 };
 
 /* ---- Writing ---- */
@@ -34,6 +34,7 @@ static void write_member(const struct member *member, struct bytes_buffer *out)
     struct text name = text_of(member->instance == NULL ? NULL : member->instance->name);
     write_part(out, name.data, name.length);
     write_part(out, member->fetched, text_of(member->fetched).length);
+    write_part(out, member_retained(member).data, member_retained(member).length);
     write_part(out, member->program.data, member->program.length);
     write_part(out, member->inherited.data, member->inherited.length);
     write_part(out, NULL, 0);
@@ -57,7 +58,7 @@ void feed_write_state(const struct instance *instance, struct bytes_buffer *out)
 
 static bool take_member(struct bytes *in, struct stored_member *out)
 {
-    struct bytes *parts[] = {&out->id, &out->name, &out->fetched, &out->program, &out->inherited, &out->snapshot};
+    struct bytes *parts[] = {&out->id, &out->name, &out->fetched, &out->retained, &out->program, &out->inherited, &out->snapshot};
     uint64_t length;
     if (!bytes_take(in, &out->head, sizeof out->head)) return false;
     for (size_t i = 0; i < ARRAY_COUNT(parts); i++)
@@ -85,6 +86,8 @@ static int read_member(struct feed *feed, const struct stored_member *stored)
     member->is_frozen = head->is_frozen != 0;
     member->has_imported = head->has_imported != 0;
     if (head->has_fetched) member->fetched = mem_strndup((const char *)stored->fetched.data, stored->fetched.length);
+    if (stored->retained.length > 0)
+        bytes_buffer_append(&member->retained, stored->retained.data, stored->retained.length);
     if (stored->inherited.length > 0)
         bytes_buffer_append(&member->inherited, stored->inherited.data, stored->inherited.length);
     return rc != 0 || member->instance == NULL ? rc : instance_read_state(member->instance, stored->snapshot, &ignored);

@@ -547,7 +547,7 @@ static void start_feeding(struct instance *instance)
 {
     if (!instance->is_member) return;
     retry_refused_filters(instance);
-    retained_start(instance);
+    retained_start(instance, !instance->handoff.has_started);
     instance->data->is_start_committed = !replication_is_deferring(instance->replication);
     if (!instance->data->is_start_committed) defer_start(instance_source(instance));
     fed_channels_update(instance);

@@ -36,6 +36,10 @@ bool feed_apply_change(struct feed *feed, const struct input_record *record)
         free(member->fetched);
         member->fetched = mem_strndup((const char *)record->payload.data, record->payload.length);
         return true;
+    case MEMBER_RETAINED:
+        if (member->number == 0 || !member->cursor.is_behind) return false;
+        bytes_buffer_append(&member->retained, record->payload.data, record->payload.length);
+        return true;
     case MEMBER_FLUSHED:
         if (member->instance != NULL) flush_engine(member->instance);
         return true;

@@ -63,7 +63,6 @@ static int apply_input(struct instance *instance, const struct input_record *rec
     bool is_message = record->kind == INPUT_MESSAGE;
     if (!is_message && (record->subscription > PIPELINE_QUIET || record->position.offset > CLOCK_MS_MAX))
         return ERR_PROTOCOL;
-    if (record->kind == INPUT_RETAINED && (!instance->is_member || record->is_broadcast)) return ERR_PROTOCOL;
     if (record->kind == INPUT_GAP && record->is_broadcast) return ERR_PROTOCOL;
     if (is_message) {
         const struct channel *channel = instance->channels[record->channel];
@@ -118,8 +117,8 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     case INPUT_PENDING:
     case INPUT_LETTER: return apply_output(channel, record);
     case INPUT_SERIES: instance->data->last_output_id = (struct output_id){.series = record->number}; return 0;
+    case INPUT_RETAINED: return cursor_take_retained(instance, now_ms) ? 0 : ERR_PROTOCOL;
     case INPUT_MESSAGE:
-    case INPUT_RETAINED:
     case INPUT_CLOCK:
     case INPUT_GAP:
     case INPUT_LISTENING:
@@ -200,7 +199,7 @@ static size_t state_bytes(void *self)
     const struct feed *feed = self;
     size_t bytes = feed->replication.buffer.memory_bytes;
     EACH_MEMBER (member, feed)
-        bytes += member->inherited.length +
+        bytes += member->inherited.length + member_retained(member).length +
                  (member->instance == NULL ? 0 : pipeline_memory_bytes(member->instance->pipeline));
     return bytes;
 }

@@ -1,5 +1,6 @@
 /* Fetches the retained messages for a member's new filters. The carrier's session delivers none, because they would
- * reach the other members too. The member processes them after its lookup tables and before its input backlog. */
+ * reach the other members too. They are logged as part of the member's state, and wait there until its cursor reaches
+ * the position of the fetch. A newer retained value therefore never overtakes the queued inputs. */
 #include <inttypes.h>
 
 #include "common/base/limits.h"
@@ -11,7 +12,7 @@
 #define ATTEMPTS_MAX 3u
 #define RETRY_MS 250u
 #define POLL_MS 20u
-#define PAUSED_POLL_MS 500u
+#define SLICE_BYTES (256u << 10)
 #define COMPARED_INPUTS_MAX 65536u /* Limits how long drop_queued blocks the thread. */
 
 /* ---- Filters ---- */
@@ -63,6 +64,7 @@ static void on_message(void *self, const struct connection_message *message)
     if (payload.length > LIMIT_BODY_BATCH_BYTES_MAX) payload.length = LIMIT_BODY_BATCH_BYTES_MAX;
     input_record_write(&fetch->records, &(struct input_record){.kind = INPUT_RETAINED,
                                                                .is_retained = true,
+.position.offset = fetch->after,
                                                                .topic = message->topic,
                                                                .headers = message->headers,
                                                                .payload = payload});
@@ -108,7 +110,7 @@ static void on_done(void *self, const char *error)
         uv_close((uv_handle_t *)&fetch->timer, fetch->on_closed);
         return;
     }
-    fetch->phase = error != NULL && fetch->attempts < ATTEMPTS_MAX ? FETCH_WAITING : FETCH_APPLYING;
+    fetch->phase = error != NULL && fetch->attempts < ATTEMPTS_MAX ? FETCH_WAITING : FETCH_LOGGING;
     if (fetch->phase == FETCH_WAITING)
         bytes_buffer_free(&fetch->records);
     else if (error != NULL && condition_count(instance, CONDITION_INPUTS_LOST, 1))
@@ -116,7 +118,6 @@ static void on_done(void *self, const char *error)
                           "the retained messages could not be read: %s", error);
     drop_queued(instance);
     (void)uv_timer_start(&fetch->timer, on_timer, fetch->phase == FETCH_WAITING ? RETRY_MS : 0, 0);
-    instance->data->on_fetched(instance);
 }
 
 static void start_attempt(struct instance *instance)
@@ -139,32 +140,24 @@ static void start_attempt(struct instance *instance)
     if (fetch->loader == NULL) on_done(instance, text_builder_cstr(&why));
 }
 
-/* ---- Processing ---- */
+/* ---- Logging ---- */
 
-static void apply_slice(struct instance *instance)
+static void log_slice(struct instance *instance)
 {
     struct retained_fetch *fetch = &instance->data->retained;
-    uint64_t last_step = pipeline_steps(instance->pipeline) + SLICE_STEPS;
-    struct bytes rest = bytes_buffer_view(&fetch->records), done;
+    struct bytes rest = bytes_buffer_view(&fetch->records), logged;
     struct input_record record;
-    INVARIANT(bytes_cut(&rest, fetch->applied_bytes, &done));
-    while (pipeline_steps(instance->pipeline) < last_step && input_record_read(&rest, &record) == INPUT_FOUND) {
-        instance_finish_input(instance);
-        record.number = instance->member->cursor.time_ms;
-        instance_log(instance, record);
-        instance_apply_input(instance, &record);
-    }
-    fetch->applied_bytes = fetch->records.length - rest.length;
+    INVARIANT(bytes_cut(&rest, fetch->logged_bytes, &logged));
+    struct bytes slice = rest;
+    while (slice.length - rest.length < SLICE_BYTES && input_record_read(&rest, &record) == INPUT_FOUND) continue;
+    slice.length -= rest.length;
+    if (slice.length > 0) member_change(instance->member, MEMBER_RETAINED, slice);
+    fetch->logged_bytes += slice.length;
     if (rest.length > 0) return;
     record_fetched(instance);
     bytes_buffer_free(&fetch->records);
     fetch->phase = FETCH_DONE;
-}
-
-static bool may_apply(const struct instance *instance)
-{
-    return !instance->data->is_paused && !instance->member->is_converting && !instance->data->loads.is_active &&
-           instance->handoff.input_gate == GATE_OPEN && !primary_is_ahead(instance->replication, 0);
+    instance->data->on_fetched(instance);
 }
 
 static void on_timer(uv_timer_t *timer)
@@ -172,19 +165,14 @@ static void on_timer(uv_timer_t *timer)
     struct instance *instance = timer->data;
     const struct retained_fetch *fetch = &instance->data->retained;
     if (instance_is_closing(instance)) return;
-    bool is_applying = fetch->phase == FETCH_APPLYING && may_apply(instance);
+    bool is_logging = fetch->phase == FETCH_LOGGING && !primary_is_ahead(instance->replication, 0);
     if (fetch->phase == FETCH_WAITING && channel_peer(instance_source(instance)) != NULL) {
         start_attempt(instance);
         return;
     }
-    if (is_applying) apply_slice(instance);
-    if (fetch->phase != FETCH_DONE)
-        (void)uv_timer_start(timer, on_timer,
-                             is_applying                 ? 1
-                             : instance->data->is_paused ? PAUSED_POLL_MS
-                                                         : POLL_MS,
-                             0);
-    if (is_applying) instance_batch_end(instance);
+    if (is_logging) log_slice(instance);
+    if (fetch->phase != FETCH_DONE) (void)uv_timer_start(timer, on_timer, is_logging ? 1 : POLL_MS, 0);
+    if (is_logging) instance_batch_end(instance);
 }
 
 /* True if the pipeline has run in the session that the carrier continues. It can have subscribed there after the
@@ -196,12 +184,13 @@ static bool had_own_session(const struct instance *instance)
     return instance->handoff.has_started || (is_first && instance_source(carrier)->data->has_solo_subscribed);
 }
 
-void retained_start(struct instance *instance)
+void retained_start(struct instance *instance, bool is_first)
 {
     struct retained_fetch *fetch = &instance->data->retained;
+    struct member *member = instance->member;
     uint32_t count;
-    if (fetch->phase != FETCH_DONE || instance->member->is_frozen) return;
-    bool is_inherited = instance->member->fetched == NULL && had_own_session(instance);
+    if (fetch->phase != FETCH_DONE || member->is_frozen) return;
+    bool is_inherited = member->fetched == NULL && had_own_session(instance);
     /* Only the carrier's connection shows whether that session has received them. See fed_channels_on_connected. */
     if (is_inherited && !instance_source(instance->feed->instance)->data->has_been_up) return;
     free(missing_filters(instance, &count));
@@ -209,10 +198,12 @@ void retained_start(struct instance *instance)
         record_fetched(instance);
         return;
     }
-    member_fall_behind(instance->member, timekeeping_peek(instance));
+    if (member->fetched == NULL) member_change(member, MEMBER_FETCHED, bytes_of("", 0));
+    member_fall_behind(member, timekeeping_peek(instance));
     fetch->phase = FETCH_WAITING;
     fetch->attempts = 0;
-    fetch->applied_bytes = 0;
+    fetch->logged_bytes = 0;
+    fetch->after = is_first ? 0 : instance->feed->backlog.last;
     (void)uv_timer_start(&fetch->timer, on_timer, 0, 0);
 }
 

@@ -121,7 +121,9 @@ struct member {
     uint64_t epoch; /* Of the last instance. */
     struct bytes_buffer program; /* See copy_program.h. */
     struct bytes_buffer inherited; /* For run_feed.first_member, the snapshot that its first instance loads. */
-    char *fetched; /* The filters whose retained messages were processed, one per line. NULL if unknown. */
+    char *fetched; /* The filters whose retained messages were received, one per line. NULL if unknown. */
+    struct bytes_buffer retained; /* The payloads of MEMBER_RETAINED. */
+    size_t retained_from; /* The offset of the first message in `retained` that is not processed yet. */
     bool is_frozen; /* See MEMBER_FROZEN. */
     bool has_imported; /* An INPUT_STATE record has replaced its initial state. */
 
@@ -172,6 +174,12 @@ struct feed { /* See feed.h. */
 static inline struct bytes_buffer *member_program(struct member *member)
 {
     return member->number == 0 ? &member->feed->replication.copy.program : &member->program;
+}
+
+static inline struct bytes member_retained(const struct member *member)
+{
+    size_t length = member->retained.length - member->retained_from;
+    return length == 0 ? (struct bytes){0} : bytes_of(member->retained.data + member->retained_from, length);
 }
 
 static inline struct member *feed_next_member(const struct feed *feed, uint32_t number)
@@ -246,11 +254,12 @@ struct table_loads {
 };
 
 struct retained_fetch { /* The retained messages that a member requests for itself. See retained.c. */
-    enum { FETCH_DONE, FETCH_WAITING, FETCH_READING, FETCH_APPLYING } phase;
+    enum { FETCH_DONE, FETCH_WAITING, FETCH_READING, FETCH_LOGGING } phase;
     struct loader *loader; /* Set in FETCH_READING. */
     uint32_t attempts;
-    struct bytes_buffer records; /* The messages as INPUT_RETAINED records. */
-    size_t applied_bytes;
+    uint64_t after; /* The sequence number of the queued input that the messages follow, or 0. */
+    struct bytes_buffer records; /* See MEMBER_RETAINED. */
+    size_t logged_bytes;
     uv_timer_t timer;
     uv_close_cb on_closed; /* Set by retained_stop. */
 };
@@ -332,7 +341,7 @@ struct instance_data {
     uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
     struct output_queues queues;
     void (*on_caught_up)(struct instance *instance); /* Called when the input backlog becomes empty. */
-    void (*on_fetched)(struct instance *instance); /* Called after each attempt to fetch retained messages. */
+    void (*on_fetched)(struct instance *instance); /* Called when a fetch of retained messages has ended. */
     struct output_id last_output_id;
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
@@ -700,6 +709,7 @@ void instance_replay_event(struct instance *instance, const struct input_record 
 bool cursor_can_advance(const struct instance *instance);
 void cursor_advance(struct instance *instance); /* Processes one slice of the input backlog. Primary only. */
 MUST_CHECK int cursor_replay(struct instance *instance, const struct input_record *record); /* Applies INPUT_NEXT. */
+bool cursor_take_retained(struct instance *instance, uint64_t time_ms); /* Applies INPUT_RETAINED, if it is valid. */
 
 /* ---- batch.c ---- */
 
@@ -723,7 +733,8 @@ bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint
 
 /* ---- retained.c and fed_channel.c ---- */
 
-void retained_start(struct instance *instance); /* Fetches for the filters that member.fetched lacks, if any. */
+/* Fetches for the filters that member.fetched lacks, if any. With `is_first`, the messages precede the queued inputs. */
+void retained_start(struct instance *instance, bool is_first);
 void retained_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the fetch and closes its timer. */
 bool fed_channel_is_refused(const struct instance *instance); /* True if the last SUBSCRIBE lacks a needed filter. */
 void fed_channels_update(struct instance *instance); /* Gives a member's channels the status of the carrier's source. */
