@@ -631,20 +631,30 @@ static uint64_t outputs_in_flight(struct channel *channel)
     return channel->class->sink->commit != NULL && queue->sent < SEND_WINDOW ? SEND_WINDOW : queue->sent;
 }
 
-int instance_discard_queue(struct instance *instance, struct text connector, struct host_discard *out)
+static void discard_queue(struct instance *instance, struct output_queue *queue, struct host_discard *sum)
 {
-    if (instance_is_closing(instance)) return ERR_BUSY;
-    struct output_queue *queue = output_queue_find(instance, connector);
-    if (queue == NULL) return ERR_NOT_FOUND;
-    *out = (struct host_discard){0};
-    if (queue->records.count == 0) return 0;
+    if (queue == NULL || queue->records.count == 0) return;
     struct channel *channel = output_queue_channel(instance, queue);
-    out->discarded = output_queue_discard(instance, queue, outputs_in_flight(channel));
+    sum->discarded += output_queue_discard(instance, queue, outputs_in_flight(channel));
     if (channel != NULL) channel_report_if_finished(channel);
-    out->remaining = queue->records.count;
+    sum->remaining += queue->records.count;
     instance_batch_end(instance);
     if (instance_queues_regained_capacity(instance)) instance_resume_inputs(instance);
     instance_check_drained(instance);
+}
+
+int instance_discard_queue(struct instance *instance, struct text connector, struct host_discard *out)
+{
+    struct instance *carrier = instance->feed->instance;
+    struct output_queue *queue = output_queue_find(instance, connector);
+    struct output_queue *earlier = output_queue_earlier(instance, connector);
+    /* All members show the queues of a removed first member. */
+    if (queue == NULL && output_queues_owner(carrier) == carrier->member) earlier = output_queue_find(carrier, connector);
+    if (instance_is_closing(instance) || (earlier != NULL && instance_is_closing(carrier))) return ERR_BUSY;
+    if (queue == NULL && earlier == NULL) return ERR_NOT_FOUND;
+    *out = (struct host_discard){0};
+    discard_queue(carrier, earlier, out);
+    discard_queue(instance, queue, out);
     return 0;
 }
 

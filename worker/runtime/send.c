@@ -31,10 +31,11 @@ static void discard(struct instance *instance, const struct output_queue *queue,
     record.position.offset = range.index;
     record.number = range.count;
     instance_log_discard(instance, &record);
-    if (!instance_is_open(instance)) return;
-    instance->member->is_touched = true;
-    instance->data->outputs_discarded += range.count;
-    condition_observe(instance, CONDITION_OUTPUTS_LOST, fix, "connector %s: %s", queue->connector, cause);
+    struct instance *owner = output_queues_owner(instance)->instance;
+    if (!instance_is_open(owner)) return;
+    owner->member->is_touched = true;
+    owner->data->outputs_discarded += range.count;
+    condition_observe(owner, CONDITION_OUTPUTS_LOST, fix, "connector %s: %s", queue->connector, cause);
 }
 
 static uint64_t committed_count(const struct output_queue *queue)
@@ -215,19 +216,10 @@ static bool send_next(struct channel *channel)
     return true;
 }
 
-/* The carrier delivers the outputs that its first member queued before the feed was shared. These go first. */
-static bool awaits_carrier(const struct channel *channel)
-{
-    const struct instance *instance = channel->instance, *carrier = instance->feed->instance;
-    if (!instance->is_member || carrier->first_member == NULL || instance_queued_outputs(carrier) == 0) return false;
-    const struct output_queue *earlier = output_queue_find(carrier, text_of(channel->name));
-    return earlier != NULL && earlier->records.count > 0 && strcmp(carrier->first_member, instance->pipeline_id) == 0;
-}
-
 void channel_send(struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
-    if (queue == NULL || queue->records.count == 0 || awaits_carrier(channel)) return;
+    if (queue == NULL || queue->records.count == 0 || output_queue_earlier(channel->instance, text_of(channel->name)) != NULL) return;
     while (can_send(channel) && send_next(channel)) continue;
     /* A refusal becomes a dead letter before it is settled. */
     bool has_only_refusals = queue->sent > 0 && channel->data->settled == channel->data->published;
