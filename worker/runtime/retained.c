@@ -81,7 +81,8 @@ static struct text message_key(const struct input_record *record, struct text_bu
     return text_builder_view(key);
 }
 
-/* Drops the fetched messages that the carrier has received too, because the input backlog delivers them. */
+/* Drops the fetched messages that the carrier has received too, because the input backlog delivers them.
+ * An input before the position of the fetch does not count, because another value may have followed it. */
 static void drop_queued(struct instance *instance)
 {
     OWNED(map) queued = {0};
@@ -93,7 +94,7 @@ static void drop_queued(struct instance *instance)
     struct input_record record;
     instance->data->retained.records = (struct bytes_buffer){0};
     while (fetched.length > 0 && index < end && backlog_read(instance->feed, NULL, index++, &record, &sequence) == 0)
-        if (record.kind == INPUT_MESSAGE && record.is_retained)
+        if (record.kind == INPUT_MESSAGE && record.is_retained && sequence > instance->data->retained.after)
             (void)map_put(&queued, message_key(&record, &key), instance);
     for (struct bytes rest = bytes_buffer_view(&fetched); input_record_read(&rest, &record) == INPUT_FOUND;)
         if (map_get(&queued, message_key(&record, &key)) == NULL)
