@@ -58,7 +58,8 @@ void feed_write_state(const struct instance *instance, struct bytes_buffer *out)
 
 static bool take_member(struct bytes *in, struct stored_member *out)
 {
-    struct bytes *parts[] = {&out->id, &out->name, &out->fetched, &out->retained, &out->program, &out->inherited, &out->snapshot};
+    struct bytes *parts[] = {&out->id,      &out->name,      &out->fetched, &out->retained,
+                             &out->program, &out->inherited, &out->snapshot};
     uint64_t length;
     if (!bytes_take(in, &out->head, sizeof out->head)) return false;
     for (size_t i = 0; i < ARRAY_COUNT(parts); i++)

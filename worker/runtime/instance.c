@@ -649,7 +649,8 @@ int instance_discard_queue(struct instance *instance, struct text connector, str
     struct output_queue *queue = output_queue_find(instance, connector);
     struct output_queue *earlier = output_queue_earlier(instance, connector);
     /* All members show the queues of a removed first member. */
-    if (queue == NULL && output_queues_owner(carrier) == carrier->member) earlier = output_queue_find(carrier, connector);
+    if (queue == NULL && output_queues_owner(carrier) == carrier->member)
+        earlier = output_queue_find(carrier, connector);
     if (instance_is_closing(instance) || (earlier != NULL && instance_is_closing(carrier))) return ERR_BUSY;
     if (queue == NULL && earlier == NULL) return ERR_NOT_FOUND;
     *out = (struct host_discard){0};

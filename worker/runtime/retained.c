@@ -64,7 +64,7 @@ static void on_message(void *self, const struct connection_message *message)
     if (payload.length > LIMIT_BODY_BATCH_BYTES_MAX) payload.length = LIMIT_BODY_BATCH_BYTES_MAX;
     input_record_write(&fetch->records, &(struct input_record){.kind = INPUT_RETAINED,
                                                                .is_retained = true,
-.position.offset = fetch->after,
+                                                               .position.offset = fetch->after,
                                                                .topic = message->topic,
                                                                .headers = message->headers,
                                                                .payload = payload});

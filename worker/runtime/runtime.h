@@ -738,7 +738,8 @@ bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint
 
 /* ---- retained.c and fed_channel.c ---- */
 
-/* Fetches for the filters that member.fetched lacks, if any. With `is_first`, the messages precede the queued inputs. */
+/* Fetches for the filters that member.fetched lacks, if any. With `is_first`, the messages precede the queued inputs.
+ */
 void retained_start(struct instance *instance, bool is_first);
 void retained_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the fetch and closes its timer. */
 bool fed_channel_is_refused(const struct instance *instance); /* True if the last SUBSCRIBE lacks a needed filter. */

@@ -219,7 +219,9 @@ static bool send_next(struct channel *channel)
 void channel_send(struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
-    if (queue == NULL || queue->records.count == 0 || output_queue_earlier(channel->instance, text_of(channel->name)) != NULL) return;
+    if (queue == NULL || queue->records.count == 0 ||
+        output_queue_earlier(channel->instance, text_of(channel->name)) != NULL)
+        return;
     while (can_send(channel) && send_next(channel)) continue;
     /* A refusal becomes a dead letter before it is settled. */
     bool has_only_refusals = queue->sent > 0 && channel->data->settled == channel->data->published;
