@@ -7,7 +7,7 @@ import time
 from .broker import Bridge
 
 PUBLISH, PUBACK, PUBREC, PUBCOMP, SUBSCRIBE, SUBACK, DISCONNECT = 3, 4, 5, 7, 8, 9, 14
-QUOTA_EXCEEDED = 0x97
+NOT_AUTHORIZED, QUOTA_EXCEEDED = 0x87, 0x97
 
 
 def read_packets(source):
@@ -36,12 +36,14 @@ def rate_limit(per_second):
 
 class StrictProxy(Bridge):
     """refuse() returns the reason code for the next publication, or 0 to forward it. With `disconnects`, the code is
-    sent in a DISCONNECT. `most_in_flight` counts QoS 1 and QoS 2 together, as Receive Maximum does."""
+    sent in a DISCONNECT. `most_in_flight` counts QoS 1 and QoS 2 together, as Receive Maximum does. Subscriptions
+    to the filters in `forbidden` are refused."""
 
     def __init__(self, target):
         super().__init__(target)
         self.refuse, self.disconnects, self.refusals = lambda: 0, False, 0
         self.subscribe_codes = []  # The reason codes for the next subscriptions.
+        self.forbidden, self._refused = set(), {}
         self.most_in_flight, self._in_flight, self._lock = 0, {}, threading.Lock()
 
     def _forward(self, source, sink, is_to_target):
@@ -51,6 +53,11 @@ class StrictProxy(Bridge):
         with contextlib.suppress(OSError):
             for head, body in read_packets(source):
                 with self._lock:
+                    if head[0] >> 4 == SUBSCRIBE:
+                        body = self._hide_forbidden(client, bytearray(body))
+                    elif head[0] >> 4 == SUBACK:
+                        refused = self._refused.pop((client, body[:2]), ())
+                        body = bytes(NOT_AUTHORIZED if at - 3 in refused else byte for at, byte in enumerate(body))
                     response = self._respond(head[0], body, in_flight) if is_to_target else None
                     if not is_to_target and head[0] >> 4 in (PUBACK, PUBCOMP):
                         in_flight.discard(body[:2])
@@ -60,6 +67,17 @@ class StrictProxy(Bridge):
         for end in (source, sink):
             with contextlib.suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)
+
+    def _hide_forbidden(self, client, body):
+        """Replaces the forbidden filters of a SUBSCRIBE with unused ones, and records their positions."""
+        at, position, refused = 3 + body[2], 0, self._refused.setdefault((client, bytes(body[:2])), [])
+        while at < len(body):
+            end = at + 2 + int.from_bytes(body[at : at + 2], "big")
+            if body[at + 2 : end].decode() in self.forbidden:
+                body[at + 2] = ord("!")
+                refused.append(position)
+            at, position = end + 1, position + 1
+        return bytes(body)
 
     def _respond(self, first, body, in_flight):
         """Returns the refusal of a client's packet, or None."""

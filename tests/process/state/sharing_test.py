@@ -1,0 +1,344 @@
+"""Tests that each pipeline of a shared feed gets the results that it would get alone, whatever its neighbors do."""
+import collections
+import contextlib
+import itertools
+import json
+import threading
+
+import pytest
+
+from tests.harness.broker import Bridge
+from tests.harness.cluster import Cluster
+from tests.harness.load import new_client
+from tests.harness.postgres import Postgres
+from tests.harness.preload import faulty_sin
+from tests.harness.process import free_port, wait_until
+from tests.harness.stateful import with_state_dirs
+from tests.harness.strict_proxy import StrictProxy
+
+
+def rule(name, topic="in/x", operators="", source="mq", sink="mq"):
+    """Publishes a running sum, so that a lost or repeated input changes all later results."""
+    return (
+        f'stream S = E.from({source}, topic: "{topic}"){operators}.emit(seq, sum: (prev(sum) ?? 0) + seq)'
+        f'.to({sink}, topic: "out/{name}", qos: 2, payload: [seq, sum])'
+    )
+
+
+def sums(numbers):
+    return [list(pair) for pair in zip(numbers, itertools.accumulate(numbers))]
+
+
+class Site:
+    """A cluster with the group g, and a client that publishes numbered events and collects all results."""
+
+    def __init__(self, cluster):
+        self.cluster, self.api = cluster, cluster.api()
+        self.sent, self.results, self.subscribed = 0, collections.defaultdict(list), threading.Event()
+        self.client = new_client("site")
+        self.client.on_connect = lambda client, *_: client.subscribe("out/#", 2)
+        self.client.on_subscribe = lambda *_: self.subscribed.set()
+        self.client.on_message = lambda _client, _data, m: self.results[m.topic[4:]].append(json.loads(m.payload))
+        self.client.connect(cluster.broker.host, cluster.broker.port)
+        self.client.loop_start()
+        assert self.subscribed.wait(30)
+        cluster.add_mqtt_connector()
+
+    def deploy(self, *names, fields=None, **programs):
+        programs = {**{name: rule(name) for name in names}, **programs}
+        self.cluster.deploy("g", {name: {"source": source, **(fields or {})} for name, source in programs.items()})
+        self.cluster.wait_standbys("g")
+
+    def put(self, name, source, query="wait=9", **fields):
+        return self.api.put(f"pipelines/g/{name}?{query}", {"source": source, **fields})
+
+    def add(self, name, source=None, **fields):
+        response = self.put(name, source or rule(name), **fields)
+        assert response.status == 200 and response.json["rollout"]["state"] != "rolled_back", response
+        wait_until(lambda: self.placement(name)["status"] == "Running", what=f"{name} to run")
+
+    def do(self, action, name):
+        self.api.post(f"pipeline-groups/g/{action}?wait=9&pipeline={name}", {}).require_success()
+
+    def placement(self, name):
+        return self.cluster.placements_of("g")[name]
+
+    def assert_shared(self):
+        feeds = {placement["feed_id"] for placement in self.cluster.placements_of("g").values()}
+        assert len(feeds) == 1 and None not in feeds
+
+    def publish(self, count=20, topic="in/x", retain=False, **fields):
+        for seq in range(self.sent, self.sent + count):
+            message = self.client.publish(topic, json.dumps({"seq": seq, **fields}), 1, retain)
+        message.wait_for_publish()
+        self.sent += count
+
+    @contextlib.contextmanager
+    def traffic(self):
+        def run():
+            while not stopped.wait(0.002):
+                self.publish(1)
+
+        stopped, thread = threading.Event(), threading.Thread(target=run)
+        thread.start()
+        try:
+            yield
+        finally:
+            stopped.set()
+            thread.join()
+
+    def expect(self, name, expected):
+        wait_until(lambda: len(self.results[name]) >= len(expected), what=f"the results of {name}")
+        assert self.results[name] == expected, name
+
+    def check(self, *names, since=0):
+        for name in names:
+            self.expect(name, sums(range(since, self.sent)))
+
+    def lost(self, name):
+        return sum(c["count"] for c in self.placement(name)["conditions"] if c["type"] == "inputs_lost")
+
+    def fail_over(self, name="a"):
+        def has_taken_over():
+            return self.placement(name)["worker_id"] not in (None, primary.id)
+
+        wait_until(lambda: self.placement(name)["standby"]["in_sync"], what="a standby")
+        primary = self.cluster.worker(self.placement(name)["worker_id"])
+        primary.kill()
+        wait_until(has_taken_over, what="a takeover")
+        primary.start()
+
+    def restart_workers(self):
+        for worker in self.cluster.workers:
+            worker.process.freeze()
+        for worker in self.cluster.workers:
+            worker.kill()
+        for worker in self.cluster.workers:
+            worker.start()
+
+    def lose_sessions(self):
+        self.subscribed.clear()
+        self.cluster.broker.restart_empty()
+        assert self.subscribed.wait(30)
+
+
+@contextlib.contextmanager
+def running(folder, **options):
+    with with_state_dirs(Cluster(coordinators=1, **{"workers": 2, **options}), folder) as cluster:
+        site = Site(cluster)
+        try:
+            yield site
+        finally:
+            site.client.loop_stop()
+        assert cluster.events_of("state_lost") == []
+        assert not [line for worker in cluster.workers for line in worker.process.lines if "diverged" in line]
+
+
+@pytest.fixture
+def site(tmp_path):
+    with running(tmp_path) as made:
+        yield made
+
+
+def indirect(site, proxy=Bridge):
+    """Adds the connector "far", which reaches the broker through the returned proxy."""
+    made = proxy(site.cluster.broker.port).open()
+    site.cluster.add_mqtt_connector("far", port=str(made.port))
+    return made
+
+
+# ---- A rule fails alone ----
+
+
+def test_refused_subscription_fails_one_rule_until_the_broker_allows_it(site):
+    proxy = indirect(site, StrictProxy)
+    proxy.forbidden = {"in/#", "secret"}
+    secret = rule("secret", "secret", source="far") + '\nstream T = E.from(far, topic: "in/x")'
+    programs = {"a": rule("a", source="far"), "b": rule("b", source="far"), "secret": secret}
+    site.api.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": n, "source": s} for n, s in programs.items()]})
+    wait_until(lambda: 'topic filter "secret"' in str(site.placement("secret")["error"]), what="the refusal")
+    site.cluster.wait_running(["g/a", "g/b"])
+    with site.traffic():
+        proxy.forbidden.remove("secret")
+        site.cluster.wait_running()
+        rollout = site.put("wide", rule("wide", "in/#", source="far")).json["rollout"]
+    assert (rollout["state"], rollout["failed_pipeline"]) == ("rolled_back", "wide") and "in/#" in rollout["error"]
+    site.assert_shared()
+    site.check("a", "b")
+
+
+def test_invalid_program_and_unreachable_sink_fail_one_rule(site):
+    site.cluster.add_mqtt_connector("far", port=str(free_port()))
+    site.deploy("a", "b")
+    with site.traffic():
+        assert "Pipeline 'bad' does not compile" in site.put("bad", "stream S = (").json["error"]
+        site.put("bad", rule("bad", sink="far"), "wait=0").require_success()
+        wait_until(lambda: "connection refused" in str(site.placement("bad")["error"]), what="the error")
+        site.assert_shared()
+    site.check("a", "b")
+    assert site.placement("a")["health"] == "healthy"
+
+
+@pytest.mark.parametrize("fault", [1, 3], ids=["crash", "loop"])
+def test_first_crash_quarantines_one_rule(tmp_path, fault):
+    with running(tmp_path, workers=3, env=faulty_sin(), worker_flags=["--watchdog-timeout", "3"]) as site:
+        site.deploy("a", bad=rule("bad", operators=".where(sin(x ?? 0) >= 0)"), c=rule("c"))
+        site.publish()
+        site.publish(1, x=fault)
+        site.publish()
+        site.check("a", "c")
+        assert site.placement("bad")["status"] == "Quarantined"
+        site.add("bad", rule("bad", operators=".where(seq >= 0)"))
+        site.check("bad")
+        assert sum(worker.is_alive() for worker in site.cluster.workers) == 2
+
+
+def test_full_buffer_discards_only_the_inputs_of_the_paused_rule(site):
+    site.deploy("a", "b", fields={"buffer": "1MiB"})
+    site.do("pause", "b")
+    for step in range(6):
+        site.publish(100, padding="x" * 4000)
+        site.check("a")
+        if step == 4:
+            site.fail_over()
+    site.do("resume", "b")
+    wait_until(lambda: site.lost("b") and len(site.results["b"]) + site.lost("b") == site.sent, what="the count")
+    site.check("b", since=site.lost("b"))
+    assert site.lost("a") == 0
+
+
+# ---- Subscriptions ----
+
+
+@pytest.mark.parametrize("version", ["5", "3.1.1"])
+def test_each_rule_gets_a_retained_message_once(site, version):
+    site.cluster.add_mqtt_connector("v", version=version)
+    site.publish(1, "in/x", retain=True)
+    site.publish(1, "in/y", retain=True)
+    site.deploy(a=rule("a", source="v"))
+    site.add("b", rule("b", source="v"))
+    site.add("wide", rule("wide", "in/#", source="v"))
+    site.fail_over()
+    site.add("b", rule("b", "in/+", source="v"))
+    site.restart_workers()
+    site.publish(1, retain=True)
+    site.expect("a", sums([0, 2]))
+    site.check("b", "wide")
+    site.assert_shared()
+
+
+def test_paused_rule_gets_retained_messages_in_order_of_arrival(site):
+    bridge = indirect(site)
+    site.publish(1, retain=True)
+    site.deploy(a=rule("a", source="far"))
+    site.check("a")
+    site.api.post("pipeline-groups/g/pause?wait=9", {}).require_success()
+    site.add("b", rule("b", source="far"))
+    site.do("pause", "b")
+    site.api.post("pipeline-groups/g/resume?wait=9", {}).require_success()
+    site.publish(3, retain=True)
+    site.check("a")
+    site.fail_over()
+    site.cluster.wait_standbys("g")
+    bridge.cut()
+    site.lose_sessions()
+    site.publish(1, retain=True)
+    bridge.open()
+    site.check("a")
+    site.do("resume", "b")
+    site.check("b")
+
+
+def test_each_rule_publishes_its_own_dead_letters(site):
+    topics = {"a": "in/x", "b": "in/#"}
+    site.deploy(**{n: f'stream S = E.from(mq, topic: "{t}", dead_letter: "out/{n}")' for n, t in topics.items()})
+    site.client.publish("in/y", "1", 1)
+    site.client.publish("in/x", "2", 1)
+    site.expect("a", [2])
+    site.expect("b", [1, 2])
+
+
+# ---- A single rule gets a neighbor ----
+
+
+def test_database_gets_each_row_once_if_a_rule_with_backlogs_gets_a_neighbor(site):
+    def rows():
+        return [list(row) for row in database.sql("SELECT seq, sum FROM sums ORDER BY seq")]
+
+    with Postgres() as database:
+        database.sql("CREATE TABLE sums (seq bigint, sum bigint)")
+        bridge = Bridge(database.port).open()
+        site.cluster.add_connector("db", "postgres", database.params(port=bridge.port))
+        site.deploy(a=rule("a").split(".to(")[0] + '.to(db, table: "sums")')
+        with site.traffic():
+            wait_until(rows, what="the first rows")
+            bridge.cut()
+        site.publish(200)
+        site.do("pause", "a")
+        site.publish()
+        site.add("b", query="wait=0")
+        site.fail_over("b")
+        site.publish()
+        bridge.open()
+        site.do("resume", "a")
+        wait_until(lambda: len(rows()) >= site.sent, what="all rows", every=0.1)
+        assert rows() == sums(range(site.sent))
+        site.assert_shared()
+
+
+def test_queue_stays_with_a_rule_that_gets_a_neighbor(site):
+    def backlog(name):
+        return sum(entry["records"] for entry in site.api.get(f"pipelines/g/{name}").json.get("backlogs", []))
+
+    bridge = indirect(site)
+    site.deploy(a=rule("a", sink="far"))
+    bridge.cut()
+    site.publish(100)
+    wait_until(lambda: backlog("a") == 100, what="the backlog")
+    site.add("b", query="wait=0")
+    site.publish(10)
+    wait_until(lambda: backlog("a") == 110, what="both parts of the backlog")
+    kinds = {name: {c["type"] for c in site.placement(name)["conditions"]} for name in "ab"}
+    assert "sink_backlog" in kinds["a"] - kinds["b"]
+    assert site.api.delete("pipelines/g/a").json["code"] == "confirmation_required"
+    bridge.open()
+    site.check("a")
+    assert not [line for worker in site.cluster.workers for line in worker.process.lines if " session_lost " in line]
+
+
+# ---- Operations on one rule ----
+
+
+def test_reset_restore_and_move_affect_one_rule(site):
+    site.deploy("a", "b", "c")
+    site.publish(3)
+    site.check("b")
+    checkpoint = site.api.post("pipelines/g/b/checkpoint", {}).json
+    site.do("reset-state", "b")
+    site.publish(2)
+    site.expect("b", sums(range(3)) + sums([3, 4]))
+    placement = site.placement("b")
+    worker = site.cluster.worker(placement["worker_id"])
+    worker.api.post(f"{placement['pipeline_id']}/restore", {"checkpoint": checkpoint["checkpoint"]}).require_success()
+    for name in "bc":
+        site.add(name, query="wait=9&allow_duplicates=true", feed="other")
+        wait_until(lambda: len(site.api.get("pipeline-groups/g").json["placements"]) == 3, what="the move")
+    assert site.placement("a")["feed_id"] != site.placement("b")["feed_id"] == site.placement("c")["feed_id"]
+    site.publish(1)
+    site.expect("b", sums(range(3)) + sums([3, 4]) + [[5, 8]])
+    site.check("a", "c")
+
+
+def test_hundred_rules_fill_one_slot_and_survive_a_drain_and_a_restart(tmp_path):
+    names = ["a", *(f"r{number}" for number in range(99))]
+    with running(tmp_path, workers=3, worker_flags=["--max-pipelines", "1"]) as site:
+        site.deploy(*names)
+        site.assert_shared()
+        site.publish(2)
+        site.api.post(f"workers/{site.placement('a')['worker_id']}/drain", {}).require_success()
+        site.publish(2)
+        site.check(*names)
+        site.cluster.wait_standbys("g")
+        site.restart_workers()
+        site.publish(2)
+        site.check(*names)
