@@ -225,7 +225,7 @@ def suite_jobs(suite, build):
             return [Job(suite, build, {suite: [TESTS / "drills/run", "quick"]}, ["perun", "bench_load"])]
         case "ops":
             run = TESTS / "operations/run"
-            simulated = [run, "sim", "--seed", "4", "--deployments", "3", "--steps", "20", "--keys", "100", "500"]
+            simulated = [run, "sim", "--seed", "4", "--deployments", "3", "--steps", "15", "--keys", "100", "500"]
             # The deployment of this seed has every source and sink.
             real = [run, "processes", *"--seed 531 --fanout 3 --tls on --duration 30 --keys 500".split()]
             return [

@@ -1,12 +1,15 @@
 """Runs random steps against a simulated or real cluster under load, and verifies the results after each step."""
 import collections
+import copy
+import itertools
 from random import Random
 
-from tests.operations.oracle import Oracle, has_feed, read_promises
-from tests.operations.pipeline import Pipeline
+from tests.operations.connectors import servers_of
+from tests.operations.oracle import read_promises
+from tests.operations.pipeline import HOT_KEYS, Group, Pipeline
 from tests.operations.steps import BURST, COORDINATORS, EXCLUSIVE, FAULTS, NODES, WORKERS, eligible_pipelines
 
-BURST_PIPELINES = 2
+BURST_GROUPS = 2
 RATE_MIN = 20  # Inputs per second. Each input advances event time by 1 ms, and less would raise watermark_stalled.
 TICK_S = 0.05
 TIMEOUT_S = 100  # Shorter than the default state wait, so a needless wait counts as a stall.
@@ -21,13 +24,19 @@ class Campaign:
         self.cluster, self.deployment, self.options = cluster, deployment, options
         cluster.on_output = self.on_output
         self.rate = max(RATE_MIN, options.rate / len(deployment.rules))
-        self.pipelines = []
+        self.connectors, self.groups = [], []
+        self.pipeline_named = {}  # Includes the removed pipelines, whose last outputs may still arrive.
+        self.servers = {server for rule in deployment.rules for server in servers_of(rule)}
         self.stopped, self.paused, self.stopped_servers = set(), set(), set()
         self.islands = []  # Tuples of nodes that can reach only each other.
         self.step, self.actions, self.leader, self.last_event = 0, [], None, 0
         self.history, self.counts = [], collections.Counter()
         self.stalls_checked_at_s = 0
         self.is_draining = False  # The results of a backlog can delay the test's reader for all pipelines.
+
+    @property
+    def pipelines(self):
+        return [pipeline for group in self.groups for pipeline in group.pipelines if pipeline.is_checked]
 
     def note(self, text):
         self.history.append(f"{self.cluster.now():9.3f} s  step {self.step}: {text}")
@@ -37,7 +46,7 @@ class Campaign:
     # Load and scheduling
     def on_output(self, message):
         _, name, sink = message.topic.split("/")
-        pipeline = next(pipeline for pipeline in self.pipelines if pipeline.name == name)
+        pipeline = self.pipeline_named[name]
         pipeline.oracle.add_output(sink, message)
         pipeline.explained_at_s[sink] = self.cluster.now()
 
@@ -47,8 +56,8 @@ class Campaign:
         while due:
             generator = min(due, key=due.get)
             while (left := due[generator] - self.cluster.now()) > 0:
-                for pipeline in self.pipelines:
-                    pipeline.publish_due(self.rate)
+                for group in self.groups:
+                    group.publish_due(self.rate)
                 self.cluster.run(min(left, TICK_S))
                 self.check_stalls()
             for node in NODES:
@@ -72,8 +81,9 @@ class Campaign:
 
     def quiesce(self, pipeline):
         """Stops the load and waits for all results. The state then equals the oracle's, with its windows still open."""
-        pipeline.stop_load()
-        yield from self.wait(lambda: self.result_problem(pipeline, pipeline.oracle.inputs))
+        pipeline.group.stop_load()
+        for each in pipeline.group.pipelines:
+            yield from self.wait_results(each, pipeline.group.inputs)
         yield from self.wait(self.cluster_problem)
 
     # Nodes and servers. Concurrent steps may choose the same node, so each method accepts a node in any state.
@@ -99,6 +109,16 @@ class Campaign:
         self._apply(self.cluster.terminate, [node for node in nodes if node not in self.stopped])
         self.stopped |= set(nodes)
         yield from self.wait(lambda: [f"{node} did not exit" for node in self._alive(nodes) if node in self.stopped])
+
+    def crash(self, worker, trigger):
+        """Restarts a worker after a rule has crashed it. No other process may exit."""
+        self.note(f"crash {worker}")
+        self.stopped.add(worker)
+        self.cluster.crashing = worker
+        trigger()
+        yield from self.wait(lambda: self.cluster.is_alive(worker) and f"{worker} did not crash")
+        self.start([worker])
+        self.cluster.crashing = None
 
     def pause(self, nodes):
         self.paused |= set(nodes)
@@ -150,6 +170,12 @@ class Campaign:
         status, body = self.request("GET", path)
         return body if status == 200 else None
 
+    def read(self, pipeline):
+        """Returns the API object of the pipeline's group, without the placements of its neighbours."""
+        group = self.get(f"{pipeline.group.path}?consistency=strong")
+        own = group and [each for each in group["placements"] if pipeline.has_instance(each["pipeline_name"])]
+        return {**group, "placements": own} if own else None
+
     def call(self, method, path, body=None, refusals=()):
         """Repeats a request until the cluster is available."""
 
@@ -166,7 +192,7 @@ class Campaign:
     def call_primary(self, pipeline, replica, action, body=None):
         """Repeats the request at the new primary if a takeover interrupts it."""
         for _ in range(5):
-            placement = pipeline.group["placements"][replica]
+            placement = pipeline.view["placements"][replica]
             path = f"{placement['pipeline_id']}/{action}"
             status, response = self.cluster.request(placement["worker_id"], "POST", path, body)
             if status not in (404, 503):
@@ -180,24 +206,45 @@ class Campaign:
     def deploy(self, pipeline, query=""):
         division = f"{pipeline.instances} {'filters' if pipeline.has_filters else 'replicas'}"
         self.note(f"deploy {pipeline.name}, revision {pipeline.revision}, {division}")
-        yield from self.call("PUT", f"{pipeline.path}?wait=0{query}", {"pipelines": [pipeline.spec()]})
+        yield from self.call("PUT", f"{pipeline.path}?wait=0{query}", pipeline.spec())
 
-    def create_pipelines(self, connectors):
-        """Deploys all rules at once. Their load starts when all are running."""
-        pipelines = [Pipeline(rule, self.cluster, self.deployment.seed) for rule in self.deployment.rules]
-        promises = [read_promises(pipeline.rule, connectors, self.cluster.folder) for pipeline in pipelines]
-        for pipeline in pipelines:
-            yield from self.deploy(pipeline)
-        for pipeline, promised in zip(pipelines, promises):
-            yield from self.wait(lambda p=pipeline: self.placement_problem(p))
-            pipeline.is_stateful = pipeline.group["placements"][0]["standby"] is not None
-            assert pipeline.is_stateful == has_feed(pipeline.rule), f"wrong mode for {pipeline.rule}"
-            pipeline.oracle = Oracle(pipeline.rule, promised, pipeline.is_stateful)
-            self.note(f"{pipeline.name} is {'stateful' if pipeline.is_stateful else 'stateless'}, promised {promised}")
-        for pipeline in pipelines:
-            pipeline.loaded_until_s = self.cluster.now()
-            pipeline.explain_silence()
-        self.pipelines = pipelines
+    def add_pipeline(self, group, rule):
+        """Adds the rule to the model. It is not yet deployed."""
+        promises = read_promises(rule, self.connectors, self.cluster.folder)
+        pipeline = self.pipeline_named[rule.name] = Pipeline(copy.copy(rule), group, promises)
+        self.note(f"add {rule}, promised {promises}")
+        group.pipelines.append(pipeline)
+        group.added += 1
+        return pipeline
+
+    def await_start(self, pipeline):
+        yield from self.wait(lambda: self.placement_problem(pipeline))
+        has_standby = pipeline.view["placements"][0]["standby"] is not None
+        assert has_standby == (pipeline.is_stateful or bool(pipeline.feed_id())), f"wrong mode for {pipeline.rule}"
+        pipeline.is_checked = True
+        pipeline.explain_silence()
+
+    def create_groups(self):
+        """Deploys the rules of a group together or in quick succession. Their load starts when all are running."""
+        for rule in self.deployment.rules:
+            if rule.name == rule.group:
+                self.groups.append(Group(rule, self.cluster, self.deployment.seed))
+                if rule.may_share:
+                    self.groups[-1].publish_retained()
+            self.add_pipeline(self.groups[-1], rule)
+        yield 0.5
+        for group in self.groups:
+            random = self.deployment.random("deploy", group.name)
+            if random.random() < 0.5:
+                yield from self.call("PUT", f"{group.path}?wait=0", group.spec())
+                continue
+            for pipeline in group.pipelines:
+                yield from self.deploy(pipeline)
+                yield random.uniform(0, random.choice([0.005, 0.05]))
+        for pipeline in self.pipeline_named.values():
+            yield from self.await_start(pipeline)
+        for group in self.groups:
+            group.is_idle = False
 
     # Checks. A problem is a reason to keep waiting. A violation raises AssertionError.
     def check_stalls(self):
@@ -206,13 +253,13 @@ class Campaign:
         if now < self.stalls_checked_at_s + 1:
             return
         for pipeline in self.pipelines:
-            if pipeline.is_idle or self.is_draining or self.cluster.is_sending_burst():
+            if pipeline.group.is_idle or self.is_draining or self.cluster.is_sending_burst():
                 pipeline.explain_silence()
             silence_s = now - min(pipeline.explained_at_s.values())
             if silence_s < 3:
                 continue
-            group = self.get(f"{pipeline.path}?consistency=strong")
-            if not group or any(p["paused"] for p in group["placements"]) or group["health"] != "healthy":
+            group = self.read(pipeline)
+            if not group or any(p["paused"] or p["health"] != "healthy" for p in group["placements"]):
                 pipeline.explain_silence()
             else:
                 sink = min(pipeline.explained_at_s, key=pipeline.explained_at_s.get)
@@ -221,7 +268,7 @@ class Campaign:
 
     def condition_problem(self, pipeline):
         """Every reset must have a condition, and delivered + discarded = produced. Any other loss is a false alarm."""
-        group = self.get(f"{pipeline.path}?consistency=strong")
+        group = self.read(pipeline)
         if not group:
             return f"{pipeline.name} cannot be read"
         counted = [c for placement in group["placements"] for c in placement["conditions"] if c["count"]]
@@ -235,7 +282,7 @@ class Campaign:
 
     def run_undisturbed(self):
         """Allows no warning, except that the test's own webhook can be too slow on a busy machine."""
-        slow = [pipeline.name for pipeline in self.pipelines if "webhook" in pipeline.servers]
+        slow = [pipeline.group.name for pipeline in self.pipelines if "webhook" in pipeline.servers]
         excused = [(name, kind) for name in slow for kind in ("falling_behind", "sink_backlog")]
         for _ in range(UNDISTURBED_S):
             yield 1
@@ -256,7 +303,7 @@ class Campaign:
         return [member["role"] for member in members] != ["voter"] * 3 and f"the coordinators are {members}"
 
     def placement_problem(self, pipeline):
-        group = pipeline.group = self.get(f"{pipeline.path}?consistency=strong")
+        group = pipeline.view = self.read(pipeline)
         if not group:
             return f"{pipeline.name} cannot be read"
         if not pipeline.is_stateful and pipeline.servers & self.stopped_servers:
@@ -264,32 +311,36 @@ class Campaign:
         for placement in group["placements"]:
             if placement["status"] != "Running":
                 return f"{pipeline.name} is not running: {placement}"
-            needs_standby = pipeline.has_state or pipeline.is_stateful or placement["standby"]
+            needs_standby = pipeline.is_stateful or placement["feed_id"] or placement["standby"]
             if needs_standby and not (placement["standby"] or {}).get("in_sync"):
                 return f"{pipeline.name} has no standby in sync: {placement}"
         return (group["rollout"] or {}).get("state") == "rolling" and f"{pipeline.name}: {group['rollout']}"
 
     def pause_problem(self, pipeline):
-        group = self.get(f"{pipeline.path}?consistency=strong") or {}
+        group = self.read(pipeline) or {}
         status = group.get("status")
-        is_paused = status in ("paused", "running") and all(placement["paused"] for placement in group["placements"])
-        return not is_paused and f"{pipeline.name} is {status} instead of paused"
+        # A change of shards cannot finish during a pause.
+        is_resharding = status == "deploying" and len(group["placements"]) > pipeline.instances
+        is_settled = status in ("paused", "running") or is_resharding
+        is_paused = is_settled and all(each["paused"] and "pause_pending" not in each for each in group["placements"])
+        return not is_paused and f"{pipeline.name} is {status} instead of paused: {group}"
 
     def reset_problem(self):
         """Fails on any reset that no edit explains."""
         page = self.get(f"events?kind=state_lost&since={self.last_event}&limit=1000&consistency=strong")
         if not page:
             return "the history cannot be read"
-        for event in page["events"]:
+        events = page["events"]
+        for event in events:
             self.note(f"state_lost {event['subject']['id']}: {event['why']}")
             self.last_event = event["index"]
         for pipeline in self.pipelines:
-            reasons = [e["why"] for e in page["events"] if e["subject"]["id"].startswith(f"{pipeline.name}/")]
-            pipeline.resets += len(reasons)
-            while pipeline.expected_resets and EXPECTED_RESET in reasons:
+            own = [e for e in events if pipeline.has_instance(e["subject"]["id"].partition("/")[2])]
+            for event in [e for e in own if e["why"] == EXPECTED_RESET][: pipeline.expected_resets]:
                 pipeline.expected_resets -= 1
-                reasons.remove(EXPECTED_RESET)
-            assert not reasons, f"{pipeline.name} was reset although a copy existed: {reasons[0]}"
+                pipeline.resets += 1
+                events.remove(event)
+        assert not events, f"state was reset although a copy existed: {events[0]}"
         return None
 
     def last_standby_sync(self):
@@ -309,9 +360,9 @@ class Campaign:
     def verify(self):
         """Requires a healthy cluster and all results, including those of inputs published after the recovery."""
         yield from self.wait(self.cluster_problem)
-        last_inputs = [pipeline.oracle.inputs + 20 for pipeline in self.pipelines]
-        for pipeline in self.pipelines:
-            pipeline.publish(200)
+        last_inputs = [pipeline.group.inputs + 20 for pipeline in self.pipelines]
+        for group in self.groups:
+            group.publish(200)
         for pipeline, last_input in zip(self.pipelines, last_inputs):
             yield from self.wait_results(pipeline, last_input)
         yield from self.wait(self.cluster_problem)
@@ -319,36 +370,46 @@ class Campaign:
             assert not pipeline.oracle.error, f"{pipeline.name}: {pipeline.oracle.error}"
             yield from self.wait(lambda p=pipeline: self.revision_problem(p))
             yield from self.wait(lambda p=pipeline: self.condition_problem(p))
-            instances = len(pipeline.group["placements"])
+            instances = len(pipeline.view["placements"])
             assert instances == pipeline.instances, f"{pipeline.name} has {instances} instances"
+        for group in self.groups:
+            self.check_sharing(group)
+            if group.rule.may_share:
+                group.change_row(self.step % HOT_KEYS)  # During a table load, earlier inputs could see the new row.
+
+    @staticmethod
+    def check_sharing(group):
+        for one, other in itertools.combinations(group.pipelines, 2):
+            is_shared = one.feed_id() is not None and one.feed_id() == other.feed_id()
+            assert is_shared == (one.feed == other.feed), f"{one.name} and {other.name} have wrong feeds: {one.view}"
 
     @staticmethod
     def revision_problem(pipeline):
         for ledger in pipeline.oracle.ledgers.values():
-            if f"Revision_{ledger.revision} " not in pipeline.group["sources"]["p"]:
+            if f"Revision_{ledger.revision} " not in pipeline.view["sources"][pipeline.name]:
                 return f"{pipeline.name} still runs revision {ledger.revision}"
         return None
 
     # Steps
     def set_up(self):
         yield from self.wait(lambda: self.voter_problem() or self.node_problem())
-        connectors = [
+        self.connectors = [
             {"name": name, "connector_type": kind, "params": {key: str(value) for key, value in params.items()}}
             for name, (kind, params) in self.cluster.connectors.items()
         ]
-        for connector in connectors:
+        for connector in self.connectors:
             yield from self.call("POST", "connectors", connector)
-        yield from self.create_pipelines(connectors)
+        yield from self.create_groups()
         yield from self.verify()
 
     def perform(self, action, random):
         yield random.uniform(0, random.choice([0.02, 0.3, 2]) if len(self.actions) > 1 else 0)
         if random.random() < 0.2:
-            for pipeline in random.sample(self.pipelines, min(len(self.pipelines), BURST_PIPELINES)):
-                self.note(f"publish a burst of {BURST} inputs to {pipeline.name}")
-                pipeline.publish(BURST)
-        for pipeline in self.pipelines:
-            pipeline.publish(pipeline.rule.batch)  # The steady load rarely has a batch in flight.
+            for group in random.sample(self.groups, min(len(self.groups), BURST_GROUPS)):
+                self.note(f"publish a burst of {BURST} inputs to {group.name}")
+                group.publish(BURST)
+        for group in self.groups:
+            group.publish(group.rule.batch)  # The steady load rarely has a batch in flight.
         yield random.uniform(0, 0.03)  # Act while inputs and outputs are in flight.
         yield from action(self, random)
 
@@ -367,7 +428,13 @@ class Campaign:
         self.interleave(*[self.perform(action, Random(random.random())) for action in self.actions])
         self.interleave(self.verify())
         # On real processes, a busy machine can cost a pipeline its standby at any time.
-        if self.cluster.is_simulated and set(names) <= {"edit", "rollback", "resetting_edit"}:
+        if self.cluster.is_simulated and set(names) <= {
+            "edit",
+            "rollback",
+            "resetting_edit",
+            "reset_state",
+            "change_filter",
+        }:
             assert self.last_standby_sync() == synced, "an edit replaced the standby"
         self.is_draining = False
 
@@ -383,15 +450,15 @@ class Campaign:
 
     def verify_all_keys(self):
         self.note("verify the state of every key")
-        for pipeline in self.pipelines:
-            pipeline.publish(pipeline.rule.keys, hot_share=0)
+        for group in self.groups:
+            group.publish(group.rule.keys, hot_share=0)
         self.interleave(self.verify())
 
     def summary(self):
-        oracles = [pipeline.oracle for pipeline in self.pipelines]
-        ledgers = [ledger for oracle in oracles for ledger in oracle.ledgers.values()]
+        pipelines = self.pipeline_named.values()
+        ledgers = [ledger for pipeline in pipelines for ledger in pipeline.oracle.ledgers.values()]
         return (
-            f"{self.step} steps in {self.cluster.now():.0f} s, {sum(o.inputs for o in oracles)} inputs, "
+            f"{self.step} steps in {self.cluster.now():.0f} s, {sum(group.published for group in self.groups)} inputs, "
             f"{sum(each.results for each in ledgers)} exact results, {sum(each.duplicates for each in ledgers)} duplicates, "
-            f"{sum(pipeline.discarded for pipeline in self.pipelines)} counted discards; "
+            f"{sum(pipeline.discarded for pipeline in pipelines)} counted discards; "
         ) + ", ".join(f"{count} {name}" for name, count in sorted(self.counts.items()))

@@ -4,11 +4,11 @@ import collections
 # The server behind each connector.
 SERVER_OF = {"mq": "broker", "far": "remote", "js": "jetstream", "db": "postgres", "web": "webhook", "bulk": "webhook"}
 
-# `topic` has the placeholders {rule} and {shard}. `wildcard` matches any shard.
+# `topic` has the placeholders {group} and {shard}. `wildcard` matches any shard.
 Source = collections.namedtuple("Source", "connector topic wildcard")
 SOURCES = {
-    "mqtt": Source("mq", "in/{rule}/{shard}", "+"),
-    "jetstream": Source("js", "in.{rule}.{shard}", "*"),
+    "mqtt": Source("mq", "in/{group}/{shard}", "+"),
+    "jetstream": Source("js", "in.{group}.{shard}", "*"),
 }
 
 # When a sink must be exactly once. An ALWAYS sink makes its pipeline stateful.
@@ -36,12 +36,12 @@ def servers_of(rule):
     return {SERVER_OF[SOURCES[rule.source].connector], *map(server_of, rule.sinks)}
 
 
-def input_topic(rule, shard=None):
-    """Returns the topic of a shard, or else a filter for all topics of the rule."""
-    source = SOURCES[rule.source]
-    if shard is None:
-        shard = source.wildcard if rule.shards > 1 else 0
-    return source.topic.format(rule=rule.name, shard=shard)
+def input_topic(rule, shard):
+    return SOURCES[rule.source].topic.format(group=rule.group, shard=shard)
+
+
+def input_filter(rule):
+    return input_topic(rule, SOURCES[rule.source].wildcard if rule.shards > 1 or rule.is_wide else 0)
 
 
 def shard_filters(rule):

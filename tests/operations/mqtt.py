@@ -7,7 +7,8 @@ SUBSCRIBE, SUBACK, UNSUBSCRIBE, UNSUBACK, PINGREQ, PINGRESP, DISCONNECT = range(
 SUBSCRIPTION_ID, SESSION_EXPIRY, RECEIVE_MAXIMUM, USER_PROPERTY = 0x0B, 0x11, 0x21, 0x26
 INTEGER_PROPERTY_BYTES = {0x01: 1, 0x02: 4, SESSION_EXPIRY: 4, 0x17: 1, RECEIVE_MAXIMUM: 2, 0x22: 2, 0x27: 4}
 NO_SUBSCRIPTION, SESSION_TAKEN_OVER = 0x11, 0x8E
-CLEAN_START, QOS_1, DUPLICATE = 2, 2, 8
+CLEAN_START, RETAIN, QOS_1, DUPLICATE = 2, 1, 2, 8
+RETAIN_AS_PUBLISHED, SEND_RETAINED, SEND_RETAINED_IF_NEW = 8, 0, 1
 INFLIGHT_MAX = 1000  # As in docker/mosquitto.conf.
 
 Message = collections.namedtuple("Message", "topic payload identity")
@@ -62,6 +63,15 @@ class Reader:
         return found
 
 
+def publish_properties(subscription_id):
+    properties = bytes([SUBSCRIPTION_ID]) + varint(subscription_id) if subscription_id else b""
+    return varint(len(properties)) + properties
+
+
+def filters_of(topic):
+    return topic, topic.rpartition("/")[0] + "/+"
+
+
 def take_packets(buffer):
     """Removes the complete packets from a bytearray. Returns (type, flags, reader of the body) for each."""
     reader, packets, end = Reader(bytes(buffer)), [], 0
@@ -84,17 +94,17 @@ class Session:
         self.queue, self.inflight, self.unreleased = collections.deque(), {}, {}
         self.last_id, self.window = 0, INFLIGHT_MAX
 
-    def publish(self, topic, payload, subscription_id=None):
-        properties = bytes([SUBSCRIPTION_ID]) + varint(subscription_id) if subscription_id else b""
-        self.queue.append((string(topic), varint(len(properties)) + properties + payload))
+    def publish(self, topic, payload, is_retained=False, subscription_id=None):
+        self.queue.append((string(topic), publish_properties(subscription_id) + payload, QOS_1 | is_retained * RETAIN))
 
     def take_output(self):
         while self.queue and len(self.inflight) < self.window:
             self.last_id = self.last_id % 65535 + 1
             packet_id = u16(self.last_id)
             if packet_id not in self.inflight:
-                self.inflight[packet_id] = packet_id.join(self.queue.popleft())
-                self.output += packet(PUBLISH, self.inflight[packet_id], QOS_1)
+                topic, rest, flags = self.queue.popleft()
+                self.inflight[packet_id] = topic + packet_id + rest, flags
+                self.output += packet(PUBLISH, *self.inflight[packet_id])
         output, self.output = self.output, bytearray()
         return output
 
@@ -129,7 +139,15 @@ class BrokerSession(Session):
     def __init__(self, deliver, client_id):
         super().__init__(deliver)
         self.client_id, self.expiry_s = client_id, 0
-        self.subscriptions = {}  # topic -> subscription identifier or None
+        self.subscriptions = {}  # filter -> (options, subscription identifier or None)
+
+    def forward(self, topic_filter, message, is_retained):
+        options, subscription_id = self.subscriptions[topic_filter]
+        if options & 3:
+            self.publish(message.topic, message.payload, is_retained, subscription_id)
+        else:
+            body = string(message.topic) + publish_properties(subscription_id) + message.payload
+            self.output += packet(PUBLISH, body, is_retained * RETAIN)
 
 
 class Broker:
@@ -139,16 +157,20 @@ class Broker:
         self.send, self.close, self.on_output = send, close, on_output
         self.sessions = {}  # client id -> session
         self.connected = {}  # stream -> session
+        self.retained = {}  # topic -> message
         self.buffers, self.closed = collections.defaultdict(bytearray), set()
 
-    def route(self, message):
+    def route(self, message, is_retained=False):
         if message.topic.startswith("out/"):
             self.on_output(message)
             return
-        for session in self.sessions.values():
-            for topic in message.topic, message.topic.rpartition("/")[0] + "/+":
-                if topic in session.subscriptions:
-                    session.publish(message.topic, message.payload, session.subscriptions[topic])
+        if is_retained:
+            self.retained[message.topic] = message
+        for topic_filter in filters_of(message.topic):
+            for session in self.sessions.values():
+                if topic_filter in session.subscriptions:
+                    keeps_flag = session.subscriptions[topic_filter][0] & RETAIN_AS_PUBLISHED != 0
+                    session.forward(topic_filter, message, is_retained and keeps_flag)
 
     def flush(self):
         for stream, session in self.connected.items():
@@ -199,17 +221,21 @@ class Broker:
         session.expiry_s = properties.get(SESSION_EXPIRY, 0)
         session.window = properties.get(RECEIVE_MAXIMUM, INFLIGHT_MAX)
         session.output = bytearray(packet(CONNACK, bytes([is_resumed, 0, 3, RECEIVE_MAXIMUM]) + u16(INFLIGHT_MAX)))
-        for unacknowledged in session.inflight.values():
-            session.output += packet(PUBLISH, unacknowledged, QOS_1 | DUPLICATE)
+        for unacknowledged, publish_flags in session.inflight.values():
+            session.output += packet(PUBLISH, unacknowledged, publish_flags | DUPLICATE)
 
-    @staticmethod
-    def _change_subscriptions(session, kind, body):
+    def _change_subscriptions(self, session, kind, body):
         packet_id, properties, codes = body.take(2), body.properties(), []
         while body.has_more():
             topic = body.string()
             if kind == SUBSCRIBE:
-                codes.append(body.integer(1) & 3)
-                session.subscriptions[topic] = properties.get(SUBSCRIPTION_ID)
+                options, is_new = body.integer(1), topic not in session.subscriptions
+                codes.append(options & 3)
+                session.subscriptions[topic] = options, properties.get(SUBSCRIPTION_ID)
+                if options >> 4 == SEND_RETAINED or (options >> 4 == SEND_RETAINED_IF_NEW and is_new):
+                    for message in self.retained.values():
+                        if topic in filters_of(message.topic):
+                            session.forward(topic, message, True)
             else:
                 codes.append(0 if topic in session.subscriptions else NO_SUBSCRIPTION)
                 session.subscriptions.pop(topic, None)

@@ -6,7 +6,7 @@ import subprocess
 
 from tests.harness.cluster import binary
 from tests.operations.connectors import ALWAYS, IF_STATEFUL, SINKS, server_of, shard_filters
-from tests.operations.rules import KINDS, LATENESS_MS, TICK, program, streams_of
+from tests.operations.rules import KINDS, program, streams_of
 
 EXACTLY_ONCE, AT_LEAST_ONCE = "exactly once", "at least once"
 
@@ -96,31 +96,34 @@ class Ledger:
 class Oracle:
     """Runs the model of a rule, and has a ledger for each sink. `error` is the first violation."""
 
-    def __init__(self, rule, promises, is_stateful):
-        self.rule, self.is_stateful, self.streams = rule, is_stateful, streams_of(rule)
+    def __init__(self, rule, promises, rows):
+        self.rule, self.is_stateful, self.streams = rule, has_feed(rule), streams_of(rule)
+        self.rows = rows  # The group's retained lookup table.
         self.ledgers = {sink: Ledger(promise) for sink, promise in promises.items()}
         self.inputs, self.error = 0, None
         self.paused_after = None  # During a pause, the number of the last input that may have been processed.
         self.may_discard = False  # True while the buffer can overflow.
         self.models, self.timers = {}, collections.defaultdict(list)
 
-    def add_input(self, key, kind):
-        """Returns the event to publish."""
-        self.inputs += 1
-        for function, *arguments in self.timers.pop(self.inputs, ()):
-            function(*arguments)
+    def advance(self, n):
+        """Fires the timers up to the time of input `n`."""
+        while self.timers and self.inputs < n:
+            self.inputs += 1
+            for function, *arguments in self.timers.pop(self.inputs, ()):
+                function(*arguments)
+        self.inputs = n
+
+    def add_input(self, n, key, kind, is_on_side_topic):
+        self.advance(n)
+        if n <= self.rule.start or (is_on_side_topic and not self.rule.is_wide):
+            return
         if key not in self.models:
             self.models[key] = KINDS[self.rule.kind].model(key, self)
-        self.models[key].add(self.inputs, kind)
-        return self.inputs, key, kind
+        self.models[key].add(n, kind)
 
-    def add_ticks(self, keys):
-        """Returns events that change no state. The first of each shard moves the watermark to the last input. The
-        results of the others show that the replica of each key has processed it."""
-        ticks = [(self.inputs + LATENESS_MS, key) for key in range(self.rule.shards)] + [(1, key) for key in keys]
-        for n, key in ticks:
-            self.expect("Tick", key, n)
-        return [(n, key, TICK) for n, key in ticks]
+    def reset(self):
+        self.models.clear()
+        self.timers.clear()
 
     def start_generation(self):
         self.models = {key: model.next_generation() for key, model in self.models.items()}
@@ -159,7 +162,7 @@ class Oracle:
         if self.is_stateful and message.identity is None:
             violation = f"{message.payload} has no identity"
         else:
-            # A pause gives a direct MQTT pipeline a feed for a while, so only one copy of a result may have an identity.
+            # A pause or a neighbour gives a direct MQTT pipeline a feed, so only one copy of a result may have an identity.
             identity = message.identity if self.is_stateful or self.rule.source != "mqtt" else None
             violation = ledger.add(message.payload, identity, self.paused_after, self.may_discard)
         self.error = self.error or (violation and f"sink {sink} ({ledger.promise}): {violation}")

@@ -1,71 +1,140 @@
-"""The test's view of a deployed rule: its versions, its load and its placements."""
+"""The test's view of a deployed rule, with its versions and placements, and of a group, with its load."""
 import collections
+import itertools
+import re
 from random import Random
 
 from tests.operations.connectors import SERVER_OF, SOURCES, input_topic, servers_of, shard_filters
-from tests.operations.rules import KINDS, program
+from tests.operations.oracle import Oracle, has_feed
+from tests.operations.rules import KINDS, LATENESS_MS, RETAINED, is_on_side_topic, program
 
 HOT_KEYS, INPUT_KINDS = 24, 12
+SIDE = 1  # The last level of the side topic.
+EVENT = b'{"n":%d,"k":%d,"v":%d}'
 
 
 class Pipeline:
-    def __init__(self, rule, cluster, seed):
-        self.rule, self.cluster = rule, cluster
-        self.name, self.path, self.has_state = rule.name, f"pipeline-groups/{rule.name}", KINDS[rule.kind].has_state
-        self.source, self.servers = SERVER_OF[SOURCES[rule.source].connector], servers_of(rule)
-        self.oracle = None  # Set when the pipeline runs.
-        self.is_stateful = None  # As the API reports it. Some sinks make a rule without state stateful.
-        self.revision, self.generation, self.settings = 0, 0, {}
+    def __init__(self, rule, group, promises):
+        self.rule, self.group, self.name, self.has_state = rule, group, rule.name, KINDS[rule.kind].has_state
+        self.path, self.servers = f"pipelines/{group.name}/{rule.name}", servers_of(rule)
+        self.oracle = Oracle(rule, promises, group.rows)
+        self.is_stateful = has_feed(rule)  # Some sinks make a rule without state stateful.
+        self.is_checked = False  # False while the pipeline is being added or removed.
+        self.is_needed = False  # True while a step relies on the pipeline, which must then not be removed.
+        self.feed = None  # The setting `feed`.
+        self.revision, self.generation = 0, 0
         self.has_filters = rule.shards > 1  # Otherwise the instances are hash shards, or there is only one.
         self.instances = rule.shards
-        self.random, self.last_key, self.loaded_until_s = Random(f"{seed}/{rule.name}"), 0, cluster.now()
-        self.is_idle = False  # True while the pipeline receives no load.
         self.expected_resets = 0
         self.resets = 0  # All reported resets.
         self.discarded = 0  # The results that a full buffer has discarded.
         self.explained_at_s = {}  # sink -> when it last had an output, or a reason to have none
-        self.group = None  # The API object, as of the last check.
+        self.view = None  # The group's API object with the placements of this pipeline, as of the last check.
+        for key in (0, SIDE)[: rule.may_share + rule.is_wide]:
+            self.oracle.expect("Marker", key, RETAINED)
 
     def spec(self):
-        spec = {"name": "p", "source": program(self.rule, self.revision, self.generation), **self.settings}
+        spec = {"name": self.name, "source": program(self.rule, self.revision, self.generation), **self.group.settings}
         if self.has_filters:
             return {**spec, "shards": shard_filters(self.rule)}
-        return {**spec, "replicas": self.instances, **({"partition_key": "k"} if self.source == "broker" else {})}
+        if self.rule.may_share and self.instances == 1:
+            return {**spec, "feed": self.feed}
+        return {**spec, "replicas": self.instances, **({"partition_key": "k"} if self.group.source == "broker" else {})}
+
+    def has_instance(self, name):
+        return re.match(rf"{self.name}\b", name) is not None
 
     def workers(self):
         """Returns the primary of each replica or shard, followed by its standby if the pipeline is stateful."""
-        return [[node["worker_id"] for node in (p, p["standby"]) if node] for p in self.group["placements"]]
+        return [[node["worker_id"] for node in (p, p["standby"]) if node] for p in self.view["placements"]]
+
+    def feed_id(self):
+        return self.view["placements"][0]["feed_id"]
 
     def explain_silence(self):
-        self.explained_at_s = dict.fromkeys(self.rule.sinks, self.cluster.now())
+        self.explained_at_s = dict.fromkeys(self.rule.sinks, self.group.cluster.now())
+
+
+class Group:
+    """A pipeline group whose rules read the same inputs. `rule` is the first of them, and describes the load."""
+
+    def __init__(self, rule, cluster, seed):
+        self.rule, self.cluster, self.name, self.path = rule, cluster, rule.group, f"pipeline-groups/{rule.group}"
+        self.source = SERVER_OF[SOURCES[rule.source].connector]
+        self.pipelines, self.added = [], 0
+        self.settings, self.rows = {}, {}
+        self.inputs = 0  # The number of the last input.
+        self.published, self.last_marker = 0, RETAINED
+        self.random, self.last_key, self.loaded_until_s = Random(f"{seed}/{rule.name}"), 0, cluster.now()
+        self.is_idle = True  # True while the group receives no load.
+        self.is_paused = False
+
+    def spec(self):
+        return {"pipelines": [pipeline.spec() for pipeline in self.pipelines]}
+
+    def sharing(self, feed=None):
+        """Returns the pipelines that must share the feed with this name. A new rule joins the unnamed feed."""
+        return [p for p in self.pipelines if p.rule.may_share and p.is_checked and p.feed == feed]
+
+    def publish_retained(self):
+        """Each rule must process the retained message of each of its topics once, whenever it is added."""
+        for topic in 0, SIDE:
+            self.cluster.publish(self.source, input_topic(self.rule, topic), EVENT % (1, topic, RETAINED), True)
+        for key in range(HOT_KEYS):
+            self.change_row(key)
+
+    def change_row(self, key):
+        self.rows[key] = self.random.randrange(1, 1000)
+        self.cluster.publish(self.source, f"rows/{self.name}/{key}", b'{"k":%d,"x":%d}' % (key, self.rows[key]), True)
+
+    def is_on_side_topic(self, event):
+        return self.rule.may_share and event[2] >= 0 and is_on_side_topic(event[0])
 
     def send(self, events):
         """Publishes (n, k, v) tuples in order. The key selects the shard."""
-        shards, batch = collections.defaultdict(list), self.rule.batch
-        for event in events:
-            shards[event[1] % self.rule.shards].append(b'{"n":%d,"k":%d,"v":%d}' % event)
-        for shard, payloads in shards.items():
-            if batch > 1:
-                payloads = [b"[%s]" % b",".join(payloads[at : at + batch]) for at in range(0, len(payloads), batch)]
-            for payload in payloads:
-                self.cluster.publish(self.source, input_topic(self.rule, shard), payload)
+        batch = self.rule.batch
+        for is_on_side, run in itertools.groupby(events, self.is_on_side_topic):
+            topics = collections.defaultdict(list)
+            for event in run:
+                topics[SIDE if is_on_side else event[1] % self.rule.shards].append(EVENT % event)
+            for topic, payloads in topics.items():
+                if batch > 1:
+                    payloads = [b"[%s]" % b",".join(payloads[at : at + batch]) for at in range(0, len(payloads), batch)]
+                for payload in payloads:
+                    self.cluster.publish(self.source, input_topic(self.rule, topic), payload)
 
     def publish(self, count, hot_share=0.7):
         """Publishes to a few hot keys, whose windows and patterns stay active, and to all other keys in turn."""
         events = []
-        for _ in range(0 if self.is_idle else count):
-            if self.random.random() < hot_share:
+        while len(events) < count and not self.is_idle:
+            self.inputs += 1
+            is_on_side = self.is_on_side_topic((self.inputs, 0, 0))
+            count += is_on_side and not hot_share
+            if self.random.random() < hot_share or is_on_side:
                 key = self.random.randrange(HOT_KEYS)
             else:
                 key = self.last_key = (self.last_key + 1) % self.rule.keys
-            events.append(self.oracle.add_input(key, self.random.randrange(INPUT_KINDS)))
+            events.append((self.inputs, key, self.random.randrange(INPUT_KINDS)))
+            for pipeline in self.pipelines:
+                pipeline.oracle.add_input(*events[-1], is_on_side)
+        self.published += len(events)
         self.send(events)
 
+    def send_marker(self, n, key):
+        self.last_marker -= 1
+        for pipeline in self.pipelines:
+            pipeline.oracle.advance(self.inputs)
+            pipeline.oracle.expect("Marker", key, self.last_marker)
+        self.send([(n, key, self.last_marker)])  # A batch would be sorted by time.
+
     def stop_load(self):
-        """Ends with ticks, after which every result of the inputs is due."""
+        """Ends with markers. The first of each shard moves the watermark to the last input, so that every result is
+        due. The results of the others show that the replica of each key has processed it."""
         self.is_idle = True
-        for tick in self.oracle.add_ticks(range(HOT_KEYS)):
-            self.send([tick])  # A batch would be sorted by time.
+        for key in range(self.rule.shards):
+            self.send_marker(self.inputs + LATENESS_MS, key)
+        for key in range(HOT_KEYS):
+            self.send_marker(1, key)
 
     def publish_due(self, rate):
         """Publishes the whole batches that are due at `rate` inputs per second."""

@@ -5,6 +5,7 @@ import time
 
 from tests.harness.certificates import create_ca
 from tests.harness.cluster import Cluster
+from tests.harness.preload import faulty_sin
 from tests.harness.process import fatal_errors
 from tests.operations.connectors import servers_of
 from tests.operations.servers import SERVERS, MqttServer
@@ -18,6 +19,7 @@ class ProcessCluster(contextlib.ExitStack):
         super().__init__()
         self.folder, self.deployment, self.on_output = folder, deployment, None
         self.started = time.monotonic()
+        self.crashing = None  # The worker that a rule is about to crash.
 
     def open(self):
         certificates = self.folder if self.deployment.has_tls else None
@@ -30,7 +32,8 @@ class ProcessCluster(contextlib.ExitStack):
                 self.servers[name] = self.enter_context(server_type(self.folder))
         self.connectors = {name: spec for server in self.servers.values() for name, spec in server.connectors.items()}
 
-        cluster = Cluster(3, 3, broker=False, keep=self.folder, relaxed_timeouts=False, certificates=certificates)
+        options = {"keep": self.folder, "relaxed_timeouts": False, "certificates": certificates, "env": faulty_sin()}
+        cluster = Cluster(3, 3, broker=False, **options)
         self.callback(cluster.check_logs)
         self.callback(cluster.stop)
         self.nodes = dict(zip(NODES, cluster.nodes()))
@@ -61,8 +64,8 @@ class ProcessCluster(contextlib.ExitStack):
         fatal_errors.clear()
         assert not errors, errors
 
-    def publish(self, server, topic, payload):
-        self.servers[server].publish(topic, payload)
+    def publish(self, server, topic, payload, *options):
+        self.servers[server].publish(topic, payload, *options)
 
     def is_sending_burst(self):
         """True while inputs wait in the test's own connection, which all pipelines share."""
@@ -76,7 +79,8 @@ class ProcessCluster(contextlib.ExitStack):
 
     def is_alive(self, node):
         status = self.nodes[node].process.returncode
-        assert status in (None, 0, -signal.SIGKILL, -signal.SIGTERM), f"{node} exited with status {status}"
+        is_expected = status in (None, 0, -signal.SIGKILL, -signal.SIGTERM) or node == self.crashing
+        assert is_expected, f"{node} exited with status {status}"
         return status is None
 
     def start(self, node):

@@ -1,12 +1,13 @@
 """The kinds of rules. Each has a VPL program and an independent implementation of it.
 
-An input has a key `k`, a kind `v` and a serial number `n`, which is also its event time in milliseconds."""
+An input has a key `k`, a kind `v` and a serial number `n`, which is also its event time in milliseconds. An event
+with a negative `v` is a marker. It changes no state, and every rule reports it."""
 import collections
 import re
 
-from tests.operations.connectors import SINKS, SOURCES, input_topic
+from tests.operations.connectors import SINKS, SOURCES, input_filter, input_topic
 
-LATENESS_MS, TICK = 20, -1
+LATENESS_MS, RETAINED, RELAYED = 20, -1, 3
 
 # Text in «» occurs only in odd revisions. It changes the layout of the state, but must not change any result.
 SUM = ".aggregate(k, «x: max(v), y: median(n), z: collect(v), »r: sum(n))"
@@ -32,6 +33,15 @@ OPERATORS = {
 }
 FILTER = {"Passed": "In.where(v % 4 != 2« and n > 0»).emit(k, r: [n, v])"}
 UNNEST = {"Part": "In.select(k, n, «v, »parts: range(v % 4)).unnest(parts).emit(k, r: [n, value])"}
+TABLE = {**TOTAL, "Row": "In.lookup(Rows, k).emit(k, r: [n« + 0 * v», Rows.x ?? 0])"}
+# The windows depend on the arrival times, but each input is in exactly one of them.
+ARRIVAL = {**TOTAL, "Held": "In.partition_by(k).window(200ms).aggregate(k, «x: max(v), »all: collect(n))"}
+ARRIVAL["Held"] += ".unnest(all).emit(k, r: value)"
+
+
+def is_on_side_topic(n):
+    """True if a group that may share publishes this input on the topic that only its wide rules read."""
+    return n % 163 >= 143
 
 
 class Model:
@@ -46,6 +56,8 @@ class Model:
     def add(self, n, v):
         if v == 2:
             self.emit("Revision", n)
+        if v == RELAYED and not is_on_side_topic(n):
+            self.emit("Relayed", n)
 
 
 class FilterModel(Model):
@@ -78,6 +90,18 @@ class TotalModel(Model):
         model = type(self)(self.key, self.oracle)
         model.count = self.count
         return model
+
+
+class TableModel(TotalModel):
+    def add(self, n, v):
+        super().add(n, v)
+        self.emit("Row", [n, self.oracle.rows.get(self.key, 0)])
+
+
+class ArrivalModel(TotalModel):
+    def add(self, n, v):
+        super().add(n, v)
+        self.emit("Held", n)
 
 
 class OperatorsModel(TotalModel):
@@ -171,6 +195,16 @@ KINDS = {
     "total": Kind(TOTAL, TotalModel, has_state=True),
     "filter": Kind(FILTER, FilterModel),
     "unnest": Kind(UNNEST, UnnestModel),
+    "table": Kind(TABLE, TableModel, has_state=True),
+    "arrival": Kind(ARRIVAL, ArrivalModel, has_state=True),
+}
+NEIGHBOUR_KINDS = ["table", "arrival"]  # These need an MQTT source without filter shards.
+
+# Rules that must not affect their neighbours, by the condition that each of them raises. They have no model.
+FAULTY = {
+    "state_overflow": "All.select(n, parts: range(100)).unnest(parts).partition_by([n, value]).aggregate(r: count())",
+    "evaluation_failed": "All.where(n % 50 == 0).emit(r: fib(40))",
+    "quarantined": f"All.emit(r: sin(if v < {RETAINED} then 1 else 0))",  # See tests/harness/faulty_sin.c.
 }
 
 
@@ -178,9 +212,11 @@ def streams_of(rule):
     """Returns the body of each stream that has sinks. A source with shards cannot fill a lookup table."""
     streams = {
         **KINDS[rule.kind].streams,
-        "Tick": f"All.where(v == {TICK}).emit(k, r: n)",
+        "Marker": "All.where(v < 0).emit(k, r: v)",
         "Revision": "In.where(v == 2).emit(k, r: n)",
     }
+    if rule.upstream:
+        streams["Relayed"] = f"Upstream.where(n > {rule.start}).emit(k, r: n)"
     return {name: body for name, body in streams.items() if rule.shards == 1 or ".lookup(" not in body}
 
 
@@ -190,9 +226,17 @@ def program(rule, revision=0, generation=0):
     time = f", time: n, allowed_lateness: {LATENESS_MS}ms" if KINDS[rule.kind].has_event_time else ""
     source = (
         f"let generation = {generation}\n"
-        f'stream All = Input.from({SOURCES[rule.source].connector}, topic: "{input_topic(rule)}"{time})\n'
-        f"stream In = All.where(v != {TICK})\nstream A = In.where(v == 0)\nstream B = In.where(v == 1)\n"
+        f'stream All = Input.from({SOURCES[rule.source].connector}, topic: "{input_filter(rule)}"{time})\n'
+        f"stream In = All.where(v >= 0 and n > {rule.start})\n"
+        "stream A = In.where(v == 0)\nstream B = In.where(v == 1)\n"
     )
+    if rule.kind == "table":
+        source += f'stream Rows = TableRow.from(mq, topic: "rows/{rule.group}/+")\n'
+    if rule.upstream:
+        source += f'stream Upstream = Link.from(mq, topic: "relay/{rule.upstream}")\n'
+    if rule.has_relay:
+        relay = f'.to(mq, topic: "relay/{rule.name}", qos: 2, payload: {{n: n, k: k}})'
+        source += f'stream Relay = In.where(v == {RELAYED} and topic(2) == "0"){relay}\n'
     for stream, body in streams_of(rule).items():
         label = f"{stream}_{revision}" if stream == "Revision" else stream
         source += f"stream {'' if stream == 'Total' else f'G{generation}'}{label} = {body}"
@@ -202,3 +246,15 @@ def program(rule, revision=0, generation=0):
     if rule.shards > 1:
         source = source.replace("partition_by(k)", "partition_by([topic(2), k])").replace(".on(", ".on(topic(2) and ")
     return re.sub("«(.*?)»", r"\1" if revision % 2 else "", source)
+
+
+def faulty_program(rule, condition):
+    """Each of these programs also has an endless feedback loop through the broker."""
+    echo = f'topic: "echo/{rule.group}"'
+    return (
+        "fn fib(n): if n < 2 then n else fib(n - 1) + fib(n - 2)\n"
+        f'stream All = Input.from(mq, topic: "{input_topic(rule, 0)}")\n'
+        f'stream Faulty = {FAULTY[condition]}.where(r < 0).to(mq, topic: "unread")\n'
+        f"stream Start = All.where(v == {RETAINED}).to(mq, {echo}, payload: {{n: n}})\n"
+        f"stream Loop = Echo.from(mq, {echo}).to(mq, {echo}, payload: {{n: n + 1}})\n"
+    )

@@ -104,8 +104,8 @@ class SimulatedCluster(contextlib.ExitStack):
             self._run(100)
         return self.response
 
-    def publish(self, _server, topic, payload):
-        self.broker.route(mqtt.Message(topic, payload, None))
+    def publish(self, _server, topic, payload, is_retained=False):
+        self.broker.route(mqtt.Message(topic, payload, None), is_retained)
 
     def is_alive(self, node):
         return node in self.alive

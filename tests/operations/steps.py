@@ -2,9 +2,12 @@
 
 Every outage is shorter than the default state wait, and no disk is lost. An in-sync copy therefore always returns. The
 inputs of an outage always fit into the broker's queue."""
+import dataclasses
 from urllib.parse import quote
 
-from tests.operations.rules import KINDS
+from tests.operations.connectors import server_of
+from tests.operations.pipeline import SIDE
+from tests.operations.rules import KINDS, RETAINED, faulty_program
 
 COORDINATORS, WORKERS = ["c1", "c2", "c3"], ["w1", "w2", "w3"]
 NODES = COORDINATORS + WORKERS
@@ -13,6 +16,9 @@ BURST = 2500  # Exceeds the in-flight windows of the broker and the workers.
 BACKLOG = 15000  # This many records need several segment files, and more than the smallest buffer.
 SINK_SERVERS = {"remote", "postgres", "webhook"}  # These are never sources.
 SLOW_SERVERS = {"remote", "webhook"}
+GROUP_RULES_MAX = 5
+UNFINISHED_INPUTS = 100  # The results of this many inputs can depend on later inputs.
+DEPLOYMENT_INPUTS_MAX = 100000  # A group receives fewer inputs than this while a rule is being added.
 
 
 def outage_s(random):
@@ -142,12 +148,12 @@ def edit(test, random):
 def rollback(test, random):
     """Deploys an edit and reverts it, possibly before its rollout has finished."""
     pipeline = random.choice(test.pipelines)
-    version = pipeline.group["version"]
+    version = pipeline.view["version"]
     pipeline.revision += 1
     yield from test.deploy(pipeline)
     yield random.uniform(0, random.choice([0.1, 3]))
     test.note(f"roll {pipeline.name} back to version {version}")
-    yield from test.call("POST", f"{pipeline.path}/rollback?wait=0", {"version": version})
+    yield from test.call("POST", f"{pipeline.group.path}/rollback?wait=0", {"version": version})
 
 
 def await_reset(test, pipeline):
@@ -155,25 +161,36 @@ def await_reset(test, pipeline):
     pipeline.expected_resets = pipeline.instances
     yield from test.wait(lambda: test.cluster_problem() or (pipeline.expected_resets and "a reset was not reported"))
     pipeline.oracle.start_generation()
-    pipeline.is_idle = False
+    pipeline.group.is_idle = False
 
 
 @requires(lambda pipeline: pipeline.has_state)
 def resetting_edit(test, random):
     """Deploys an edit that resets state. A rollback may follow, which must not bring the old state back."""
     pipeline = random.choice(eligible_pipelines(test, resetting_edit))
-    version = pipeline.group["version"]
+    version = pipeline.view["version"]
     yield from test.quiesce(pipeline)
     pipeline.generation += 1
     yield from test.deploy(pipeline)
     yield from await_reset(test, pipeline)
     if random.random() < 0.5:
-        pipeline.publish(500)
+        pipeline.group.publish(500)
         yield from test.quiesce(pipeline)
         test.note(f"roll {pipeline.name} back to version {version}")
         pipeline.generation -= 1
-        yield from test.call("POST", f"{pipeline.path}/rollback?wait=0", {"version": version})
+        yield from test.call("POST", f"{pipeline.group.path}/rollback?wait=0", {"version": version})
         yield from await_reset(test, pipeline)
+
+
+@requires(lambda pipeline: pipeline.has_state)
+def reset_state(test, random):
+    pipeline = random.choice(eligible_pipelines(test, reset_state))
+    yield from test.quiesce(pipeline)
+    test.note(f"reset the state of {pipeline.name}")
+    yield from test.call("POST", f"{pipeline.group.path}/reset-state?wait=0&pipeline={pipeline.name}")
+    yield from test.wait(test.cluster_problem)
+    pipeline.oracle.reset()
+    pipeline.group.is_idle = False
 
 
 @requires(lambda pipeline: pipeline.has_state)
@@ -183,10 +200,10 @@ def restore(test, random):
     yield from test.quiesce(pipeline)
     test.note(f"take a checkpoint of {pipeline.name}")
     saved = []
-    for replica in range(len(pipeline.group["placements"])):
+    for replica in range(len(pipeline.view["placements"])):
         saved.append((yield from test.call_primary(pipeline, replica, "checkpoint"))["checkpoint"])
-    expected, pipeline.is_idle = pipeline.oracle.checkpoint(), False
-    pipeline.publish(500)
+    expected, pipeline.group.is_idle = pipeline.oracle.checkpoint(), False
+    pipeline.group.publish(500)
     if random.random() < 0.5:
         pipeline.revision += 1
         yield from test.deploy(pipeline)
@@ -195,8 +212,10 @@ def restore(test, random):
     for replica, checkpoint in enumerate(saved):
         yield from test.call_primary(pipeline, replica, "restore", {"checkpoint": checkpoint})
     pipeline.oracle.restore(expected)
+    if len(pipeline.group.pipelines) == 1:
+        pipeline.group.inputs = pipeline.oracle.inputs  # The repeated inputs would be late for a neighbour.
     yield from test.quiesce(pipeline)
-    pipeline.is_idle = False
+    pipeline.group.is_idle = False
     if random.random() < 0.5:
         yield from kill(test, random)
 
@@ -215,12 +234,12 @@ def drain(test, random):
 def migrate(test, random):
     """Moves a replica to its standby or to the third worker, possibly with a fault during the move."""
     pipeline = random.choice(test.pipelines)
-    placement = random.choice(pipeline.group["placements"])
+    placement = random.choice(pipeline.view["placements"])
     target = random.choice([worker for worker in WORKERS if worker != placement["worker_id"]])
     name = placement["pipeline_name"]
     test.note(f"migrate {pipeline.name}/{name} to {target}")
     # The target may be flapping, and a concurrent step may have moved or removed the replica.
-    path = f"pipelines/{pipeline.name}/{quote(name, safe='')}/migrate"
+    path = f"pipelines/{pipeline.group.name}/{quote(name, safe='')}/migrate"
     yield from test.call("POST", path, {"target_worker_id": target}, refusals=(404, 409))
     if random.random() < 0.5:
         yield random.uniform(0, random.choice([0.02, 0.2]))
@@ -238,7 +257,7 @@ def divisions(pipeline):
     filters = [(True, rule.shards)] if rule.shards > 1 else []
     if filters and KINDS[rule.kind].has_event_time:
         return filters  # The load is in time order only within each filter, so a merge would make events late.
-    return filters + [(False, count) for count in ((1, 2, 3) if pipeline.source == "broker" else (1,))]
+    return filters + [(False, count) for count in ((1, 2, 3) if pipeline.group.source == "broker" else (1,))]
 
 
 def can_reshard(pipeline):
@@ -249,21 +268,26 @@ def can_reshard(pipeline):
 def reshard(test, random, disturb=None):
     """Changes the shards. The load of a stateful MQTT pipeline pauses, because it would be processed twice."""
     pipeline = random.choice(eligible_pipelines(test, reshard))
-    if pipeline.source == "broker" and pipeline.is_stateful:
+    if pipeline.group.source == "broker" and (pipeline.is_stateful or pipeline.feed_id()):
         yield from test.quiesce(pipeline)
+    pipeline.feed = pipeline.name
     now = pipeline.has_filters, pipeline.instances
     pipeline.has_filters, pipeline.instances = random.choice([other for other in divisions(pipeline) if other != now])
+    yield from hand_over(test, random, pipeline, disturb)
+
+
+def hand_over(test, random, pipeline, disturb):
     yield from test.deploy(pipeline, "&allow_duplicates=true")
     if disturb:
         yield from disturb(test, random, pipeline)
     yield from test.wait(test.cluster_problem)
-    pipeline.is_idle = False
+    pipeline.group.is_idle = False
 
 
 def disturb_handover(test, random, pipeline):
     """Injects a fault once the new shards have subscribed. The handover is too short for random timing."""
     for _ in range(1000):
-        group = test.get(f"{pipeline.path}?consistency=strong")
+        group = test.read(pipeline)
         if group and group["rollout"]["state"] != "rolling":
             break
         yield 0.005
@@ -277,18 +301,32 @@ def interrupted_reshard(test, random):
     yield from reshard(test, random, disturb_handover)
 
 
+def paused_with(pipeline):
+    return pipeline.group.pipelines if pipeline.group.is_paused else [pipeline]
+
+
 def request_pause(test, random, pipeline):
     """Pauses the pipeline or its group. Returns a step that resumes it."""
-    query = random.choice(["wait=0", "wait=0&pipeline=p"])
-    test.note(f"pause {pipeline.name} with {query}")
-    yield from test.call("POST", f"{pipeline.path}/pause?{query}")
+    group, was_needed = pipeline.group, pipeline.is_needed
+    group.is_paused, pipeline.is_needed = random.random() < 0.4, True
+    query = "wait=0" if group.is_paused else f"wait=0&pipeline={pipeline.name}"
+    test.note(f"pause {group.name} with {query}")
+    yield from test.call("POST", f"{group.path}/pause?{query}")
 
     def resume():
-        test.note(f"resume {pipeline.name}")
-        pipeline.oracle.paused_after = None
-        yield from test.call("POST", f"{pipeline.path}/resume?{query}")
+        test.note(f"resume {group.name} with {query}")
+        for paused in paused_with(pipeline):
+            paused.oracle.paused_after = None
+        group.is_paused, pipeline.is_needed = False, was_needed
+        yield from test.call("POST", f"{group.path}/resume?{query}")
 
     return resume()
+
+
+def await_pause(test, pipeline):
+    for paused in paused_with(pipeline):
+        yield from test.wait(lambda p=paused: test.pause_problem(p))
+        paused.oracle.paused_after = pipeline.group.inputs
 
 
 def pause_group(test, random):
@@ -296,17 +334,159 @@ def pause_group(test, random):
     pipeline = random.choice(test.pipelines)
     resume = yield from request_pause(test, random, pipeline)
     if random.random() < 0.7:
-        yield from test.wait(lambda: test.pause_problem(pipeline))
-        pipeline.oracle.paused_after = pipeline.oracle.inputs
+        yield from await_pause(test, pipeline)
     yield outage_s(random)
     yield from resume
+
+
+@requires(lambda pipeline: pipeline.rule.may_share and pipeline.instances == 1 and len(pipeline.group.pipelines) > 1)
+def change_feed(test, random):
+    """Moves a rule with its state to a new or existing feed. A rule that is alone never merges into the unnamed one."""
+    pipeline = random.choice(eligible_pipelines(test, change_feed))
+    may_return = len(pipeline.group.sharing(pipeline.feed)) > 1
+    yield from test.quiesce(pipeline)
+    pipeline.feed = random.choice([feed for feed in ["a", "a", "b"] + [None] * may_return if feed != pipeline.feed])
+    test.note(f"move {pipeline.name} to the feed {pipeline.feed}")
+    yield from hand_over(test, random, pipeline, random.choice([None, disturb_handover]))
+
+
+def can_change_filter(pipeline):
+    """A narrower filter would also delete the rows that a lookup table has from the side topic."""
+    has_side_rows = pipeline.rule.is_wide and "Found" in KINDS[pipeline.rule.kind].streams
+    return pipeline.feed_id() and pipeline.is_stateful and not has_side_rows
+
+
+@requires(can_change_filter)
+def change_filter(test, random):
+    """Widens or narrows the filter of a rule in a shared feed. Only that rule gets the new topic's retained message."""
+    pipeline = random.choice(eligible_pipelines(test, change_filter))
+    yield from test.quiesce(pipeline)
+    pipeline.rule.is_wide = not pipeline.rule.is_wide
+    if pipeline.rule.is_wide:
+        pipeline.oracle.expect("Marker", SIDE, RETAINED)
+    test.note(f"{'widen' if pipeline.rule.is_wide else 'narrow'} the filter of {pipeline.name}")
+    yield from test.deploy(pipeline)
+    yield from test.wait(test.cluster_problem)
+    pipeline.group.is_idle = False
+
+
+def change_neighbours(test, random, group, request, await_end):
+    """Sends a request that adds or removes a rule. Unless a fault follows, the feed must keep its standby."""
+    has_standby = any(pipeline.view["placements"][0]["standby"] for pipeline in group.sharing())
+    synced = test.last_standby_sync()
+    yield from test.call(*request)
+    faults = [kill, kill, pause, isolate, restart, restart_broker, drain, migrate, edit]
+    fault = random.choice(faults) if random.random() < 0.6 else None
+    if fault:
+        yield random.uniform(0, random.choice([0.02, 0.2, 1]))
+        yield from fault(test, random)
+    yield from await_end
+    yield from test.wait(test.cluster_problem)
+    if has_standby and fault in (None, edit) and test.cluster.is_simulated:
+        assert test.last_standby_sync() == synced, "a change of neighbours replaced the standby"
+
+
+def can_add_neighbour(pipeline):
+    return pipeline.rule.may_share and len(pipeline.group.pipelines) < GROUP_RULES_MAX and not pipeline.group.is_paused
+
+
+def draw_neighbour(test, group, servers):
+    rule = test.deployment.draw_neighbour([pipeline.rule for pipeline in group.pipelines], group.added)
+    sinks = [sink for sink in rule.sinks if server_of(sink) in servers] or ["qos2"]
+    return test.add_pipeline(group, dataclasses.replace(rule, sinks=sinks, start=group.inputs + DEPLOYMENT_INPUTS_MAX))
+
+
+@requires(can_add_neighbour)
+def add_neighbour(test, random):
+    """Adds a rule under load. Its first input is unknown, so the input numbers skip to its start once it runs."""
+    group = random.choice(eligible_pipelines(test, add_neighbour)).group
+    yield from test.wait(test.cluster_problem)
+    pipeline = draw_neighbour(test, group, test.servers - test.stopped_servers)
+    request = "PUT", f"{pipeline.path}?wait=0", pipeline.spec()
+    yield from change_neighbours(test, random, group, request, test.await_start(pipeline))
+    assert group.inputs <= pipeline.rule.start
+    group.inputs = pipeline.rule.start
+
+
+@requires(can_add_neighbour)
+def abandon_neighbour(test, random):
+    """Adds a rule, whose sink may be down, and rolls the group back, possibly before that rule runs."""
+    group = random.choice(eligible_pipelines(test, abandon_neighbour)).group
+    yield from test.wait(test.cluster_problem)
+    version = group.pipelines[0].view["version"]
+    pipeline = draw_neighbour(test, group, test.servers)
+    yield from test.deploy(pipeline)
+    yield random.uniform(0, random.choice([0.01, 0.05, 1]))
+    request = "POST", f"{group.path}/rollback?wait=0&discard_backlog=true", {"version": version}
+    yield from change_neighbours(test, random, group, request, await_removal(test, group, pipeline.name))
+    group.pipelines.remove(pipeline)
+
+
+def await_removal(test, group, name):
+    def problem():
+        view = test.get(f"{group.path}?consistency=strong")
+        return (not view or any(p["pipeline_name"] == name for p in view["placements"])) and f"{name} still exists"
+
+    return test.wait(problem)
+
+
+def remove(test, random, group, name):
+    test.note(f"remove {name}")
+    yield from test.wait(test.cluster_problem)
+    request = "DELETE", f"pipelines/{group.name}/{name}?wait=0&discard_backlog=true", None, (404,)
+    yield from change_neighbours(test, random, group, request, await_removal(test, group, name))
+
+
+def can_remove(pipeline):
+    others = [other for other in pipeline.group.pipelines if other is not pipeline]
+    return others and not pipeline.is_needed and all(other.rule.upstream != pipeline.name for other in others)
+
+
+@requires(can_remove)
+def remove_neighbour(test, random):
+    pipeline = random.choice(eligible_pipelines(test, remove_neighbour))
+    pipeline.is_checked = False
+    yield from remove(test, random, pipeline.group, pipeline.name)
+    pipeline.group.pipelines.remove(pipeline)
+
+
+@requires(lambda pipeline: pipeline in pipeline.group.sharing())
+def faulty_neighbour(test, random):
+    """Adds a rule that loops, and also exceeds a limit or crashes its worker. The other rules must continue."""
+    pipeline = random.choice(eligible_pipelines(test, faulty_neighbour))
+    group, name = pipeline.group, f"faulty{test.step}"
+    crashes = not test.cluster.is_simulated and random.random() < 0.6
+    condition = "quarantined" if crashes else random.choice(["state_overflow", "evaluation_failed"])
+
+    def problem(is_expected):
+        placement = test.get(f"pipelines/{group.name}/{name}?consistency=strong")
+        return not (placement and is_expected(placement)) and f"{name} is {placement}"
+
+    def await_condition():
+        return test.wait(lambda: problem(lambda found: any(c["type"] == condition for c in found["conditions"])))
+
+    test.note(f"add {name} to {group.name}, which must raise {condition}")
+    spec = {"source": faulty_program(group.rule, condition), "state": {"budget": "1MiB"}}
+    start = test.wait(lambda: problem(lambda found: (found["status"], found["feed_id"] is None) == ("Running", False)))
+    yield from change_neighbours(test, random, group, ("PUT", f"pipelines/{group.name}/{name}?wait=0", spec), start)
+    assert not problem(lambda found: found["feed_id"] == pipeline.feed_id()), f"{name} does not share the feed"
+    if crashes:
+        yield from test.crash(pipeline.workers()[0][0], lambda: group.send_marker(1, 0))
+    group.publish(500)
+    yield from await_condition()
+    yield from disturb_backlog(test, random, test.cluster_problem, counts=(0, 1))
+    yield from test.verify()
+    yield from remove(test, random, group, name)
+
+
+NEIGHBOURS = [add_neighbour, add_neighbour, abandon_neighbour, remove_neighbour, remove_neighbour]
 
 
 def disturb_backlog(test, random, find_problem, counts=(1, 2, 3), extra=()):
     """Performs a few actions in turn, and waits for the recovery from each."""
     actions = [kill, kill, pause, isolate, kill_machine, restart, staggered_boot, edit, rollback, drain, migrate]
-    actions += [action for action in extra if eligible_pipelines(test, action)]
-    for action in random.choices(actions, k=random.choice(counts)):
+    for _ in range(random.choice(counts)):
+        action = random.choice(actions + [action for action in extra if eligible_pipelines(test, action)])
         yield from action(test, random)
         yield from test.wait(find_problem)
 
@@ -322,7 +502,7 @@ def publish_backlog(test, pipeline):
     test.note(f"publish a backlog to {pipeline.name}")
     for _ in range(2 * pipeline.instances * BACKLOG // BURST):
         if max(ledger.count_pending() for ledger in pipeline.oracle.ledgers.values()) < pipeline.instances * BACKLOG:
-            pipeline.publish(BURST)
+            pipeline.group.publish(BURST)
             yield 0.2
 
 
@@ -339,10 +519,13 @@ def can_queue_outputs(pipeline):
 def long_outage(test, random):
     """Keeps a sink down, with a backlog on disk, during other actions. The other sinks must continue."""
     pipeline, server = choose_sink_server(test, random, long_outage, SINK_SERVERS)
+    extra = [resetting_edit, reset_state, restore, pause_group, *NEIGHBOURS]
+    pipeline.is_needed = True
     test.stop_server(server)
     yield from publish_backlog(test, pipeline)
-    yield from disturb_backlog(test, random, test.cluster_problem, extra=[resetting_edit, restore, pause_group])
-    yield from test.wait_results(pipeline, pipeline.oracle.inputs)
+    yield from disturb_backlog(test, random, test.cluster_problem, extra=extra)
+    yield from test.wait_results(pipeline, pipeline.group.inputs)
+    pipeline.is_needed = False
     test.start_server(server)
     yield from disturb_catching_up(test, random)
 
@@ -362,45 +545,62 @@ def long_pause(test, random):
     """Keeps a pipeline paused, with its inputs on disk, during other actions."""
     pipeline = random.choice(test.pipelines)
     resume = yield from request_pause(test, random, pipeline)
-    yield from test.wait(lambda: test.pause_problem(pipeline))
-    pipeline.oracle.paused_after = pipeline.oracle.inputs
-    pipeline.publish(BACKLOG)
+    yield from await_pause(test, pipeline)
+    pipeline.group.publish(BACKLOG)
     yield random.uniform(0, 2)
-    yield from disturb_backlog(test, random, test.node_problem)
+    yield from disturb_backlog(test, random, test.node_problem, extra=NEIGHBOURS)
+    for neighbour in pipeline.group.pipelines:
+        if neighbour not in paused_with(pipeline) and not neighbour.rule.upstream:
+            yield from test.wait_results(neighbour, pipeline.group.inputs - UNFINISHED_INPUTS)
     yield from resume
     yield from disturb_catching_up(test, random)
 
 
-def deploy_settings(test, pipeline, **settings):
-    test.note(f"change the settings of {pipeline.name} to {settings}")
-    pipeline.settings = settings
-    yield from test.deploy(pipeline)
+def deploy_settings(test, group, **settings):
+    """Changes all rules in one update, so that their feed changes with them."""
+    test.note(f"change the settings of {group.name} to {settings}")
+    group.settings = settings
+    yield from test.call("PUT", f"{group.path}?wait=0", group.spec())
     yield from test.wait(test.cluster_problem)
 
 
 @requires(can_queue_outputs)
 def full_buffer(test, random):
-    """Overflows the smallest buffer during an outage. The results that never arrive must be counted exactly."""
+    """Overflows the smallest buffer during an outage. The results that never arrive must be counted exactly. A rule
+    that does not use the stopped server must lose none."""
     pipeline, server = choose_sink_server(test, random, full_buffer, SINK_SERVERS)
-    oracle, on_full = pipeline.oracle, random.choice(["discard", "discard", "block"])
-    yield from deploy_settings(test, pipeline, buffer="1MiB", on_full=on_full)
-    oracle.may_discard = on_full == "discard" and pipeline.source == "broker"
+    group, on_full = pipeline.group, random.choice(["discard", "discard", "block"])
+    yield from deploy_settings(test, group, buffer="1MiB", on_full=on_full)
+    losers = [p for p in group.pipelines if server in p.servers and on_full == "discard" and group.source == "broker"]
+    for loser in losers:
+        loser.oracle.may_discard = True
     test.stop_server(server)
     yield from publish_backlog(test, pipeline)
     yield from disturb_backlog(test, random, test.cluster_problem)
     test.start_server(server)
     yield from disturb_catching_up(test, random)
-    if oracle.may_discard:
-        pipeline.stop_load()
-        yield from test.wait(lambda: not oracle.error and test.condition_problem(pipeline))
-        pipeline.discarded, pipeline.is_idle = oracle.count_undelivered(), False
-        oracle.end_discards()
-    yield from deploy_settings(test, pipeline)
+    if losers:
+        group.stop_load()
+    for loser in losers:
+        yield from test.wait(lambda p=loser: not p.oracle.error and test.condition_problem(p))
+        loser.discarded = loser.oracle.count_undelivered()
+        loser.oracle.end_discards()
+    group.is_idle = False
+    yield from deploy_settings(test, group)
 
 
 FAULTS = [kill, pause, isolate, server_outage]  # These are drawn twice as often, and can overlap with themselves.
 # These never overlap with another action.
 EXCLUSIVE = [resetting_edit, restore, reshard, interrupted_reshard, long_outage, slow_sink, long_pause, full_buffer]
+EXCLUSIVE += [
+    reset_state,
+    change_filter,
+    change_feed,
+    add_neighbour,
+    abandon_neighbour,
+    remove_neighbour,
+    faulty_neighbour,
+]
 STEPS = [
     *FAULTS,
     kill_machine,
