@@ -239,6 +239,15 @@ static void plan_waiting(struct planner *p, const struct instance *instance)
                  instance->migration != NULL ? instance->migration->reason : MOVE_RETRY);
 }
 
+/* A pipeline's previous program stores only the settings that have changed, but a carrier's programs always do. */
+static bool has_same_settings(const struct instance *instance, const struct program_copy *previous, const char *name)
+{
+    const struct connector_spec *before = connector_list_find(&previous->contents, name);
+    if (before == NULL || !instance_is_carrier(instance)) return before == NULL;
+    const struct connector_spec *now = connector_list_find(&instance->sharing.program->contents, name);
+    return now != NULL && connector_spec_difference(before, now) == NULL;
+}
+
 /* True if an update has caused an outage that a rollback would fix. The previous program has stopped, the new one
  * cannot connect, and the failing connector is new or has changed settings. */
 static bool is_outage(const struct planner *p, const struct instance *instance)
@@ -250,7 +259,7 @@ static bool is_outage(const struct planner *p, const struct instance *instance)
         return false;
     bool is_same_connector = waiting->connector != NULL &&
                              program_view_uses(program_view_of(previous), waiting->connector) &&
-                             connector_list_find(&previous->contents, waiting->connector) == NULL;
+                             has_same_settings(instance, previous, waiting->connector);
     return !is_same_connector && is_due(p, waiting->since_ms, p->in->policy->outage_ms);
 }
 
