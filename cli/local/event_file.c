@@ -37,13 +37,14 @@ static bool is_csv(const char *path, const char *format)
 static bool select_program_time(struct event_file *file, const struct program *program)
 {
     const struct program_from *first = NULL;
+    bool has_mixed_units = false;
     for (uint32_t i = 0; i < program->streams_count; i++) {
         for (uint32_t k = 0; k < program->streams[i].inputs_count; k++) {
             const struct program_from *from = &program->streams[i].inputs[k].from;
             if (from->time.code.count == 0) continue;
             if (first == NULL) first = from;
             if (from->time.path == PROGRAM_NONE || from->time.path != first->time.path) return true;
-            file->columns.detects_time_unit |= from->time_unit != first->time_unit;
+            has_mixed_units |= from->time_unit != first->time_unit;
         }
     }
     if (first == NULL) return false;
@@ -51,7 +52,7 @@ static bool select_program_time(struct event_file *file, const struct program *p
     for (uint32_t i = 0; i < path->segments_count; i++)
         text_append_format(&file->program_time, "%s%.*s", i == 0 ? "" : ".", TEXT_ARGS(path->segments[i]));
     file->columns.names[COLUMN_TIME] = text_builder_view(&file->program_time);
-    file->columns.time_unit = first->time_unit;
+    file->columns.time_unit = has_mixed_units ? PROGRAM_TIME_DETECTED : first->time_unit;
     return true;
 }
 
@@ -81,7 +82,7 @@ static void select_columns(struct event_file *file, const struct event_file_flag
     for (uint32_t i = 0; i < program->streams_count && !file->has_arrival_times; i++)
         file->lacks_times |= program_stream_is_stateful(&program->streams[i]);
     file->columns.time_pattern = text_of(flags->time_format);
-    file->columns.detects_time_unit = flags->time_unit == NULL;
+    file->columns.time_unit = PROGRAM_TIME_DETECTED;
     if (flags->time_unit != NULL) file->columns.time_unit = program_find_time_unit(text_of(flags->time_unit));
 }
 

@@ -56,8 +56,8 @@ static int64_t parse_time(const struct event_columns *columns, struct text text)
     }
     struct value value = parse_number(text);
     enum program_time_unit unit = columns->time_unit;
-    if (value.kind == VALUE_INT && unit == PROGRAM_TIME_MS && time_is_plausible(value.integer)) return value.integer;
-    if (columns->detects_time_unit && value_is_number(value)) unit = time_field_guess_unit(value, unit);
+    bool may_be_ms = unit == PROGRAM_TIME_MS || unit == PROGRAM_TIME_DETECTED;
+    if (value.kind == VALUE_INT && may_be_ms && time_is_plausible(value.integer)) return value.integer;
     if (!time_field_convert(value, unit, &ms)) return EVENT_NO_TIME;
     if (columns->zone != NULL && value.kind == VALUE_STRING && !has_offset(text, ms))
         ms = zone_instant(columns->zone, ms);

@@ -33,7 +33,6 @@ struct event_columns {
      * also be a field of the payload. */
     struct text names[COLUMN_ROLES];
     enum program_time_unit time_unit;
-    bool detects_time_unit; /* Use `time_unit` only for numbers that are not plausible in any unit. */
     struct text time_pattern; /* A strftime pattern, or empty. */
     const struct zone *zone; /* Applies to timestamps without an offset. NULL means UTC. */
 };

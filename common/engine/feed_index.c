@@ -228,8 +228,9 @@ void feed_index_find(struct feed_index *index, struct vm *vm, const struct event
     }
     for (uint32_t i = 0; i < index->paths_count; i++) {
         struct value v = event_path(&vm->work, event, vm->program, index->paths[i].path);
-        if (value_is_number(v))
-            mark_thresholds(index, &index->paths[i], v);
+        struct value number = operand_number(v);
+        if (value_is_number(number))
+            mark_thresholds(index, &index->paths[i], number);
         else if (!value_is_null(v))
             mark_mistyped(index, &index->paths[i]);
         if (v.kind == VALUE_STRING) mark_texts(index, &index->paths[i], value_text(v));

@@ -421,7 +421,7 @@ static bool is_condition_true(struct pipeline *p, const struct event *event, con
     p->vm.event = event;
     if (predicate != PROGRAM_NONE)
         return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, predicate));
-    return value_is_true(vm_evaluate(&p->vm, code));
+    return mistyped_is_true(&p->vm.work, vm_evaluate(&p->vm, code));
 }
 
 static inline bool run_where(struct pipeline *p, uint32_t stream, struct stage *stage,

@@ -63,7 +63,11 @@ static struct oracle_value make_number(struct writer *w)
                                              "-1.5",
                                              "-2",
                                              "1e308",
-                                             "-1e16"};
+                                             "-1e16",
+                                             "1772323200",
+                                             "1772323200.25",
+                                             "1772323200123456",
+                                             "1772323200123456789"};
     char text[40];
     unsigned choice = expression_byte(w->source, 8);
     if (choice < 3) {
@@ -107,6 +111,10 @@ static struct text make_string(struct writer *w)
         {"\\u00e9", {"\xc3\xa9", 2}},
         {"\x7f", {"\x7f", 1}},
         {"e5", {"e5", 2}},
+        {"0", {"0", 1}},
+        {"3", {"3", 1}},
+        {"true", {"true", 4}},
+        {"false", {"false", 5}},
     };
     struct text_builder bytes = {0}, encoded = {0};
     text_append_char(&encoded, '"');
@@ -118,6 +126,16 @@ static struct text make_string(struct writer *w)
     text_append_char(&encoded, '"');
     put(w, oracle_copy_text(w->o, &encoded).data);
     return oracle_copy_text(w->o, &bytes);
+}
+
+static struct oracle_value make_quoted_number(struct writer *w)
+{
+    static const char *const texts[] = {"0", "1", "2", "1.0", "1.5", "-0", "007", "1e400", "1772323200", "true"};
+    const char *text = texts[expression_byte(w->source, ARRAY_COUNT(texts))];
+    char quoted[32];
+    snprintf(quoted, sizeof quoted, "\"%s\"", text);
+    put(w, quoted);
+    return oracle_string(text_of(text));
 }
 
 static struct oracle_value make_value(struct writer *w, unsigned depth);
@@ -153,8 +171,8 @@ static struct oracle_value make_value(struct writer *w, unsigned depth)
     case 0: put(w, "null"); return oracle_null();
     case 1: put(w, "true"); return oracle_bool(true);
     case 2: put(w, "false"); return oracle_bool(false);
-    case 3:
-    case 4: return make_number(w);
+    case 3: return make_number(w);
+    case 4: return expression_byte(w->source, 3) == 0 ? make_quoted_number(w) : make_number(w);
     case 5: return oracle_string(make_string(w));
     case 6: return make_container(w, false, depth);
     default: return make_container(w, true, depth);

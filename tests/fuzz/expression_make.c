@@ -143,6 +143,9 @@ static struct oracle_node *make_comparison(struct oracle *o, struct expression_s
         negative->children[negative->count++] = value;
         value = negative;
     }
+    if (expression_byte(s, 8) == 1)
+        value = expression_byte(s, 2) == 0 ? literal(o, "true", oracle_bool(true))
+                                           : literal(o, "false", oracle_bool(false));
     bool is_swapped = expression_byte(s, 4) == 0;
     struct oracle_node *node = new_node(o, NODE_BINARY, PICK(s, operators));
     node->count = 2;

@@ -73,6 +73,9 @@ struct oracle_value oracle_map(struct oracle *o, size_t capacity); /* Returns an
 /* Inserts or replaces a key. The map must have enough capacity. */
 void oracle_put(struct oracle_value *map, struct text key, struct oracle_value value);
 bool oracle_is_number(struct oracle_value v);
+/* Converts a string that is exactly a JSON number. Returns other values unchanged. */
+struct oracle_value oracle_unquote(struct oracle_value v);
+struct oracle_value oracle_flag(struct oracle_value v); /* Returns a bool, or null if the value is not a flag. */
 bool oracle_is_true(struct oracle_value v);
 bool oracle_equal(struct oracle_value a, struct oracle_value b);
 bool oracle_can_order(struct oracle_value a, struct oracle_value b);

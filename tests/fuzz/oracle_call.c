@@ -93,6 +93,10 @@ static struct oracle_value integer_divide(struct oracle *o, struct oracle_value 
 
 static struct oracle_value min_or_max(struct oracle_value a, struct oracle_value b, bool is_min)
 {
+    if (oracle_is_number(oracle_unquote(a)) && oracle_is_number(oracle_unquote(b))) {
+        a = oracle_unquote(a);
+        b = oracle_unquote(b);
+    }
     if (!oracle_can_order(a, b)) return oracle_null();
     return (is_min ? oracle_less(b, a) : oracle_less(a, b)) ? b : a;
 }
@@ -105,14 +109,16 @@ static struct oracle_value sum_or_average(struct oracle_value array, bool is_ave
     bool has_float = false;
     if (array.kind != O_ARRAY) return oracle_null();
     for (size_t i = 0; i < array.count; i++) {
-        if (!oracle_is_number(array.items[i])) continue;
+        struct oracle_value v =
+            array.items[i].kind == O_BOOL ? oracle_int(array.items[i].boolean) : oracle_unquote(array.items[i]);
+        if (!oracle_is_number(v)) continue;
         numbers++;
-        has_float |= array.items[i].kind == O_FLOAT;
-        exact += array.items[i].kind == O_INT ? array.items[i].integer : 0;
-        if (array.items[i].kind == O_INT)
-            plain_add_int(&sum, array.items[i].integer);
+        has_float |= v.kind == O_FLOAT;
+        exact += v.kind == O_INT ? v.integer : 0;
+        if (v.kind == O_INT)
+            plain_add_int(&sum, v.integer);
         else
-            plain_add(&sum, array.items[i].number);
+            plain_add(&sum, v.number);
     }
     if (!is_average) return has_float ? oracle_float(plain_divide(&sum, 1)) : oracle_wide(exact);
     return numbers == 0 ? oracle_null() : oracle_float(plain_divide(&sum, numbers));
@@ -329,9 +335,15 @@ static struct oracle_value keys_or_values(struct oracle *o, struct oracle_value 
 static struct oracle_value to_timestamp(struct oracle_value v)
 {
     if (v.kind == O_TIMESTAMP) return v;
-    if (v.kind == O_FLOAT && fabs(v.number) < 1e15) return oracle_time(O_TIMESTAMP, (int64_t)v.number);
-    /* The generator never produces timestamp strings. */
-    return v.kind == O_INT ? oracle_time(O_TIMESTAMP, v.integer) : oracle_null();
+    v = oracle_unquote(v); /* The generator never produces timestamp strings. */
+    if (!oracle_is_number(v)) return oracle_null();
+    int64_t per_second = 1000;
+    for (int64_t unit = 1; unit <= 1000000000; unit *= 1000)
+        if (!oracle_less(v, oracle_int(946684800 * unit)) && oracle_less(v, oracle_int(4102444800 * unit)))
+            per_second = unit;
+    if (v.kind == O_INT) return oracle_time(O_TIMESTAMP, (oracle_wide_int)v.integer * 1000 / per_second);
+    double us = round(v.number * (1e6 / (double)per_second));
+    return fabs(us) < 1e18 ? oracle_time(O_TIMESTAMP, (int64_t)us / 1000) : oracle_null();
 }
 
 /* ---- Dispatch by function name ---- */
@@ -352,9 +364,8 @@ static struct oracle_value call_any(struct oracle *o, const char *name, const st
     if (is(name, "to_int")) return to_int(a[0]);
     if (is(name, "to_float")) return to_float(a[0]);
     if (is(name, "timestamp")) return to_timestamp(a[0]);
-    if (is(name, "div")) return integer_divide(o, a[0], a[1]);
+    if (is(name, "div")) return integer_divide(o, oracle_unquote(a[0]), oracle_unquote(a[1]));
     if (is(name, "concat")) return join(o, a, count, TEXT(""), true);
-    if (is(name, "contains")) return oracle_bool(oracle_in(a[1], a[0]));
     if (is(name, "event_time")) return oracle_time(O_TIMESTAMP, o->time_ms);
     if (is(name, "min") || is(name, "max")) return min_or_max(a[0], a[1], is(name, "min"));
     if (is(name, "clamp")) return min_or_max(min_or_max(a[0], a[1], false), a[2], true);
@@ -383,8 +394,10 @@ static struct oracle_value call_string(struct oracle *o, const char *name, const
 {
     bool is_string = a[0].kind == O_STRING, are_both_strings = is_string && count > 1 && a[1].kind == O_STRING;
     struct text s = a[0].string;
-    if (is(name, "substring"))
-        return is_string ? oracle_slice(o, a[0], &a[1], count == 3 ? &a[2] : NULL) : oracle_null();
+    if (is(name, "substring")) {
+        struct oracle_value from = oracle_unquote(a[1]), to = oracle_unquote(a[count - 1]);
+        return is_string ? oracle_slice(o, a[0], &from, count == 3 ? &to : NULL) : oracle_null();
+    }
     if (is(name, "format")) return is_string ? format(o, s, a + 1, count - 1) : oracle_null();
     if (is(name, "lower") || is(name, "upper")) return is_string ? change_case(o, s, is(name, "upper")) : oracle_null();
     if (is(name, "trim")) return is_string ? trim(s) : oracle_null();
@@ -437,7 +450,9 @@ struct oracle_value oracle_call(struct oracle *o, const char *name, const struct
                                              "sum",  "avg",     "first", "last",   "join",   "zip",
                                              "sort", "push",    "pop",   "unique", "flatten"};
     for (size_t i = 0; i < ARRAY_COUNT(numbers); i++)
-        if (is(name, numbers[i])) return call_number(o, name, args);
+        if (is(name, numbers[i]))
+            return call_number(o, name,
+                               (struct oracle_value[]){oracle_unquote(args[0]), oracle_unquote(args[count - 1])});
     for (size_t i = 0; i < ARRAY_COUNT(strings); i++)
         if (is(name, strings[i])) return call_string(o, name, args, count);
     for (size_t i = 0; i < ARRAY_COUNT(containers); i++)

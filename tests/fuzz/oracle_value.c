@@ -1,5 +1,6 @@
 /* Value constructors, comparisons and arithmetic for the reference interpreter. */
 #include <math.h>
+#include <regex.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -72,9 +73,36 @@ bool oracle_is_number(struct oracle_value v)
 {
     return v.kind == O_INT || v.kind == O_FLOAT;
 }
+
+struct oracle_value oracle_unquote(struct oracle_value v)
+{
+    static regex_t syntax;
+    static bool is_compiled;
+    char copy[65];
+    if (!is_compiled)
+        INVARIANT(regcomp(&syntax, "^-?(0|[1-9][0-9]*)(\\.[0-9]+)?([eE][+-]?[0-9]+)?$", REG_EXTENDED) == 0);
+    is_compiled = true;
+    if (v.kind != O_STRING || v.string.length == 0 || v.string.length >= sizeof copy) return v;
+    snprintf(copy, sizeof copy, "%.*s", TEXT_ARGS(v.string));
+    if (strlen(copy) != v.string.length || regexec(&syntax, copy, 0, NULL, 0) != 0) return v;
+    struct oracle_value number = oracle_read_number(v.string);
+    return number.kind == O_NULL ? v : number;
+}
+
+struct oracle_value oracle_flag(struct oracle_value v)
+{
+    static const char *const words[2][2] = {{"0", "false"}, {"1", "true"}};
+    for (int truth = 0; truth < 2; truth++)
+        if (oracle_equal(v, oracle_bool(truth)) || oracle_equal(v, oracle_int(truth)) ||
+            oracle_equal(v, oracle_string(text_of(words[truth][0]))) ||
+            oracle_equal(v, oracle_string(text_of(words[truth][1]))))
+            return oracle_bool(truth);
+    return oracle_null();
+}
+
 bool oracle_is_true(struct oracle_value v)
 {
-    return v.kind == O_BOOL && v.boolean;
+    return oracle_flag(v).boolean;
 }
 
 /* ---- Comparison ---- */
@@ -235,6 +263,10 @@ struct oracle_value oracle_arithmetic(struct oracle *o, const char *operator, st
                                       struct oracle_value b)
 {
     bool is_power = operator[1] == '*';
+    if (a.kind != O_STRING || b.kind != O_STRING || operator[0] != '+') {
+        a = oracle_unquote(a);
+        b = oracle_unquote(b);
+    }
     if (a.kind == O_INT && b.kind == O_INT) return int_arithmetic(operator[0], is_power, a.integer, b.integer);
     if (oracle_is_number(a) && oracle_is_number(b))
         return float_arithmetic(operator[0], is_power, as_double(a), as_double(b));

@@ -21,20 +21,58 @@ static bool walk_short_circuit(struct oracle *o, const struct oracle_node *node,
     return true;
 }
 
+static bool is_constant(const struct oracle_node *node)
+{
+    if (node->kind == NODE_FIELD || (node->kind == NODE_CALL && is(node->name, "event_time"))) return false;
+    for (unsigned i = 0; i < node->count; i++)
+        if (node->children[i] != NULL && !is_constant(node->children[i])) return false;
+    return true;
+}
+
+struct operand {
+    struct oracle_value value;
+    bool is_constant;
+};
+
+static bool stands_for(struct operand a, struct operand constant)
+{
+    if (!constant.is_constant) return false;
+    if (constant.value.kind == O_BOOL) return oracle_equal(oracle_flag(a.value), constant.value);
+    return oracle_is_number(constant.value) && oracle_equal(oracle_unquote(a.value), constant.value);
+}
+
+static bool are_equal(struct operand a, struct operand b)
+{
+    return oracle_equal(a.value, b.value) || stands_for(a, b) || stands_for(b, a);
+}
+
+static bool is_in(struct operand element, struct operand container)
+{
+    for (size_t i = 0; container.value.kind == O_ARRAY && i < container.value.count; i++)
+        if (are_equal(element, (struct operand){container.value.items[i], container.is_constant})) return true;
+    return oracle_in(element.value, container.value);
+}
+
 static struct oracle_value walk_binary(struct oracle *o, const struct oracle_node *node)
 {
     struct oracle_value out;
     const char *op = node->name;
     if (walk_short_circuit(o, node, &out)) return out;
     struct oracle_value a = oracle_walk(o, node->children[0]), b = oracle_walk(o, node->children[1]);
-    if (is(op, "==")) return oracle_bool(oracle_equal(a, b));
-    if (is(op, "!=")) return oracle_bool(!oracle_equal(a, b));
+    struct operand left = {a, is_constant(node->children[0])}, right = {b, is_constant(node->children[1])};
+    if (is(op, "==")) return oracle_bool(are_equal(left, right));
+    if (is(op, "!=")) return oracle_bool(!are_equal(left, right));
+    bool is_ordering = is(op, "<") || is(op, ">") || is(op, "<=") || is(op, ">=");
+    if (is_ordering && (oracle_is_number(a) || oracle_is_number(b))) {
+        a = oracle_unquote(a);
+        b = oracle_unquote(b);
+    }
     if (is(op, "<")) return oracle_bool(oracle_less(a, b));
     if (is(op, ">")) return oracle_bool(oracle_less(b, a));
     if (is(op, "<=")) return oracle_bool(oracle_can_order(a, b) && !oracle_less(b, a));
     if (is(op, ">=")) return oracle_bool(oracle_can_order(a, b) && !oracle_less(a, b));
-    if (is(op, "in")) return oracle_bool(oracle_in(a, b));
-    if (is(op, "not in")) return oracle_bool(!oracle_in(a, b));
+    if (is(op, "in")) return oracle_bool(is_in(left, right));
+    if (is(op, "not in")) return oracle_bool(!is_in(left, right));
     if (is(op, "..") || is(op, "..=")) {
         bool is_inclusive = is(op, "..=") && b.kind == O_INT;
         /* Skip this case, because the exclusive upper bound would overflow. */
@@ -57,6 +95,7 @@ static struct oracle_value walk_unary(struct oracle *o, const struct oracle_node
 {
     struct oracle_value v = oracle_walk(o, node->children[0]);
     if (is(node->name, "not")) return oracle_bool(!oracle_is_true(v));
+    v = oracle_unquote(v);
     if (is(node->name, "-")) return oracle_negate(v);
     if (is(node->name, "~")) return v.kind == O_INT ? oracle_int(~v.integer) : oracle_null();
     return oracle_bool((v.kind == O_NULL) == is(node->name, "is null"));
@@ -93,6 +132,9 @@ static struct oracle_value walk_call(struct oracle *o, const struct oracle_node 
 {
     struct oracle_value args[ORACLE_CHILDREN_MAX];
     for (unsigned i = 0; i < node->count; i++) args[i] = oracle_walk(o, node->children[i]);
+    if (node->count == 2 && is(node->name, "contains"))
+        return oracle_bool(is_in((struct operand){args[1], is_constant(node->children[1])},
+                                 (struct operand){args[0], is_constant(node->children[0])}));
     return oracle_call(o, node->name, args, node->count);
 }
 

@@ -330,7 +330,7 @@ class Generator:
             "%.1f" % (self.random.random() * 10),
             "%d.0" % self.random.randrange(5),
             "null",
-            '"%s"' % self.pick("a", "b", "long text that needs room"),
+            '"%s"' % self.pick("a", "b", "long text that needs room", "1", "4.5", "10", "007"),
             "1e%d" % self.random.randrange(-9, 20),
             "true",
         )

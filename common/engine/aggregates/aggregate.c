@@ -245,13 +245,18 @@ static struct weighted_part *weighted_of(const struct part *part, const struct r
     return (void *)numbers_at(record, part->bytes);
 }
 
+static struct value weighted_operand(const struct part *part, struct value v)
+{
+    return part->weighted == AGGREGATE_DURATION_WHERE ? operand_bool(v) : operand_number(v);
+}
+
 void aggregates_add_weighted(const struct aggregates *a, struct retained *head, struct retained *record,
                              const struct value *values, int64_t at_ms)
 {
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++)
         if (part->kind == PART_WEIGHTED)
             weighted_add(part->weighted, &weighted_of(part, head)->latest, &weighted_of(part, record)->span,
-                         values[part->argument], at_ms);
+                         weighted_operand(part, values[part->argument]), at_ms);
 }
 
 void aggregates_weighted_results(const struct aggregates *a, const struct retained *head, const struct retained *record,
@@ -379,6 +384,7 @@ static inline bool is_extreme(const struct part *part)
 /* Updates an exponential moving average. ema[0] is 1 once a value has been added, and ema[1] is the average. */
 static void add_ema(double *ema, double n, struct value v)
 {
+    v = operand_number(v);
     if (!value_is_number(v)) return;
     double x = value_as_double(v);
     ema[1] = ema[0] > 0 ? ema[1] + 2 / (n + 1) * (x - ema[1]) : x;
@@ -420,14 +426,16 @@ __attribute__((noinline)) static void add_to_part(const struct part *part, struc
     struct value v = values[part->argument];
     switch (part->kind) {
     case PART_COUNT: *numbers += v.kind != VALUE_NULL; return;
-    case PART_SUM: add_to_sum(part, pool, record, work, v); return;
+    case PART_SUM: add_to_sum(part, pool, record, work, operand_summand(v)); return;
     case PART_SQUARES:
+        v = operand_summand(v);
         if (!value_is_number(v)) return;
         if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SQUARES, numbers, v))
             add_wide(part, pool, record, work, v);
         return;
     case PART_MIN:
     case PART_MAX:
+        v = operand_number(v);
         if (is_new_extreme(part, &record[part->value], work, v)) retained_set(pool, &record[part->value], work, v);
         return;
     case PART_FIRST:
@@ -742,7 +750,7 @@ __attribute__((noinline)) static struct value result_of_values(const struct aggr
     uint32_t stride = a->buffered_count;
     const struct value *column = rows + buffered_index(a, aggregate->argument);
     const struct value *outputs =
-        aggregate->result_argument == PROGRAM_NONE ? column : rows + buffered_index(a, aggregate->result_argument);
+        aggregate->result_argument == PROGRAM_NONE ? NULL : rows + buffered_index(a, aggregate->result_argument);
     switch (aggregate->kind) {
     case AGGREGATE_COLLECT: return collect(work, column, stride, count);
     case AGGREGATE_EMA: return ema(column, stride, count, aggregate->number);

@@ -6,6 +6,7 @@
 #include <math.h>
 
 #include "common/engine/aggregates/holistic.h"
+#include "common/engine/value/operand.h"
 #include "common/engine/value/sort.h"
 #include "common/engine/aggregates/sorted_list.h"
 
@@ -44,6 +45,7 @@ static void percentile_add(struct pool *pool, struct holistic batch, struct work
     uint64_t bits;
     bool is_duration = v.kind == VALUE_DURATION;
     (void)work;
+    v = operand_number(v);
     if (!is_duration && !value_is_number(v)) return;
     memcpy(&bits, &(double){is_duration ? (double)v.integer : value_as_double(v)}, sizeof bits);
     bits = htobe64((bits & SIGN_BIT) != 0 ? ~bits : bits | SIGN_BIT);

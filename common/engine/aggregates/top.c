@@ -1,6 +1,7 @@
 /* The top() aggregate, computed either incrementally or from buffered values. */
 #include "common/engine/aggregates/top.h"
 
+#include "common/engine/value/operand.h"
 #include "common/engine/value/sort.h"
 
 static enum value_order compare_ranks(struct value a, struct value b)
@@ -39,6 +40,7 @@ static uint32_t find_position(const struct top *top, struct work *work, struct v
 void top_add(struct pool *pool, struct top *top, uint32_t n, struct work *work, struct value rank,
              const struct value *output)
 {
+    rank = operand_number(rank);
     uint32_t at = value_rank(rank.kind) > 0 ? find_position(top, work, rank, false) : n;
     if (at == n) return;
     retained_set(pool, retained_list_insert(pool, &top->ranks, at, n), work, rank);
@@ -107,9 +109,11 @@ struct value top_of_values(struct work *work, const struct value *ranks, const s
     struct value *items = work_alloc_uncharged(work, (count < n ? count + 1 : n) * sizeof *items);
     uint64_t ranked = 0, same = 0;
     if (all == NULL || items == NULL) return value_null();
-    for (uint64_t i = 0; i < count; i++)
-        if (value_rank(ranks[i * stride].kind) > 0)
-            all[ranked++] = (struct ranked){.rank = ranks[i * stride], .output = output[i * stride]};
+    for (uint64_t i = 0; i < count; i++) {
+        struct value rank = operand_number(ranks[i * stride]);
+        if (value_rank(rank.kind) > 0)
+            all[ranked++] = (struct ranked){.rank = rank, .output = output == NULL ? rank : output[i * stride]};
+    }
     if (ranked == 0) return value_null();
     sort_stable(all, all + count, ranked, sizeof *all, is_greater);
     for (; same < ranked && same < n && value_rank(all[same].rank.kind) == value_rank(all[0].rank.kind); same++)

@@ -21,6 +21,7 @@ void top_merge(struct pool *pool, struct top *top, uint32_t n, struct work *work
 /* Returns true if lists that were read from a snapshot are well formed and have at most n entries. */
 bool top_is_valid(const struct top *top, uint32_t n, bool has_output);
 struct value top_result(const struct top *top, struct work *work);
-/* Computes top() from the buffered values of `count` events. Consecutive events are `stride` values apart. */
+/* Computes top() from the buffered values of `count` events. Consecutive events are `stride` values apart. If `output`
+ * is NULL, the result holds the ranks. */
 struct value top_of_values(struct work *work, const struct value *ranks, const struct value *output, uint32_t stride,
                            uint64_t count, uint32_t n);

@@ -54,6 +54,7 @@ static double read_number(struct pipeline *p, const struct event *event, const s
 {
     struct value value =
         reads->paths_count == 0 ? value_null() : event_path(&p->vm.work, event, p->program, reads->paths[0]);
+    value = operand_number(value);
     if (!value_is_number(value)) return 0;
     field_watch_append_path(field, &p->program->paths[reads->paths[0]]);
     return value_as_double(value);
@@ -65,6 +66,7 @@ static bool report_clause(struct pipeline *p, uint32_t stream, const struct prog
 {
     OWNED(text_builder) text = {0}, field = {0};
     struct value value = stage_read(p, event, &clause->code, PROGRAM_NONE);
+    if (!value_is_null(operand_bool(value))) value = operand_bool(value);
     if (value_is_true(value)) return false;
     text_append_format(&text, "%.*s is %s", TEXT_ARGS(clause->text),
                        value_is_null(value)       ? "null"

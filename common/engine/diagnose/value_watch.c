@@ -9,7 +9,6 @@
 #define WRONG_VALUES_MIN 10u /* Before a problem is reported. */
 #define CHECKS_MAX 64u /* Per watch. */
 #define SEARCHED_CELLS_MAX 64u /* To find a row of a lookup table. */
-#define QUOTED_BYTES_MAX 64u
 
 enum value_class { /* Values can only be equal within a class. */
                    CLASS_NULL = 1,
@@ -35,7 +34,7 @@ struct value_check {
     const struct program_path *path; /* NULL for the key of a lookup. */
     struct text table; /* The name of the lookup's table. */
     unsigned correct; /* The classes that end the check. */
-    unsigned suspect; /* The classes other than strings that count as mistyped. */
+    unsigned suspect; /* The classes that count as mistyped. */
     unsigned found; /* The class of the latest wrong value. */
     uint64_t wrong_count;
 };
@@ -52,7 +51,7 @@ static unsigned class_of(struct value v)
 /* Returns the class that a string would have without its quotes, or 0. */
 static unsigned unquoted_class(struct text text)
 {
-    if (text.length == 0 || text.length > QUOTED_BYTES_MAX) return 0;
+    if (text.length == 0 || text.length > OPERAND_QUOTED_BYTES_MAX) return 0;
     if (text_is(text, "true") || text_is(text, "false")) return CLASS_BOOL;
     return number_length(text.data, text.data + text.length) == text.length ? CLASS_NUMBER : 0;
 }
@@ -133,14 +132,14 @@ static struct value constant_of(const struct pipeline *p, const struct instructi
     return at->opcode == OP_CONSTANT ? p->vm.constants[at->a] : value_null();
 }
 
-/* In `name == "on" and value == true`, the numbers of other metrics are not wrong. Only the first test of an expression
- * applies to every event, so later tests report only quoted values. */
+/* In `name == "mode" and value == 1`, the bools of other metrics are not wrong. Only the first test of an expression
+ * applies to every event, so later tests report nothing. */
 static void expect(struct value_check *check, struct value constant, bool is_first)
 {
     if (check == NULL || value_is_null(constant)) return;
-    check->correct |= class_of(constant);
+    /* A comparison with a bool converts the value or counts it as mistyped. */
+    check->correct |= constant.kind == VALUE_BOOL ? CLASSES_NOT_NULL : class_of(constant);
     if (is_first && constant.kind == VALUE_STRING) check->suspect |= unquoted_class(value_text(constant));
-    if (is_first && constant.kind == VALUE_BOOL) check->suspect |= CLASS_NUMBER;
     if (is_first && class_of(constant) == CLASS_NUMBER) check->suspect |= CLASS_BOOL;
 }
 
@@ -253,12 +252,12 @@ static bool run_check(struct value_check *check, const struct event *event)
 {
     struct text text = {0};
     unsigned found = peek(event, check->path, &text);
+    if (found == CLASS_STRING && unquoted_class(text) == CLASS_NUMBER) found |= check->correct & CLASS_NUMBER;
     if (found & check->correct) {
         check->wrong_count = 0;
         return false;
     }
-    if (check->problem == VALUE_KEY_MISSING || (found & check->suspect) ||
-        (found == CLASS_STRING && (unquoted_class(text) & check->correct))) {
+    if (check->problem == VALUE_KEY_MISSING || (found & check->suspect)) {
         check->wrong_count++;
         check->found = found;
     }

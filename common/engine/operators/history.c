@@ -144,8 +144,10 @@ static bool is_within_deadband(struct value a, struct value b, struct value by)
 }
 static bool is_same(struct pipeline *p, const struct program_changed *changed, struct value a, struct value b)
 {
-    if (changed->by == PROGRAM_NONE || !value_is_number(a) || !value_is_number(b))
-        return value_equal(&p->vm.work, a, b);
+    if (changed->by == PROGRAM_NONE) return value_equal(&p->vm.work, a, b);
+    a = operand_number(a);
+    b = operand_number(b);
+    if (!value_is_number(a) || !value_is_number(b)) return value_equal(&p->vm.work, a, b);
     return is_within_deadband(a, b, p->vm.constants[changed->by]);
 }
 /* Returns true if every field of `a` has the same value in `b`. A missing field counts as null. */

@@ -139,7 +139,7 @@ static bool emit_joined(struct pipeline *p, struct stage *stage, const struct re
     }
     if (condition != NULL && condition->count > 0) {
         work_refill(&p->vm.work);
-        if (!value_is_true(stage_read(p, &joined, condition, PROGRAM_NONE))) return false;
+        if (!mistyped_is_true(&p->vm.work, stage_read(p, &joined, condition, PROGRAM_NONE))) return false;
     }
     stage_emit(p, stage, (struct key){0}, &joined);
     return true;

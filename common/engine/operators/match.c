@@ -225,7 +225,7 @@ static inline bool test_event(struct offer *offer, const struct program_conditio
     p->vm.event = offer->event;
     if (condition->predicate != PROGRAM_NONE)
         return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, condition->predicate));
-    return value_is_true(vm_evaluate(&p->vm, &condition->code));
+    return mistyped_is_true(&p->vm.work, vm_evaluate(&p->vm, &condition->code));
 }
 static inline struct value read_argument(const struct offer *offer, const struct program_argument *argument)
 {
@@ -241,7 +241,7 @@ static bool test_captures(struct offer *offer, const struct program_condition *c
         struct value event_value = read_argument(offer, &comparison->event_value);
         is_true = is_comparison_true(work, comparison->kind, event_value, run_value_of(offer, comparison, row));
     }
-    if (is_true && condition->rest.count > 0) is_true = value_is_true(evaluate(offer, &condition->rest, row));
+    if (is_true && condition->rest.count > 0) is_true = mistyped_is_true(work, evaluate(offer, &condition->rest, row));
     end_evaluation(offer, mark);
     return is_true && work_may_continue(work);
 }

@@ -72,6 +72,7 @@ void rule_metrics_inherit(struct pipeline *p, const struct pipeline *before)
 /* Returns false if the metric cannot use the value. Times are converted to seconds. */
 static bool to_sample(struct work *work, struct value v, bool is_gauge, double *out)
 {
+    v = operand_number(v);
     if (value_is_number(v)) {
         *out = value_as_double(v);
     } else if (v.kind == VALUE_BOOL) {

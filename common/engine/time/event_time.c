@@ -29,8 +29,8 @@ void event_time_open(struct pipeline *p)
         p->routes.sources[i].time_field = PROGRAM_NONE;
         if (from->time.code.count == 0) continue;
         const struct program_path *path = from->time.path == PROGRAM_NONE ? NULL : &p->program->paths[from->time.path];
-        if (path != NULL && path->segments_count == 1 && from->time_unit == PROGRAM_TIME_MS)
-            p->routes.sources[i].time_field = path->field;
+        bool may_be_ms = from->time_unit == PROGRAM_TIME_MS || from->time_unit == PROGRAM_TIME_DETECTED;
+        if (path != NULL && path->segments_count == 1 && may_be_ms) p->routes.sources[i].time_field = path->field;
         is_timed = true;
         w->lateness_ms = clock_later(w->lateness_ms, from->lateness_ms);
         w->idle_ms = clock_later(w->idle_ms, from->idle_ms);

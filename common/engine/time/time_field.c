@@ -6,36 +6,11 @@
 #include <math.h>
 #include <stdio.h>
 
+#include "common/engine/value/operand.h"
+
 #define SHOWN_BYTES_MAX 48u
 
-static const int64_t units_per_second[PROGRAM_TIME_UNITS] = {
-    [PROGRAM_TIME_S] = 1, [PROGRAM_TIME_MS] = 1000, [PROGRAM_TIME_US] = 1000000, [PROGRAM_TIME_NS] = 1000000000};
-
 /* ---- Conversion ---- */
-static inline struct value unquote_number(struct value field)
-{
-    if (field.kind != VALUE_STRING) return field;
-    struct text text = value_text(field);
-    bool is_number = text.length > 0 && number_length(text.data, text.data + text.length) == text.length;
-    return is_number ? value_of_parsed(number_parse(text)) : field;
-}
-
-static bool convert_integer(int64_t number, int64_t per_second, int64_t *ms)
-{
-    if (per_second <= 1000) return !__builtin_mul_overflow(number, per_second == 1 ? 1000 : 1, ms);
-    *ms = number / (per_second / 1000);
-    return true;
-}
-
-static bool convert_float(double number, int64_t per_second, int64_t *ms)
-{
-    /* Round to microseconds first, because the double nearest to 1.001 s is slightly less than 1,001 ms. */
-    double us = round(number * (1e6 / (double)per_second));
-    if (!(fabs(us) < 1e18)) return false;
-    *ms = (int64_t)us / 1000;
-    return true;
-}
-
 /* Also accepts the suffix " UTC", and timestamps that end after the day or the minute. */
 static bool convert_string(struct text text, int64_t *ms)
 {
@@ -50,24 +25,9 @@ static bool convert_string(struct text text, int64_t *ms)
 bool time_field_convert(struct value field, enum program_time_unit unit, int64_t *ms)
 {
     if (field.kind == VALUE_STRING && convert_string(value_text(field), ms)) return true;
-    field = unquote_number(field);
+    if (field.kind != VALUE_TIMESTAMP) field = unix_time_convert(field, unit);
     *ms = field.integer;
-    bool is_time = field.kind == VALUE_TIMESTAMP ||
-                   (field.kind == VALUE_INT && convert_integer(field.integer, units_per_second[unit], ms)) ||
-                   (field.kind == VALUE_FLOAT && convert_float(field.number, units_per_second[unit], ms));
-    return is_time && *ms >= CLOCK_MS_MIN && *ms <= CLOCK_MS_MAX;
-}
-
-enum program_time_unit time_field_guess_unit(struct value field, enum program_time_unit fallback)
-{
-    const int64_t min_s = TIME_PLAUSIBLE_MIN_MS / 1000, end_s = TIME_PLAUSIBLE_END_MS / 1000;
-    field = unquote_number(field);
-    if (field.kind == VALUE_FLOAT && fabs(field.number) < 9e18) field = value_int((int64_t)field.number);
-    if (field.kind != VALUE_INT || field.integer < min_s) return fallback;
-    for (enum program_time_unit unit = 0; unit < PROGRAM_TIME_UNITS; unit++)
-        if (field.integer >= min_s * units_per_second[unit] && field.integer < end_s * units_per_second[unit])
-            return unit;
-    return fallback;
+    return field.kind == VALUE_TIMESTAMP && *ms >= CLOCK_MS_MIN && *ms <= CLOCK_MS_MAX;
 }
 
 /* Returns the fourth to ninth decimal places of the seconds in a timestamp. */
@@ -83,9 +43,9 @@ static int64_t nanoseconds_below_ms(struct text timestamp)
 
 bool time_field_convert_ns(struct value field, int64_t *ns)
 {
-    field = unquote_number(field);
-    enum program_time_unit unit = time_field_guess_unit(field, PROGRAM_TIME_MS);
-    int64_t ms, ns_per_unit = 1000000000 / units_per_second[unit];
+    field = operand_number(field);
+    enum program_time_unit unit = unix_time_detect_unit(field, PROGRAM_TIME_MS);
+    int64_t ms, ns_per_unit = 1000000000 / unix_time_units_per_second[unit];
     if (field.kind == VALUE_INT) return !__builtin_mul_overflow(field.integer, ns_per_unit, ns);
     if (!time_field_convert(field, unit, &ms)) return false;
     if (field.kind == VALUE_FLOAT) /* A double resolves a current time only to about a microsecond. */
@@ -125,7 +85,7 @@ static void describe(struct time_problem *problem, enum time_problem_kind kind, 
                    "the time %s is not a valid timestamp", shown);
     } else if (kind == TIME_WRONG_UNIT) {
         snprintf(fix, sizeof fix, "set `time_unit: \"%s\"` in .from",
-                 program_time_units[time_field_guess_unit(field, unit)]);
+                 program_time_units[unix_time_detect_unit(field, unit)]);
         set_sample(problem, topic, fix, "the time %s is %s when read as %s, so the unit is probably wrong", shown, date,
                    program_time_units[unit]);
     } else {
@@ -142,7 +102,7 @@ bool time_field_read(struct value field, enum program_time_unit unit, struct tex
     if ((is_valid && time_is_plausible(*ms)) || problems == NULL) return is_valid;
     enum time_problem_kind kind = field.kind == VALUE_NULL ? TIME_MISSING : TIME_UNREADABLE;
     if (is_valid) kind = *ms < TIME_PLAUSIBLE_MIN_MS ? TIME_TOO_OLD : TIME_AHEAD;
-    if (time_field_guess_unit(field, unit) != unit) kind = TIME_WRONG_UNIT;
+    if (unit != PROGRAM_TIME_DETECTED && unix_time_detect_unit(field, unit) != unit) kind = TIME_WRONG_UNIT;
     problems->of[kind].count++;
     if (!problems->of[kind].has_sample) describe(&problems->of[kind], kind, field, unit, topic);
     return is_valid;

@@ -2,24 +2,13 @@
  * implausible. */
 #pragma once
 
-#include "common/vpl/program/program.h"
-#include "common/engine/value/value.h"
-
-/* Times from the year 2000 up to the year 2100 are plausible. A number is plausible in at most one unit. */
-#define TIME_PLAUSIBLE_MIN_MS INT64_C(946684800000)
-#define TIME_PLAUSIBLE_END_MS INT64_C(4102444800000)
-static inline bool time_is_plausible(int64_t ms)
-{
-    return ms >= TIME_PLAUSIBLE_MIN_MS && ms < TIME_PLAUSIBLE_END_MS;
-}
+#include "common/engine/value/unix_time.h"
 
 /* Converts a timestamp, an ISO 8601 or SQL timestamp string, or a number of `unit`s since 1970, which may be quoted.
  * Returns false for other values, and for times outside the years 1 to 9999. */
 bool time_field_convert(struct value field, enum program_time_unit unit, int64_t *ms);
 /* Converts a time with its full precision. The unit of a number is guessed, and is milliseconds by default. */
 bool time_field_convert_ns(struct value field, int64_t *ns);
-/* Returns the unit in which `field` is plausible, or `fallback` if there is none or `field` is not a number. */
-enum program_time_unit time_field_guess_unit(struct value field, enum program_time_unit fallback);
 
 enum time_problem_kind {
     TIME_MISSING,

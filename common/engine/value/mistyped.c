@@ -1,18 +1,14 @@
 /* Detects and counts mistyped values. */
 #include "common/engine/value/mistyped.h"
 
-#include "common/json/number.h"
-
 #define TYPE(kind) (1u << (kind))
 #define SAME_TYPE(name) (ARG_##name == TYPE(VALUE_##name))
 _Static_assert(SAME_TYPE(BOOL) && SAME_TYPE(INT) && SAME_TYPE(FLOAT) && SAME_TYPE(STRING) && SAME_TYPE(TIMESTAMP) &&
                    SAME_TYPE(DURATION) && SAME_TYPE(ARRAY) && SAME_TYPE(MAP),
                "enum argument_type must follow enum value_kind");
 #define ALL_TYPES UINT32_MAX
-/* Longer strings are not examined, because the check is not charged to the step budget. */
-#define QUOTED_BYTES_MAX 64u
 #define TYPE_FIX "an aggregate does not support the type, so convert or filter the value"
-#define QUOTED_FIX "a number is in quotes, so convert it with to_float()"
+#define NUMBER_FIX "a string is not a number, so convert it with to_float() or filter it out"
 
 static void count_values(struct work *work, uint64_t count, const char *fix)
 {
@@ -28,18 +24,38 @@ void mistyped_count(struct work *work, const char *fix)
     count_values(work, 1, fix);
 }
 
-static bool is_quoted_number(struct value v)
+/* ---- Comparisons and conditions ---- */
+void mistyped_check_strings(struct work *work, struct value a, struct value b)
 {
-    return v.kind == VALUE_STRING && v.count > 0 && v.count <= QUOTED_BYTES_MAX &&
-           number_length(v.string, v.string + v.count) == v.count;
+    if (value_is_number(operand_number(a)) && value_is_number(operand_number(b)))
+        mistyped_count(work, "both operands are numbers in quotes, so convert one of them with to_float()");
 }
 
-void mistyped_count_comparison(struct work *work, struct value a, struct value b)
+enum value_order mistyped_compare_slow(struct work *work, struct value a, struct value b)
 {
-    if (value_is_null(a) || value_is_null(b) || work_is_exhausted(work)) return;
-    mistyped_count(work, is_quoted_number(a) || is_quoted_number(b)
-                             ? QUOTED_FIX
-                             : "the operands of a comparison have no order, so convert them to the same type");
+    if (value_is_null(a) || value_is_null(b)) return VALUE_UNORDERED;
+    if (a.kind == VALUE_STRING && b.kind == VALUE_STRING) {
+        mistyped_check_strings(work, a, b);
+        return value_compare_charged(work, a, b);
+    }
+    enum value_order order = value_compare(operand_number(a), operand_number(b));
+    if (order == VALUE_UNORDERED && !work_is_exhausted(work))
+        mistyped_count(work, "the operands of a comparison have no order, so convert them to the same type");
+    return order;
+}
+
+struct value mistyped_read_bool(struct work *work, struct value v)
+{
+    struct value flag = operand_bool(v);
+    if (value_is_null(flag) && !value_is_null(v))
+        mistyped_count(work, "a condition is not true, false, 1 or 0, so compare it with the expected value");
+    return flag;
+}
+
+bool mistyped_equals_constant(struct work *work, struct value v, struct value constant)
+{
+    return value_equal(work, constant.kind == VALUE_BOOL ? mistyped_read_bool(work, v) : operand_like(v, constant),
+                       constant);
 }
 
 /* ---- Arithmetic and functions ---- */
@@ -74,10 +90,10 @@ void mistyped_count_arithmetic(struct work *work, uint16_t opcode, struct value 
         if ((operand_types[opcode][i].left & TYPE(a.kind)) && (operand_types[opcode][i].right & TYPE(b.kind))) return;
     if (operand_types[opcode][0].left == ARG_INT)
         mistyped_count(work, "a bitwise operator requires integers, so convert the value with to_int()");
-    else if (is_quoted_number(a) || is_quoted_number(b))
-        mistyped_count(work, QUOTED_FIX);
     else if (opcode == OP_ADD && (a.kind == VALUE_STRING || b.kind == VALUE_STRING))
-        mistyped_count(work, "only one operand of + is a string, so use concat() to join them");
+        mistyped_count(work, "an operand of + is a string that is not a number, so filter it out or use concat()");
+    else if (a.kind == VALUE_STRING || b.kind == VALUE_STRING)
+        mistyped_count(work, NUMBER_FIX);
     else
         mistyped_count(work, "an arithmetic operator does not support the type, so convert or filter the value");
 }
@@ -105,23 +121,31 @@ static uint32_t usable_types(enum aggregate kind)
 
 struct argument_types argument_types_of(const struct program_window *window, uint32_t argument)
 {
-    uint32_t usable = ALL_TYPES;
-    for (uint32_t i = 0; i < window->aggregates_count; i++)
-        if (window->aggregates[i].argument == argument) usable &= usable_types(window->aggregates[i].kind);
-    return (struct argument_types){.usable = usable, .verified = usable == ALL_TYPES ? usable : TYPE(VALUE_NULL)};
+    struct argument_types types = {.usable = ALL_TYPES};
+    for (uint32_t i = 0; i < window->aggregates_count; i++) {
+        if (window->aggregates[i].argument != argument) continue;
+        uint32_t usable = usable_types(window->aggregates[i].kind);
+        types.is_condition |= usable == ARG_BOOL;
+        if (usable != ARG_BOOL) types.usable &= usable;
+    }
+    bool is_unchecked = types.usable == ALL_TYPES && !types.is_condition;
+    types.verified = is_unchecked ? ALL_TYPES : TYPE(VALUE_NULL) | (types.usable & ARG_BOOL);
+    return types;
 }
 
-/* Aggregates prefer numbers, so other types are unusable once the argument has been a number. Quoted numbers are always
- * counted, because min, max and top would order them alphabetically. */
+/* Aggregates prefer numbers, so durations, timestamps and strings are unusable once the argument has been a number. */
 void mistyped_check_slow(struct work *work, struct argument_types *types, struct value v)
 {
-    if (is_quoted_number(v)) {
-        mistyped_count(work, QUOTED_FIX);
-    } else if ((types->usable & TYPE(v.kind)) == 0) {
-        mistyped_count(work, TYPE_FIX);
+    if (types->is_condition && value_is_null(mistyped_read_bool(work, v))) return;
+    if (types->usable == ALL_TYPES) return;
+    v = operand_number(v);
+    if ((types->usable & TYPE(v.kind)) == 0) {
+        mistyped_count(work, v.kind == VALUE_STRING ? NUMBER_FIX : TYPE_FIX);
     } else if (value_is_number(v)) {
         count_values(work, types->uncounted, TYPE_FIX);
-        types->usable = types->verified = ARG_NUMBER | TYPE(VALUE_NULL);
+        types->uncounted = 0;
+        types->usable &= ARG_NUMBER | ARG_BOOL;
+        if (!types->is_condition) types->verified |= ARG_NUMBER;
     } else {
         types->uncounted++;
     }
@@ -139,8 +163,9 @@ static bool can_count(const struct program *program, struct program_code code)
     for (uint32_t i = 0; i < code.count; i++) {
         const struct instruction *instruction = &program->instructions[code.start + i];
         uint16_t opcode = instruction->opcode;
-        if (opcode == OP_LESS || opcode == OP_LESS_EQUAL || opcode == OP_GREATER || opcode == OP_GREATER_EQUAL)
-            return true;
+        if (opcode >= OP_LESS && opcode <= OP_GREATER_EQUAL) return true;
+        if ((opcode == OP_EQUAL || opcode == OP_NOT_EQUAL) && instruction->a != 0) return true;
+        if (opcode == OP_NOT || opcode == OP_TRUTH || opcode == OP_JUMP_UNLESS_TRUE) return true;
         if (opcode == OP_CALL || operand_types[opcode][0].left != 0) return true;
         if (opcode == OP_BUILTIN && can_count_call(instruction)) return true;
     }

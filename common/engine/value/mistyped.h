@@ -1,11 +1,11 @@
-/* Counts values that an operator cannot use because of their type, such as a quoted number in a sum or a comparison.
+/* Counts values that an operator cannot use because of their type, such as the string "n/a" in a sum or a comparison.
  * Null means missing and is never counted. The counts are statistics and are not part of the pipeline's state. */
 #pragma once
 
 #include <stdatomic.h>
 
 #include "common/vpl/program/program.h"
-#include "common/engine/value/value.h"
+#include "common/engine/value/operand.h"
 
 struct mistyped { /* The count of one operator. Only the pipeline's thread writes it. */
     _Atomic uint64_t count;
@@ -14,25 +14,36 @@ struct mistyped { /* The count of one operator. Only the pipeline's thread write
 
 /* Counts a value at the operator that is running. `fix` must be a static string. */
 void mistyped_count(struct work *work, const char *fix);
-/* Counts a comparison of two values that have no order, unless one of them is null. */
-void mistyped_count_comparison(struct work *work, struct value a, struct value b);
+/* Counts `+` or an ordering comparison of two strings if both are quoted numbers. */
+void mistyped_check_strings(struct work *work, struct value a, struct value b);
 /* Counts an arithmetic or bitwise operation that returned null, if the operand types were the cause. A unary operation
  * passes its operand twice. */
 void mistyped_count_arithmetic(struct work *work, uint16_t opcode, struct value a, struct value b);
 /* Counts a call of a numeric or string function that returned null, if the type of an argument was the cause. */
 void mistyped_count_call(struct work *work, enum builtin builtin, const struct value *args, uint32_t args_count);
-/* Compares the operands of <, <=, > or >=. */
+
+enum value_order mistyped_compare_slow(struct work *work, struct value a, struct value b);
+/* Compares the operands of <, <=, > or >=. Counts operands that have no order, unless one of them is null. */
 static inline enum value_order mistyped_compare(struct work *work, struct value a, struct value b)
 {
-    enum value_order order = value_compare_charged(work, a, b);
-    if (UNLIKELY(order == VALUE_UNORDERED)) mistyped_count_comparison(work, a, b);
-    return order;
+    enum value_order order = LIKELY(a.kind != VALUE_STRING) ? value_compare(a, b) : VALUE_UNORDERED;
+    return LIKELY(order != VALUE_UNORDERED) ? order : mistyped_compare_slow(work, a, b);
 }
+/* Like operand_bool(), but counts a value that is neither null nor convertible. */
+struct value mistyped_read_bool(struct work *work, struct value v);
+/* Tests the value of a condition. */
+static inline bool mistyped_is_true(struct work *work, struct value v)
+{
+    return LIKELY(v.kind == VALUE_BOOL) ? v.boolean : value_is_true(mistyped_read_bool(work, v));
+}
+/* Evaluates `v == constant`. A comparison with a bool counts the same values as a condition does. */
+bool mistyped_equals_constant(struct work *work, struct value v, struct value constant);
 
 struct argument_types { /* The types of one aggregate argument, as bit sets of enum value_kind. */
     uint32_t usable; /* Types that all aggregates of the argument support. */
     uint32_t verified; /* Types that need no further check. */
     uint64_t uncounted; /* Values of other types that preceded the first number. */
+    bool is_condition; /* An aggregate reads the argument as a bool. That aggregate does not affect `usable`. */
 };
 struct argument_types argument_types_of(const struct program_window *window, uint32_t argument);
 void mistyped_check_slow(struct work *work, struct argument_types *types, struct value v);

@@ -103,6 +103,29 @@ BUILTIN(BUILTIN_PREV)
     UNREACHABLE();
 }
 
+/* Copies the arguments to `out` with quoted numbers converted. Returns false if there is nothing to convert. */
+static bool unquote_arguments(enum builtin builtin, const struct value *args, uint32_t count,
+                              struct value out[BUILTIN_TYPED_PARAMS_MAX])
+{
+    bool is_changed = false;
+    if (!builtin_has(builtin, FN_STRICT) || count > BUILTIN_TYPED_PARAMS_MAX) return false;
+    for (uint32_t i = 0; i < count; i++) {
+        out[i] = (builtin_infos[builtin].params[i] & ARG_NUMBER) != 0 ? operand_number(args[i]) : args[i];
+        is_changed |= out[i].kind != args[i].kind;
+    }
+    return is_changed;
+}
+
+/* Handles a call that returned null. */
+__attribute__((noinline)) static struct value retry(struct vm *vm, enum builtin builtin, const struct value *args,
+                                                    uint32_t count)
+{
+    struct value converted[BUILTIN_TYPED_PARAMS_MAX];
+    if (unquote_arguments(builtin, args, count, converted)) return builtin_call(vm, builtin, converted, count);
+    mistyped_count_call(&vm->work, builtin, args, count);
+    return value_null();
+}
+
 struct value builtin_call(struct vm *vm, enum builtin builtin, const struct value *args, uint32_t args_count)
 {
     static struct value (*const builtins[BUILTIN_COUNT])(struct vm * vm, const struct value *args, uint32_t count) = {
@@ -111,6 +134,5 @@ struct value builtin_call(struct vm *vm, enum builtin builtin, const struct valu
 #undef X
     };
     struct value result = builtins[builtin](vm, args, args_count);
-    if (UNLIKELY(value_is_null(result))) mistyped_count_call(&vm->work, builtin, args, args_count);
-    return result;
+    return LIKELY(!value_is_null(result)) ? result : retry(vm, builtin, args, args_count);
 }

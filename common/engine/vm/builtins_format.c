@@ -79,6 +79,7 @@ static struct value truncate_string(struct value v, const struct format_spec *sp
 static bool append_argument(struct text_builder *out, struct value v, const struct format_spec *spec)
 {
     size_t start = out->length, first_digit = start;
+    if (spec->type != 's' && (spec->type != 0 || spec->precision != FORMAT_SPEC_NONE)) v = operand_number(v);
     bool is_number = value_is_number(v);
     if (is_number)
         first_digit = append_number(out, v, spec);

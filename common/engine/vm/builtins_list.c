@@ -33,9 +33,10 @@ BUILTIN(BUILTIN_LEN)
     return value_int(length);
 }
 
+/* contains(x, v) is compiled as `v in x`, so it is never called. */
 BUILTIN(BUILTIN_CONTAINS)
 {
-    return value_bool(value_in(&vm->work, args[1], args[0]));
+    UNREACHABLE();
 }
 
 BUILTIN(BUILTIN_FIRST)

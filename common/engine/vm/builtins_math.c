@@ -100,6 +100,11 @@ BUILTIN(BUILTIN_ROUND)
 
 static struct value choose(struct vm *vm, struct value a, struct value b, enum value_order wanted)
 {
+    if (UNLIKELY(a.kind == VALUE_STRING || b.kind == VALUE_STRING) && value_is_number(operand_number(a)) &&
+        value_is_number(operand_number(b))) {
+        a = operand_number(a);
+        b = operand_number(b);
+    }
     enum value_order order = mistyped_compare(&vm->work, b, a);
     if (order == VALUE_UNORDERED) return value_null();
     return order == wanted ? b : a;
@@ -113,10 +118,11 @@ static struct value choose_element(struct vm *vm, struct value array, enum value
     if (array.kind != VALUE_ARRAY) return best;
     const struct value *items = value_items(&vm->work, array, &count);
     if (!work_charge(&vm->work, count / 4)) return best;
-    for (uint32_t i = 0; i < count; i++)
-        if (value_rank(items[i].kind) > value_rank(best.kind) ||
-            value_compare_charged(&vm->work, items[i], best) == wanted)
-            best = items[i];
+    for (uint32_t i = 0; i < count; i++) {
+        struct value item = operand_number(items[i]);
+        if (value_rank(item.kind) > value_rank(best.kind) || value_compare_charged(&vm->work, item, best) == wanted)
+            best = item;
+    }
     return best;
 }
 
@@ -160,10 +166,11 @@ static bool sum_array(struct vm *vm, struct value array, struct total *total)
     const struct value *items = value_items(&vm->work, array, &count);
     if (!work_charge(&vm->work, count / 8)) return false;
     for (uint32_t i = 0; i < count; i++) {
-        if (!value_is_number(items[i])) continue;
+        struct value item = operand_summand(items[i]);
+        if (!value_is_number(item)) continue;
         total->count++;
-        total->has_float |= items[i].kind == VALUE_FLOAT;
-        while (!add_number(total, items[i])) {
+        total->has_float |= item.kind == VALUE_FLOAT;
+        while (!add_number(total, item)) {
             if (!work_charge(&vm->work, count)) return false; /* The wide form is slower, so charge extra steps. */
             exact_widen(total->form, total->limbs, total->limbs);
             total->form = EXACT_WIDE;

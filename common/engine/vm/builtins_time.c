@@ -1,6 +1,7 @@
 /* Built-in functions for dates, times and time zones. */
 #include "common/base/time_pattern.h"
 #include "common/engine/vm/builtins.h"
+#include "common/engine/value/unix_time.h"
 
 #define STEPS_PER_PATTERN_BYTE 4u
 
@@ -30,20 +31,10 @@ BUILTIN(BUILTIN_TIMESTAMP)
 {
     struct zone zone;
     if (!read_zone(vm, args, count, 1, &zone)) return value_null();
-    switch ((enum value_kind)args[0].kind) {
-    case VALUE_TIMESTAMP: return args[0];
-    case VALUE_INT: return value_timestamp(args[0].integer);
-    case VALUE_FLOAT: return fabs(args[0].number) < 1e15 ? value_timestamp((int64_t)args[0].number) : value_null();
-    case VALUE_STRING:
-        return work_charge(&vm->work, args[0].count / 8) ? parse_timestamp(value_text(args[0]), &zone) : value_null();
-    case VALUE_NULL:
-    case VALUE_BOOL:
-    case VALUE_DURATION:
-    case VALUE_ARRAY:
-    case VALUE_MAP:
-    case VALUE_UNSET: return value_null();
-    }
-    UNREACHABLE();
+    if (args[0].kind == VALUE_TIMESTAMP) return args[0];
+    struct value v = operand_number(args[0]);
+    if (v.kind != VALUE_STRING) return unix_time_convert(v, PROGRAM_TIME_DETECTED);
+    return work_charge(&vm->work, v.count / 8) ? parse_timestamp(value_text(v), &zone) : value_null();
 }
 
 /* Converts a time and an optional time zone argument to local time, in milliseconds since 1970. Returns false if either

@@ -167,6 +167,12 @@ void predicate_set_free(struct predicate_set *set)
     free(set);
 }
 
+bool predicate_is_inside_slow(struct vm *vm, const struct predicate_test *test, struct value v)
+{
+    if (test->orders == 0) return mistyped_equals_constant(&vm->work, v, test->value);
+    return (test->orders >> mistyped_compare(&vm->work, v, test->value) & 1) != 0;
+}
+
 __attribute__((noinline)) static bool range_is_true_slow(struct vm *vm, const struct predicate_test *test)
 {
     return predicate_is_within(vm, test, event_path(&vm->work, vm->event, vm->program, test->path));
@@ -215,16 +221,26 @@ static bool any_child(const struct predicate_set *set, struct vm *vm, const stru
     return false;
 }
 
+static bool is_equal(struct work *work, struct value v, struct value constant)
+{
+    return v.kind == constant.kind ? value_equal(work, v, constant) : mistyped_equals_constant(work, v, constant);
+}
+
+static bool is_in(struct work *work, struct value v, struct value constant)
+{
+    return value_in(work, v, constant) || operand_is_in_constants(work, v, constant);
+}
+
 static bool leaf_is_true(struct vm *vm, const struct predicate_test *test)
 {
     struct value v = event_path(&vm->work, vm->event, vm->program, test->path);
     if (test->orders != 0) return (test->orders >> mistyped_compare(&vm->work, v, test->value) & 1) != 0;
     switch (test->kind) {
-    case PREDICATE_TRUE: return value_is_true(v);
-    case PREDICATE_EQUAL: return value_equal(&vm->work, v, test->value);
-    case PREDICATE_NOT_EQUAL: return !value_equal(&vm->work, v, test->value);
-    case PREDICATE_IN: return value_in(&vm->work, v, test->value);
-    case PREDICATE_NOT_IN: return !value_in(&vm->work, v, test->value);
+    case PREDICATE_TRUE: return mistyped_is_true(&vm->work, v);
+    case PREDICATE_EQUAL: return is_equal(&vm->work, v, test->value);
+    case PREDICATE_NOT_EQUAL: return !is_equal(&vm->work, v, test->value);
+    case PREDICATE_IN: return is_in(&vm->work, v, test->value);
+    case PREDICATE_NOT_IN: return !is_in(&vm->work, v, test->value);
     case PREDICATE_IS_NULL: return value_is_null(v);
     case PREDICATE_IS_NOT_NULL: return !value_is_null(v);
     case PREDICATE_AND:

@@ -51,6 +51,8 @@ static inline const struct predicate_test *predicate_get(const struct predicate_
     return &set->tests[index];
 }
 
+/* Tests a value that is neither an int nor a float, and ignores test->is_negated. */
+bool predicate_is_inside_slow(struct vm *vm, const struct predicate_test *test, struct value v);
 /* Applies a range test to `v`. Requires test->is_range. */
 static inline bool predicate_is_within(struct vm *vm, const struct predicate_test *test, struct value v)
 {
@@ -60,8 +62,8 @@ static inline bool predicate_is_within(struct vm *vm, const struct predicate_tes
         is_inside = (r->float_low <= v.number) & (v.number <= r->float_high);
     else if (v.kind == VALUE_INT)
         is_inside = (r->int_low <= v.integer) & (v.integer <= r->int_high);
-    else if (test->orders != 0)
-        mistyped_count_comparison(&vm->work, v, test->value);
+    else
+        is_inside = predicate_is_inside_slow(vm, test, v);
     return is_inside != test->is_negated;
 }
 

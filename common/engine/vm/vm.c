@@ -252,6 +252,46 @@ static bool is_order(struct vm *vm, uint16_t opcode, struct value a, struct valu
     }
 }
 
+/* `constants` is a set of enum constant_operand. */
+static bool is_equal_converted(struct work *work, struct value a, struct value b, uint32_t constants)
+{
+    if (constants == CONSTANT_OPERAND_RIGHT) return mistyped_equals_constant(work, a, b);
+    if (constants == CONSTANT_OPERAND_LEFT) return mistyped_equals_constant(work, b, a);
+    return value_equal(work, operand_like(a, b), b) || value_equal(work, a, operand_like(b, a));
+}
+
+static inline bool is_equal(struct work *work, struct value a, struct value b, uint32_t constants)
+{
+    return a.kind == b.kind || constants == 0 ? value_equal(work, a, b) : is_equal_converted(work, a, b, constants);
+}
+
+static bool is_in(struct work *work, struct value element, struct value container, uint32_t constants)
+{
+    return value_in(work, element, container) ||
+           ((constants & CONSTANT_OPERAND_RIGHT) != 0 && operand_is_in_constants(work, element, container)) ||
+           ((constants & CONSTANT_OPERAND_LEFT) != 0 && operand_has_constant(work, container, element));
+}
+
+static struct value add(struct work *work, struct value a, struct value b)
+{
+    if (UNLIKELY(a.kind == VALUE_STRING) && b.kind == VALUE_STRING) mistyped_check_strings(work, a, b);
+    return value_add(work, a, b);
+}
+
+/* Prepares another attempt at an arithmetic instruction that returned null. Returns false, and counts operands of the
+ * wrong type, if no operand is a quoted number. */
+__attribute__((noinline)) static bool unquote_operands(struct work *work, uint16_t opcode, struct value *first,
+                                                       struct value *last)
+{
+    struct value a = operand_number(*first), b = operand_number(*last);
+    bool is_changed = a.kind != first->kind || b.kind != last->kind;
+    bool is_concatenation = opcode == OP_ADD && first->kind == VALUE_STRING && last->kind == VALUE_STRING;
+    if (!is_changed) mistyped_count_arithmetic(work, opcode, a, b);
+    *first = a;
+    *last = b;
+    return is_changed && !is_concatenation;
+}
+
 static struct value slice(struct vm *vm, const struct value *args, uint32_t bounds)
 {
     const struct value *from = bounds & 1 ? &args[1] : NULL;
@@ -271,7 +311,10 @@ static struct value slice(struct vm *vm, const struct value *args, uint32_t boun
     do { \
         UNUSED struct value left = top[-(arity)]; \
         struct value right = top[-1], result = (expression); \
-        if (UNLIKELY(value_is_null(result))) mistyped_count_arithmetic(work, at[-1].opcode, top[-(arity)], top[-1]); \
+        if (UNLIKELY(value_is_null(result)) && unquote_operands(work, at[-1].opcode, top - (arity), top - 1)) { \
+            at--; \
+            break; \
+        } \
         top -= (arity); \
         *top++ = result; \
     } while (0)
@@ -308,7 +351,7 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
             top -= (in.a & 1) + (in.a >> 1 & 1);
             top[-1] = slice(vm, top - 1, in.a);
             break;
-        case OP_ADD: ARITHMETIC(2, value_add(work, left, right)); break;
+        case OP_ADD: ARITHMETIC(2, add(work, left, right)); break;
         case OP_CONCAT: BINARY(value_concat(work, left, right)); break;
         case OP_SUBTRACT: ARITHMETIC(2, value_subtract(left, right)); break;
         case OP_MULTIPLY: ARITHMETIC(2, value_multiply(left, right)); break;
@@ -322,18 +365,18 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_BIT_NOT: ARITHMETIC(1, value_bit_not(right)); break;
         case OP_SHIFT_LEFT: ARITHMETIC(2, value_shift_left(left, right)); break;
         case OP_SHIFT_RIGHT: ARITHMETIC(2, value_shift_right(left, right)); break;
-        case OP_EQUAL: BINARY(value_bool(value_equal(work, left, right))); break;
-        case OP_NOT_EQUAL: BINARY(value_bool(!value_equal(work, left, right))); break;
+        case OP_EQUAL: BINARY(value_bool(is_equal(work, left, right, in.a))); break;
+        case OP_NOT_EQUAL: BINARY(value_bool(!is_equal(work, left, right, in.a))); break;
         case OP_LESS:
         case OP_LESS_EQUAL:
         case OP_GREATER:
         case OP_GREATER_EQUAL: BINARY(value_bool(is_order(vm, in.opcode, left, right))); break;
-        case OP_IN: BINARY(value_bool(value_in(work, left, right))); break;
-        case OP_NOT_IN: BINARY(value_bool(!value_in(work, left, right))); break;
+        case OP_IN: BINARY(value_bool(is_in(work, left, right, in.a))); break;
+        case OP_NOT_IN: BINARY(value_bool(!is_in(work, left, right, in.a))); break;
         case OP_IS_NULL: UNARY(value_bool(value_is_null(top[-1]))); break;
         case OP_IS_NOT_NULL: UNARY(value_bool(!value_is_null(top[-1]))); break;
-        case OP_NOT: UNARY(value_bool(!value_is_true(top[-1]))); break;
-        case OP_TRUTH: UNARY(value_bool(value_is_true(top[-1]))); break;
+        case OP_NOT: UNARY(value_bool(!mistyped_is_true(work, top[-1]))); break;
+        case OP_TRUTH: UNARY(value_bool(mistyped_is_true(work, top[-1]))); break;
         case OP_ARRAY:
             top -= in.a;
             *top = make_array(vm, top, in.a);
@@ -347,10 +390,10 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_RANGE: BINARY(value_range(work, left, right, in.a == 1)); break;
         case OP_JUMP: at = &program->instructions[in.a]; break;
         case OP_JUMP_UNLESS_TRUE:
-            if (!value_is_true(*--top)) at = &program->instructions[in.a];
+            if (!mistyped_is_true(work, *--top)) at = &program->instructions[in.a];
             break;
         case OP_AND:
-            if (value_is_true(top[-1])) {
+            if (mistyped_is_true(work, top[-1])) {
                 top--;
             } else {
                 top[-1] = value_bool(false);
@@ -358,10 +401,12 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
             }
             break;
         case OP_OR:
-            if (value_is_true(top[-1]))
+            if (mistyped_is_true(work, top[-1])) {
+                top[-1] = value_bool(true);
                 at = &program->instructions[in.a];
-            else
+            } else {
                 top--;
+            }
             break;
         case OP_COALESCE:
             if (!value_is_null(top[-1]))

@@ -19,6 +19,8 @@ static void check_first_type(struct checker *c, const struct expr *call, enum vp
     bool is_reduction = builtin_has(call->builtin, FN_REDUCES) && call->operands.count == 1;
     uint32_t accepted = is_reduction ? ARG_ARRAY : builtin_infos[call->builtin].params[0];
     if (accepted == ARG_ANY || kind == KIND_UNKNOWN || kind == KIND_NULL || kind_is_one_of(kind, accepted)) return;
+    bool converts = builtin_has(call->builtin, FN_STRICT) && (accepted & ARG_NUMBER) != 0;
+    if (converts && kind == KIND_STRING && !expr_is_constant(call->operands.items[0])) return;
     report(c->front, W035, call->operands.items[0]->at, type_hint(accepted, kind),
            "`%.*s` cannot use an argument of type %s", TEXT_ARGS(call->name), kind_name(kind));
 }

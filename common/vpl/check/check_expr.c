@@ -48,11 +48,9 @@ static void check_keys(struct checker *c, const struct op *op)
 static bool check_aggregated_condition(void *self, struct expr *expr)
 {
     struct checker *c = self;
-    bool is_summed =
-        (is_call(expr, "count") || is_call(expr, "sum") || is_call(expr, "avg")) && expr->operands.count == 1;
-    if (is_summed && is_condition(expr->operands.items[0]))
-        report(c->front, W035, expr->at, "to count them, write `sum(if v > 5 then 1 else 0)`",
-               "`%.*s` applied to a condition does not count the events that satisfy it", TEXT_ARGS(expr->name));
+    if (is_call(expr, "count") && expr->operands.count == 1 && is_condition(expr->operands.items[0]))
+        report(c->front, W035, expr->at, "to count them, write `sum(v > 5)`",
+               "`count` applied to a condition does not count the events that satisfy it");
     return true;
 }
 /* Warns about an array function that was probably meant as an aggregate. A window without .aggregate releases its
@@ -572,6 +570,33 @@ static const char *conversion_hint(enum vpl_kind a, enum vpl_kind b)
     return NULL;
 }
 
+/* Returns the type of a numeric operand. A string that is not constant may be a quoted number. */
+static enum vpl_kind kind_as_number(struct expr *expr, enum vpl_kind kind)
+{
+    return kind == KIND_STRING && !expr_is_constant(expr) ? KIND_NUMBER : kind;
+}
+
+/* Returns the type of a condition. A number or string from the input may be a flag, such as 1 or "true". */
+static enum vpl_kind kind_as_bool(struct expr *expr, enum vpl_kind kind)
+{
+    bool is_read = expr->kind == EXPR_NAME || expr->kind == EXPR_ACCESS ||
+                   (expr->kind == EXPR_CALL && builtin_has(expr->builtin, FN_KEY)) ||
+                   (expr->kind == EXPR_CHAIN && expr->links.items[0].opcode == OP_COALESCE);
+    return (kind == KIND_NUMBER || kind == KIND_STRING) && is_read && !expr_is_constant(expr) ? KIND_BOOL : kind;
+}
+
+/* Returns the type of one operand of a comparison after its conversion to the type of the other. */
+static enum vpl_kind kind_as_compared(const struct expr *comparison, const enum vpl_kind *kinds, uint32_t side)
+{
+    struct expr *operand = comparison->operands.items[side];
+    enum opcode opcode = comparison->links.items[0].opcode;
+    bool is_ordering = opcode >= OP_LESS && opcode <= OP_GREATER_EQUAL;
+    bool is_equality = opcode == OP_EQUAL || opcode == OP_NOT_EQUAL;
+    if (!is_ordering && !(is_equality && expr_is_constant(comparison->operands.items[1 - side]))) return kinds[side];
+    if (kinds[1 - side] == KIND_BOOL && is_equality) return kind_as_bool(operand, kinds[side]);
+    return kinds[1 - side] == KIND_NUMBER ? kind_as_number(operand, kinds[side]) : kinds[side];
+}
+
 static enum vpl_kind check_arithmetic(struct checker *c, struct chain_link link, enum vpl_kind a, enum vpl_kind b)
 {
     bool is_possible;
@@ -654,7 +679,7 @@ static void check_time_operand(struct checker *c, const struct scope *scope, enu
                kind_name(other));
 }
 
-/* True if operator `at` of a chain appends to a string. `topic(1) + 1` is excluded because it is meant as a sum. */
+/* True if operator `at` of a chain appends to a string. `topic(1) + 1` is excluded because it is ambiguous. */
 static bool is_concatenation(const struct expr *chain, uint32_t at, enum vpl_kind a, enum vpl_kind b)
 {
     if (chain->links.items[at].opcode != OP_ADD || (a != KIND_STRING && b != KIND_STRING)) return false;
@@ -675,17 +700,20 @@ static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct 
     for (uint32_t i = 0; i < 2; i++)
         if (kinds[i] == KIND_UNKNOWN) check_time_operand(c, scope, opcode, expr->operands.items[i], kinds[1 - i]);
     for (uint32_t i = 0; i < count && (opcode == OP_AND || opcode == OP_OR); i++)
-        if (kinds[i] != KIND_UNKNOWN && kinds[i] != KIND_BOOL)
+        if (kinds[i] != KIND_UNKNOWN && kind_as_bool(expr->operands.items[i], kinds[i]) != KIND_BOOL)
             report(c->front, W035, expr->operands.items[i]->at,
-                   "to test for one of several values, write `x in [1, 2]`", "operand of type %s is never true",
+                   "to test for one of several values, write `x in [1, 2]`", "operand of type %s is not a condition",
                    kind_name(kinds[i]));
     if (opcode == OP_AND || opcode == OP_OR) return KIND_BOOL;
     if (opcode >= OP_EQUAL && opcode <= OP_NOT_IN) {
-        check_comparison(c, expr->links.items[0], kinds[0], kinds[1]);
+        check_comparison(c, expr->links.items[0], kind_as_compared(expr, kinds, 0), kind_as_compared(expr, kinds, 1));
         for (uint32_t i = 0; i < 2; i++)
             check_topic_comparison(c, expr->operands.items[i], expr->operands.items[1 - i]);
         return KIND_BOOL;
     }
+    for (uint32_t i = 0; i < count && opcode != OP_COALESCE; i++)
+        if (expr->links.items[i == 0 ? 0 : i - 1].opcode != OP_ADD)
+            kinds[i] = kind_as_number(expr->operands.items[i], kinds[i]);
     enum vpl_kind kind = opcode == OP_POWER || opcode == OP_COALESCE ? kinds[count - 1] : kinds[0];
     if (opcode == OP_COALESCE) {
         for (uint32_t i = count - 1; i > 0; i--)
@@ -708,6 +736,7 @@ static enum vpl_kind check_unary(struct checker *c, struct scope *scope, struct 
     enum vpl_kind kind = check_expr(c, scope, expr->operands.items[0]);
     if (expr->opcode == OP_NOT) return KIND_BOOL;
     bool is_minus = expr->opcode == OP_NEGATE;
+    kind = kind_as_number(expr->operands.items[0], kind);
     if (kind == KIND_UNKNOWN || kind == KIND_NUMBER || (is_minus && kind == KIND_DURATION)) return kind;
     report(c->front, E061, expr->at, conversion_hint(kind, KIND_NUMBER), "invalid operand type: `%s %s`",
            is_minus ? "-" : "~", kind_name(kind));
@@ -867,7 +896,7 @@ void check_condition(struct checker *c, struct scope *scope, struct expr *expr)
 {
     enum vpl_kind kind = check_expr(c, scope, expr);
     const char *hint = expr->kind == EXPR_RANGE ? "put the range in parentheses: `x in (1..5)`" : NULL;
-    if (kind != KIND_UNKNOWN && kind != KIND_BOOL)
+    if (kind != KIND_UNKNOWN && kind_as_bool(expr, kind) != KIND_BOOL)
         report(c->front, E060, expr->at, hint, "condition must be a bool, but has type %s", kind_name(kind));
 }
 

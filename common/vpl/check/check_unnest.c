@@ -86,7 +86,7 @@ static const struct program_from *find_source(struct checker *c, uint32_t index,
         const struct stream_decl *stream = c->ast->streams.items[i];
         if (stream->time == NULL) continue;
         if (!upstream.is_visited[i] && map_get(&upstream.types, stream->step.source.text) == NULL) continue;
-        has_mixed_units |= found != NULL && found->time_unit != stream->from.time_unit;
+        has_mixed_units |= found != NULL && program_base_time_unit(found) != program_base_time_unit(&stream->from);
         if (found == NULL || stream->from.ahead_ms_max > found->ahead_ms_max) found = &stream->from;
     }
     map_free(&upstream.types);

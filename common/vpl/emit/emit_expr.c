@@ -208,12 +208,26 @@ static void emit_short_circuit(struct emitter *e, const struct expr *expr, enum 
     for (uint32_t i = 0; i < last; i++) emit_patch(e, jumps[i]);
 }
 
+/* Emits ==, !=, `in` or `not in`. */
+static void emit_equality(struct emitter *e, enum opcode opcode, struct expr *left, struct expr *right)
+{
+    uint32_t constants =
+        (expr_is_constant(left) ? CONSTANT_OPERAND_LEFT : 0) | (expr_is_constant(right) ? CONSTANT_OPERAND_RIGHT : 0);
+    emit_expr(e, left);
+    emit_expr(e, right);
+    emit_op(e, opcode, constants, 0, -1);
+}
+
 static void emit_chain(struct emitter *e, const struct expr *expr)
 {
     enum opcode opcode = expr->links.items[0].opcode;
     uint32_t count = expr->operands.count;
     if (opcode == OP_AND || opcode == OP_OR || opcode == OP_COALESCE) {
         emit_short_circuit(e, expr, opcode);
+        return;
+    }
+    if (opcode == OP_EQUAL || opcode == OP_NOT_EQUAL || opcode == OP_IN || opcode == OP_NOT_IN) {
+        emit_equality(e, opcode, expr->operands.items[0], expr->operands.items[1]);
         return;
     }
     emit_expr(e, expr->operands.items[0]);
@@ -275,6 +289,10 @@ static void emit_call(struct emitter *e, const struct expr *expr)
         if (is_latest) emit_expr(e, expr->operands.items[0]);
         emit_op(e, OP_GIVEN, expr->index, 0, 1);
         if (is_latest) emit_op(e, OP_BUILTIN, BUILTIN_LATEST, 2, -1);
+        return;
+    }
+    if (expr->builtin == BUILTIN_CONTAINS) {
+        emit_equality(e, OP_IN, expr->operands.items[1], expr->operands.items[0]);
         return;
     }
     if (emit_length(e, expr)) return;

@@ -420,7 +420,9 @@ static void identify_join(struct builder *b, struct flow *flow)
 static uint64_t hash_time(struct builder *b, const struct stream_decl *stream)
 {
     if (stream->time == NULL) return 0;
-    return lineage_mix(lineage_of(&b->lineage, &(struct lineage_scope){0}, stream->time), stream->from.time_unit);
+    /* In release 0.2, a source without `time_unit` read milliseconds. Its state must keep that identity. */
+    enum program_time_unit unit = program_base_time_unit(&stream->from);
+    return lineage_mix(lineage_of(&b->lineage, &(struct lineage_scope){0}, stream->time), unit);
 }
 /* Returns the flow of the events from all of the stream's inputs. */
 static struct flow merge_inputs(struct builder *b)

@@ -16,6 +16,7 @@ enum argument_type {
     ARG_ARRAY = 1 << 7,
     ARG_MAP = 1 << 8,
     ARG_NUMBER = ARG_INT | ARG_FLOAT,
+    ARG_SUMMAND = ARG_NUMBER | ARG_BOOL,
     ARG_ORDERED = ARG_NUMBER | ARG_DURATION | ARG_TIMESTAMP | ARG_STRING,
     ARG_BYTES = 1 << 16 | ARG_ARRAY, /* An array of integers from 0 to 255. */
     ARG_REGEX = 1 << 17 | ARG_STRING, /* A constant. Bytecode passes it as an index into program.regexes. */
@@ -32,7 +33,7 @@ enum builtin {
 };
 
 enum builtin_flag {
-    FN_STRICT = 1 << 0, /* At run time, an argument of another type is counted as mistyped. */
+    FN_STRICT = 1 << 0, /* Quoted numbers are converted. An argument of another type is counted as mistyped. */
     FN_COMPARES = 1 << 1, /* Arguments that have no common order are counted as mistyped. */
     FN_REDUCES = 1 << 2, /* A single argument must be an array. */
     FN_KEEPS_TYPE = 1 << 3, /* The result has the type of the first argument. */

@@ -47,6 +47,9 @@ enum operand_kind {
     OPERAND_LOOP_JUMP /* a: absolute index into instructions, b: first of 3 local slots */
 };
 
+/* The operands of ==, != or `in` that do not depend on the event. The other operand is converted to their type. */
+enum constant_operand { CONSTANT_OPERAND_LEFT = 1, CONSTANT_OPERAND_RIGHT = 2 };
+
 struct instruction {
     uint16_t opcode; /* enum opcode */
     uint16_t b;
@@ -113,7 +116,7 @@ enum predicate_kind {
     PREDICATE_AND, /* True if all children are true. Evaluated left to right. */
     PREDICATE_OR, /* True if any child is true. Evaluated left to right. */
     PREDICATE_NOT, /* Negates its only child. */
-    PREDICATE_TRUE, /* The value at the path is the bool `true`. */
+    PREDICATE_TRUE, /* The value at the path is true as a condition. */
     PREDICATE_EQUAL, /* Comparisons always have the path as their left operand. */
     PREDICATE_NOT_EQUAL,
     PREDICATE_LESS,
@@ -580,8 +583,14 @@ enum program_typing {
     PROGRAM_TYPING_NONE = 2,
 };
 
-enum program_time_unit { PROGRAM_TIME_MS = 0, PROGRAM_TIME_S = 1, PROGRAM_TIME_US = 2, PROGRAM_TIME_NS = 3 };
-#define PROGRAM_TIME_UNITS (PROGRAM_TIME_NS + 1u)
+enum program_time_unit {
+    PROGRAM_TIME_MS = 0,
+    PROGRAM_TIME_S = 1,
+    PROGRAM_TIME_US = 2,
+    PROGRAM_TIME_NS = 3,
+    PROGRAM_TIME_DETECTED = 4, /* The unit in which each number is a plausible time, or else milliseconds. */
+};
+#define PROGRAM_TIME_UNITS (PROGRAM_TIME_NS + 1u) /* The number of fixed units. */
 extern const char *const program_time_units[PROGRAM_TIME_UNITS]; /* The values of the `time_unit` parameter. */
 enum program_time_unit program_find_time_unit(struct text name); /* Returns PROGRAM_TIME_UNITS for an unknown name. */
 
@@ -614,6 +623,12 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
     int64_t start_ms; /* The time at which a log is first read. 0 is the latest record, and -1 the earliest. */
     int64_t ahead_ms_max; /* How far an event's time may be ahead of its arrival time. */
 };
+
+/* Returns the unit of the numbers that are not a plausible time in any other unit. */
+static inline enum program_time_unit program_base_time_unit(const struct program_from *from)
+{
+    return from->time_unit == PROGRAM_TIME_DETECTED ? PROGRAM_TIME_MS : from->time_unit;
+}
 
 struct program_element_time { /* The unit and the limit are those of the source. */
     struct program_argument value;

@@ -80,6 +80,22 @@ void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr),
     }
 }
 
+static bool find_variable(void *found, struct expr *expr)
+{
+    bool is_variable = expr->kind == EXPR_NAME && expr->resolved != RESOLVED_GLOBAL;
+    if (expr->kind == EXPR_CALL)
+        is_variable = expr->is_given || expr->builtin == BUILTIN_COUNT || builtin_has(expr->builtin, FN_READS_INPUT);
+    *(bool *)found |= is_variable;
+    return !*(bool *)found;
+}
+
+bool expr_is_constant(struct expr *expr)
+{
+    bool has_variable = false;
+    expr_visit(expr, find_variable, &has_variable);
+    return !has_variable;
+}
+
 bool expr_reads_metadata(const struct expr *expr)
 {
     return expr->kind == EXPR_CALL && builtin_has(expr->builtin, FN_METADATA);

@@ -137,6 +137,8 @@ struct expr {
 struct text expr_key_name(struct front *front, const struct expr *expr);
 bool expr_reads_metadata(
     const struct expr *expr); /* True for a call that reads a header, the key or the retain flag. */
+/* True if a checked expression consists of literals, globals, operators and built-in functions that read no input. */
+bool expr_is_constant(struct expr *expr);
 /* Compares two expressions structurally, ignoring positions. */
 bool expr_equal(const struct expr *a, const struct expr *b);
 /* Visits `expr` and its subexpressions in pre-order. The children of a node are skipped if `visit` returns false.

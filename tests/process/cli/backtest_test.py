@@ -107,9 +107,10 @@ def test_bad_input_is_reported_and_loses_no_other_row(tmp_path, content, flags, 
 
 
 @pytest.mark.parametrize("unit, scale", [("s", 1), ("ms", 10**3), ("us", 10**6), ("ns", 10**9)])
-def test_time_unit_applies_to_plain_and_quoted_numbers(tmp_path, unit, scale):
+@pytest.mark.parametrize("is_explicit", [True, False])
+def test_time_unit_applies_to_plain_and_quoted_numbers(tmp_path, unit, scale, is_explicit):
     lines = "".join(json.dumps({"ts": kind(START_S * scale), "n": 1}) + "\n" for kind in (int, float, str))
-    result = backtest(tmp_path, "e.ndjson", lines, parameters=f', time: ts, time_unit: "{unit}"')
+    result = backtest(tmp_path, "e.ndjson", lines, parameters=", time: ts" + f', time_unit: "{unit}"' * is_explicit)
     assert outputs(result, "at") == [(START_S * 1000,)] * 3 and b"event time" not in result.stderr
 
 
@@ -126,7 +127,9 @@ def test_time_unit_applies_to_plain_and_quoted_numbers(tmp_path, unit, scale):
 )
 def test_a_bad_event_time_is_explained_once(tmp_path, time, advice):
     lines = f'>m/good {{"ts":{START_S}000}}\n>m/bad {json.dumps({"ts": time})}\n'
-    result = backtest(tmp_path, "e.evt", lines, "--standby", "--restart-every", 1, parameters=", time: ts")
+    result = backtest(
+        tmp_path, "e.evt", lines, "--standby", "--restart-every", 1, parameters=', time: ts, time_unit: "ms"'
+    )
     [line] = [line for line in result.stderr.decode().splitlines() if line.startswith("event time: ")]
     assert advice in line and line.endswith("(1 event, first on m/bad)")
 

@@ -232,17 +232,17 @@ def misspelled(rule):
 
 @scenario
 def wrong_type_and_no_key(rule):
-    rule.deploy(FROM + ".where(v != 50).partition_by(k).window(9).aggregate(n: count())" + TO)
-    rule.publish(*[{"v": "50"}] * 10)
-    rule.expect("field_mistyped", "`v` is a string")
+    rule.deploy(FROM + '.where(v != "50").partition_by(k).window(9).aggregate(n: count())' + TO)
+    rule.publish(*[{"v": 50}] * 10)
+    rule.expect("field_mistyped", "`v` is a number")
     rule.expect("key_missing", "`k`")
-    rule.publish({"v": 1, "k": 1})
+    rule.publish({"v": "1", "k": 1})
     rule.expect_cleared("field_mistyped", "key_missing")
 
 
 @scenario
 def seconds_as_milliseconds(rule):
-    rule.deploy(TIMED.replace("1s", "1h"))
+    rule.deploy(TIMED.replace("1s", "1h").replace("time: ts", 'time: ts, time_unit: "ms"'))
     rule.expect("watermark_stalled", "unit is probably wrong", meanwhile=lambda: rule.publish({"ts": int(time.time())}))
 
 

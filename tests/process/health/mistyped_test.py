@@ -7,7 +7,7 @@ import pytest
 from tests.harness.cluster import binary
 from tests.harness.process import wait_until
 
-VALUES = ["1", '"9.5"', "null", "2.5", '"n/a"']
+VALUES = ["1", '"9,5"', "null", "2.5", '"n/a"']
 # A stream, and the operator that cannot use the two strings.
 RULES = [
     ("In.where(v > 0)", "where"),
@@ -23,6 +23,15 @@ RULES = [
     ('In.where(starts_with(v, "n"))', "where"),
     ('In.emit(a: v + v, b: "v" + v, c: to_float(v) / (t - t), d: 1s / (t - t), e: sqrt(-t), f: 1 << t)', None),
     ("In.changed(v < 2)", "changed"),
+    # The strings are not flags.
+    *[(f"In.where(v != 2.5 and {e})", "where") for e in ("v", "not v", "v == false", "(v ?? 0) != true")],
+    ("In.where(v != 2.5).emit(x: if v then 1 else 0)", "emit"),
+    ("In.where(v != 2.5).window(1m).aggregate(d: duration_where(v))", "window"),
+    ('In.where(v == 1 or v in [true, "n/a"])', None),
+    # The two numbers become strings in quotes.
+    ("In.where(is_int(v) or is_float(v)).select(q: [to_string(v)]).emit(x: q[0] + q[0])", "emit"),
+    ('In.where(to_string(v) < "5")', "where"),
+    ("In.select(q: to_string(t), b: v == 1).window(1m).aggregate(s: sum(q), m: max(q), n: sum(b))", None),
     ("merge(In.where(v > 2))", "merge"),
     ("In.window(1m, sliding: 10s).aggregate(s: sum(v), m: max(v))", "window"),
     ("In.window(last: 1m).aggregate(m: median(v))", "window"),
@@ -51,7 +60,7 @@ def test_simulate_counts_each_value_once_per_operator(tmp_path, time, flags):
     assert found == [(f"S{i}", operator, "2") for i, (_, operator) in enumerate(RULES) if operator], done.stderr
 
 
-def test_a_worker_logs_and_reports_quoted_numbers(single):
+def test_a_worker_logs_and_reports_mistyped_values(single):
     def counts():
         operators = single.api().get("pipelines/g/p").json["operators"] or []
         return [(operator["operator"], operator["mistyped"]) for operator in operators]
@@ -60,7 +69,7 @@ def test_a_worker_logs_and_reports_quoted_numbers(single):
     source = 'stream Hot = E.from(mq, topic: "in").where(v > 5).to(mq, topic: "out")'
     single.api().put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": source}]}).require_success()
     subprocess.run(
-        ["mosquitto_pub", "-p", str(single.broker.port), "-q", "1", "-t", "in", "-m", '{"v":"9.5"}'], check=True
+        ["mosquitto_pub", "-p", str(single.broker.port), "-q", "1", "-t", "in", "-m", '{"v":"n/a"}'], check=True
     )
-    single.workers[0].process.wait_line('stream=Hot operator=where line=1 values=1 fix="a number is in quotes')
+    single.workers[0].process.wait_line('stream=Hot operator=where line=1 values=1 fix="the operands of a comparison')
     wait_until(lambda: counts() == [("from", 0), ("where", 1)], 60, "the statistics")

@@ -34,7 +34,7 @@ stream B = R.where(ts == 1).tap(counter: "seen_total", labels: {site: lower("NOR
         {"ts": 1, "at": {"site": "north"}, "v": 2.5},
         {"ts": 501, "at": {"site": 7}, "v": True},
         {"ts": 2501, "v": -4},
-        {"ts": 2751, "at": {"site": '"\\\n\0é'}, "v": "9"},
+        {"ts": 2751, "at": {"site": '"\\\n\0é'}, "v": "9,5"},
     ]
     outputs, report = simulate(tmp_path, program, events)
     assert outputs == [{"type": "R", **event} for event in events]

@@ -4,21 +4,23 @@ from tests.harness.process import wait_until
 from tests.harness.sink_scene import SinkScene
 
 FROM = 'E.from(mq, topic: "in")'
-HEAD = f"let limit = 50\nstream In = {FROM}\nstream Other = In.emit(k: id)\nstream S = "
+HEAD = f'let limit = "50"\nstream In = {FROM}\nstream Other = In.emit(k: id)\nstream S = '
 COUNT = ".window(9).aggregate(c: count())"
-QUOTED = ("field_mistyped", "`v` is a string, but is compared with a number")
+QUOTED = ("field_mistyped", "`id` is a number, but is compared with a string")
 NO_KEY, NO_SIDE = ("key_missing", "`k` is missing or null"), ("key_missing", "`k` is missing or null (events of In)")
 TYPO = "field_misspelled"
 RULES = {
-    FROM + ".where(v == 50)": QUOTED,
-    "E.where(v == 50)" + "".join(f"\nstream S{i} = E.where(v == {i})" for i in range(20)): QUOTED,
-    "In.where(id > 0 and limit != v)": QUOTED,
-    "In.emit(v).where(v in [49, 50])": QUOTED,
-    "In.emit(hit: v == -5)": QUOTED,
-    "merge(E.where(v == 50), Other)": (QUOTED[0], QUOTED[1] + " (events of E)"),
-    "Other as a -> In where v == 50 as b .within(1ms)": (QUOTED[0], QUOTED[1] + " (events of In)"),
+    FROM + '.where(id == "50")': QUOTED,
+    'E.where(id == "50")' + "".join(f'\nstream S{i} = E.where(id == "{i}")' for i in range(20)): QUOTED,
+    "In.where(limit != id and v > 0)": QUOTED,
+    'In.emit(id).where(id in ["49", "50"])': QUOTED,
+    'In.emit(hit: id == "-5")': QUOTED,
+    'merge(E.where(id == "50"), Other)': (QUOTED[0], QUOTED[1] + " (events of E)"),
+    'Other as a -> In where id == "50" as b .within(1ms)': (QUOTED[0], QUOTED[1] + " (events of In)"),
+    "In.where(on == 1)": (QUOTED[0], "`on` is a bool, but is compared with a number"),
+    "In.where(v == 50)": None,
     'In.where(deep.n == "1")': (QUOTED[0], "`deep.n` is a number, but is compared with a string"),
-    "In.where(flag == true)": (QUOTED[0], "`flag` is a string, but is compared with a bool"),
+    "In.where(flag == true)": None,
     "In.partition_by(k)" + COUNT: NO_KEY,
     "In.emit(k).partition_by(k)" + COUNT: NO_KEY,
     "In.partition_by([id, k])" + COUNT: NO_KEY,
@@ -32,7 +34,7 @@ RULES = {
     "In.lookup(Other, k: id).emit(k: Other.k, at: Other.timestamp, row: Other)": None,
     "In.lookup(Other, k: word)": None,
     "In.lookup(Other, k: mixed)": None,
-    'In.where(v == 50 or v == "50")': None,
+    'In.where(id == "50" or id == 50)': None,
     "In.where(to_int(v) == 50 or absent == 1 or mixed == 50 or word == 50)": None,
     'In.where(word == "running" and id == true)': None,
     "In.partition_by(k ?? id)" + COUNT: None,
@@ -60,12 +62,13 @@ def test_only_rules_that_fail_for_every_event_are_reported():
             }
 
         event = {"id": 1, "v": "50", "deep": {"n": 1}, "flag": "true", "mixed": "50", "word": "n/a", "nothing": None}
-        event["extra"] = 1
+        event.update(extra=1, on=True)
         scene.publish([event] * 20 + [dict(event, mixed=50)] + [event] * 100 + [dict(event, rare=1)], "in")
         expected = {rule: problem for rule, problem in RULES.items() if problem}
         try:
             wait_until(lambda: reported() == expected, 60, "the conditions", every=0.5)
         finally:
             assert reported() == expected
-        scene.publish(dict(event, v=50, deep={"n": "1"}, flag=True, k=1, Extra=1), "in")
+        correct = dict(event, v=50, deep={"n": "1"}, on=1, k=1, Extra=1)
+        scene.publish([correct, dict(correct, id="1")], "in")
         wait_until(lambda: reported() == {}, 60, "the conditions to clear")

@@ -140,7 +140,7 @@ def test_clock_steps_keep_windows_and_timeouts_running_across_a_takeover(tmp_pat
 @pytest.mark.parametrize("client", ["native", "paho"])
 def test_idle_sources_close_windows_and_late_inputs_become_one_dead_letter(client):
     """The second connection never delivers anything, so only its pings let the watermark advance."""
-    source = ECHO % ', time: ts, idle: 100ms, dead_letter: "out/dead"' + COUNTS
+    source = ECHO % ', time: ts, time_unit: "ms", idle: 100ms, dead_letter: "out/dead"' + COUNTS
     source += 'stream Again = In.window(1s).aggregate(n: count())\nstream Q = Rare.from(other, topic: "q", time: ts)'
     with running(source, client) as (_, worker, device):
         sent_ms = device.send(1, ts=now_ms())

@@ -189,7 +189,7 @@ TEST(invalid_operand_types_are_rejected)
     CHECK_CODES("let a = 1 == 1.0", "");
     CHECK_CODES("let a = 1 == null", "");
     CHECK_CODES("let a = upper(\"x\") + 1", "E061 1:20");
-    CHECK_CODES("fn f(x) -> str: x\nlet a = f(1) * 2", "E061 2:14");
+    CHECK_CODES("fn f(x) -> str: x\nlet a = f(1) + 2", "E061 2:14");
     CHECK_CODES("fn f(x: int): x - \"a\"", "E061 1:17");
     CHECK_CODES("let b = \"s\"\nlet a = b - 1", "E061 2:11");
     CHECK_STR(messages_of("let a = 1 - \"x\""), "f:1:11: error E061: invalid operand types: `number - string` (convert "
@@ -202,7 +202,7 @@ TEST(conditions_are_bools)
 {
     CHECK_CODES("let a = if 1 then 2 else 3", "E060 1:12");
     CHECK_CODES("fn f(x):\n  if \"x\": 1\n  while 5s: 2", "E060 2:6|E060 3:9");
-    CHECK_CODES("fn f(x: bool, y: int):\n  if x: 1\n  if y: 2", "E060 3:6");
+    CHECK_CODES("fn f(x: bool, y: [int]):\n  if x: 1\n  if y: 2", "E060 3:6");
     CHECK_STR(messages_of("fn f(): if null then 1 else 2"),
               "f:1:12: error E060: condition must be a bool, but has type null (use a comparison, such as `x > 0`)\n");
 }

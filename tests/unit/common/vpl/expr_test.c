@@ -31,9 +31,9 @@ TEST(operator_precedence_follows_the_grammar)
     CHECK_STR(code_of("a | b ^ c & 1 << 2"),
               "local 0, local 1, local 2, constant 1, constant 2, shift_left, bit_and, bit_xor, bit_or, return");
     CHECK_STR(code_of("a ?? 0 > 5"), "local 0, coalesce 3, constant 0, constant 5, greater, return");
-    CHECK_STR(code_of("not a == b"), "local 0, local 1, equal, not, return");
-    CHECK_STR(code_of("a % b in [c, 1]"), "local 0, local 1, remainder, local 2, constant 1, array 2, in, return");
-    CHECK_STR(code_of("a not in \"x\""), "local 0, constant \"x\", not_in, return");
+    CHECK_STR(code_of("not a == b"), "local 0, local 1, equal 0, not, return");
+    CHECK_STR(code_of("a % b in [c, 1]"), "local 0, local 1, remainder, local 2, constant 1, array 2, in 0, return");
+    CHECK_STR(code_of("a not in \"x\""), "local 0, constant \"x\", not_in 2, return");
     CHECK_STR(code_of("~a is not null"), "local 0, bit_not, is_not_null, return");
     CHECK_STR(code_of("a..b + 1"), "local 0, local 1, constant 1, add, range 0, return");
     CHECK_STR(code_of("a..=b"), "local 0, local 1, range 1, return");

@@ -16,18 +16,19 @@ TEST(a_filter_pipeline_becomes_a_route_a_predicate_and_a_sink)
 
 TEST(simple_conditions_compile_to_predicates)
 {
-    CHECK_STR(dump_of("let m = 5\nstream S = E.where(not (a.b == \"x\" or 3 < c) and f and g in [1, 2] and h != m and "
-                      "i is not null)"),
-              "load m at 1:9\n    0 constant 5\n    1 return\n"
-              "type E feeds S.0 reads a.b c f g h i\n"
-              "stream S terminal reads a.b c f g h i\n  type E\n"
-              "  where (and (not (or (== a.b \"x\") (> c 3))) (true f) (in g [1, 2]) (!= h global m) (is not null i))\n"
-              "    0 field a.b\n    1 constant \"x\"\n    2 equal\n    3 or 8\n    4 constant 3\n    5 field c\n    6 "
-              "less\n    7 truth\n"
-              "    8 not\n    9 and 23\n    10 field f\n    11 and 23\n    12 field g\n    13 constant [1, 2]\n    14 "
-              "in\n    15 and 23\n"
-              "    16 field h\n    17 global m\n    18 not_equal\n    19 and 23\n"
-              "    20 field i\n    21 is_not_null\n    22 truth\n    23 return\n");
+    CHECK_STR(
+        dump_of("let m = 5\nstream S = E.where(not (a.b == \"x\" or 3 < c) and f and g in [1, 2] and h != m and "
+                "i is not null)"),
+        "load m at 1:9\n    0 constant 5\n    1 return\n"
+        "type E feeds S.0 reads a.b c f g h i\n"
+        "stream S terminal reads a.b c f g h i\n  type E\n"
+        "  where (and (not (or (== a.b \"x\") (> c 3))) (true f) (in g [1, 2]) (!= h global m) (is not null i))\n"
+        "    0 field a.b\n    1 constant \"x\"\n    2 equal 2\n    3 or 8\n    4 constant 3\n    5 field c\n    6 "
+        "less\n    7 truth\n"
+        "    8 not\n    9 and 23\n    10 field f\n    11 and 23\n    12 field g\n    13 constant [1, 2]\n    14 "
+        "in 2\n    15 and 23\n"
+        "    16 field h\n    17 global m\n    18 not_equal 2\n    19 and 23\n"
+        "    20 field i\n    21 is_not_null\n    22 truth\n    23 return\n");
     CHECK(strstr(dump_of("stream S = E.where(a + 1 > 2)"), "  where\n") != NULL);
     CHECK(strstr(dump_of("stream S = E.where(timestamp > 2)"), "  where\n") != NULL);
     CHECK(strstr(dump_of("stream S = E.where(event_type == \"x\")"), "  where\n") != NULL);
@@ -114,7 +115,7 @@ TEST(loops_and_branches_of_functions)
         "function f params 1 locals 6 stack 2 reads\n"
         "    0 constant 0\n    1 set_local 1\n    2 local 0\n    3 for slots 2 flag 0\n    4 for_next slots 2 else 23\n"
         "    5 set_local 5\n"
-        "    6 local 5\n    7 constant 3\n    8 equal\n    9 jump_unless_true 12\n    10 jump 4\n    11 jump 12\n"
+        "    6 local 5\n    7 constant 3\n    8 equal 2\n    9 jump_unless_true 12\n    10 jump 4\n    11 jump 12\n"
         "    12 local 5\n    13 constant 5\n    14 greater\n    15 jump_unless_true 18\n    16 jump 23\n    17 jump "
         "18\n"
         "    18 local 1\n    19 local 5\n    20 add\n    21 set_local 1\n    22 jump 4\n    23 local 1\n    24 "

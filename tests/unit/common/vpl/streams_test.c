@@ -156,8 +156,8 @@ TEST(conditions_of_streams_are_bools)
 {
     CHECK_CODES(FROM ".where(5)", "E060 2:41");
     CHECK_CODES(FROM ".where(x > 5 and y)", "");
-    CHECK_CODES("event A: x: int, y: bool\n" FROM ".where(x)", "E060 3:41");
-    CHECK_CODES("event A: x: int, y: bool\n" FROM ".where(y).where(A.x)", "E060 3:50");
+    CHECK_CODES("event A: x: int, y: bool\n" FROM ".where(x).where(A.x)", "");
+    CHECK_CODES("event A: x: int, y: bool\n" FROM ".where(y).where(A.x + 1)", "E060 3:50");
     CHECK_CODES(MQ "stream S = A where 5", "W031 2:12|E060 2:20");
 }
 
@@ -166,8 +166,8 @@ TEST(fields_of_known_events_are_checked)
 #define EVENT "event A: id: int name: str\n"
     CHECK_CODES(EVENT "stream S = A.where(idd > 1)", "W031 2:12|W013 2:20");
     CHECK_CODES(EVENT "stream S = A.where(A.nam == \"x\")", "W031 2:12|W013 2:22");
-    CHECK_CODES(EVENT "stream S = A.where(name > 1)", "W031 2:12|E061 2:25");
-    CHECK_CODES(EVENT "stream S = A.where(name == 1)", "W031 2:12|W024 2:25");
+    CHECK_CODES(EVENT "stream S = A.where(name > 1s)", "W031 2:12|E061 2:25");
+    CHECK_CODES(EVENT "stream S = A.where(name == id)", "W031 2:12|W024 2:25");
     CHECK_CODES(EVENT "stream S = A.where(timestamp is null or event_type == \"A\" or type == 1)", "W031 2:12");
     CHECK_CODES(EVENT "stream S = A.emit(x: id)\nstream T = S.where(x > 1 and id > 1)", "W031 2:12|W013 3:30");
     CHECK_CODES(EVENT "stream S = A.emit()\nstream T = S.where(x > 1)", "W031 2:12|W013 3:20");
