@@ -49,6 +49,15 @@ static inline uint32_t partition_of_number(double number, uint32_t replicas)
     for (unsigned i = 0; i < sizeof bytes; i++) bytes[i] = (uint8_t)(bits >> (8 * i));
     return partition_of_bytes('n', bytes, sizeof bytes, replicas);
 }
+/* For an integer of at least 2^63. Rounding it to a double would send 2,048 consecutive ids to the same replica. */
+static inline uint32_t partition_of_large(uint64_t number, uint32_t replicas)
+{
+    double nearest = (double)number;
+    uint8_t bytes[8];
+    if (nearest < 0x1p64 && (uint64_t)nearest == number) return partition_of_number(nearest, replicas);
+    for (unsigned i = 0; i < sizeof bytes; i++) bytes[i] = (uint8_t)(number >> (8 * i));
+    return partition_of_bytes('u', bytes, sizeof bytes, replicas);
+}
 static inline uint32_t partition_of_bool(bool is_true, uint32_t replicas)
 {
     return partition_of_bytes('b', is_true ? "1" : "0", 1, replicas);

@@ -11,6 +11,7 @@ uint32_t replica_of_value(struct value value, uint32_t replicas)
     switch (value.kind) {
     case VALUE_STRING: return partition_of_text(value_text(value), replicas);
     case VALUE_INT: return partition_of_number((double)value.integer, replicas);
+    case VALUE_UINT: return partition_of_large(value.large, replicas);
     case VALUE_FLOAT: return partition_of_number(value.number, replicas);
     case VALUE_BOOL: return partition_of_bool(value.boolean, replicas);
     default: return 0;

@@ -160,6 +160,9 @@ __attribute__((noinline)) static struct number parse_long(struct text source)
     struct decimal d;
     decimal_parse(&d, source);
     if (decimal_is_int(&d)) return int_of(d.is_negative, d.mantissa);
+    uint64_t large;
+    if (d.is_integer && text_parse_u64(source, UINT64_MAX, &large) == 0)
+        return (struct number){.kind = NUMBER_UINT, .u = large};
     double value;
     bool has_small_exponent = d.exponent >= -NUMBER_POWER_OF_FIVE_MAX && d.exponent <= NUMBER_POWER_OF_FIVE_MAX;
     if (d.digits == 0)

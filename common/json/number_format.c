@@ -92,6 +92,13 @@ size_t number_format_i64(int64_t value, char out[NUMBER_TEXT_BYTES])
     return length;
 }
 
+size_t number_format_u64(uint64_t value, char out[NUMBER_TEXT_BYTES])
+{
+    size_t length = write_digits(out, value);
+    out[length] = '\0';
+    return length;
+}
+
 /* ---- Shortest decimal (Schubfach) ---- */
 struct decimal { /* Represents digits * 10^exponent. */
     uint64_t digits;

@@ -32,6 +32,17 @@ static const struct json *find_nested(const struct json *value, struct text path
     return json_get(value, name.data);
 }
 
+/* Reads the digits as the worker will, because a double cannot hold an unsigned 64-bit id. */
+static uint32_t replica_of_number(const struct json *value, double nearest, uint32_t replicas)
+{
+    OWNED(text_builder) digits = {0};
+    struct json_writer w = json_writer_of(&digits);
+    uint64_t large;
+    json_put_value(&w, value);
+    bool is_large = text_parse_u64(text_builder_view(&digits), UINT64_MAX, &large) == 0 && large > INT64_MAX;
+    return is_large ? partition_of_large(large, replicas) : partition_of_number(nearest, replicas);
+}
+
 uint32_t inject_replica(const struct spec_pipeline *pipeline, const struct json *fields, uint64_t round_robin)
 {
     if (pipeline->replicas <= 1) return 0;
@@ -43,7 +54,7 @@ uint32_t inject_replica(const struct spec_pipeline *pipeline, const struct json 
     double number;
     bool is_true;
     if (json_as_text(value, &text) == 0) return partition_of_text(text, pipeline->replicas);
-    if (json_as_f64(value, &number) == 0) return partition_of_number(number, pipeline->replicas);
+    if (json_as_f64(value, &number) == 0) return replica_of_number(value, number, pipeline->replicas);
     if (json_as_bool(value, &is_true) == 0) return partition_of_bool(is_true, pipeline->replicas);
     return (uint32_t)(round_robin % pipeline->replicas);
 }

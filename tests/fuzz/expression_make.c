@@ -53,13 +53,23 @@ static struct oracle_node *make_number(struct oracle *o, struct expression_sourc
                                              "4611686018427387904",
                                              "1e22",
                                              "2.5e-7",
-                                             "1000"};
+                                             "1000",
+                                             "9223372036854775808",
+                                             "12105675798371893505",
+                                             "18446744073709551615",
+                                             "1e19",
+                                             "18446744073709551616.0"};
     char text[32];
     if (expression_byte(s, 3) == 0) {
         const char *from = PICK(s, edge_cases);
         return literal(o, from, oracle_read_number(text_of(from)));
     }
     unsigned integer = expression_byte(s, 5), fraction = expression_byte(s, 40);
+    if (fraction == 19) {
+        uint64_t bits = UINT64_C(0x3A000000000000F1) * integer;
+        snprintf(text, sizeof text, "0x%llX", (unsigned long long)bits);
+        return literal(o, arena_strndup(&o->arena, text, strlen(text)), oracle_int(bits));
+    }
     snprintf(text, sizeof text, fraction < 20 ? "%u" : fraction < 25 ? "%u.0" : "%u.%u", integer, fraction);
     const char *copy = arena_strndup(&o->arena, text, strlen(text));
     return literal(o, copy, oracle_read_number(text_of(copy)));

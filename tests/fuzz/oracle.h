@@ -17,7 +17,7 @@ enum oracle_kind { O_NULL, O_BOOL, O_INT, O_FLOAT, O_STRING, O_TIMESTAMP, O_DURA
 struct oracle_value {
     enum oracle_kind kind;
     bool boolean;
-    int64_t integer; /* Value of an int, or milliseconds of a timestamp or duration. */
+    oracle_wide_int integer; /* Value of an int, or milliseconds of a timestamp or duration. */
     double number;
     struct text string;
     /* Compact JSON text of an array or map that comes unmodified from the input. Otherwise empty. */
@@ -62,16 +62,18 @@ struct oracle {
 /* ---- Values and operators (oracle_value.c) ---- */
 struct oracle_value oracle_null(void);
 struct oracle_value oracle_bool(bool b);
-struct oracle_value oracle_int(int64_t i);
+struct oracle_value oracle_int(oracle_wide_int i);
 struct oracle_value oracle_float(double f); /* Returns null if `f` is not finite. */
 struct oracle_value oracle_string(struct text text);
 /* Returns a timestamp or duration, or null if `ms` is out of range. */
 struct oracle_value oracle_time(enum oracle_kind kind, oracle_wide_int ms);
 struct oracle_value oracle_wide(oracle_wide_int exact); /* Returns an int, or the nearest float on overflow. */
+struct oracle_value oracle_bits(oracle_wide_int bits, bool is_unsigned); /* Returns the low 64 bits as an int. */
 struct oracle_value oracle_array(struct oracle *o, size_t count); /* Returns an array of `count` nulls. */
 struct oracle_value oracle_map(struct oracle *o, size_t capacity); /* Returns an empty map. */
 /* Inserts or replaces a key. The map must have enough capacity. */
 void oracle_put(struct oracle_value *map, struct text key, struct oracle_value value);
+bool oracle_is_index(struct oracle_value v); /* True for an int below 2^63. */
 bool oracle_is_number(struct oracle_value v);
 /* Converts a string that is exactly a JSON number. Returns other values unchanged. */
 struct oracle_value oracle_unquote(struct oracle_value v);

@@ -46,8 +46,8 @@ struct oracle_value oracle_index(struct oracle_value container, struct oracle_va
     if (container.kind == O_MAP && index.kind == O_STRING)
         for (size_t i = 0; i < container.count; i++)
             if (text_equal(container.keys[i], index.string)) return container.items[i];
-    if ((container.kind != O_ARRAY && container.kind != O_STRING) || index.kind != O_INT) return oracle_null();
-    int64_t length = (int64_t)length_of(container), at = index.integer < 0 ? index.integer + length : index.integer;
+    if ((container.kind != O_ARRAY && container.kind != O_STRING) || !oracle_is_index(index)) return oracle_null();
+    oracle_wide_int length = length_of(container), at = index.integer < 0 ? index.integer + length : index.integer;
     if (at < 0 || at >= length) return oracle_null();
     return container.kind == O_ARRAY ? container.items[at]
                                      : oracle_string(points(container.string, (size_t)at, (size_t)at + 1));
@@ -55,7 +55,7 @@ struct oracle_value oracle_index(struct oracle_value container, struct oracle_va
 
 static int64_t bound(const struct oracle_value *v, int64_t open, int64_t length)
 {
-    int64_t at = v == NULL ? open : v->integer < 0 ? v->integer + length : v->integer;
+    int64_t at = v == NULL ? open : (int64_t)(v->integer < 0 ? v->integer + length : v->integer);
     return at < 0 ? 0 : at > length ? length : at;
 }
 
@@ -63,7 +63,7 @@ struct oracle_value oracle_slice(struct oracle *o, struct oracle_value container
                                  const struct oracle_value *to)
 {
     if (container.kind != O_ARRAY && container.kind != O_STRING) return oracle_null();
-    if ((from != NULL && from->kind != O_INT) || (to != NULL && to->kind != O_INT)) return oracle_null();
+    if ((from != NULL && !oracle_is_index(*from)) || (to != NULL && !oracle_is_index(*to))) return oracle_null();
     int64_t length = (int64_t)length_of(container), start = bound(from, 0, length), end = bound(to, length, length);
     if (start > end) end = start;
     if (container.kind == O_STRING) return oracle_string(points(container.string, (size_t)start, (size_t)end));
@@ -77,7 +77,7 @@ static struct oracle_value round_to_int(struct oracle_value v, double (*round_to
 {
     if (v.kind != O_FLOAT) return v.kind == O_INT ? v : oracle_null();
     double f = round_to(v.number);
-    return f >= -0x1p63 && f < 0x1p63 ? oracle_int((int64_t)f) : oracle_float(f);
+    return f >= -0x1p63 && f < 0x1p64 ? oracle_int((oracle_wide_int)f) : oracle_float(f);
 }
 
 static struct oracle_value integer_divide(struct oracle *o, struct oracle_value a, struct oracle_value b)
@@ -112,15 +112,16 @@ static struct oracle_value sum_or_average(struct oracle_value array, bool is_ave
         struct oracle_value v =
             array.items[i].kind == O_BOOL ? oracle_int(array.items[i].boolean) : oracle_unquote(array.items[i]);
         if (!oracle_is_number(v)) continue;
+        if (v.kind == O_INT && v.integer > INT64_MAX) v = oracle_float((double)v.integer);
         numbers++;
         has_float |= v.kind == O_FLOAT;
         exact += v.kind == O_INT ? v.integer : 0;
         if (v.kind == O_INT)
-            plain_add_int(&sum, v.integer);
+            plain_add_int(&sum, (int64_t)v.integer);
         else
             plain_add(&sum, v.number);
     }
-    if (!is_average) return has_float ? oracle_float(plain_divide(&sum, 1)) : oracle_wide(exact);
+    if (!is_average) return has_float || exact > INT64_MAX ? oracle_float(plain_divide(&sum, 1)) : oracle_wide(exact);
     return numbers == 0 ? oracle_null() : oracle_float(plain_divide(&sum, numbers));
 }
 
@@ -301,7 +302,7 @@ static struct oracle_value zip(struct oracle *o, struct oracle_value a, struct o
 
 static struct oracle_value range(struct oracle *o, struct oracle_value from, struct oracle_value to)
 {
-    if (from.kind != O_INT || to.kind != O_INT) return oracle_null();
+    if (!oracle_is_index(from) || !oracle_is_index(to)) return oracle_null();
     oracle_wide_int count = (oracle_wide_int)to.integer - from.integer;
     o->is_undecided |= count > 200;
     if (count > 10000) return oracle_null();
@@ -318,7 +319,7 @@ static struct oracle_value set(struct oracle *o, struct oracle_value x, struct o
         oracle_put(&copy, k.string, v);
         return copy;
     }
-    int64_t at = k.integer < 0 ? k.integer + (int64_t)x.count : k.integer;
+    oracle_wide_int at = k.integer < 0 ? k.integer + (int64_t)x.count : k.integer;
     if (x.kind != O_ARRAY || k.kind != O_INT || at < 0 || at >= (int64_t)x.count) return oracle_null();
     struct oracle_value copy = oracle_array(o, x.count);
     for (size_t i = 0; i < x.count; i++) copy.items[i] = (int64_t)i == at ? v : x.items[i];

@@ -23,6 +23,9 @@ struct oracle_value oracle_read_number(struct text json)
     errno = 0;
     long long integer = strtoll(copy, NULL, 10);
     if (strpbrk(copy, ".eE") == NULL && errno == 0) return oracle_int(integer);
+    errno = 0;
+    unsigned long long large = strtoull(copy, NULL, 10);
+    if (strpbrk(copy, "-.eE") == NULL && errno == 0) return oracle_int(large);
     return oracle_float(strtod(copy, NULL));
 }
 
@@ -130,12 +133,15 @@ void oracle_write(struct text_builder *out, struct oracle_value v)
     case O_NULL: text_append_cstr(out, "null"); return;
     case O_BOOL: text_append_cstr(out, v.boolean ? "true" : "false"); return;
     case O_INT:
-    case O_DURATION: text_append_format(out, "%lld", (long long)v.integer); return;
+    case O_DURATION:
+        text_append_format(out, "%s%llu", v.integer < 0 ? "-" : "",
+                           (unsigned long long)(v.integer < 0 ? -v.integer : v.integer));
+        return;
     case O_FLOAT: write_float(out, v.number); return;
     case O_STRING: oracle_write_string(out, v.string); return;
     case O_TIMESTAMP:
         text_append_char(out, '"');
-        write_timestamp(out, v.integer);
+        write_timestamp(out, (int64_t)v.integer);
         text_append_char(out, '"');
         return;
     case O_ARRAY:
@@ -153,7 +159,7 @@ struct text oracle_to_string(struct oracle *o, struct oracle_value v)
     struct text_builder out = {0};
     if (v.kind == O_STRING) return v.string;
     if (v.kind == O_TIMESTAMP)
-        write_timestamp(&out, v.integer);
+        write_timestamp(&out, (int64_t)v.integer);
     else
         oracle_write(&out, v);
     return oracle_copy_text(o, &out);

@@ -19,7 +19,7 @@ struct oracle_value oracle_bool(bool b)
 {
     return (struct oracle_value){.kind = O_BOOL, .boolean = b};
 }
-struct oracle_value oracle_int(int64_t i)
+struct oracle_value oracle_int(wide i)
 {
     return (struct oracle_value){.kind = O_INT, .integer = i};
 }
@@ -41,7 +41,12 @@ struct oracle_value oracle_time(enum oracle_kind kind, wide ms)
 
 struct oracle_value oracle_wide(wide exact)
 {
-    return exact < INT64_MIN || exact > INT64_MAX ? oracle_float((double)exact) : oracle_int((int64_t)exact);
+    return exact < INT64_MIN || exact > UINT64_MAX ? oracle_float((double)exact) : oracle_int(exact);
+}
+
+struct oracle_value oracle_bits(wide bits, bool is_unsigned)
+{
+    return oracle_int(is_unsigned ? (wide)(uint64_t)bits : (wide)(int64_t)bits);
 }
 
 struct oracle_value oracle_array(struct oracle *o, size_t count)
@@ -69,6 +74,10 @@ void oracle_put(struct oracle_value *map, struct text key, struct oracle_value v
     map->items[at] = value;
 }
 
+bool oracle_is_index(struct oracle_value v)
+{
+    return v.kind == O_INT && v.integer <= INT64_MAX;
+}
 bool oracle_is_number(struct oracle_value v)
 {
     return v.kind == O_INT || v.kind == O_FLOAT;
@@ -106,7 +115,7 @@ bool oracle_is_true(struct oracle_value v)
 }
 
 /* ---- Comparison ---- */
-/* Converts a number to long double, which represents every int64 and every double exactly. */
+/* Converts a number to long double, which represents every int and every double exactly. */
 static long double as_real(struct oracle_value v)
 {
     _Static_assert(__LDBL_MANT_DIG__ >= 64, "long double must have a mantissa of at least 64 bits");
@@ -179,7 +188,7 @@ static double as_double(struct oracle_value v)
 
 /* Computes an integer power by long multiplication in base 2^16. Large results are printed in hexadecimal and rounded
  * by strtod(). */
-static struct oracle_value exact_power(int64_t base, int64_t exponent)
+static struct oracle_value exact_power(wide base, wide exponent)
 {
     uint32_t digits[80] = {1};
     uint64_t magnitude = base < 0 ? 0 - (uint64_t)base : (uint64_t)base;
@@ -205,22 +214,24 @@ static struct oracle_value exact_power(int64_t base, int64_t exponent)
     return oracle_float(is_negative ? -nearest : nearest);
 }
 
-static struct oracle_value int_arithmetic(char operator, bool is_power, int64_t a, int64_t b)
+static struct oracle_value int_arithmetic(char operator, bool is_power, wide a, wide b)
 {
+    bool is_unsigned = a > INT64_MAX || b > INT64_MAX;
     switch (operator) {
     case '+': return oracle_wide((wide)a + b);
     case '-': return oracle_wide((wide)a - b);
     case '*':
-        if (!is_power) return oracle_wide((wide)a * b);
+        if (!is_power && a > INT64_MAX && b > INT64_MAX) return oracle_float((double)((carry_int)a * (carry_int)b));
+        if (!is_power) return oracle_wide(a * b);
         return b < 0 ? oracle_float(pow((double)a, (double)b)) : exact_power(a, b);
     case '/':
         if (b == 0) return oracle_null();
         return (wide)a % b == 0 ? oracle_wide((wide)a / b) : oracle_float((double)a / (double)b);
-    case '%': return b == 0 ? oracle_null() : oracle_int((int64_t)((wide)a % b));
-    case '&': return oracle_int(a & b);
-    case '|': return oracle_int(a | b);
-    case '^': return oracle_int(a ^ b);
-    case '<': return b < 0 || b > 63 ? oracle_null() : oracle_int((int64_t)((uint64_t)a << b));
+    case '%': return b == 0 ? oracle_null() : oracle_int(a % b);
+    case '&': return oracle_bits(a & b, is_unsigned);
+    case '|': return oracle_bits(a | b, is_unsigned);
+    case '^': return oracle_bits(a ^ b, is_unsigned);
+    case '<': return b < 0 || b > 63 ? oracle_null() : oracle_bits((uint64_t)a << b, is_unsigned);
     default: return b < 0 || b > 63 ? oracle_null() : oracle_int(a >> b);
     }
 }
@@ -253,6 +264,8 @@ static struct oracle_value time_arithmetic(char operator, struct oracle_value a,
         double ms = round(operator== '*' ? (double)a.integer * b.number : (double)a.integer / b.number);
         return fabs(ms) < 0x1p63 ? oracle_time(O_DURATION, (wide)ms) : oracle_null();
     }
+    if (operator== '*' && b.kind == O_INT && b.integer> INT64_MAX)
+        return time_arithmetic('*', a, oracle_float((double)b.integer));
     if (operator== '*' && b.kind == O_INT) return oracle_time(O_DURATION, (wide)a.integer * b.integer);
     if (operator!= '/' || b.integer == 0) return oracle_null();
     if (b.kind == O_INT) return oracle_time(O_DURATION, (wide)a.integer / b.integer);

@@ -97,7 +97,7 @@ static struct oracle_value walk_unary(struct oracle *o, const struct oracle_node
     if (is(node->name, "not")) return oracle_bool(!oracle_is_true(v));
     v = oracle_unquote(v);
     if (is(node->name, "-")) return oracle_negate(v);
-    if (is(node->name, "~")) return v.kind == O_INT ? oracle_int(~v.integer) : oracle_null();
+    if (is(node->name, "~")) return v.kind == O_INT ? oracle_bits(~v.integer, v.integer > INT64_MAX) : oracle_null();
     return oracle_bool((v.kind == O_NULL) == is(node->name, "is null"));
 }
 

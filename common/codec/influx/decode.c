@@ -80,7 +80,7 @@ static bool put_float(struct reader *r, struct text word)
     if (number_length(word.data, word.data + word.length) == word.length) {
         struct number number = number_parse(word);
         codec_put(r->out, word);
-        if (number.kind == NUMBER_INT) codec_put(r->out, TEXT(".0"));
+        if (number.kind == NUMBER_INT || number.kind == NUMBER_UINT) codec_put(r->out, TEXT(".0"));
         return number.kind != NUMBER_OVERFLOW;
     }
     char *end;

@@ -247,7 +247,7 @@ static struct weighted_part *weighted_of(const struct part *part, const struct r
 
 static struct value weighted_operand(const struct part *part, struct value v)
 {
-    return part->weighted == AGGREGATE_DURATION_WHERE ? operand_bool(v) : operand_number(v);
+    return part->weighted == AGGREGATE_DURATION_WHERE ? operand_bool(v) : operand_quantity(v);
 }
 
 void aggregates_add_weighted(const struct aggregates *a, struct retained *head, struct retained *record,

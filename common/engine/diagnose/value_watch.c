@@ -43,7 +43,7 @@ struct value_check {
 
 static unsigned class_of(struct value v)
 {
-    if (v.kind == VALUE_INT || v.kind == VALUE_FLOAT || v.kind == VALUE_UNSET) return CLASS_NUMBER;
+    if (value_is_number(v) || v.kind == VALUE_UNSET) return CLASS_NUMBER;
     if (v.kind == VALUE_NULL) return CLASS_NULL;
     return v.kind == VALUE_BOOL ? CLASS_BOOL : v.kind == VALUE_STRING ? CLASS_STRING : CLASS_OTHER;
 }

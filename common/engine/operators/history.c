@@ -137,7 +137,7 @@ static bool is_within_deadband(struct value a, struct value b, struct value by)
     struct value difference = value_subtract(a, b);
     if (value_compare(difference, value_int(0)) == VALUE_LESS) difference = value_subtract(b, a);
     /* Integer differences are exact. */
-    if (difference.kind == VALUE_INT) return value_compare(difference, by) == VALUE_LESS;
+    if (value_is_int(difference)) return value_compare(difference, by) == VALUE_LESS;
     double x = value_as_double(a), y = value_as_double(b), limit = value_as_double(by);
     double rounding = 2 * DBL_EPSILON * (fabs(x) + fabs(y) + limit);
     return x == y || fabs(x - y) < limit - rounding;

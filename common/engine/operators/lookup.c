@@ -37,8 +37,7 @@ static struct value as_csv_cell(struct value v)
         return v;
     if (scan_document(value_text(v), &parsed) != SCAN_OK || parsed.text.length != v.count) return v;
     struct value number = value_of_number(parsed.text);
-    return number.kind == VALUE_INT || (number.kind == VALUE_FLOAT && memchr(v.string, '.', v.count) != NULL) ? number
-                                                                                                              : v;
+    return value_is_int(number) || (number.kind == VALUE_FLOAT && memchr(v.string, '.', v.count) != NULL) ? number : v;
 }
 
 /* Returns an unset key if any component is null, because null never matches. */

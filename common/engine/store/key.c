@@ -6,15 +6,16 @@
 #include "common/engine/value/sort.h"
 #include "common/engine/value/value_limits.h"
 
-#define INT_LIMIT 9223372036854775808.0 /* 2^63 */
-
 /* Converts an integral float to the equal integer so that both have the same encoding. */
 static struct value canonical(struct value v)
 {
     if (v.kind == VALUE_UNSET) v = value_of_number(value_text(v)); /* Built events can contain unparsed numbers. */
-    bool is_int = v.kind == VALUE_FLOAT && v.number >= -INT_LIMIT && v.number < INT_LIMIT &&
-                  v.number == (double)(int64_t)v.number;
-    return is_int ? value_int((int64_t)v.number) : v;
+    return value_narrowed(v);
+}
+
+static bool is_key_tag(uint8_t tag)
+{
+    return tag < VALUE_KINDS && tag != VALUE_UNSET;
 }
 
 static void append_tagged(struct bytes_buffer *memory, uint8_t tag, const void *data, size_t length)
@@ -65,6 +66,7 @@ void key_append(struct work *work, struct bytes_buffer *memory, struct value v)
     case VALUE_UNSET: append_tagged(memory, VALUE_NULL, NULL, 0); return;
     case VALUE_BOOL: append_tagged(memory, VALUE_BOOL, &v.boolean, 1); return;
     case VALUE_INT:
+    case VALUE_UINT:
     case VALUE_FLOAT:
     case VALUE_TIMESTAMP:
     case VALUE_DURATION: append_tagged(memory, v.kind, &v.integer, sizeof v.integer); return;
@@ -96,7 +98,7 @@ struct key key_of_slow(struct work *work, struct bytes_buffer *memory, struct va
         key_append(work, memory, v);
     size_t length = memory->length;
     bool needs_original_form =
-        (v.kind == VALUE_FLOAT && memory->data[0] == VALUE_INT) || v.kind == VALUE_ARRAY || v.kind == VALUE_MAP;
+        (v.kind == VALUE_FLOAT && memory->data[0] != VALUE_FLOAT) || v.kind == VALUE_ARRAY || v.kind == VALUE_MAP;
     if (needs_original_form) value_write(work, v, memory);
     if (memory->length - length > UINT16_MAX) memory->length = length;
     return (struct key){.data = (const char *)memory->data,
@@ -154,7 +156,7 @@ static bool read_nested(struct bytes *in, struct value *out, uint32_t depth)
         for (; count > 0; count--)
             if ((kind == VALUE_MAP && !read_text(in, &part)) || !read_nested(in, &part, depth + 1)) return false;
         return true;
-    default: out->kind = kind; return kind < VALUE_UNSET && bytes_take(in, &out->integer, sizeof out->integer);
+    default: out->kind = kind; return is_key_tag(kind) && bytes_take(in, &out->integer, sizeof out->integer);
     }
 }
 bool key_read_component(struct bytes *in, struct value *out)
@@ -166,7 +168,7 @@ bool key_is_valid(struct key key)
 {
     struct bytes scalar = bytes_of(key.data, key.length), written = bytes_of(key.data + key.length, key.extra_length);
     if (key.length == 0) return true;
-    if ((uint8_t)key.data[0] >= VALUE_UNSET) return false;
+    if (!is_key_tag((uint8_t)key.data[0])) return false;
     if (key.extra_length > 0) return value_skip(&written) && written.length == 0;
     if (key.data[0] == VALUE_STRING) return text_is_utf8(text_slice(key.data + 1, key.length - 1));
     /* key_value() does not decode these bytes. */

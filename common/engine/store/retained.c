@@ -124,7 +124,7 @@ bool value_read(struct work *work, struct bytes *in, struct value *out)
     kind = tag & KIND_BITS;
     *out = (struct value){.kind = kind};
     if (kind == VALUE_NULL) return true;
-    if (kind > VALUE_UNSET) return false;
+    if (kind >= VALUE_KINDS) return false;
     if (is_text(kind, (tag & IS_SOURCE) != 0)) {
         if (!read_text(in, &text)) return false;
         *out = value_of_text(work, kind, (tag & IS_SOURCE) != 0, text);
@@ -471,7 +471,7 @@ static bool read_one(struct pool *pool, struct retained *retained, uint8_t tag, 
     struct text text;
     uint8_t kind = tag & KIND_BITS;
     bool is_source = (tag & IS_SOURCE) != 0;
-    if (kind > VALUE_UNSET) return false;
+    if (kind >= VALUE_KINDS) return false;
     if (is_text(kind, is_source) || kind == VALUE_ARRAY || kind == VALUE_MAP) {
         if (!read_text(in, &text)) return false;
         set_text(pool, retained, kind, is_source, text);
@@ -521,6 +521,7 @@ static bool is_valid_text(uint8_t kind, bool is_source, struct text text)
 static bool is_valid_scalar(struct value v)
 {
     if (v.kind == VALUE_BOOL) return v.integer == 0 || v.integer == 1;
+    if (v.kind == VALUE_UINT) return v.large > INT64_MAX;
     if (v.kind == VALUE_FLOAT) return isfinite(v.number);
     return v.kind != VALUE_TIMESTAMP || value_timestamp(v.integer).kind == VALUE_TIMESTAMP;
 }
@@ -540,7 +541,7 @@ static bool skip_value(struct bytes *in, uint32_t depth)
 {
     uint8_t tag;
     struct text text;
-    if (!bytes_take(in, &tag, 1) || (tag & KIND_BITS) > VALUE_UNSET) return false;
+    if (!bytes_take(in, &tag, 1) || (tag & KIND_BITS) >= VALUE_KINDS) return false;
     struct value v = {.kind = tag & KIND_BITS, .is_source = (tag & IS_SOURCE) != 0};
     if (is_text(v.kind, v.is_source)) return read_text(in, &text) && is_valid_text(v.kind, v.is_source, text);
     if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) return skip_content(in, v.kind, (tag & HAS_TIME) != 0, depth);

@@ -47,7 +47,7 @@ static inline bool retained_is_missing(const struct retained *retained)
 static inline bool retained_is_scalar(uint8_t kind)
 {
     return (1u << kind & (1u << VALUE_NULL | 1u << VALUE_BOOL | 1u << VALUE_INT | 1u << VALUE_FLOAT |
-                          1u << VALUE_TIMESTAMP | 1u << VALUE_DURATION)) != 0;
+                          1u << VALUE_TIMESTAMP | 1u << VALUE_DURATION | 1u << VALUE_UINT)) != 0;
 }
 void retained_set_slow(struct pool *pool, struct retained *retained, struct work *work, struct value v);
 /* Replaces the retained value with a copy of `v`. */

@@ -74,6 +74,7 @@ static void describe(struct time_problem *problem, enum time_problem_kind kind, 
     int64_t ms;
     if (time_field_convert(field, unit, &ms)) clock_format_rfc3339(ms, date);
     if (field.kind == VALUE_INT) number_format_i64(field.integer, shown);
+    if (field.kind == VALUE_UINT) number_format_u64(field.large, shown);
     if (field.kind == VALUE_FLOAT) snprintf(shown, sizeof shown, "%.16g", field.number);
     if (field.kind == VALUE_STRING)
         snprintf(shown, sizeof shown, "\"%.*s\"", TEXT_ARGS(text_prefix(value_text(field), SHOWN_BYTES_MAX)));

@@ -1,7 +1,7 @@
 /* Detects and counts mistyped values. */
 #include "common/engine/value/mistyped.h"
 
-#define TYPE(kind) (1u << (kind))
+#define TYPE(kind) (1u << ((kind) == VALUE_UINT ? VALUE_INT : (kind)))
 #define SAME_TYPE(name) (ARG_##name == TYPE(VALUE_##name))
 _Static_assert(SAME_TYPE(BOOL) && SAME_TYPE(INT) && SAME_TYPE(FLOAT) && SAME_TYPE(STRING) && SAME_TYPE(TIMESTAMP) &&
                    SAME_TYPE(DURATION) && SAME_TYPE(ARRAY) && SAME_TYPE(MAP),

@@ -13,10 +13,16 @@ static inline struct value operand_number(struct value v)
 {
     return UNLIKELY(v.kind == VALUE_STRING) ? operand_unquote(v) : v;
 }
-/* Like operand_number(), but also converts a bool to 0 or 1. */
+/* Like operand_number(), but rounds a VALUE_UINT to a float, for operations that accumulate values. */
+static inline struct value operand_quantity(struct value v)
+{
+    v = operand_number(v);
+    return UNLIKELY(v.kind == VALUE_UINT) ? value_float((double)v.large) : v;
+}
+/* Like operand_quantity(), but also converts a bool to 0 or 1. */
 static inline struct value operand_summand(struct value v)
 {
-    return UNLIKELY(v.kind == VALUE_BOOL) ? value_int(v.boolean) : operand_number(v);
+    return UNLIKELY(v.kind == VALUE_BOOL) ? value_int(v.boolean) : operand_quantity(v);
 }
 /* Returns the bool for a bool, 0, 1, "0", "1", "false" or "true". Returns null for any other value. */
 struct value operand_bool(struct value v);

@@ -10,8 +10,8 @@
 
 const char *value_kind_name(enum value_kind kind)
 {
-    static const char *const names[] = {"null",      "bool",     "int",   "float", "string",
-                                        "timestamp", "duration", "array", "map",   "null"};
+    static const char *const names[] = {"null",     "bool",  "int", "float", "string", "timestamp",
+                                        "duration", "array", "map", "null",  "int"};
     return names[kind];
 }
 
@@ -38,6 +38,15 @@ static enum value_order reverse(enum value_order order)
     return order == VALUE_LESS ? VALUE_GREATER : order == VALUE_GREATER ? VALUE_LESS : order;
 }
 
+/* Compares two numbers of which at least one is a VALUE_UINT. A float that equals no int is far from any VALUE_UINT. */
+__attribute__((noinline)) static enum value_order order_large(struct value a, struct value b)
+{
+    if (a.kind != VALUE_UINT) return reverse(order_large(b, a));
+    b = value_narrowed(b);
+    if (b.kind == VALUE_UINT) return a.large < b.large ? VALUE_LESS : a.large > b.large ? VALUE_GREATER : VALUE_EQUAL;
+    return b.kind == VALUE_FLOAT && b.number > TWO_63 ? VALUE_LESS : VALUE_GREATER;
+}
+
 enum value_order value_compare(struct value a, struct value b)
 {
     if (a.kind == b.kind) {
@@ -46,6 +55,7 @@ enum value_order value_compare(struct value a, struct value b)
         case VALUE_TIMESTAMP:
         case VALUE_DURATION: return order_of_ints(a.integer, b.integer);
         case VALUE_FLOAT: return a.number < b.number ? VALUE_LESS : a.number > b.number ? VALUE_GREATER : VALUE_EQUAL;
+        case VALUE_UINT: return order_large(a, b);
         case VALUE_STRING: {
             int order = text_compare(value_text(a), value_text(b));
             return order < 0 ? VALUE_LESS : order > 0 ? VALUE_GREATER : VALUE_EQUAL;
@@ -59,7 +69,7 @@ enum value_order value_compare(struct value a, struct value b)
     }
     if (a.kind == VALUE_INT && b.kind == VALUE_FLOAT) return order_int_float(a.integer, b.number);
     if (a.kind == VALUE_FLOAT && b.kind == VALUE_INT) return reverse(order_int_float(b.integer, a.number));
-    return VALUE_UNORDERED;
+    return value_is_number(a) && value_is_number(b) ? order_large(a, b) : VALUE_UNORDERED;
 }
 
 enum value_order value_compare_charged(struct work *work, struct value a, struct value b)
@@ -117,6 +127,7 @@ bool value_equal(struct work *work, struct value a, struct value b)
             return a.count == b.count && work_charge(work, a.count / WORK_BYTES_PER_STEP) &&
                    text_equal_short(value_text(a), value_text(b));
         case VALUE_INT:
+        case VALUE_UINT:
         case VALUE_FLOAT:
         case VALUE_TIMESTAMP:
         case VALUE_DURATION:
@@ -128,10 +139,9 @@ bool value_equal(struct work *work, struct value a, struct value b)
 
 static uint64_t hash_number(uint64_t seed, struct value v)
 {
-    if (v.kind == VALUE_FLOAT && v.number >= -TWO_63 && v.number < TWO_63 && v.number == trunc(v.number))
-        v = value_int((int64_t)v.number);
-    return v.kind == VALUE_INT ? bytes_hash(seed, &v.integer, sizeof v.integer)
-                               : bytes_hash(seed ^ 1, &v.number, sizeof v.number);
+    v = value_narrowed(v);
+    return value_is_int(v) ? bytes_hash(seed, &v.integer, sizeof v.integer)
+                           : bytes_hash(seed ^ 1, &v.number, sizeof v.number);
 }
 
 static uint64_t hash_map(struct work *work, uint64_t seed, struct value v)
@@ -157,12 +167,13 @@ static uint64_t hash_array(struct work *work, uint64_t seed, struct value v)
 
 uint64_t value_hash(struct work *work, struct value v)
 {
-    uint64_t seed = BYTES_HASH_SEED + (uint64_t)(v.kind == VALUE_FLOAT ? VALUE_INT : v.kind) * 0x9e3779b97f4a7c15u;
+    uint64_t seed = BYTES_HASH_SEED + (uint64_t)(value_is_number(v) ? VALUE_INT : v.kind) * 0x9e3779b97f4a7c15u;
     switch ((enum value_kind)v.kind) {
     case VALUE_NULL:
     case VALUE_UNSET: return seed;
     case VALUE_BOOL: return seed + v.boolean;
     case VALUE_INT:
+    case VALUE_UINT:
     case VALUE_FLOAT: return hash_number(seed, v);
     case VALUE_TIMESTAMP:
     case VALUE_DURATION: return bytes_hash(seed, &v.integer, sizeof v.integer);

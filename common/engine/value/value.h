@@ -27,7 +27,9 @@ enum value_kind {
     VALUE_MAP = 8, /* Preserves insertion order. */
     /* Never visible to programs. Marks an empty cache entry, or a number that is still unparsed text. */
     VALUE_UNSET = 9,
+    VALUE_UINT = 10, /* An int from 2^63 to 2^64 - 1. Programs cannot tell it from VALUE_INT. */
 };
+#define VALUE_KINDS 11u
 
 struct value_member;
 /* The JSON text of an array or map from an input. It is parsed on first access and is serialized from the text. */
@@ -51,6 +53,7 @@ struct value {
     union {
         bool boolean;
         int64_t integer; /* Used for int, timestamp and duration. */
+        uint64_t large; /* Used for VALUE_UINT. */
         double number;
         const char *string;
         const struct value *items;
@@ -87,6 +90,10 @@ static inline struct value value_int(int64_t i)
 {
     return (struct value){.kind = VALUE_INT, .integer = i};
 }
+static inline struct value value_unsigned(uint64_t u)
+{
+    return (struct value){.kind = u > INT64_MAX ? VALUE_UINT : VALUE_INT, .large = u};
+}
 static inline struct value value_duration(int64_t ms)
 {
     return (struct value){.kind = VALUE_DURATION, .integer = ms};
@@ -105,7 +112,8 @@ static inline struct value value_timestamp(int64_t ms)
 /* Returns null if the number overflows a double. */
 static inline struct value value_of_parsed(struct number number)
 {
-    if (number.kind == NUMBER_OVERFLOW) return value_null();
+    if (UNLIKELY(number.kind >= NUMBER_UINT))
+        return number.kind == NUMBER_UINT ? value_unsigned(number.u) : value_null();
     return (struct value){.kind = number.kind == NUMBER_INT ? VALUE_INT : VALUE_FLOAT, .integer = number.i};
 }
 /* Parses a JSON number that has already been validated. */
@@ -150,7 +158,22 @@ static inline bool value_is_true(struct value v)
 }
 static inline bool value_is_number(struct value v)
 {
-    return v.kind == VALUE_INT || v.kind == VALUE_FLOAT;
+    return (1u << v.kind & (1u << VALUE_INT | 1u << VALUE_FLOAT | 1u << VALUE_UINT)) != 0;
+}
+static inline bool value_is_int(struct value v)
+{
+    return v.kind == VALUE_INT || v.kind == VALUE_UINT;
+}
+static inline int128 value_wide(struct value integer)
+{
+    return integer.kind == VALUE_UINT ? (int128)integer.large : integer.integer;
+}
+/* Converts a float to the equal int if there is one. Returns any other value unchanged. */
+static inline struct value value_narrowed(struct value v)
+{
+    if (v.kind != VALUE_FLOAT || v.number < -0x1p63 || v.number >= 0x1p64) return v;
+    if (v.number >= 0x1p63) return value_unsigned((uint64_t)v.number);
+    return v.number == (double)(int64_t)v.number ? value_int((int64_t)v.number) : v;
 }
 static inline struct text value_text(struct value string)
 {
@@ -181,7 +204,7 @@ enum value_order value_compare(struct value a, struct value b);
 static inline uint32_t value_rank(uint8_t kind)
 {
     static const uint8_t ranks[] = {[VALUE_INT] = 4,       [VALUE_FLOAT] = 4,  [VALUE_DURATION] = 3,
-                                    [VALUE_TIMESTAMP] = 2, [VALUE_STRING] = 1, [VALUE_UNSET] = 0};
+                                    [VALUE_TIMESTAMP] = 2, [VALUE_STRING] = 1, [VALUE_UINT] = 4};
     return ranks[kind];
 }
 enum value_order value_compare_charged(struct work *work, struct value a, struct value b);
@@ -205,7 +228,7 @@ struct value value_bit_xor(struct value a, struct value b);
 struct value value_bit_not(struct value a);
 struct value value_shift_left(struct value a, struct value b);
 struct value value_shift_right(struct value a, struct value b);
-/* Returns an int if the value fits in 64 bits, otherwise the nearest float. */
+/* Returns an int if the value is from -2^63 to 2^64 - 1, otherwise the nearest float. */
 struct value value_of_wide(int128 exact);
 
 /* ---- Indexing and slicing ---- */

@@ -1,4 +1,4 @@
-/* VPL arithmetic. Integer operations are exact. A result that overflows int64_t becomes the nearest double. */
+/* VPL arithmetic. Integer operations are exact. A result outside -2^63 to 2^64 - 1 becomes the nearest double. */
 #include <math.h>
 
 #include "common/engine/value/natural.h"
@@ -7,18 +7,25 @@
 
 double value_as_double(struct value number)
 {
-    return number.kind == VALUE_INT ? (double)number.integer : number.number;
+    if (LIKELY(number.kind == VALUE_FLOAT)) return number.number;
+    return number.kind == VALUE_INT ? (double)number.integer : (double)number.large;
 }
 
 struct value value_of_wide(int128 exact)
 {
     if (exact >= INT64_MIN && exact <= INT64_MAX) return value_int((int64_t)exact);
-    return value_float((double)exact);
+    return exact > 0 && exact <= UINT64_MAX ? value_unsigned((uint64_t)exact) : value_float((double)exact);
 }
 
 static bool are_ints(struct value a, struct value b)
 {
     return a.kind == VALUE_INT && b.kind == VALUE_INT;
+}
+
+/* Like are_ints(), but also accepts a VALUE_UINT. */
+static bool are_wide_ints(struct value a, struct value b)
+{
+    return value_is_int(a) && value_is_int(b);
 }
 
 static bool are_numbers(struct value a, struct value b)
@@ -45,10 +52,8 @@ static struct value concatenate(struct work *work, struct value a, struct value 
 struct value value_add(struct work *work, struct value a, struct value b)
 {
     int64_t sum;
-    if (are_ints(a, b)) {
-        if (!__builtin_add_overflow(a.integer, b.integer, &sum)) return value_int(sum);
-        return value_of_wide((int128)a.integer + b.integer);
-    }
+    if (are_ints(a, b) && !__builtin_add_overflow(a.integer, b.integer, &sum)) return value_int(sum);
+    if (UNLIKELY(are_wide_ints(a, b))) return value_of_wide(value_wide(a) + value_wide(b));
     if (are_numbers(a, b)) return value_float(value_as_double(a) + value_as_double(b));
     if (have_types(a, VALUE_STRING, b, VALUE_STRING)) return concatenate(work, a, b);
     bool is_time =
@@ -72,10 +77,8 @@ struct value value_concat(struct work *work, struct value a, struct value b)
 struct value value_subtract(struct value a, struct value b)
 {
     int64_t difference;
-    if (are_ints(a, b)) {
-        if (!__builtin_sub_overflow(a.integer, b.integer, &difference)) return value_int(difference);
-        return value_of_wide((int128)a.integer - b.integer);
-    }
+    if (are_ints(a, b) && !__builtin_sub_overflow(a.integer, b.integer, &difference)) return value_int(difference);
+    if (UNLIKELY(are_wide_ints(a, b))) return value_of_wide(value_wide(a) - value_wide(b));
     if (are_numbers(a, b)) return value_float(value_as_double(a) - value_as_double(b));
     bool is_time = have_types(a, VALUE_TIMESTAMP, b, VALUE_DURATION);
     bool is_duration =
@@ -90,16 +93,21 @@ static struct value nearest_duration(double ms)
     return fabs(ms) < 0x1p63 ? value_duration(llround(ms)) : value_null();
 }
 
+static struct value multiply_wide(struct value a, struct value b)
+{
+    if (a.kind == VALUE_UINT && b.kind == VALUE_UINT) return value_float((double)((uint128)a.large * b.large));
+    return value_of_wide(value_wide(a) * value_wide(b));
+}
+
 struct value value_multiply(struct value a, struct value b)
 {
     int64_t product;
-    if (are_ints(a, b)) {
-        if (!__builtin_mul_overflow(a.integer, b.integer, &product)) return value_int(product);
-        return value_of_wide((int128)a.integer * b.integer);
-    }
+    if (are_ints(a, b) && !__builtin_mul_overflow(a.integer, b.integer, &product)) return value_int(product);
+    if (UNLIKELY(are_wide_ints(a, b))) return multiply_wide(a, b);
     if (are_numbers(a, b)) return value_float(value_as_double(a) * value_as_double(b));
     if (value_is_number(a) && b.kind == VALUE_DURATION) return value_multiply(b, a);
-    if (have_types(a, VALUE_DURATION, b, VALUE_FLOAT)) return nearest_duration((double)a.integer * b.number);
+    if (a.kind == VALUE_DURATION && (b.kind == VALUE_FLOAT || b.kind == VALUE_UINT))
+        return nearest_duration((double)a.integer * value_as_double(b));
     if (!have_types(a, VALUE_DURATION, b, VALUE_INT) || __builtin_mul_overflow(a.integer, b.integer, &product))
         return value_null();
     return value_duration(product);
@@ -109,12 +117,16 @@ struct value value_divide(struct value a, struct value b)
 {
     bool is_whole = are_ints(a, b) && b.integer != 0 && (b.integer == -1 || a.integer % b.integer == 0);
     if (is_whole) return value_of_wide((int128)a.integer / b.integer);
+    if (UNLIKELY(a.kind == VALUE_UINT || b.kind == VALUE_UINT) && are_wide_ints(a, b) && b.integer != 0 &&
+        value_wide(a) % value_wide(b) == 0)
+        return value_of_wide(value_wide(a) / value_wide(b));
     if (are_numbers(a, b))
         return value_as_double(b) == 0 ? value_null() : value_float(value_as_double(a) / value_as_double(b));
     if (have_types(a, VALUE_DURATION, b, VALUE_FLOAT))
         return b.number == 0 ? value_null() : nearest_duration((double)a.integer / b.number);
     if (a.kind != VALUE_DURATION || b.integer == 0) return value_null();
     if (b.kind == VALUE_DURATION) return value_float((double)a.integer / (double)b.integer);
+    if (b.kind == VALUE_UINT) return value_duration((int64_t)(a.integer / value_wide(b)));
     if (b.kind != VALUE_INT || (a.integer == INT64_MIN && b.integer == -1)) return value_null();
     return value_duration(a.integer / b.integer);
 }
@@ -126,13 +138,14 @@ struct value value_remainder(struct value a, struct value b)
         return (struct value){.kind = a.kind, .integer = b.integer == -1 ? 0 : a.integer % b.integer};
     }
     if (!are_numbers(a, b) || value_as_double(b) == 0) return value_null();
+    if (UNLIKELY(are_wide_ints(a, b))) return value_of_wide(value_wide(a) % value_wide(b));
     return value_float(fmod(value_as_double(a), value_as_double(b)));
 }
 
-/* Integer powers are computed in multiple precision so that a result beyond int64_t is rounded only once. */
+/* Integer powers are computed in multiple precision so that a result beyond 64 bits is rounded only once. */
 #define POWER_LIMBS_MAX 16u /* Every finite double is less than 2^1024. */
 
-static struct value power_of_ints(int64_t base, int64_t exponent)
+static struct value power_of_ints(int128 base, int128 exponent)
 {
     if (exponent < 0) return value_float(pow((double)base, (double)exponent));
     bool is_negative = base < 0 && exponent % 2 != 0;
@@ -143,57 +156,64 @@ static struct value power_of_ints(int64_t base, int64_t exponent)
     n.limb_offset = 0;
     n.limbs[0] = 1;
     for (int64_t i = 0; i < exponent && n.count <= POWER_LIMBS_MAX; i++) natural_multiply(&n, magnitude);
-    if (n.count == 1 && n.limbs[0] <= (uint64_t)INT64_MAX + is_negative)
-        return value_int(is_negative ? (int64_t)(0 - n.limbs[0]) : (int64_t)n.limbs[0]);
+    if (n.count == 1) return value_of_wide(is_negative ? -(int128)n.limbs[0] : n.limbs[0]);
     double nearest = natural_divide(&n, 1, 1);
     return value_float(is_negative ? -nearest : nearest);
 }
 
 struct value value_power(struct value a, struct value b)
 {
-    if (are_ints(a, b)) return power_of_ints(a.integer, b.integer);
+    if (are_wide_ints(a, b)) return power_of_ints(value_wide(a), value_wide(b));
     return are_numbers(a, b) ? value_float(pow(value_as_double(a), value_as_double(b))) : value_null();
 }
 
 struct value value_negate(struct value a)
 {
-    if (a.kind == VALUE_INT) return value_of_wide(-(int128)a.integer);
+    if (value_is_int(a)) return value_of_wide(-value_wide(a));
     if (a.kind == VALUE_FLOAT) return value_float(-a.number);
     return a.kind == VALUE_DURATION && a.integer != INT64_MIN ? value_duration(-a.integer) : value_null();
 }
 
 /* ---- Bitwise operations ---- */
+/* The 64 bits of a result are unsigned if an operand is a VALUE_UINT, and otherwise in two's complement. */
+static struct value of_bits(struct value a, struct value b, uint64_t bits)
+{
+    if (LIKELY(are_ints(a, b))) return value_int((int64_t)bits);
+    return are_wide_ints(a, b) ? value_unsigned(bits) : value_null();
+}
+
 struct value value_bit_and(struct value a, struct value b)
 {
-    return are_ints(a, b) ? value_int(a.integer & b.integer) : value_null();
+    return of_bits(a, b, a.large & b.large);
 }
 
 struct value value_bit_or(struct value a, struct value b)
 {
-    return are_ints(a, b) ? value_int(a.integer | b.integer) : value_null();
+    return of_bits(a, b, a.large | b.large);
 }
 
 struct value value_bit_xor(struct value a, struct value b)
 {
-    return are_ints(a, b) ? value_int(a.integer ^ b.integer) : value_null();
+    return of_bits(a, b, a.large ^ b.large);
 }
 
 struct value value_bit_not(struct value a)
 {
-    return a.kind == VALUE_INT ? value_int(~a.integer) : value_null();
+    return of_bits(a, a, ~a.large);
 }
 
-static bool is_shift(struct value a, struct value b)
+static bool is_shift_count(struct value count)
 {
-    return are_ints(a, b) && b.integer >= 0 && b.integer <= 63;
+    return count.kind == VALUE_INT && count.integer >= 0 && count.integer <= 63;
 }
 
 struct value value_shift_left(struct value a, struct value b)
 {
-    return is_shift(a, b) ? value_int((int64_t)((uint64_t)a.integer << b.integer)) : value_null();
+    return is_shift_count(b) ? of_bits(a, b, a.large << b.integer) : value_null();
 }
 
 struct value value_shift_right(struct value a, struct value b)
 {
-    return is_shift(a, b) ? value_int(a.integer >> b.integer) : value_null();
+    if (!is_shift_count(b)) return value_null();
+    return of_bits(a, b, a.kind == VALUE_UINT ? a.large >> b.integer : (uint64_t)(a.integer >> b.integer));
 }

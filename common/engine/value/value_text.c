@@ -76,6 +76,9 @@ bool value_append_json(struct text_builder *out, struct value v, struct value_te
     case VALUE_DURATION:
         out->length += number_format_i64(v.integer, text_builder_reserve(out, NUMBER_TEXT_BYTES));
         return true;
+    case VALUE_UINT:
+        out->length += number_format_u64(v.large, text_builder_reserve(out, NUMBER_TEXT_BYTES));
+        return true;
     case VALUE_FLOAT:
         out->length += number_format_f64(v.number, text_builder_reserve(out, NUMBER_TEXT_BYTES));
         return true;

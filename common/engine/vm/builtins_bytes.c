@@ -65,7 +65,7 @@ BUILTIN(BUILTIN_UNPACK)
         bits = bits << 8 | (uint64_t)byte.integer;
     }
     if (type.kind == BINARY_SIGNED) return value_int(binary_signed(bits, type.size_bytes));
-    if (type.kind == BINARY_UNSIGNED) return bits <= INT64_MAX ? value_int((int64_t)bits) : value_float((double)bits);
+    if (type.kind == BINARY_UNSIGNED) return value_unsigned(bits);
     double number = binary_float(bits, type.size_bytes);
     return isfinite(number) ? value_float(number) : value_null();
 }

@@ -17,7 +17,7 @@ static void insert(struct text_builder *out, size_t at, char fill, size_t count)
 }
 
 /* ---- Numbers ---- */
-static void append_in_base(struct text_builder *out, int64_t number, char type)
+static void append_in_base(struct text_builder *out, int128 number, char type)
 {
     uint64_t magnitude = number < 0 ? 0 - (uint64_t)number : (uint64_t)number;
     if (number < 0) text_append_char(out, '-');
@@ -40,6 +40,8 @@ static void append_decimal(struct text_builder *out, struct value v, const struc
         (void)value_append_text(out, v, SIZE_MAX);
     else if (v.kind == VALUE_INT) /* Converting a large int to a double would change its digits. */
         text_append_format(out, "%" PRId64 "%s%.*d", v.integer, decimals > 0 ? "." : "", decimals, 0);
+    else if (v.kind == VALUE_UINT)
+        text_append_format(out, "%" PRIu64 "%s%.*d", v.large, decimals > 0 ? "." : "", decimals, 0);
     else
         text_append_format(out, "%.*f", decimals, v.number);
 }
@@ -57,8 +59,8 @@ static size_t append_number(struct text_builder *out, struct value v, const stru
     bool is_negative = signbit(value_as_double(v)) != 0;
     if (spec->has_plus && !is_negative) text_append_char(out, '+');
     size_t first_digit = out->length + is_negative;
-    if (v.kind == VALUE_INT && (spec->type == 'x' || spec->type == 'X' || spec->type == 'b')) {
-        append_in_base(out, v.integer, spec->type);
+    if (value_is_int(v) && (spec->type == 'x' || spec->type == 'X' || spec->type == 'b')) {
+        append_in_base(out, value_wide(v), spec->type);
     } else {
         append_decimal(out, v, spec);
         if (spec->has_commas) group_thousands(out, first_digit);

@@ -8,6 +8,7 @@
 BUILTIN(BUILTIN_ABS)
 {
     if (args[0].kind == VALUE_FLOAT) return value_float(fabs(args[0].number));
+    if (args[0].kind == VALUE_UINT) return args[0];
     if (args[0].kind != VALUE_INT && args[0].kind != VALUE_DURATION) return value_null();
     return args[0].integer < 0 ? value_negate(args[0]) : args[0];
 }
@@ -45,24 +46,18 @@ BUILTIN(BUILTIN_ATAN2)
     return are_numbers ? value_float(atan2(value_as_double(args[0]), value_as_double(args[1]))) : value_null();
 }
 
-static bool fits_int(double whole)
-{
-    return whole >= -9223372036854775808.0 && whole < 9223372036854775808.0;
-}
-
 static struct value to_integer(double (*function)(double), struct value n)
 {
-    if (n.kind == VALUE_INT) return n;
-    if (n.kind != VALUE_FLOAT) return value_null();
-    double whole = function(n.number);
-    return fits_int(whole) ? value_int((int64_t)whole) : value_float(whole);
+    if (n.kind == VALUE_FLOAT) return value_narrowed(value_float(function(n.number)));
+    return value_is_int(n) ? n : value_null();
 }
 
 /* Truncating division. The result is exact for integers and durations of any size. */
 BUILTIN(BUILTIN_DIV)
 {
-    bool is_exact = args[0].kind == args[1].kind && (args[0].kind == VALUE_INT || args[0].kind == VALUE_DURATION);
-    if (is_exact) return args[1].integer == 0 ? value_null() : value_of_wide((int128)args[0].integer / args[1].integer);
+    bool is_exact = (value_is_int(args[0]) && value_is_int(args[1])) ||
+                    (args[0].kind == VALUE_DURATION && args[1].kind == VALUE_DURATION);
+    if (is_exact) return args[1].integer == 0 ? value_null() : value_of_wide(value_wide(args[0]) / value_wide(args[1]));
     if (!value_is_number(args[0]) || !value_is_number(args[1])) return value_null();
     return to_integer(trunc, value_divide(args[0], args[1]));
 }
@@ -204,19 +199,15 @@ static struct value parse_decimal(struct text source)
     const char *at = source.data + is_signed, *end = source.data + source.length;
     while (end - at > 1 && at[0] == '0' && at[1] >= '0' && at[1] <= '9') at++;
     if (at == end || *at == '-' || number_length(at, end) != (size_t)(end - at)) return value_null();
-    struct number number;
-    /* Include the sign so that -9223372036854775808 parses as an integer. */
-    if (is_negative && at == source.data + 1) at--;
-    number = number_parse(text_slice(at, (size_t)(end - at)));
-    if (number.kind == NUMBER_OVERFLOW) return value_null();
-    struct value value = number.kind == NUMBER_INT ? value_int(number.i) : value_float(number.f);
-    return is_negative && *at != '-' ? value_negate(value) : value;
+    struct value value = value_of_number(text_slice(at, (size_t)(end - at)));
+    return is_negative ? value_negate(value) : value;
 }
 
 static struct value to_number(struct vm *vm, struct value v)
 {
     switch ((enum value_kind)v.kind) {
     case VALUE_INT:
+    case VALUE_UINT:
     case VALUE_FLOAT: return v;
     case VALUE_BOOL: return value_int(v.boolean);
     case VALUE_TIMESTAMP:
@@ -232,14 +223,12 @@ static struct value to_number(struct vm *vm, struct value v)
 
 BUILTIN(BUILTIN_TO_INT)
 {
-    struct value number = to_number(vm, args[0]);
-    if (number.kind != VALUE_FLOAT) return number;
-    double whole = trunc(number.number);
-    return fits_int(whole) ? value_int((int64_t)whole) : value_null();
+    struct value whole = to_integer(trunc, to_number(vm, args[0]));
+    return value_is_int(whole) ? whole : value_null();
 }
 
 BUILTIN(BUILTIN_TO_FLOAT)
 {
     struct value number = to_number(vm, args[0]);
-    return number.kind == VALUE_INT ? value_float((double)number.integer) : number;
+    return value_is_int(number) ? value_float(value_as_double(number)) : number;
 }

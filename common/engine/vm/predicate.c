@@ -152,7 +152,8 @@ struct predicate_set *predicate_set_create(const struct vm *vm)
         bool is_field = from->path != PROGRAM_NONE && program->paths[from->path].segments_count == 1;
         test->field = is_field ? program->paths[from->path].field : PROGRAM_NONE;
         test->orders = orders_of(test->kind);
-        test->is_range = is_comparison(test->kind) && value_is_number(test->value);
+        test->is_range =
+            is_comparison(test->kind) && (test->value.kind == VALUE_INT || test->value.kind == VALUE_FLOAT);
         test->is_negated = test->kind == PREDICATE_NOT_EQUAL;
         if (!test->is_range) continue;
         test->ranges = ranges_of(test->kind, test->value);

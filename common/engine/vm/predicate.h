@@ -51,7 +51,7 @@ static inline const struct predicate_test *predicate_get(const struct predicate_
     return &set->tests[index];
 }
 
-/* Tests a value that is neither an int nor a float, and ignores test->is_negated. */
+/* Tests a value that is neither a VALUE_INT nor a VALUE_FLOAT, and ignores test->is_negated. */
 bool predicate_is_inside_slow(struct vm *vm, const struct predicate_test *test, struct value v);
 /* Applies a range test to `v`. Requires test->is_range. */
 static inline bool predicate_is_within(struct vm *vm, const struct predicate_test *test, struct value v)

@@ -17,6 +17,7 @@ static struct value constant_value(struct vm *vm, uint32_t index)
     case CONSTANT_NULL: return value_null();
     case CONSTANT_BOOL: return value_bool(constant->boolean);
     case CONSTANT_INT: return value_int(constant->integer);
+    case CONSTANT_UINT: return value_unsigned((uint64_t)constant->integer);
     case CONSTANT_FLOAT: return value_float(constant->number);
     case CONSTANT_STRING: return value_string(constant->string);
     case CONSTANT_TIMESTAMP: return value_timestamp(constant->integer);

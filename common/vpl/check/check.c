@@ -18,6 +18,7 @@ enum vpl_kind kind_of_constant(enum constant_kind kind)
     case CONSTANT_NULL: return KIND_NULL;
     case CONSTANT_BOOL: return KIND_BOOL;
     case CONSTANT_INT:
+    case CONSTANT_UINT:
     case CONSTANT_FLOAT: return KIND_NUMBER;
     case CONSTANT_STRING: return KIND_STRING;
     case CONSTANT_TIMESTAMP: return KIND_TIMESTAMP;

@@ -211,6 +211,7 @@ static void append_value(struct text_builder *out, const struct expr *expr, bool
         else
             text_append(out, value->string);
         return;
+    case CONSTANT_UINT: text_append_format(out, "%llu", (unsigned long long)value->integer); return;
     case CONSTANT_INT:
     case CONSTANT_TIMESTAMP:
     case CONSTANT_DURATION: text_append_format(out, "%lld", (long long)value->integer); return;

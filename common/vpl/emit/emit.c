@@ -63,6 +63,7 @@ static void constant_key(struct text_builder *key, const struct constant *consta
     case CONSTANT_STRING: text_append(key, constant->string); return;
     case CONSTANT_FLOAT:
     case CONSTANT_INT:
+    case CONSTANT_UINT:
     case CONSTANT_TIMESTAMP:
     case CONSTANT_DURATION:
         text_append(key, text_slice((const char *)&constant->integer, sizeof constant->integer));

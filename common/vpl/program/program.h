@@ -73,7 +73,8 @@ enum constant_kind {
     CONSTANT_STRING = 4,
     CONSTANT_TIMESTAMP = 5, /* Milliseconds since the Unix epoch. */
     CONSTANT_DURATION = 6, /* Milliseconds. */
-    CONSTANT_ARRAY = 7 /* An array literal whose elements are all constants. It may be nested. */
+    CONSTANT_ARRAY = 7, /* An array literal whose elements are all constants. It may be nested. */
+    CONSTANT_UINT = 8, /* An int from 2^63 to 2^64 - 1. `integer` holds its bits. */
 };
 
 struct constant {

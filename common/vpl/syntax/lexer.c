@@ -201,8 +201,20 @@ static void set_float(struct lexer *lexer, struct token *token)
 static void set_int(struct lexer *lexer, struct token *token)
 {
     token->kind = TOKEN_INT;
-    if (!read_u64(token->text, UINT64_C(1) << 63, &token->integer))
-        report_invalid_literal(lexer, token, "number", "the largest integer is 9223372036854775807");
+    if (!read_u64(token->text, UINT64_MAX, &token->integer))
+        report_invalid_literal(lexer, token, "number", "the largest integer is 18446744073709551615");
+}
+
+static void set_hexadecimal(struct lexer *lexer, struct token *token)
+{
+    bool is_valid = token->text.length > strlen("0x");
+    token->kind = TOKEN_INT;
+    for (size_t i = strlen("0x"); is_valid && i < token->text.length; i++) {
+        int digit = hex_value(token->text.data[i]);
+        is_valid = digit >= 0 && token->integer >> 60 == 0;
+        if (is_valid) token->integer = token->integer << 4 | (uint64_t)digit;
+    }
+    if (!is_valid) report_invalid_literal(lexer, token, "number", "write up to 16 hexadecimal digits, as in `0x3C`");
 }
 
 /* Returns false if `unit` is not a duration unit. */
@@ -253,7 +265,9 @@ static void lex_number(struct lexer *lexer, struct token *token)
         set_duration(lexer, token, text_slice(start, (size_t)(digits_end - start)), unit))
         return;
     token->kind = is_float ? TOKEN_FLOAT : TOKEN_INT;
-    if (unit.length > 0)
+    if (text_starts_with(token->text, "0x") || text_starts_with(token->text, "0X"))
+        set_hexadecimal(lexer, token);
+    else if (unit.length > 0)
         report_invalid_literal(lexer, token, "number",
                                "add a space or an operator after the number, or write a duration as an integer with "
                                "the unit ns, us, ms, s, m, h or d");

@@ -7,7 +7,7 @@
 enum token_kind {
     TOKEN_END = 0, /* End of input. parser_peek() also returns it where the layout ends a statement. */
     TOKEN_NAME = 1,
-    TOKEN_INT = 2, /* At most 2^63. The parser accepts 2^63 only after a unary minus. */
+    TOKEN_INT = 2, /* Decimal or hexadecimal, at most 2^64 - 1. */
     TOKEN_FLOAT = 3,
     TOKEN_DURATION = 4,
     TOKEN_TIMESTAMP = 5,

@@ -120,10 +120,8 @@ static struct expr *parse_literal(struct parser *p)
     const struct token *token = parser_peek(p);
     switch (token->kind) {
     case TOKEN_INT:
-        if (token->integer > INT64_MAX && (p->minus != p->at || p->at == 0))
-            report(p->front, E016, token->at, "the largest integer is 9223372036854775807", "invalid number `%.*s`",
-                   TEXT_ARGS(token->text));
-        value = (struct constant){.kind = CONSTANT_INT, .integer = (int64_t)token->integer};
+        value = (struct constant){.kind = token->integer > INT64_MAX ? CONSTANT_UINT : CONSTANT_INT,
+                                  .integer = (int64_t)token->integer};
         break;
     case TOKEN_FLOAT: value = (struct constant){.kind = CONSTANT_FLOAT, .number = token->number}; break;
     case TOKEN_DURATION: value = (struct constant){.kind = CONSTANT_DURATION, .integer = token->ms}; break;
@@ -324,15 +322,18 @@ struct expr *parse_primary(struct parser *p)
     return access == NULL ? expr : with_source_range(p, access, first);
 }
 
-/* Folds a unary minus into a numeric literal. This allows -9223372036854775808, whose absolute value is out of
- * range. */
+/* Folds a unary minus into a numeric literal. As at run time, a result below -2^63 becomes a float. */
 static struct expr *fold_minus(struct expr *number, struct position at)
 {
     struct constant *value = &number->literal;
     if (value->kind == CONSTANT_FLOAT)
         value->number = -value->number;
-    else if (value->integer != INT64_MIN)
+    else if (value->kind != CONSTANT_UINT)
         value->integer = -value->integer;
+    else if (value->integer == INT64_MIN)
+        value->kind = CONSTANT_INT;
+    else
+        *value = (struct constant){.kind = CONSTANT_FLOAT, .number = -(double)(uint64_t)value->integer};
     number->at = at;
     return number;
 }
@@ -342,7 +343,6 @@ struct expr *parse_unary(struct parser *p)
     bool is_minus = parser_is(p, TOKEN_MINUS);
     if (!is_minus && !parser_is(p, TOKEN_TILDE)) return parse_primary(p);
     if (!parser_enter(p)) return NULL;
-    if (is_minus) p->minus = p->at + 1;
     struct position at = parser_consume(p)->at;
     bool is_number = parser_is(p, TOKEN_INT) || parser_is(p, TOKEN_FLOAT) || parser_is(p, TOKEN_DURATION);
     struct expr *operand = parse_unary(p);

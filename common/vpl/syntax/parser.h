@@ -32,7 +32,6 @@ struct parser {
     uint32_t statement; /* index of the statement's first token */
     uint32_t statement_indent; /* Indentation of the current statement. */
     bool is_line_bound; /* True while parsing a `return` value, which ends at the line break. */
-    uint32_t minus; /* Index of the token after the last unary minus. That token may be 2^63. */
     bool is_step; /* True in the condition of a step, where `.name(` starts the next stream operator. */
     struct fn_decl *function; /* NULL at top level */
     uint32_t loops;

@@ -79,7 +79,19 @@ static int rescale(struct replicas *all, uint32_t count)
 /* Sends input number `n` to all replicas. The inputs have keys of every type and out-of-order timestamps. */
 static void send_input(struct replicas *all, uint32_t n)
 {
-    static const char *const odd[] = {"null", "true", "7.0", "7", "2.5", "[1]", "{\"a\":\"b\"}", "\"\""};
+    static const char *const odd[] = {"null",
+                                      "true",
+                                      "7.0",
+                                      "7",
+                                      "2.5",
+                                      "[1]",
+                                      "{\"a\":\"b\"}",
+                                      "\"\"",
+                                      "12105675798371893505",
+                                      "12105675798371893506",
+                                      "12105675798371893507",
+                                      "10000000000000000000",
+                                      "1e19"};
     char key[16], payload[128];
     uint32_t mixed = n * 2654435761u >> 8, which = mixed % 40;
     struct pipeline_result result;

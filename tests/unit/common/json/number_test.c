@@ -17,7 +17,9 @@ TEST(integers_within_int64_range_parse_as_ints)
     CHECK(parse("-0").kind == NUMBER_INT && parse("-0").i == 0);
     CHECK(parse("9223372036854775807").kind == NUMBER_INT && parse("9223372036854775807").i == INT64_MAX);
     CHECK(parse("-9223372036854775808").kind == NUMBER_INT && parse("-9223372036854775808").i == INT64_MIN);
-    CHECK(parse("9223372036854775808").kind == NUMBER_FLOAT && parse("9223372036854775808").f == 9223372036854775808.0);
+    CHECK(parse("9223372036854775808").kind == NUMBER_UINT && parse("9223372036854775808").u == UINT64_C(1) << 63);
+    CHECK(parse("18446744073709551615").kind == NUMBER_UINT && parse("18446744073709551615").u == UINT64_MAX);
+    CHECK(parse("18446744073709551616").kind == NUMBER_FLOAT && parse("18446744073709551616").f == 0x1p64);
     CHECK(parse("-9223372036854775809").kind == NUMBER_FLOAT &&
           parse("-9223372036854775809").f == -9223372036854775808.0);
     CHECK(parse("99999999999999999999999").kind == NUMBER_FLOAT && parse("99999999999999999999999").f == 1e23);
@@ -199,7 +201,7 @@ TEST(parsing_random_decimals_matches_strtod)
             snprintf(text, sizeof text, "%.*g", (int)where % 18 + 1, ldexp((double)digits, -(int)whole % 200));
         double expected = strtod(text, NULL);
         struct number found = parse(text);
-        double got = found.kind == NUMBER_INT ? (double)found.i : found.f;
+        double got = found.kind == NUMBER_INT ? (double)found.i : found.kind == NUMBER_UINT ? (double)found.u : found.f;
         if (got != expected) test_fail(__FILE__, __LINE__, "%s was parsed as %.17g", text, got);
     }
 }

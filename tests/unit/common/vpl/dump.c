@@ -33,6 +33,7 @@ static void dump_constant(const struct program *p, uint32_t index, struct text_b
     case CONSTANT_NULL: text_append_cstr(out, "null"); return;
     case CONSTANT_BOOL: text_append_cstr(out, constant->boolean ? "true" : "false"); return;
     case CONSTANT_INT: text_append_format(out, "%" PRId64, constant->integer); return;
+    case CONSTANT_UINT: text_append_format(out, "%" PRIu64, (uint64_t)constant->integer); return;
     case CONSTANT_FLOAT: text_append_format(out, "float %.17g", constant->number); return;
     case CONSTANT_STRING: append_quoted(out, constant->string); return;
     case CONSTANT_TIMESTAMP: text_append_format(out, "@%" PRId64, constant->integer); return;

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "common/base/partition.h"
 #include "coordinator/api/compile.h"
 #include "coordinator/api/inject.h"
 #include "tests/unit/coordinator/api/fixture.h"
@@ -64,6 +65,24 @@ TEST(same_key_value_always_goes_to_the_same_replica)
     json_free(fields);
     json_free(without);
     fixture_free(&f);
+}
+
+TEST(consecutive_large_ids_are_spread_like_the_events_of_a_broker)
+{
+    struct spec_pipeline pipeline = {.replicas = 3, .partition_key = (char[]){"k"}};
+    uint32_t used = 0;
+    for (uint64_t id = UINT64_C(0xA800000000000000); id < UINT64_C(0xA800000000000020); id++) {
+        OWNED(text_builder) text = {0};
+        struct json *fields = NULL;
+        text_append_format(&text, "{\"k\":%llu}", (unsigned long long)id);
+        CHECK_INT(json_parse(&fields, text_builder_view(&text), &(struct json_error){0}), 0);
+        uint32_t replica = inject_replica(&pipeline, fields, 0);
+        CHECK_INT(replica, partition_of_large(id, 3));
+        used |= 1u << replica;
+        json_free(fields);
+    }
+    CHECK_INT(used, 7);
+    CHECK_INT(partition_of_large(UINT64_C(10000000000000000000), 1000), partition_of_number(1e19, 1000));
 }
 
 TEST(compiling_a_group_lists_the_cluster_connectors_it_uses)
