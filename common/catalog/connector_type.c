@@ -187,6 +187,7 @@ static const struct topic_syntax mqtt_topics = {
     .argument = "topic",
     .separator = '/',
     .any_level = '+',
+    .any_levels = '#',
     .is_valid = topic_is_valid,
     .invalid_hint = "a topic must not be empty or contain `+`, `#` or control characters",
     .append_level = topic_append_level,

@@ -94,6 +94,7 @@ const struct topic_syntax nats_subjects = {
     .argument = "topic",
     .separator = '.',
     .any_level = '*',
+    .any_levels = '>',
     .is_valid = is_subject,
     .invalid_hint = "a subject must not contain spaces, `*`, `>` or empty tokens, or start with `$JS.` or `$SYS.`",
     .append_level = append_token,

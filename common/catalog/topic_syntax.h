@@ -9,6 +9,7 @@ struct topic_syntax {
     bool is_optional; /* The argument may be omitted. */
     char separator; /* Divides a topic into levels. */
     char any_level; /* A level that `overlaps` matches with every other level. */
+    char any_levels; /* A last level that matches all remaining levels, or 0 if there is no such wildcard. */
     bool (*is_valid)(struct text topic);
     const char *invalid_hint;
     void (*append_level)(struct text_builder *out, struct text value);

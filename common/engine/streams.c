@@ -4,6 +4,7 @@
 
 #include "common/json/value.h"
 
+#include "common/engine/store/key_topic.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/diagnose/reason.h"
 #include "common/engine/operators/unnest.h"
@@ -147,6 +148,17 @@ static bool finish_payload(struct pipeline *p, bool is_written, struct bytes *pa
     return drop_output(p, "output is too large", PROGRAM_NONE);
 }
 
+/* MQTT allows empty levels, so they are preserved. */
+static void append_levels(struct text_builder *out, const struct topic_syntax *syntax, struct text rest, char separator)
+{
+    for (bool has_more = true; has_more;) {
+        struct text level;
+        has_more = text_cut(rest, separator, &level, &rest);
+        if (level.length > 0 || syntax->separator != '/') syntax->append_level(out, level);
+        if (has_more) text_append_char(out, syntax->separator);
+    }
+}
+
 static bool append_piece(struct pipeline *p, const struct event *event, const struct topic_syntax *syntax,
                          const struct program_piece *piece)
 {
@@ -161,7 +173,13 @@ static bool append_piece(struct pipeline *p, const struct event *event, const st
     text_builder_clear(&p->vm.work.text);
     if (!value_append_text(&p->vm.work.text, v, UINT16_MAX))
         return drop_output(p, "a value in the output topic is too long", piece->path);
-    syntax->append_level(&p->output.topic, text_builder_view(&p->vm.work.text));
+    struct text text = text_builder_view(&p->vm.work.text);
+    if (piece->levels == PROGRAM_LEVELS_ONE || text.length == 0)
+        syntax->append_level(&p->output.topic, text);
+    else if (piece->levels == PROGRAM_LEVELS_OF_SOURCE)
+        append_levels(&p->output.topic, syntax, text, key_topic_separator(p->program, text));
+    else
+        append_levels(&p->output.topic, syntax, text, syntax->separator);
     return true;
 }
 

@@ -38,8 +38,7 @@ bool key_read_at(struct key key, struct program_key_position position, struct va
     return true;
 }
 
-/* If the sources use both separators, a topic with a slash is taken for an MQTT topic. */
-static char separator_of(const struct program *program, struct text topic)
+char key_topic_separator(const struct program *program, struct text topic)
 {
     if (!program->has_dotted_topics || topic.length == 0) return '/';
     return program->has_slashed_topics && memchr(topic.data, '/', topic.length) != NULL ? '/' : '.';
@@ -61,7 +60,7 @@ struct key_topic *key_topic_create(const struct program *program, const struct p
         if (is_header)
             topic->components[topic->count].header =
                 text_slice(name.data + strlen(HEADER_PREFIX), name.length - strlen(HEADER_PREFIX ")"));
-        topic->separator = separator_of(program, TEXT("/"));
+        topic->separator = key_topic_separator(program, TEXT("/"));
         topic->has_levels |= !is_header;
         topic->components[topic->count].level = level;
         topic->components[topic->count++].position = program_key_component(stream, at, i);
@@ -126,7 +125,7 @@ const struct metadata *key_topic_metadata(struct key_topic *topic, struct key ke
 struct value key_topic_level(const struct program *program, struct text topic, int64_t n)
 {
     bool is_from_end = n < 0;
-    char separator = separator_of(program, topic);
+    char separator = key_topic_separator(program, topic);
     for (bool has_more = topic.length > 0; has_more; n += is_from_end ? 1 : -1) {
         struct text level;
         if (is_from_end) {

@@ -20,6 +20,9 @@ const struct text_builder *key_topic_build(struct key_topic *topic, struct key k
 /* Returns the headers in a cell's key, or NULL if there are none. The result is valid until the next call. */
 const struct metadata *key_topic_metadata(struct key_topic *topic, struct key key);
 
+/* Returns the separator of a source's topic. If the sources use both, a topic with a slash is taken for an MQTT topic.
+ */
+char key_topic_separator(const struct program *program, struct text topic);
 /* Returns level n of a real or partial topic, or null if it is absent or unknown. A negative n counts from the end. */
 struct value key_topic_level(const struct program *program, struct text topic, int64_t n);
 struct value key_topic_whole(struct text topic); /* Returns null for an empty or partial topic. */

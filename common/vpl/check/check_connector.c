@@ -126,6 +126,13 @@ static void push_literal(struct checker *c, struct sink *sink, const struct text
     PUSH(c->front, &sink->pieces, piece);
 }
 
+/* `levels` is not a function, so it has this meaning only as the whole placeholder. */
+static bool is_levels_call(const struct checker *c, const struct expr *expr)
+{
+    return expr->kind == EXPR_CALL && text_is(expr->name, "levels") && expr->operands.count == 1 &&
+           !check_is_function(c, expr->name);
+}
+
 /* Adds the placeholder whose expression starts at `rest`. Sets *length to the bytes consumed, including the "}". */
 static bool push_placeholder(struct checker *c, struct scope *scope, struct text rest, struct position at,
                              struct sink *sink, size_t *length)
@@ -135,6 +142,8 @@ static bool push_placeholder(struct checker *c, struct scope *scope, struct text
     if (*length == 0 || tokens.items[0].kind == TOKEN_BRACE_CLOSE) return report_invalid_template(c, at);
     struct topic_piece piece = {.expr = parser_run_placeholder(c->front, c->ast, tokens)};
     if (piece.expr == NULL) return false;
+    if (is_levels_call(c, piece.expr))
+        piece = (struct topic_piece){.expr = piece.expr->operands.items[0], .levels = PROGRAM_LEVELS_OF_SINK};
     if (piece.expr->kind == EXPR_ARRAY || piece.expr->kind == EXPR_RANGE || piece.expr->kind == EXPR_MAP)
         report(c->front, E033, at, "insert a string, number or bool", "cannot insert an array or a map into a topic");
     check_expr(c, scope, piece.expr);
@@ -770,15 +779,32 @@ void check_from(struct checker *c, struct stream_decl *stream)
 static const char *const to_params[] = {"topic", "qos",     "retain", "payload", "path",
                                         "key",   "headers", "format", "expires", CHECK_POINT_PARAMS};
 
+/* A path or a Kafka topic is not a hierarchy of topic levels, so topic() stays one segment there. */
+static void check_levels(struct checker *c, const struct topic_syntax *syntax, struct topic_piece *piece,
+                         struct position at)
+{
+    const struct expr *expr = piece->expr;
+    bool is_topic =
+        expr != NULL && expr->kind == EXPR_CALL && expr->builtin == BUILTIN_TOPIC && expr->operands.count == 0;
+    if (piece->levels == PROGRAM_LEVELS_OF_SINK && syntax->separator == 0)
+        report(c->front, E033, at, "remove `levels`", "the topics of this connector have no levels");
+    else if (is_topic && (syntax->any_levels != 0 || piece->levels == PROGRAM_LEVELS_OF_SINK))
+        piece->levels = PROGRAM_LEVELS_OF_SOURCE;
+}
+
 /* Validates a template with a letter in place of each placeholder. */
 static void check_to_topic(struct checker *c, struct stream_state *state, struct op *op, struct text topic,
                            struct position at)
 {
     OWNED(text_builder) sample = {0};
     if (!check_template(c, &state->scope, topic, at, &op->sink)) return;
-    for (uint32_t i = 0; i < op->sink.pieces.count; i++)
-        text_append(&sample, op->sink.pieces.items[i].expr == NULL ? op->sink.pieces.items[i].literal : TEXT("x"));
-    check_topic(c, syntax_of(c, op->sink.connector, &op->args), text_builder_view(&sample), at);
+    const struct topic_syntax *syntax = syntax_of(c, op->sink.connector, &op->args);
+    for (uint32_t i = 0; i < op->sink.pieces.count; i++) {
+        struct topic_piece *piece = &op->sink.pieces.items[i];
+        text_append(&sample, piece->expr == NULL ? piece->literal : TEXT("x"));
+        check_levels(c, syntax, piece, at);
+    }
+    check_topic(c, syntax, text_builder_view(&sample), at);
     if (has_arg(&op->args, "topic")) check_assumed_type(c, op->sink.connector, text_builder_view(&sample), at);
 }
 

@@ -319,6 +319,7 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
     for (uint32_t i = 0; i < sink->pieces.count; i++) {
         const struct topic_piece *piece = &sink->pieces.items[i];
         pieces[i].literal = emit_text(e, piece->literal);
+        pieces[i].levels = piece->levels;
         pieces[i].code = emit_expr_code(e, piece->expr);
         pieces[i].path = piece->expr == NULL ? PROGRAM_NONE : emit_path_of(e, piece->expr);
     }

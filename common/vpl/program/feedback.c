@@ -155,7 +155,9 @@ void feedback_append_filter(struct text_builder *out, const struct program *prog
         struct text literal = sink->pieces[i].literal;
         if (sink->pieces[i].code.count > 0) {
             out->length = level;
-            text_append_char(out, topics->any_level);
+            bool has_levels = sink->pieces[i].levels != PROGRAM_LEVELS_ONE && topics->any_levels != 0;
+            text_append_char(out, has_levels ? topics->any_levels : topics->any_level);
+            if (has_levels) return;
             is_open = true;
             continue;
         }
@@ -224,8 +226,30 @@ static void add_feeds(struct graph *graph, uint32_t program, const struct progra
 struct publication {
     const struct program_connector *connector;
     struct text filter;
+    struct text last_level; /* Known even if `filter` ends with a wildcard for several levels. Empty if it varies. */
     struct text type; /* Empty if the message can have any type. */
 };
+
+/* Returns the text after the last separator, or an empty string if there is no separator. */
+static struct text last_level_of(const struct topic_syntax *topics, struct text topic)
+{
+    const char *at = topic.length == 0 ? NULL : memrchr(topic.data, topics->separator, topic.length);
+    return at == NULL ? TEXT("") : text_slice(at + 1, (size_t)(topic.data + topic.length - at - 1));
+}
+
+static struct text last_level_of_sink(const struct program *program, const struct program_sink *sink)
+{
+    struct text end = sink->pieces_count == 0 ? TEXT("") : sink->pieces[sink->pieces_count - 1].literal;
+    return last_level_of(program->connectors[sink->connector].topics, end);
+}
+
+/* The last level shows that the filter "plant/+/t" does not match "${topic()}/avg". */
+static bool may_match(const struct topic_syntax *topics, struct text filter, const struct publication *sent)
+{
+    struct text last_level = last_level_of(topics, filter);
+    return topics->overlaps(filter, sent->filter) &&
+           (last_level.length == 0 || sent->last_level.length == 0 || topics->overlaps(last_level, sent->last_level));
+}
 
 /* True if the broker can deliver the publication to `input`, whatever its type. */
 static bool receives(struct graph *graph, const struct program *program, const struct program_input *input,
@@ -233,7 +257,7 @@ static bool receives(struct graph *graph, const struct program *program, const s
 {
     graph->steps += (input->from.topic.length + sent->filter.length) / TOPIC_BYTES_PER_STEP;
     return input->kind == PROGRAM_INPUT_FROM &&
-           program->connectors[input->from.connector].topics->overlaps(input->from.topic, sent->filter) &&
+           may_match(program->connectors[input->from.connector].topics, input->from.topic, sent) &&
            is_same_broker(&program->connectors[input->from.connector], sent->connector);
 }
 
@@ -285,6 +309,7 @@ static struct receivers receivers_of_sink(struct graph *graph, const struct node
     for (uint32_t i = 0; sink->pieces_count > 0 && i < types.count; i++) {
         struct publication sent = {.connector = &program->connectors[sink->connector],
                                    .filter = text_builder_view(&filter),
+                                   .last_level = last_level_of_sink(program, sink),
                                    .type = types.items[i]};
         add_receivers(graph, &sent, &receivers);
     }
@@ -428,6 +453,7 @@ static void add_outputs(struct mismatch_search *search, uint32_t index, uint32_t
     OWNED(text_builder) filter = {0};
     feedback_append_filter(&filter, search->graph.programs[node->program], sink);
     sent.filter = arena_text(&search->arena, text_builder_view(&filter));
+    sent.last_level = last_level_of_sink(search->graph.programs[node->program], sink);
     for (uint32_t i = 0; i < types.count && !is_over_budget(&search->graph); i++) {
         sent.type = types.items[i];
         if (sent.type.length == 0) continue;

@@ -42,6 +42,6 @@ void feedback_describe_mismatch(const struct feedback_mismatch *found, const cha
  * array. */
 struct text *feedback_sink_types(const struct program *program, const struct program_stream *stream, uint32_t at,
                                  uint32_t *count);
-/* Appends a filter that matches every topic the sink's template can produce. An inserted value never contains `/`, so
- * each level with a placeholder becomes `+`. */
+/* Appends a filter that matches every topic the sink's template can produce. A level with a placeholder becomes `+`,
+ * or `#` if the placeholder can insert several levels. */
 void feedback_append_filter(struct text_builder *out, const struct program *program, const struct program_sink *sink);

@@ -203,9 +203,16 @@ struct program_item { /* One item in the argument list of .select, .emit, .aggre
     uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
 };
 
+enum program_levels { /* How a placeholder divides its value into levels. */
+                      PROGRAM_LEVELS_ONE, /* Separators are replaced, so that event data cannot add levels. */
+                      PROGRAM_LEVELS_OF_SOURCE, /* `${topic()}` divides at the separator of the source. */
+                      PROGRAM_LEVELS_OF_SINK, /* `${levels(e)}` divides at the separator of the sink. */
+};
+
 /* A segment of a topic template: a literal or a `${expression}`. A plain topic is a single literal. */
 struct program_piece {
     struct text literal; /* used if code.count is 0 */
+    enum program_levels levels;
     struct program_code code;
     uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
 };

@@ -343,6 +343,7 @@ enum op_kind {
 struct topic_piece { /* A segment of a topic template. `literal` is used if `expr` is NULL. */
     struct text literal;
     struct expr *expr;
+    enum program_levels levels;
 };
 
 struct sink { /* The checked arguments of .to. */
