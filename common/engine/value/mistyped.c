@@ -107,7 +107,8 @@ void mistyped_count_call(struct work *work, enum builtin builtin, const struct v
         if (usable == ARG_STRING)
             mistyped_count(work, "a function requires a string, so convert the value with to_string()");
         else if (usable == ARG_BYTES)
-            mistyped_count(work, "unpack() requires bytes, so convert the value with from_hex() or from_base64()");
+            mistyped_count(work,
+                           "a function requires bytes, so convert the value with from_hex(), from_base64() or pack()");
         else
             mistyped_count(work, "a function requires a number, so convert the value with to_float() or to_int()");
     }

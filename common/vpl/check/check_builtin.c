@@ -7,6 +7,7 @@
 
 static const char *type_hint(uint32_t accepted, enum vpl_kind given)
 {
+    if (accepted == ARG_BYTES && given == KIND_NUMBER) return "encode a number with `pack(n, \"u16\")`";
     if (accepted == ARG_BYTES) return "decode a string with `from_hex(s)` or `from_base64(s)`";
     if ((accepted & ARG_NUMBER) != 0)
         return given == KIND_DURATION ? "divide by a unit first, as in `d / 1s`" : "convert with `to_float(x)`";
@@ -55,15 +56,15 @@ static void check_format(struct checker *c, const struct expr *call)
                needed == 1 ? "" : "s", given);
 }
 
-static void check_unpack(struct checker *c, const struct expr *call)
+static void check_binary_type(struct checker *c, const struct expr *call, uint32_t index)
 {
     struct constant name;
     struct binary_type type;
-    if (!check_call_constant(c, call, 2, &name)) return;
+    if (!check_call_constant(c, call, index, &name)) return;
     if (name.kind != CONSTANT_STRING || !binary_type_parse(name.string, &type))
-        report(c->front, E034, call->operands.items[2]->at,
+        report(c->front, E034, call->operands.items[index]->at,
                "expected a type such as \"u8\", \"i16\", \"u32\" or \"f32\", followed by `le` for little-endian",
-               "invalid type for `unpack`");
+               "invalid type for `%.*s`", TEXT_ARGS(call->name));
 }
 
 void check_builtin_arguments(struct checker *c, const struct expr *call, enum vpl_kind first)
@@ -71,5 +72,6 @@ void check_builtin_arguments(struct checker *c, const struct expr *call, enum vp
     if (call->operands.count == 0) return;
     check_first_type(c, call, first);
     if (call->builtin == BUILTIN_FORMAT) check_format(c, call);
-    if (call->builtin == BUILTIN_UNPACK) check_unpack(c, call);
+    if (call->builtin == BUILTIN_UNPACK) check_binary_type(c, call, 2);
+    if (call->builtin == BUILTIN_PACK) check_binary_type(c, call, 1);
 }
