@@ -47,6 +47,22 @@ static struct fields inherited_fields(struct pipeline *p, const struct program_o
     return without(&p->vm.work, without_path(p, fields, op->element_time->value.path), &TEXT("timestamp"), 1);
 }
 
+/* Turns the field of an object into an element that has the field's name as `key`. Returns null if a budget is
+ * exhausted. */
+static struct value element_of_field(struct work *work, const struct value_member *field)
+{
+    struct value_member plain = {.key = TEXT("value"), .value = field->value};
+    struct fields own = {&plain, 1};
+    if (field->value.kind == VALUE_MAP) own.items = value_members(work, field->value, &own.count);
+    struct value_member *members = work_alloc(work, ((size_t)own.count + 1) * sizeof *members);
+    uint32_t count = 0;
+    if (members == NULL) return value_null();
+    members[count++] = (struct value_member){.key = TEXT("key"), .value = value_string(field->key)};
+    for (uint32_t i = 0; i < own.count; i++)
+        if (!text_is(own.items[i].key, "key")) members[count++] = own.items[i];
+    return value_map(members, count);
+}
+
 /* Sets the fields of the event. Returns false if a budget is exhausted. */
 static bool combine(struct work *work, struct fields inherited, struct value element, struct event *event)
 {
@@ -133,15 +149,16 @@ static void run_element(struct pipeline *p, struct stage *stage, struct event *e
 void unnest_run(struct pipeline *p, struct stage *stage, const struct event *parent)
 {
     struct work *work = &p->vm.work;
-    struct value array = stage_read(p, parent, &stage->op->code, stage->op->path);
+    struct value container = stage_read(p, parent, &stage->op->code, stage->op->path);
     counter_add(&stage->events_in, 1);
     stage_check_event(p, stage);
-    if (array.kind != VALUE_ARRAY) {
-        if (!value_is_null(array)) mistyped_count(work, "unnest requires an array");
+    if (container.kind != VALUE_ARRAY && container.kind != VALUE_MAP) {
+        if (!value_is_null(container)) mistyped_count(work, "unnest requires an array or an object");
         return;
     }
-    uint32_t count, input = p->current.input;
-    const struct value *elements = value_items(work, array, &count);
+    uint32_t count = 0, input = p->current.input;
+    const struct value *elements = container.kind == VALUE_ARRAY ? value_items(work, container, &count) : NULL;
+    const struct value_member *members = container.kind == VALUE_MAP ? value_members(work, container, &count) : NULL;
     struct fields inherited = inherited_fields(p, stage->op, parent);
     stage_check_event(p, stage);
     struct key key = p->current.key;
@@ -160,9 +177,10 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
         event.lookups = parent->lookups;
         work->mistyped = &stage->mistyped;
         work->is_interrupted = false;
+        struct value element = elements != NULL ? elements[i] : element_of_field(work, &members[i]);
         for (uint32_t k = 0; p->partition.is_active && k < stage->op->key_names.count; k++)
-            check_partition_key(p, elements[i], stage->op->key_names.items[k]);
-        if (combine(work, inherited, elements[i], &event))
+            check_partition_key(p, element, stage->op->key_names.items[k]);
+        if (!work->is_interrupted && combine(work, inherited, element, &event))
             run_element(p, stage, &event);
         else
             stage_check_event(p, stage);

@@ -377,6 +377,7 @@ static void follow_unnest(struct tracer *t, struct flow *flow, const struct expr
 {
     const struct paths none = {0};
     flow->fields = with_member(t, flow->fields, TEXT("value"), none);
+    if (array->kind == EXPR_MAP) flow->fields = with_member(t, flow->fields, TEXT("key"), none);
     for (uint32_t i = 0; array->kind == EXPR_ARRAY && i < array->operands.count; i++) {
         const struct expr *element = array->operands.items[i];
         for (uint32_t k = 0; element->kind == EXPR_MAP && k < element->entries.count; k++)

@@ -10,9 +10,9 @@ void check_unnest(struct checker *c, struct stream_state *state, struct op *op)
         return;
     }
     enum vpl_kind kind = check_expr(c, &state->scope, args[0].value);
-    if (kind != KIND_UNKNOWN && kind != KIND_ARRAY)
-        report(c->front, E022, args[0].value->at, "use `values(m)` for the values of a map",
-               "`unnest` requires an array");
+    if (kind != KIND_UNKNOWN && kind != KIND_ARRAY && kind != KIND_MAP)
+        report(c->front, E022, args[0].value->at, "name the field without quotes, as in `.unnest(samples)`",
+               "`unnest` requires an array or a map");
     state->scope.shape = NULL; /* The elements can add any field. */
     if (has_time) check_expr(c, &state->scope, args[1].value);
 }
