@@ -131,6 +131,11 @@ def check_zone(name, year):
         boundaries = clock.repeating_boundaries(length, times)
         expected[f"In.window({args}, zone: {z}).aggregate(n: count())"] = counts(times, boundaries, panes)
     expected[f"timer(1d, zone: {z})"] = [{"s": s} for s in days if times[0] < s <= times[-1]]
+    # Most zones skip or repeat one of these times when daylight saving time starts or ends.
+    for at in ("00:30", "01:30", "02:30"):
+        first = datetime.fromisoformat(f"{year}-01-01T{at}")
+        due = sorted({clock.instant(first + timedelta(days=day)) for day in range(-2, 368)})
+        expected[f'timer(1d, at: "{at}", zone: {z})'] = [{"s": s} for s in due if times[0] < s <= times[-1]]
     functions = (
         f'In.emit(r: [format_time(now(), "{PATTERN}", {z}), hour(now(), {z}), weekday(now(), {z}), date(now(), {z}),'
         f' to_int(timestamp(iso, {z})), to_int(parse_time(text, "{LOCAL_PATTERN}", {z}))])'

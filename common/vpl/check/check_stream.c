@@ -2,6 +2,8 @@
  * that the previous operator produces. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "common/base/clock.h"
+#include "common/base/time_pattern.h"
 #include "common/vpl/check/check.h"
 
 static void reset_scope_for_new_event(struct stream_state *state, struct shape *shape);
@@ -132,20 +134,36 @@ static void begin_step(struct checker *c, struct stream_state *state)
     if (step->where != NULL) check_condition(c, &state->scope, step->where);
 }
 
+/* Sets the offset of the period from a time of day such as "06:00" or "06:00:30". */
+static void check_time_of_day(struct checker *c, const struct expr *expr, struct period *period)
+{
+    struct constant value;
+    bool is_text = check_constant(c, expr, &value) && value.kind == CONSTANT_STRING;
+    bool is_valid = is_text && (time_pattern_parse(value.string, TEXT("%H:%M"), NULL, &period->offset_ms) ||
+                                time_pattern_parse(value.string, TEXT("%H:%M:%S"), NULL, &period->offset_ms));
+    if (!is_valid)
+        report(c->front, E062, expr->at, "for example, `at: \"06:00\"`", "`at` must be a constant time of day");
+    else if (period->length_ms > 0 && CLOCK_DAY_MS % period->length_ms != 0)
+        report(c->front, E062, expr->at, "for a weekly timer, use `1d` and `.where(weekday(now(), zone) == 1)`",
+               "with `at`, the interval must divide a day");
+}
+
 /* Timer events have no fields. */
 static void begin_timer(struct checker *c, struct stream_state *state)
 {
     struct stream_decl *stream = state->stream;
     state->is_built = true;
     state->scope.shape = shape_new(c, stream->name.text);
-    const struct arg *args = stream->args.items;
-    bool has_zone = stream->args.count == 2 && text_is(args[1].name.text, "zone");
-    if (stream->args.count == 1u + has_zone && args[0].name.text.length == 0)
-        check_duration(c, args[0].value, &stream->timer.length_ms);
-    else
-        report(c->front, E022, stream->source_at, "usage: timer(10s) or timer(1d, zone: \"Europe/Berlin\")",
+    const struct arg *zone = check_find_arg(&stream->args, "zone"), *at = check_find_arg(&stream->args, "at");
+    if (stream->args.count != 1u + (zone != NULL) + (at != NULL) || stream->args.items[0].name.text.length > 0) {
+        report(c->front, E022, stream->source_at,
+               "usage: timer(10s) or timer(1d, at: \"06:00\", zone: \"Europe/Berlin\")",
                "invalid arguments for `timer`");
-    if (has_zone) check_period_zone(c, args[1].value, &stream->timer);
+        return;
+    }
+    check_duration(c, stream->args.items[0].value, &stream->timer.length_ms);
+    if (at != NULL) check_time_of_day(c, at->value, &stream->timer);
+    if (zone != NULL) check_period_zone(c, zone->value, &stream->timer);
 }
 
 static void check_source(struct checker *c, struct stream_state *state)
