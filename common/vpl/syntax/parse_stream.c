@@ -308,23 +308,31 @@ static struct pattern *new_pattern(struct parser *p, enum pattern_kind kind)
     return pattern;
 }
 
+/* Appends the next step to a sequence. */
+static bool parse_seq_item(struct parser *p, struct pattern *seq)
+{
+    struct step step = {0};
+    struct position at = parser_peek(p)->at;
+    step.is_negated =
+        (parser_is_word(p, "NOT") || parser_is_word(p, "not")) && parser_peek_at(p, 1)->kind == TOKEN_NAME;
+    if (step.is_negated) parser_consume(p);
+    if (step.is_negated && seq->steps.count == 0)
+        report(p->front, E025, at, "add a step before it", "a sequence cannot start with `NOT`");
+    if (!parse_step(p, &step)) return false;
+    if (!parser_check_limit(p, at, seq->steps.count, LIMIT_VPL_STEPS_MAX, "steps in this sequence")) return false;
+    PUSH(p->front, &seq->steps, step);
+    return true;
+}
+
 static bool parse_seq(struct parser *p, struct pattern *seq)
 {
     struct bracket bracket;
     parser_consume(p);
     if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket)) return false;
-    for (;;) {
-        struct step step = {0};
-        struct position at = parser_peek(p)->at;
-        step.is_negated = parser_is_word(p, "NOT") && parser_peek_at(p, 1)->kind == TOKEN_NAME;
-        if (step.is_negated) parser_consume(p);
-        if (step.is_negated && seq->steps.count == 0)
-            report(p->front, E025, at, "add a step before it", "a sequence cannot start with `NOT`");
-        if (!parse_step(p, &step)) return false;
-        if (!parser_check_limit(p, at, seq->steps.count, LIMIT_VPL_STEPS_MAX, "steps in this sequence")) return false;
-        PUSH(p->front, &seq->steps, step);
-        if (!parser_accept(p, TOKEN_COMMA)) return parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
-    }
+    do {
+        if (!parse_seq_item(p, seq)) return false;
+    } while (parser_accept(p, TOKEN_COMMA));
+    return parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
 }
 
 static struct pattern *parse_pattern_operand(struct parser *p)
@@ -339,9 +347,9 @@ static struct pattern *parse_pattern_operand(struct parser *p)
         struct pattern *inner = parser_open(p, TOKEN_PAREN_OPEN, &bracket) ? parse_pattern_or(p) : NULL;
         return inner != NULL && parser_close(p, TOKEN_PAREN_CLOSE, &bracket) ? inner : NULL;
     }
-    struct step step = {0};
-    if (!parse_step(p, &step)) return NULL;
-    PUSH(p->front, &seq->steps, step);
+    do {
+        if (!parse_seq_item(p, seq)) return NULL;
+    } while (parser_accept(p, TOKEN_ARROW));
     return seq;
 }
 
@@ -385,7 +393,7 @@ bool parse_pattern(struct parser *p)
     parser_consume(p);
     if (!parser_expect_name(p, &pattern->name, "a pattern name")) return false;
     PUSH(p->front, &p->ast->patterns, pattern);
-    if (!parser_expect(p, TOKEN_IS, "write `pattern Name = SEQ(A, B) within 1m`")) return false;
+    if (!parser_expect(p, TOKEN_IS, "write `pattern Name = A -> B within 1m`")) return false;
     struct pattern *root = parse_pattern_or(p);
     if (root == NULL) return false;
     if (parser_accept_word(p, "within") && (pattern->within = parse_expr(p)) == NULL) return false;
