@@ -195,6 +195,8 @@ static inline void determine_outcome(struct pipeline *p, bool is_routed, uint64_
         result->outcome = p->outcome.outputs > 0 || p->outcome.is_buffered ? PIPELINE_PASSED
                           : faults + p->outcome.dropped > 0                ? PIPELINE_FAILED
                                                                            : PIPELINE_FILTERED;
+    else
+        type_watch_record(p);
     if (is_routed && result->outcome == PIPELINE_FAILED) result->reason = reason_format_failure(p, faults > 0);
 }
 
@@ -358,12 +360,14 @@ __attribute__((noinline)) static void resolve_type_and_deliver(struct pipeline *
     struct message_type message_type = read_message_type(p, source);
     if (!message_type.is_explicit && p->input.original.scan.is_envelope) read_flat(p, source);
     struct type_route *route = message_type.is_explicit ? message_type.route : p->matched.default_type_route;
-    if (p->matched.has_source_rules || (route == NULL && !message_type.is_explicit))
+    if (p->matched.has_source_rules || (route == NULL && !message_type.is_explicit)) {
         deliver_to_each(p, &message_type, result);
-    else if (LIKELY(route != NULL))
+    } else if (LIKELY(route != NULL)) {
         deliver(p, &p->input.original, route, result);
-    else
+    } else {
         for (uint32_t i = 0; i < p->matched.sources_count; i++) count_at_source(p, p->matched.sources[i], false);
+        type_watch_record(p);
+    }
     if (route == NULL && message_type.is_explicit && result->outcome == PIPELINE_UNROUTED)
         result->unknown_type = p->input.original.scan.type.text;
 }

@@ -115,6 +115,7 @@ void routes_close(struct pipeline *p)
 {
     field_watch_close(p);
     value_watch_close(p);
+    free(p->input.type_watch.entries);
     free(p->routes.sources);
     free(p->watermark.connections);
     free(p->matched.sources);

@@ -16,6 +16,7 @@
 #include "common/engine/store/store.h"
 #include "common/engine/operators/tables.h"
 #include "common/engine/time/timing.h"
+#include "common/engine/diagnose/type_watch.h"
 #include "common/engine/diagnose/value_watch.h"
 #include "common/engine/vm/vm.h"
 #include "common/engine/time/watermark.h"
@@ -201,6 +202,7 @@ struct input_reader {
     struct pending_events pending;
     struct bytes_buffer elements; /* The events of the message, as an array of struct element. */
     int64_t load_ms; /* The time of the load during pipeline_load_rows(), otherwise 0. */
+    struct type_watch type_watch;
     bool has_mismatch; /* A source may be in state MISMATCH_FOUND. */
 };
 

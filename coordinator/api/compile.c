@@ -649,10 +649,19 @@ static void collect_outlines(struct compiled *out, struct program *const *progra
 {
     size_t left_bytes = LIMIT_GROUP_OUTLINE_BYTES_MAX;
     out->outlines = arena_alloc(&out->arena, (out->pipelines_count + 1) * sizeof *out->outlines);
+    struct text_builder *lists = mem_zalloc_array(out->pipelines_count + 1, sizeof *lists);
+    feedback_list_expected_types((const struct program *const *)programs, out->pipelines_count, lists);
     for (uint32_t i = 0; i < out->pipelines_count; i++) {
-        out->outlines[i] = out->uses[i].count == 0 ? "" : outline_write(&out->arena, programs[i], left_bytes);
-        left_bytes -= strlen(out->outlines[i]);
+        struct text_builder *text = &lists[i];
+        if (text->length >= left_bytes / 2) text_builder_clear(text);
+        if (text->length > 0) text_append_char(text, '\n');
+        if (out->uses[i].count > 0)
+            text_append_cstr(text, outline_write(&out->arena, programs[i], left_bytes - text->length));
+        out->outlines[i] = arena_text(&out->arena, text_builder_view(text)).data;
+        left_bytes -= text->length;
+        text_builder_free(text);
     }
+    free(lists);
 }
 
 int compile_group(struct compiled *out, const struct control *control, struct spec *spec, struct compile_failure *why)

@@ -1,6 +1,9 @@
 /* An outline describes the sources and sinks of a program and the routes between its streams. It is stored at
  * deployment, so that later deployments can check for feedback loops (common/vpl/program/feedback.h) without compiling
- * other groups. Connector secrets are masked. */
+ * other groups. Connector secrets are masked.
+ *
+ * A stored outline may start with a line from feedback_list_expected_types(), which the health model reads. The rest is
+ * empty if the pipeline uses no cluster connector. */
 #pragma once
 
 #include "common/vpl/program/program.h"

@@ -223,6 +223,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a stream has received only events of other types."
           runbook: docs/operations/runbooks.md#peruninputsunrouted
+      - alert: PerunInputsIgnored
+        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_ignored"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a source drops messages of an event type that no stream of the group reads."
+          runbook: docs/operations/runbooks.md#peruninputsignored
       - alert: PerunFieldMisspelled
         expr: max by (group, pipeline) (perun_cluster_condition{type="field_misspelled"}) > 0
         for: 60s

@@ -16,6 +16,7 @@ static const uint32_t delays[CONDITION_TYPES] = {
     [CONDITION_STALLED] = SUSTAINED_CHECKS,
     [CONDITION_INPUTS_UNUSABLE] = SUSTAINED_CHECKS,
     [CONDITION_INPUTS_UNROUTED] = SUSTAINED_CHECKS,
+    [CONDITION_INPUTS_IGNORED] = SUSTAINED_CHECKS,
     [CONDITION_LISTENING_PAUSED] = 5,
     [CONDITION_STANDBY_MISSING] = SUSTAINED_CHECKS,
     [CONDITION_TABLE_EMPTY] = SUSTAINED_CHECKS,
@@ -96,6 +97,7 @@ static void log_change(const struct instance *instance, enum condition_type type
 {
     const struct condition_def *def = &condition_defs[type];
     if (def->severity == SEVERITY_INFO || instance_is_closing(instance)) return;
+    if (type == CONDITION_INPUTS_IGNORED) return; /* The coordinators decide whether another pipeline reads them. */
     if (condition->is_active)
         log_event(EVENT_CONDITION_RAISED, "pipeline=%s type=%s cause=%s", log_quote(instance->label), def->name,
                   log_quote(condition->cause == NULL ? def->problem : condition->cause));

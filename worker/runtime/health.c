@@ -4,6 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/engine/diagnose/field_watch.h"
+#include "common/engine/diagnose/type_watch.h"
 #include "common/engine/diagnose/value_watch.h"
 #include "worker/runtime/runtime.h"
 
@@ -12,6 +13,7 @@
 #define REFUSED_STREAK 3u
 #define THROTTLED_MS 2000u /* A sink counts as throttled for this long after a temporary refusal. */
 #define INVALID_STREAK 10u
+#define IGNORED_TYPE_CHECKS (600000u / CHECK_MS) /* How long a dropped event type is reported. */
 #define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
 #define STATE_LIMIT_PERCENT 85u /* New keys are rejected at 90%. */
 #define WATERMARK_SPEED_PERCENT 1u /* Seconds that are read as milliseconds advance at 0.1%. */
@@ -286,6 +288,9 @@ static void check_watermark(struct instance *instance)
 static void check_streams(struct instance *instance)
 {
     struct pipeline_mismatch source;
+    OWNED(text_builder) ignored = {0};
+    if (type_watch_describe(instance->pipeline, IGNORED_TYPE_CHECKS, CONDITION_TEXT_BYTES_MAX, &ignored))
+        condition_observe(instance, CONDITION_INPUTS_IGNORED, NULL, "%s", text_builder_cstr(&ignored));
     for (uint32_t at = 0; pipeline_next_unused_source(instance->pipeline, &at, &source);) {
         if (source.received.length == 0) {
             condition_observe(instance, CONDITION_NO_INPUT, NULL, "stream %.*s, topic %.*s", TEXT_ARGS(source.stream),

@@ -2,6 +2,7 @@
 #include "common/vpl/program/feedback.h"
 
 #include "common/base/limits.h"
+#include "common/base/map.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
 
@@ -530,24 +531,92 @@ static bool find_mismatch(struct mismatch_search *search, uint32_t index, struct
     return true;
 }
 
-uint32_t feedback_find_mismatches(const struct program *const *programs, uint32_t own_count, uint32_t programs_count,
-                                  struct feedback_mismatch *out, uint32_t max)
+static void search_init(struct mismatch_search *search, const struct program *const *programs, uint32_t own_count,
+                        uint32_t programs_count)
 {
-    struct mismatch_search search = {.graph = graph_of(programs, programs_count), .own_count = own_count};
-    struct graph *graph = &search.graph;
-    uint32_t found = 0;
-    search.outputs_end = &search.outputs;
-    search.open = arena_alloc(&search.arena, (graph->nodes_count + 1) * sizeof *search.open);
+    *search = (struct mismatch_search){.graph = graph_of(programs, programs_count), .own_count = own_count};
+    struct graph *graph = &search->graph;
+    search->outputs_end = &search->outputs;
+    search->open = arena_alloc(&search->arena, (graph->nodes_count + 1) * sizeof *search->open);
     for (uint32_t i = 0; i < graph->nodes_count; i++) {
         const struct program_stream *stream = graph->nodes[i].stream;
         for (uint32_t at = 0; at < stream->operators_count && !is_over_budget(graph); at++)
             if (stream->operators[at].kind == OPERATOR_TO && stream->operators[at].sink.pieces_count > 0)
-                add_outputs(&search, i, at);
+                add_outputs(search, i, at);
     }
-    for (uint32_t i = 0; i < graph->nodes_count && found < max; i++) found += find_mismatch(&search, i, &out[found]);
-    graph_free(graph);
-    arena_free(&search.arena);
+}
+
+static void search_free(struct mismatch_search *search)
+{
+    graph_free(&search->graph);
+    arena_free(&search->arena);
+}
+
+uint32_t feedback_find_mismatches(const struct program *const *programs, uint32_t own_count, uint32_t programs_count,
+                                  struct feedback_mismatch *out, uint32_t max)
+{
+    struct mismatch_search search;
+    uint32_t found = 0;
+    search_init(&search, programs, own_count, programs_count);
+    for (uint32_t i = 0; i < search.graph.nodes_count && found < max; i++)
+        found += find_mismatch(&search, i, &out[found]);
+    search_free(&search);
     return found;
+}
+
+/* ---- Event types that a source may drop ---- */
+
+static void add_word(struct text_builder *out, struct map *seen, struct text word)
+{
+    if (map_put(seen, word, out) == NULL) text_append_format(out, " %.*s", TEXT_ARGS(word));
+}
+
+/* Appends the types that `program` reads from the topics of `sent`. Returns false if it reads every type. */
+static bool add_read_types(struct graph *graph, const struct program *program, const struct publication *sent,
+                           struct map *seen, struct text_builder *out)
+{
+    bool is_delivered = false;
+    graph->steps += program->streams_count;
+    for (const struct program_stream *s = program->streams; s < program->streams + program->streams_count; s++) {
+        if (!receives(graph, program, s->inputs, sent)) continue;
+        if (!has_default_typing(&s->inputs->from)) return false;
+        is_delivered = true;
+    }
+    for (uint32_t t = 0; is_delivered && t < program->types_count; t++) {
+        struct publication typed = *sent;
+        typed.type = program->types[t].name;
+        if (reads_by_name(graph, program, &typed)) add_word(out, seen, typed.type);
+    }
+    return true;
+}
+
+static void append_expected_types(struct mismatch_search *search, const struct node *reader, struct text_builder *out)
+{
+    struct graph *graph = &search->graph;
+    const struct program *program = graph->programs[reader->program];
+    const struct program_input *input = reader->stream->inputs;
+    struct publication subscribed = {.connector = &program->connectors[input->from.connector],
+                                     .filter = input->from.topic};
+    OWNED(map) seen = {0};
+    bool is_listed = true;
+    text_append_format(out, "%s%.*s:", out->length == 0 ? "" : " ", TEXT_ARGS(reader->stream->name));
+    for (uint32_t i = 0; is_listed && i < graph->programs_count; i++)
+        is_listed = !is_over_budget(graph) && add_read_types(graph, graph->programs[i], &subscribed, &seen, out);
+    for (const struct output *o = search->outputs; is_listed && o != NULL; o = o->next, graph->steps++)
+        if (graph->nodes[o->node].program == reader->program && receives(graph, program, input, &o->sent))
+            add_word(out, &seen, o->sent.type);
+    if (!is_listed) text_append_cstr(out, " *");
+}
+
+void feedback_list_expected_types(const struct program *const *programs, uint32_t programs_count,
+                                  struct text_builder *lists)
+{
+    struct mismatch_search search;
+    search_init(&search, programs, programs_count, programs_count);
+    for (const struct node *node = search.graph.nodes; node < search.graph.nodes + search.graph.nodes_count; node++)
+        if (node->stream->inputs->kind == PROGRAM_INPUT_FROM && has_default_typing(&node->stream->inputs->from))
+            append_expected_types(&search, node, &lists[node->program]);
+    search_free(&search);
 }
 
 void feedback_describe_mismatch(const struct feedback_mismatch *found, const char *reader_place,

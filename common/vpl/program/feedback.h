@@ -38,6 +38,13 @@ uint32_t feedback_find_mismatches(const struct program *const *programs, uint32_
 void feedback_describe_mismatch(const struct feedback_mismatch *found, const char *reader_place,
                                 const char *producer_place, struct text_builder *message, struct text_builder *hint);
 
+/* Lists the event types whose messages are not lost if a source without a `type` parameter drops them. Another stream
+ * reads them from an overlapping filter, or they are outputs of the source's own program. `lists` has one empty builder
+ * per program, which receives text in the form "Stream: TypeA TypeB Other: *". The word "*" stands for every type. It
+ * is also used after LIMIT_FEEDBACK_STEPS_MAX steps. */
+void feedback_list_expected_types(const struct program *const *programs, uint32_t programs_count,
+                                  struct text_builder *lists);
+
 /* Returns the event types that the `.to` at index `at` publishes. An empty name means any type. The caller frees the
  * array. */
 struct text *feedback_sink_types(const struct program *program, const struct program_stream *stream, uint32_t at,

@@ -162,6 +162,53 @@ static void add_feed(struct instance_health *health, const struct control *c, co
     }
 }
 
+/* Reads the next type of a list in the form "Stream: TypeA TypeB Other: TypeC". Updates *stream, without the colon. */
+static bool next_type(struct text *list, struct text *stream, struct text *type)
+{
+    while (list->length > 0) {
+        (void)text_cut(*list, ' ', type, list);
+        if (!text_ends_with(*type, ":")) return true;
+        *stream = text_slice(type->data, type->length - 1);
+    }
+    return false;
+}
+
+static bool is_expected_type(struct text list, struct text stream, struct text type)
+{
+    for (struct text of = {0}, expected; next_type(&list, &of, &expected);)
+        if (text_equal(of, stream) && (text_is(expected, "*") || text_equal(expected, type))) return true;
+    return false;
+}
+
+/* Gets the first line of the pipeline's outline (coordinator/api/outline.h). Returns false if it has no such line. */
+static bool find_expected_types(const struct instance *instance, struct text *list)
+{
+    const struct group *group = instance->group;
+    struct text rest;
+    for (uint32_t i = 0; i < group->versions.count; i++) {
+        const struct text_list *outlines = &group->versions.items[i].outlines;
+        if (group->versions.items[i].version == group->version && instance->pipeline < outlines->count)
+            return text_cut(text_of(outlines->items[instance->pipeline]), '\n', list, &rest);
+    }
+    return false;
+}
+
+/* A worker reports all types that its sources drop. Only those that the rest of the group does not read are lost. */
+static void excuse_expected_types(struct instance_health *health, const struct instance *instance)
+{
+    struct health_condition *ignored = &health->conditions[CONDITION_INPUTS_IGNORED];
+    struct text expected, dropped = text_of(ignored->cause), stream = {0}, type;
+    if (!ignored->is_present) return;
+    ignored->is_present = false;
+    if (health->conditions[CONDITION_INPUTS_UNROUTED].is_present || !find_expected_types(instance, &expected)) return;
+    while (!ignored->is_present && next_type(&dropped, &stream, &type))
+        ignored->is_present = !is_expected_type(expected, stream, type);
+    if (!ignored->is_present) return;
+    snprintf(health->ignored, sizeof health->ignored, "stream %.*s drops messages of the type %.*s", TEXT_ARGS(stream),
+             TEXT_ARGS(type));
+    ignored->cause = health->ignored;
+}
+
 void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,
                         struct instance_health *out)
 {
@@ -173,6 +220,7 @@ void health_of_instance(const struct control *c, const struct instance *instance
             health_is_present(record, epoch, wall_ms), record->since_ms, record->count, record->cause, record->fix};
     }
     excuse_rare_type(out, instance);
+    excuse_expected_types(out, instance);
     const char *reason = health_placement_reason(instance);
     enum condition_type placement = placement_condition(instance, reason != NULL, wall_ms);
     /* The worker's own report of a backlog takes a few seconds to arrive, but has the details. */

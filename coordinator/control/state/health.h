@@ -16,6 +16,7 @@ struct instance_health {
     enum severity worst;
     struct health_condition conditions[CONDITION_TYPES];
     char difference[256]; /* Storage for the cause of CONDITION_CONNECTOR_OUTDATED. */
+    char ignored[256]; /* Storage for the cause of CONDITION_INPUTS_IGNORED. */
 };
 
 void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,

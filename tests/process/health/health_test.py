@@ -192,7 +192,9 @@ def unrouted(rule):
     rule.expect_cleared("inputs_unrouted", "inputs_unusable")
     rule.cli("reset-state", rule.name, "--yes")  # Starts a new epoch.
     rule.expect("no_input", "but received Other", meanwhile=lambda: rule.publish({"event_type": "Other"}))
-    rule.wait(lambda p: p["health"] == "healthy", "a healthy pipeline")
+    rule.expect("inputs_ignored", "type Other")
+    rule.deploy(FROM.replace(")", ', type: "event_type")') + TO)
+    rule.expect_cleared("inputs_ignored")
 
 
 @scenario
