@@ -247,6 +247,8 @@ static struct oracle_value format(struct oracle *o, struct text t, const struct 
     unsigned next = 0;
     for (size_t i = 0; i < t.length; i++) {
         bool is_match = next < count && matches_at(t, i, TEXT("{}"));
+        /* Positional placeholders are not modeled. */
+        o->is_undecided |= t.data[i] == '{' && i + 1 < t.length && t.data[i + 1] >= '0' && t.data[i + 1] <= '9';
         text_append(&out, is_match ? oracle_to_string(o, args[next++]) : text_slice(t.data + i, 1));
         i += is_match;
     }
