@@ -214,6 +214,9 @@
  * long. */
 #define LIMIT_TIME_AHEAD_MS 60000
 #define LIMIT_PREV_EVENTS_MAX 1000u /* Maximum n in prev(e, n). */
+#define LIMIT_OUTAGES_MAX 16u /* The latest outages that postpone the timers of alarms on event time. */
+#define LIMIT_EXPECT_COLUMNS_MAX 8u /* Parts of the key of an alarm with `expect`. */
+#define LIMIT_ALARM_LABEL_BYTES_MAX 1024u /* Longer label values are truncated, because they are never evicted. */
 #define LIMIT_TIMER_EVENTS_MAX 1000 /* If more periods of timer(d) are due at once, only the last one fires. */
 #define LIMIT_VPL_STEP_COUNT_MAX 1000u /* Maximum n and m in the sequence step B{n,m}. */
 #define LIMIT_LOOP_ITERATIONS_MAX 10000u

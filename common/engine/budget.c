@@ -78,6 +78,7 @@ static struct effect effect_of(const struct program_operator *op)
     case OPERATOR_DISTINCT:
     case OPERATOR_LOOKUP: return (struct effect){.renewals = 1};
     case OPERATOR_DEBOUNCE: return (struct effect){op->number, RENEWALS_NEVER, .ends_with_cell = true};
+    case OPERATOR_ALARM: return (struct effect){.length_ms = clock_later(op->alarm->raise_ms, op->alarm->clear_ms)};
     /* A pending event is emitted at the end of its interval and starts another interval. */
     case OPERATOR_THROTTLE: return (struct effect){.length_ms = 2 * op->number, .ends_when_idle = true};
     /* The partner of a missing event can arrive one window later. An outer join emits it after another window. */
@@ -115,6 +116,7 @@ static bool is_keyed_by_partition(const struct program_operator *op)
     case OPERATOR_PREV:
     case OPERATOR_CHANGED:
     case OPERATOR_LIMIT:
+    case OPERATOR_ALARM:
     case OPERATOR_DEBOUNCE:
     case OPERATOR_THROTTLE: return true;
     default: return false;
@@ -397,6 +399,9 @@ bool stage_shed(struct pipeline *p, struct stage *stage)
     struct cell *cell = selected_cell(stage);
     if (cell == NULL || p->budget.used_bytes * 10 <= p->budget.limit_bytes * 11) return false;
     stage_reject(p, stage, cell_key(store, cell));
-    store_remove(store, cell);
+    if (stage->class->shed != NULL)
+        stage->class->shed(p, stage, cell);
+    else
+        store_remove(store, cell);
     return true;
 }

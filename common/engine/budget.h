@@ -67,5 +67,5 @@ void stage_renew(const struct pipeline *p, struct cell *cell);
  * incomplete, because they also use the previous sample. */
 void stage_renew_sample(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Removes the selected cell if the budget is overdrawn. Call it after an event has enlarged the stage's state. Returns
- * true if the cell was removed. */
+ * true if the cell was removed, or if the operator's `shed` callback has reduced it. */
 bool stage_shed(struct pipeline *p, struct stage *stage);

@@ -5,6 +5,7 @@
 #include "common/base/partition.h"
 #include "common/engine/diagnose/blame.h"
 #include "common/engine/formats.h"
+#include "common/engine/operators/alarm.h"
 #include "common/engine/time/ordering.h"
 
 #define SCAN_PATHS_MAX 64u
@@ -40,6 +41,7 @@ static const struct operator_class *class_of(const struct program_operator *op)
     case OPERATOR_CHANGED: return &changed_class;
     case OPERATOR_DEBOUNCE: return &debounce_class;
     case OPERATOR_THROTTLE: return &throttle_class;
+    case OPERATOR_ALARM: return &alarm_class;
     case OPERATOR_MATCH: return &match_class;
     case OPERATOR_JOIN: return &join_class;
     case OPERATOR_LOOKUP: return op->lookup->input == PROGRAM_NONE ? NULL : &lookup_class;
@@ -77,6 +79,14 @@ static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream,
     add_stateful_stage(p, &stage->ordering->clocks);
 }
 
+static void list_alarms(struct pipeline *p)
+{
+    p->alarms.stages = mem_zalloc_array(p->scheduler.stages_count + 1, sizeof(struct stage *));
+    for (uint32_t i = 0; i < p->scheduler.stages_count; i++)
+        if (p->scheduler.stages[i]->class == &alarm_class) p->alarms.stages[p->alarms.count++] = p->scheduler.stages[i];
+    alarm_request_match(p);
+}
+
 static void open_stages(struct pipeline *p)
 {
     const struct program *program = p->program;
@@ -90,6 +100,7 @@ static void open_stages(struct pipeline *p)
     p->stages.emits = mem_zalloc_array(program->emits_count + 1, sizeof *p->stages.emits);
     for (uint32_t i = 0; i < program->emits_count; i++) p->stages.emits[i] = build_create(program, &program->emits[i]);
     scheduler_open(p);
+    list_alarms(p);
 }
 
 static void close_stage(struct stage *stage)
@@ -118,6 +129,7 @@ static void close_stages(struct pipeline *p)
     }
     free(p->stages.by_stream);
     free(p->stages.stateful);
+    free(p->alarms.stages);
     for (uint32_t i = 0; p->stages.emits != NULL && i < p->program->emits_count; i++) build_free(p->stages.emits[i]);
     free(p->stages.emits);
     scheduler_close(p);

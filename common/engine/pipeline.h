@@ -92,6 +92,8 @@ struct pipeline_options {
     bool is_inject_broadcast;
     /* Recorded events are being replayed. The wall clock then limits neither event times nor the watermark. */
     bool is_replay;
+    /* The caller moves the clock from input to input, so a jump is not downtime and alarms skip no reminders. */
+    bool has_virtual_clock;
     bool omits_replies; /* Codecs publish no requests, such as those for a Sparkplug rebirth. */
     /* Limits the outputs of one advance of the event-time clock, since a large jump can close millions of windows. At
      * the limit, the clock pauses until pipeline_advance() continues it. 0 means no limit. */
@@ -254,7 +256,7 @@ bool pipeline_is_behind(const struct pipeline *pipeline);
  * first. With event time, `now_ms` is only one of the inputs to the watermark. */
 void pipeline_advance(struct pipeline *pipeline, uint64_t now_ms);
 /* Advances the clock to the next timer and fires it, for use after the last input. Returns false if no timer remains.
- * timer() sources stop after the last event. */
+ * timer() sources and the reminders of alarms stop after the last event. */
 bool pipeline_fire_next_timer(struct pipeline *pipeline);
 /* Advances the watermark to the newest event time, which empties the reorder buffers. For use after the last input. */
 void pipeline_drain_reorder_buffer(struct pipeline *pipeline);
@@ -391,6 +393,7 @@ struct pipeline_operator {
     uint32_t line; /* Source line of the operator, or of the stream if the operator is implicit. */
     const struct program_clause *clauses; /* The `and` clauses of a condition. Requires vpl_options.has_clauses. */
     uint32_t clauses_count;
+    uint64_t unknown; /* Events that did not change an alarm because its condition or key was unknown. */
     const char *mistyped_fix; /* A static string. Set if `mistyped` is not 0. */
     union {
         struct {

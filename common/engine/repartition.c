@@ -66,6 +66,14 @@ static int owns_key(const struct pipeline *p, const struct selector *selector, s
     return 0;
 }
 
+bool repartition_owns_key(const struct pipeline *p, const struct stage *stage, struct pipeline_share share, struct key key)
+{
+    struct selector selector;
+    bool is_owned;
+    selector_init(&selector, p, stage, share);
+    return owns_key(p, &selector, key, &is_owned) == 0 && is_owned;
+}
+
 int repartition_write(struct pipeline *p, const struct stage *stage, struct store *imported,
                       struct pipeline_share share, struct bytes_buffer *out, bool *has_conflict)
 {

@@ -1,11 +1,12 @@
 /* Writes operator state to snapshots, and validates and restores them.
  *
  * A snapshot consists of the clocks, the partitioning id, the program's state manifest and one section per store.
- * The decoders and the point clock have further sections. */
+ * The decoders, the point clock and the outages have further sections. */
 
 #include "common/base/condition.h"
 #include "common/base/mem.h"
 #include "common/engine/formats.h"
+#include "common/engine/operators/alarm.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/time/wall_clock.h"
 
@@ -19,8 +20,8 @@ static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
                       strlen(p->options.partition_key));
 }
 
-/* Distinguishes an operator's stage from its helper stages. The last two roles belong to no operator. */
-enum role { ROLE_OPERATOR = 0, ROLE_KEY_CLOCKS = 1, ROLE_REORDER_BUFFER = 2, ROLE_DECODERS = 3, ROLE_POINT_CLOCK = 4 };
+/* Distinguishes an operator's stage from its helper stages. The last three roles belong to no operator. */
+enum role { ROLE_OPERATOR = 0, ROLE_KEY_CLOCKS = 1, ROLE_REORDER_BUFFER = 2, ROLE_DECODERS = 3, ROLE_POINT_CLOCK = 4, ROLE_OUTAGES = 5 };
 
 static enum role role_of(const struct stage *stage)
 {
@@ -97,6 +98,14 @@ static void write_point_clock(const struct point_clock *clock, struct bytes_buff
     bytes_buffer_append(out, saved.data, saved.length);
 }
 
+static void write_outages(const struct pipeline *p, struct bytes_buffer *out)
+{
+    if (p->event_time == NULL || p->event_time->outages.count == 0) return;
+    struct bytes saved = outages_view(&p->event_time->outages);
+    bytes_buffer_append(out, &(struct section){.bytes = saved.length, .role = ROLE_OUTAGES}, sizeof(struct section));
+    bytes_buffer_append(out, saved.data, saved.length);
+}
+
 static void write_state(const struct pipeline *p, bool has_stores, struct bytes_buffer *out)
 {
     size_t begin = out->length;
@@ -108,6 +117,7 @@ static void write_state(const struct pipeline *p, bool has_stores, struct bytes_
         if (!store_is_empty(&p->stages.stateful[i]->store)) write_section(p->stages.stateful[i], out);
     if (formats_are_stateful(p)) write_decoders(p, out);
     write_point_clock(&p->output.encoding.clock, out);
+    write_outages(p, out);
     bytes_buffer_append_crc(out, begin);
 }
 
@@ -169,7 +179,7 @@ static int import_stage_share(struct pipeline *p, struct stage *stage, int64_t p
     store_init(&stage->store, &imported.layout, imported.seed);
     int rc = read_store(p, stage, paused_ms, content);
     /* The replicas may have paused at different times, so each share's pause ends at the clock of its snapshot. */
-    if (rc == 0 && stage_is_paused(stage)) wall_clock_shift_stage(p, stage, p->scheduler.clock_ms - paused_ms);
+    if (rc == 0 && stage_is_paused(stage)) wall_clock_resume_stage(p, stage, p->scheduler.clock_ms);
     stage->paused_ms = STORE_NEVER;
     if (rc == 0) rc = repartition_write(p, stage, &imported, from, &owned, &has_conflict);
     store_free(&stage->store);
@@ -182,6 +192,7 @@ static int import_stage_share(struct pipeline *p, struct stage *stage, int64_t p
 struct snapshot { /* A snapshot that is being restored. */
     struct saved_clocks clocks;
     struct bytes point_clock;
+    struct outages outages;
     uint64_t partitioning_id;
     struct state_manifest manifest;
     struct bytes sections;
@@ -266,15 +277,15 @@ static bool can_move(const struct snapshot *snapshot, const struct stage *stage,
            stage->store.layout.has_split_rows == from->store.layout.has_split_rows;
 }
 
-static int take_store(struct pipeline *p, const struct snapshot *snapshot, struct stage *stage, struct stage *from)
+static int take_store(struct pipeline *p, const struct snapshot *snapshot, struct stage *stage, int64_t paused_ms, struct stage *from)
 {
     OWNED(bytes_buffer) content = {0};
     if (!can_move(snapshot, stage, from)) {
         write_store(from, &content);
         store_clear(&from->store);
-        return read_store(p, stage, from->paused_ms, bytes_buffer_view(&content));
+        return read_store(p, stage, paused_ms, bytes_buffer_view(&content));
     }
-    if (!wall_clock_restore_pause(p, stage, from->paused_ms) || stage->store.count > 0) return ERR_CORRUPT;
+    if (!wall_clock_restore_pause(p, stage, paused_ms) || stage->store.count > 0) return ERR_CORRUPT;
     store_move(&stage->store, &from->store);
     return 0;
 }
@@ -288,9 +299,10 @@ static int restore_stage(struct pipeline *p, struct snapshot *snapshot, struct s
     enum state_effect effect = snapshot->changes[section.identity].effect;
     struct stage *stage = successor_of(p, snapshot, section);
     bool is_repartitioned = is_repartitioned_stage(p, snapshot, stage);
+    if (!snapshot->keeps_clock) section.paused_ms = STORE_NEVER;
     int rc = stage == NULL || is_repartitioned ? ERR_TYPE
              : share != NULL                   ? import_stage_share(p, stage, section.paused_ms, content, *share)
-             : from != NULL                    ? take_store(p, snapshot, stage, from)
+             : from != NULL                    ? take_store(p, snapshot, stage, section.paused_ms, from)
                                                : read_store(p, stage, section.paused_ms, content);
     if (rc != 0 && rc != ERR_TYPE) return rc;
     if (rc == 0 && stage->op->identity->is_loaded_table && stage->op->identity->inputs_id != old->inputs_id)
@@ -312,6 +324,7 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, struct te
         !bytes_cut(&snapshot->sections, section.bytes, &content))
         return ERR_CORRUPT;
     if (section.role == ROLE_DECODERS) return read_decoders(p, snapshot, content, reset_reason);
+    if (section.role == ROLE_OUTAGES) return outages_read(&snapshot->outages, content) ? 0 : ERR_CORRUPT;
     if (section.role == ROLE_POINT_CLOCK) {
         snapshot->point_clock = content;
         return 0;
@@ -334,6 +347,10 @@ static int read_sections(struct pipeline *p, struct snapshot *snapshot, struct t
     while (rc == 0 && snapshot->sections.length > 0) rc = read_section(p, snapshot, reset_reason);
     if (rc != 0) pipeline_clear_state(p);
     if (rc != 0 || !snapshot->keeps_clock) p->vm.now_ms = p->scheduler.clock_ms = clock_ms;
+    if (!snapshot->keeps_clock) alarm_restart_timers(p);
+    bool has_outages = snapshot->share == NULL || snapshot->outages.count > 0;
+    if (rc == 0 && snapshot->keeps_clock && p->event_time != NULL && has_outages) p->event_time->outages = snapshot->outages;
+    alarm_request_match(p);
     return rc;
 }
 
@@ -341,6 +358,7 @@ void pipeline_clear_state(struct pipeline *p)
 {
     formats_read_state(p, (struct bytes){0});
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) store_clear(&p->stages.stateful[i]->store);
+    alarm_request_match(p);
 }
 
 static int restore(struct pipeline *p, struct bytes state, struct snapshot *snapshot, struct text_builder *reset_reason)
@@ -378,6 +396,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     OWNED(bytes_buffer) written_clocks = {0};
     OWNED(bytes_buffer) decoders = {0};
     struct point_clock point_clock = p->output.encoding.clock;
+    struct outages outages = p->event_time == NULL ? (struct outages){0} : p->event_time->outages;
     p->output.encoding.clock = (struct point_clock){0};
     wall_clock_write(p, &written_clocks);
     formats_write_state(p, &decoders);
@@ -396,6 +415,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     free(before);
     point_clock_free(rc == 0 ? &point_clock : &p->output.encoding.clock);
     if (rc != 0) p->output.encoding.clock = point_clock;
+    if (rc != 0 && p->event_time != NULL) p->event_time->outages = outages;
     if (rc != 0) formats_read_state(p, bytes_buffer_view(&decoders));
     struct bytes in = bytes_buffer_view(&written_clocks);
     struct saved_clocks clocks;

@@ -299,7 +299,7 @@ __attribute__((noinline)) static void publish_encoded(struct pipeline *p, const 
     deliver_output(p, output, event);
 }
 
-__attribute__((noinline)) static void run_to(struct pipeline *p, const struct event *event,
+__attribute__((noinline)) void stream_publish(struct pipeline *p, const struct event *event,
                                              const struct program_sink *sink)
 {
     struct pipeline_output output;
@@ -607,7 +607,7 @@ static inline bool stage_prepare(struct pipeline *p, struct stage *stage, const 
         stage_check_interrupt(p, stage);
         if (!is_admitted) return false;
     }
-    if (UNLIKELY(store_may_be_due(&stage->store, stage->now_ms))) clock_fire_before_event(p, stage);
+    if (UNLIKELY(store_may_be_due(&stage->store, stage->now_ms)) && !stage->timing.yields_to_results) clock_fire_before_event(p, stage);
     return true;
 }
 
@@ -680,7 +680,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         }
         case OPERATOR_PROCESS: run_process(p, index, i, event); return;
         case OPERATOR_UNNEST: unnest_run(p, &stages[i], event); return;
-        case OPERATOR_TO: run_to(p, event, &op->sink); break;
+        case OPERATOR_TO: stream_publish(p, event, &op->sink); break;
         case OPERATOR_PRINT: run_print(p, event, op); break;
         case OPERATOR_LOG: run_log(p, event, &op->log); break;
         case OPERATOR_TAP: rule_metrics_update(p, op, event); break;
@@ -695,6 +695,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_CHANGED:
         case OPERATOR_DEBOUNCE:
         case OPERATOR_THROTTLE:
+        case OPERATOR_ALARM:
         case OPERATOR_JOIN:
             if (!stage_process(p, &stages[i], event)) return;
             break;
@@ -718,7 +719,7 @@ void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct
     const struct program_stream *stream = &p->program->streams[index];
     if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO) {
         stage_enter(p, &p->stages.by_stream[index][first], event);
-        run_to(p, event, &stream->operators[first++].sink);
+        stream_publish(p, event, &stream->operators[first++].sink);
     }
     if (first >= stream->operators_count) {
         run_end(p, stream, event);

@@ -15,6 +15,7 @@
 #include "common/engine/vm/predicate.h"
 #include "common/engine/store/store.h"
 #include "common/engine/operators/tables.h"
+#include "common/engine/time/outages.h"
 #include "common/engine/time/timing.h"
 #include "common/engine/diagnose/type_watch.h"
 #include "common/engine/diagnose/value_watch.h"
@@ -38,6 +39,11 @@ struct operator_class {
     /* Moves the times that a cell stores by `by_ms`, after a clock step or a pause. The caller moves the cell's timer.
      * NULL if the cell stores no other times. */
     void (*shift)(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms);
+    /* Replaces `shift` at the end of a pause, and also sets the cell's timer. If it is set, the timers fire during a
+     * pause, and the operator decides which of them wait. */
+    void (*resume)(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t paused_for_ms);
+    /* Frees memory of a cell because the state budget is overdrawn. NULL if the cell is simply removed. */
+    void (*shed)(struct pipeline *p, struct stage *stage, struct cell *cell);
     /* Creates the initial cell when the clock first advances, and realigns it after a clock step. NULL if only events
      * create cells. */
     void (*start)(struct pipeline *p, struct stage *stage, int64_t now_ms);
@@ -81,6 +87,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
     struct schema schema; /* Describes the layout of `store` in snapshots. */
     /* If a stream's first condition is tested during routing, events_in omits those events. See stats.c. */
     _Atomic uint64_t events_in, events_out, events_late;
+    _Atomic uint64_t events_unknown; /* See pipeline_operator.unknown. */
     _Atomic uint64_t partitions, bytes, rejected; /* Store statistics as of the last pipeline_measure(). */
 };
 
@@ -104,6 +111,7 @@ struct event_time { /* State of a program whose sources use `time:`. */
     int64_t newest_ms; /* The newest event time that the pipeline has accepted. */
     uint64_t arrivals; /* Number of events that have entered a reorder buffer. */
     bool is_behind; /* The clock paused before target_ms. See pipeline_options.outputs_per_advance. */
+    struct outages outages; /* Recorded only if the program has alarms. */
     bool has_element_times; /* An operator can derive events with times of their own from one input. */
     /* The following members describe the current input. */
     bool is_unsettled; /* The input needs event_time_settle(). If set early, the watermark moves only then. */
@@ -248,6 +256,7 @@ struct scheduler {
     struct stage **stages; /* The stages that have timers, in the order in which simultaneous timers fire. */
     uint32_t stages_count;
     uint32_t timers_firing; /* Number of nested timer callbacks in progress. */
+    bool has_ended; /* The last input has been processed, so no more reminders are sent. */
     uint32_t *stream_order; /* See program_stream_order(). */
 };
 
@@ -262,6 +271,13 @@ struct format_set {
 struct table_set {
     struct table *items;
     uint32_t count;
+};
+
+/* alarm_expect.c: the alarm operators, upstream first. */
+struct alarm_set {
+    struct stage **stages;
+    uint32_t count;
+    bool needs_match; /* See alarm_request_match(). */
 };
 
 /* stats.c: the statistics that are not stored in a stage or a source. */
@@ -312,6 +328,7 @@ struct pipeline {
     /* Used only by some programs, or between events. */
     struct format_set formats;
     struct table_set tables;
+    struct alarm_set alarms;
     struct operator_stats stats;
     struct rule_metric *metrics; /* Indexed like program->metrics. */
     struct snapshot_context snapshots;
@@ -417,6 +434,17 @@ void tables_open(struct pipeline *p); /* Call after the stages are created. */
 void tables_close(struct pipeline *p);
 /* Attaches the matching row to the event and runs the rest of the stream. */
 void lookup_run(struct pipeline *p, struct stage *stage, const struct event *event);
+/* The following functions take the stage of a lookup. */
+const struct store *lookup_rows(const struct stage *stage);
+bool lookup_is_complete(const struct stage *stage); /* False while the table has to be loaded. */
+/* Sets out->row and out->has_parts from a cell of lookup_rows(). */
+void lookup_read_row(struct pipeline *p, const struct stage *stage, const struct cell *row, struct event_lookup_result *out);
+/* Returns the row for the partition key of an alarm with `expect`, or NULL. Does not change the state. */
+const struct cell *lookup_find_expected(struct pipeline *p, struct stage *stage, struct key partition);
+/* Returns a component of such a partition key, or null. */
+struct value lookup_component(struct work *work, const struct program_lookup *lookup, struct key partition, uint32_t component);
+/* CSV has no types, so the cell 42 must match both the number and the string, which may be a topic level. */
+struct value lookup_as_csv_cell(struct value v);
 /* Returns true if the stream input leads to a table within p->input.rows_only. */
 bool tables_need_input(const struct pipeline *p, uint32_t stream, uint32_t input);
 bool tables_match_message(const struct pipeline *p); /* True if a source of the current message feeds a table. */
@@ -444,6 +472,8 @@ bool state_has_values(const struct stage *stage, const struct cell *cell);
 uint32_t replica_of_value(struct value value, uint32_t replicas);
 /* Returns true if it can be determined for each cell of the stage whether it belongs to the share. */
 bool repartition_is_supported(const struct pipeline *p, const struct stage *stage, struct pipeline_share share);
+/* Returns true if the key of one of the stage's cells belongs to the share. */
+bool repartition_owns_key(const struct pipeline *p, const struct stage *stage, struct pipeline_share share, struct key key);
 /* Serializes the cells of the stage that belong to the share and are not yet in `imported`, for store_read(). Writes
  * nothing if no cell qualifies. Sets *has_conflict if `imported` already has a key that only one instance should hold.
  * Returns ERR_CORRUPT if a key is malformed. */
@@ -527,6 +557,9 @@ static inline bool clock_may_be_due(const struct pipeline *p, uint64_t now_ms)
 bool clock_advance(struct pipeline *p, int64_t to_ms);
 /* Fires the stage's next timer, which is due at `due_ms`, with a budget of its own. Does not move the clock. */
 void clock_fire(struct pipeline *p, struct stage *stage, int64_t due_ms);
+/* Runs `action` on a cell between two inputs, in the context of a timer at the current clock. */
+void clock_run_on_cell(struct pipeline *p, struct stage *stage, struct cell *cell,
+                       void (*action)(struct pipeline *p, struct stage *stage, struct cell *cell));
 /* Fires the stage's timers up to stage->now_ms, before the current event enters the stage. */
 void clock_fire_before_event(struct pipeline *p, struct stage *stage);
 
@@ -559,6 +592,7 @@ struct key window_result_key(const struct stage *stage, const struct cell *cell)
 int64_t window_start_of(const struct stage *stage, int64_t end_ms); /* For a tumbling or sliding time window. */
 
 /* ---- streams.c ---- */
+void stream_publish(struct pipeline *p, const struct event *event, const struct program_sink *sink); /* Runs a `.to`. */
 void output_writer_free(struct output_writer *output);
 /* Returns true if the event satisfies the merge condition of `input`. */
 bool stream_input_accepts(struct pipeline *p, uint32_t stream, const struct program_input *input,
@@ -572,9 +606,9 @@ static inline struct value stage_read(struct pipeline *p, const struct event *ev
     return vm_read(&p->vm, code, path);
 }
 
-/* The stateful operators, defined in window.c, history.c, match.c, join.c and timer.c. */
+/* The stateful operators, defined in window.c, history.c, match.c, join.c, timer.c and alarm.c. */
 extern const struct operator_class window_class, distinct_class, limit_class, prev_class, changed_class, debounce_class,
     throttle_class, match_class;
-extern const struct operator_class join_class, lookup_class, timer_class;
+extern const struct operator_class join_class, lookup_class, timer_class, alarm_class;
 /* VM callback for print(). */
 void stream_print_values(void *pipeline, const struct value *args, uint32_t args_count);

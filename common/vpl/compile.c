@@ -6,6 +6,8 @@
 #include "common/vpl/program/feedback.h"
 #include "common/vpl/syntax/lexer.h"
 #include "common/vpl/syntax/parser.h"
+#include "common/vpl/program/program_alarm.h"
+#include "common/vpl/program/program_key.h"
 #include "common/vpl/program/program_time.h"
 
 #define FRONT_BLOCK_BYTES (64u << 10)
@@ -45,6 +47,12 @@ static void warn_of_mismatches(struct front *front, const struct ast *ast, const
     }
 }
 
+static bool can_time_out(const struct program_operator *op)
+{
+    const struct program_alarm *alarm = op->alarm;
+    return alarm != NULL ? alarm->raise_ms + alarm->clear_ms + alarm->repeat_ms > 0 : program_measures_silence(op);
+}
+
 /* With event time, only events move the watermark unless a source sets `idle:`. */
 static void warn_of_silence(struct front *front, const struct ast *ast, const struct program *program)
 {
@@ -56,11 +64,12 @@ static void warn_of_silence(struct front *front, const struct ast *ast, const st
     for (uint32_t s = 0; has_time && s < program->streams_count; s++) {
         const struct program_operator *op = program->streams[s].operators,
                                       *end = op + program->streams[s].operators_count;
-        while (op < end && !program_measures_silence(op)) op++;
+        while (op < end && !can_time_out(op)) op++;
         if (op == end) continue;
         report(front, W035, ast->streams.items[s]->name.at, "add `idle: 30s` to `.from`",
                "%s cannot time out while no events arrive, because with `time:` only events advance the watermark",
                op->kind == OPERATOR_DEBOUNCE ? "`debounce`"
+               : op->kind == OPERATOR_ALARM ? "the alarm"
                : op->kind == OPERATOR_WINDOW ? "the session window"
                                              : "the absence pattern");
     }
@@ -72,7 +81,7 @@ static bool measures_time(const struct program_operator *op)
         if (op->match->steps[i].within_ms > 0) return true;
     if (op->kind == OPERATOR_WINDOW && (program_window_has_bounds(op->window) || op->window->is_time_weighted))
         return true;
-    return op->kind == OPERATOR_JOIN || op->kind == OPERATOR_THROTTLE || program_measures_silence(op);
+    return op->kind == OPERATOR_JOIN || op->kind == OPERATOR_THROTTLE || can_time_out(op);
 }
 
 /* Returns a stream at or downstream of the feeds that measures time, or NULL. `seen` is indexed by stream. */
@@ -111,6 +120,26 @@ static void warn_of_replay(struct front *front, const struct ast *ast, const str
     }
 }
 
+/* An expected key may never send an event, so the key alone must determine the instance that watches it. */
+static bool has_owner(const struct vpl_options *options, const struct program_stream *stream, uint32_t at)
+{
+    struct program_topic_position positions[PROGRAM_TOPIC_POSITIONS_MAX];
+    if (options->replicas > 1 && !program_key_position(stream, at, &positions->position)) return false;
+    return options->shards_count <= 1 || program_topic_positions(stream, at, positions) > 0;
+}
+
+static void check_expected_keys(struct front *front, const struct ast *ast, const struct program *program)
+{
+    for (uint32_t s = 0; s < program->streams_count; s++) {
+        const struct program_stream *stream = &program->streams[s];
+        const struct program_operator *op = program_stream_alarm(stream);
+        if (op == NULL || !op->alarm->has_expect || has_owner(front->options, stream, (uint32_t)(op - stream->operators)))
+            continue;
+        report(front, E101, ast->streams.items[s]->name.at, "move this alarm to a pipeline without shards or replicas",
+               "`expect` cannot be divided, because the alarm's key does not determine its shard or replica");
+    }
+}
+
 static struct program *compile(struct front *front)
 {
     if (front->source.length > LIMIT_VPL_SOURCE_BYTES_MAX) {
@@ -123,6 +152,11 @@ static struct program *compile(struct front *front)
     check_run(front, ast);
     if (front->errors > 0) return NULL;
     struct program *program = emit_run(front, ast);
+    check_expected_keys(front, ast, program);
+    if (front->errors > 0) {
+        program_free(program);
+        return NULL;
+    }
     program_pair_windows(program);
     warn_of_feedback(front, ast, program);
     warn_of_mismatches(front, ast, program);

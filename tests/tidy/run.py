@@ -164,6 +164,7 @@ ONLY_FILES = {
     ("worker/api", "worker/host"): {"worker/host/host.h", "worker/host/host_inspect.h"},
     ("common/engine", "common/vpl"): {
         "common/vpl/program/program.h",
+        "common/vpl/program/program_alarm.h",
         "common/vpl/program/program_key.h",
         "common/vpl/program/program_time.h",
         "common/vpl/program/opcodes.def",

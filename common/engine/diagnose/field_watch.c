@@ -65,6 +65,7 @@ static void watch_stream(struct field_watch *watch, const struct program *progra
             watch_code(watch, program, stream, op->changed->values[i].code);
         for (uint32_t i = 0; op->lookup != NULL && i < op->lookup->fields_count; i++)
             watch_code(watch, program, stream, op->lookup->values[i].code);
+        if (op->alarm != NULL) watch_code(watch, program, stream, op->alarm->clear);
         if (!passes_events_unchanged(op->kind)) return;
     }
     for (uint32_t i = 0; i < stream->consumers_count; i++)

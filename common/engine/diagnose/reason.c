@@ -2,6 +2,7 @@
 #include "common/engine/diagnose/reason.h"
 
 #include "common/base/clock.h"
+#include "common/engine/operators/alarm.h"
 
 #define DAY_MS 86400000
 #define VALUE_BYTES_MAX 60u /* Longer values are truncated in messages. */
@@ -148,7 +149,9 @@ void reason_report_stage(const struct pipeline *p, struct stage *stage, uint64_t
     bool is_row = stage->op->kind == OPERATOR_LOOKUP;
     if (is_row || stage->events_out > events_out_before) return;
     OWNED(text_builder) text = {0};
-    if (p->outcome.is_buffered)
+    if (stage->op->kind == OPERATOR_ALARM)
+        text_append_cstr(&text, ((const struct alarm_context *)stage->context)->explanation);
+    else if (p->outcome.is_buffered)
         append_buffered(p, stage, &text);
     else if (stage->op->kind == OPERATOR_MATCH)
         text_append_cstr(&text, "the event does not start or advance the sequence");

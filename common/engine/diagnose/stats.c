@@ -159,6 +159,7 @@ static void add_stage(const struct pipeline *p, const struct stage *stage, struc
     out->bytes = counter_load(&stage->bytes);
     if (stage->ordering != NULL)
         out->bytes += counter_load(&stage->ordering->buffer.bytes) + counter_load(&stage->ordering->clocks.bytes);
+    out->unknown = counter_load(&stage->events_unknown);
     out->late = counter_load(&stage->events_late);
     out->rejected = counter_load(&stage->rejected);
     for (uint32_t i = 0; stage->index == 0 && i < stream->inputs_count; i++) {

@@ -4,7 +4,7 @@
  * lookups. A table stores whole rows, so its state does not depend on the fields that the program reads. */
 
 #include "common/base/mem.h"
-#include "common/engine/streams.h"
+#include "common/engine/operators/alarm.h"
 #include "common/engine/time/time_field.h"
 #include "common/engine/store/topic_index.h"
 #include "common/engine/diagnose/cell_view.h"
@@ -29,8 +29,7 @@ struct table {
 
 /* ---- Keys ---- */
 
-/* CSV has no types, so the cell 42 must match both the number and the string, which may be a topic level. */
-static struct value as_csv_cell(struct value v)
+struct value lookup_as_csv_cell(struct value v)
 {
     struct scan_value parsed;
     if (v.kind != VALUE_STRING || v.count == 0 || (v.string[0] != '-' && (v.string[0] < '0' || v.string[0] > '9')))
@@ -49,16 +48,59 @@ static struct key read_key(struct pipeline *p, struct stage *stage, const struct
     for (uint32_t i = 0; i < lookup->fields_count; i++) {
         struct value v = stage_read(p, event, &arguments[i].code, arguments[i].path);
         if (v.kind == VALUE_NULL) return (struct key){0};
-        key_append(&p->vm.work, &stage->key, lookup->table->is_csv ? as_csv_cell(v) : v);
+        key_append(&p->vm.work, &stage->key, lookup->table->is_csv ? lookup_as_csv_cell(v) : v);
+    }
+    return (struct key){.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
+}
+
+struct value lookup_component(struct work *work, const struct program_lookup *lookup, struct key partition, uint32_t component)
+{
+    struct value whole = key_value(work, partition);
+    return lookup->is_composite ? value_index(work, whole, value_int(component)) : whole;
+}
+
+/* Like read_key(), for the lookup of an alarm with `expect`. */
+static struct key expected_key(struct pipeline *p, struct stage *stage, struct key partition)
+{
+    const struct program_lookup *lookup = stage->op->lookup;
+    stage->key.length = 0;
+    for (uint32_t i = 0; i < lookup->fields_count; i++) {
+        struct value v = lookup_component(&p->vm.work, lookup, partition, lookup->components[i]);
+        if (v.kind == VALUE_NULL) return (struct key){0};
+        key_append(&p->vm.work, &stage->key, lookup->table->is_csv ? lookup_as_csv_cell(v) : v);
     }
     return (struct key){.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
 }
 
 /* ---- Reading rows ---- */
 
+const struct store *lookup_rows(const struct stage *stage)
+{
+    return &((const struct table *)stage->context)->stage->store;
+}
+
+bool lookup_is_complete(const struct stage *stage)
+{
+    return stage->op->lookup->kind != PROGRAM_TABLE_LOADED || store_peek(lookup_rows(stage), LOADED_KEY) != NULL;
+}
+
+const struct cell *lookup_find_expected(struct pipeline *p, struct stage *stage, struct key partition)
+{
+    struct key key = expected_key(p, stage, partition);
+    return key_is_set(key) ? store_peek(lookup_rows(stage), key) : NULL;
+}
+
 static struct value file_row(struct work *work, const struct program_table *file, int64_t index)
 {
     return value_of_scan(work, &(struct scan_value){.kind = SCAN_OBJECT, .text = file->rows[index]});
+}
+
+void lookup_read_row(struct pipeline *p, const struct stage *stage, const struct cell *row, struct event_lookup_result *out)
+{
+    const struct program_lookup *lookup = stage->op->lookup;
+    out->row = retained_get(&row->head[ROW_FIELDS], &p->vm.work);
+    out->has_parts = row->head[ROW_HAS_PARTS].kind != VALUE_NULL;
+    if (lookup->kind == PROGRAM_TABLE_FILE) out->row = file_row(&p->vm.work, lookup->table, out->row.integer);
 }
 
 void lookup_run(struct pipeline *p, struct stage *stage, const struct event *event)
@@ -67,13 +109,11 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
     const struct table *table = stage->context;
     struct event_lookup_result found = {.previous = event->lookups, .table = lookup->table};
     p->vm.work.is_interrupted = false;
-    struct key key = read_key(p, stage, lookup->values, event);
+    struct key key = lookup->components != NULL ? expected_key(p, stage, p->current.key) : read_key(p, stage, lookup->values, event);
     const struct cell *cell = key_is_set(key) ? stage_find(p, table->stage, key) : NULL;
     stage->is_incomplete = key_is_set(key) && table->stage->is_incomplete;
     if (cell != NULL) {
-        found.row = retained_get(&cell->head[ROW_FIELDS], &p->vm.work);
-        found.has_parts = cell->head[ROW_HAS_PARTS].kind != VALUE_NULL;
-        if (lookup->kind == PROGRAM_TABLE_FILE) found.row = file_row(&p->vm.work, lookup->table, found.row.integer);
+        lookup_read_row(p, stage, cell, &found);
         if (!found.has_parts) field_watch_offer_row(p, lookup->table->number, &found.row);
     }
     if (UNLIKELY(stage->value_watch.lookup != NULL))
@@ -168,7 +208,19 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     topic_index_update(&table->topics, &stage->store, work, cell);
     work_resume(work, steps_left);
     stage_renew(p, cell);
+    if (p->alarms.count > 0) alarm_on_row(p, table, cell, false, p->input.load_ms != 0 ? ALARM_LATER : p->scheduler.clock_ms);
     return false;
+}
+
+static void delete_row(struct pipeline *p, struct table *table, struct cell *row, int64_t now_ms)
+{
+    if (p->alarms.count > 0) alarm_on_row(p, table, row, true, now_ms);
+    store_remove(&table->stage->store, row);
+}
+
+static void table_shed(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    delete_row(p, stage->context, cell, p->scheduler.clock_ms);
 }
 
 static bool table_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
@@ -188,7 +240,7 @@ static void table_inspect(struct cell_view *view)
 }
 
 const struct operator_class lookup_class = {
-    .open = table_open, .on_event = table_on_row, .validate = table_validate, .inspect = table_inspect};
+    .open = table_open, .on_event = table_on_row, .shed = table_shed, .validate = table_validate, .inspect = table_inspect};
 
 static bool matches_message(const struct pipeline *p, const struct table *table)
 {
@@ -204,16 +256,17 @@ bool tables_match_message(const struct pipeline *p)
     return false;
 }
 
-static void delete_rows(struct pipeline *p, struct table *table)
+static void delete_rows(struct pipeline *p, struct table *table, int64_t now_ms)
 {
     if (!matches_message(p, table)) return;
     struct text address = row_address(p, table, text_builder_view(&p->matched.topic));
-    topic_index_delete(&table->topics, &table->stage->store, &p->vm.work, address);
+    for (struct cell *row; (row = topic_index_take(&table->topics, &table->stage->store, &p->vm.work, address)) != NULL;)
+        delete_row(p, table, row, now_ms);
 }
 
 void tables_delete_topic(struct pipeline *p)
 {
-    for (uint32_t i = 0; i < p->tables.count; i++) delete_rows(p, &p->tables.items[i]);
+    for (uint32_t i = 0; i < p->tables.count; i++) delete_rows(p, &p->tables.items[i], p->scheduler.clock_ms);
 }
 
 /* ---- Loading ---- */
@@ -227,7 +280,7 @@ static bool is_in_scope(const struct table *table, enum table_scope scope)
 void tables_load_deletion(struct pipeline *p, enum table_scope scope)
 {
     for (uint32_t i = 0; i < p->tables.count; i++)
-        if (is_in_scope(&p->tables.items[i], scope)) delete_rows(p, &p->tables.items[i]);
+        if (is_in_scope(&p->tables.items[i], scope)) delete_rows(p, &p->tables.items[i], ALARM_LATER);
 }
 
 bool tables_need_input(const struct pipeline *p, uint32_t stream, uint32_t input)
@@ -283,8 +336,9 @@ struct text *pipeline_table_filters(const struct pipeline *p, enum table_scope s
     return filters;
 }
 
-static uint64_t sweep_source(struct store *store, struct row_origin loaded, bool may_be_empty)
+static uint64_t sweep_source(struct pipeline *p, struct table *table, struct row_origin loaded, bool may_be_empty)
 {
+    struct store *store = &table->stage->store;
     uint32_t count = store->count;
     bool has_rows = may_be_empty;
     for (uint32_t i = 0; !has_rows && i < store->cells_used; i++)
@@ -293,7 +347,7 @@ static uint64_t sweep_source(struct store *store, struct row_origin loaded, bool
         if (store->cells[i] == NULL) continue;
         const struct row_origin *origin = cell_bytes(store, store->cells[i]);
         if (origin->source_id == loaded.source_id && origin->load_ms != loaded.load_ms)
-            store_remove(store, store->cells[i]);
+            delete_row(p, table, store->cells[i], ALARM_LATER);
     }
     return count - store->count;
 }
@@ -306,7 +360,7 @@ uint64_t pipeline_sweep_rows(struct pipeline *p, enum table_scope scope, uint32_
         for (uint32_t k = 0; p->routes.sources[i].route == route && k < p->tables.count; k++)
             if (p->tables.items[k].has_source[i] && is_in_scope(&p->tables.items[k], scope))
                 deleted +=
-                    sweep_source(&p->tables.items[k].stage->store, loaded, p->routes.sources[i].from->query.length > 0);
+                    sweep_source(p, &p->tables.items[k], loaded, p->routes.sources[i].from->query.length > 0);
     }
     return deleted;
 }
@@ -357,6 +411,7 @@ bool pipeline_mark_loaded(struct pipeline *p, uint32_t table)
 {
     if (table >= p->tables.count || !is_in_scope(&p->tables.items[table], TABLES_LOADABLE)) return false;
     (void)store_get_or_create(&p->tables.items[table].stage->store, LOADED_KEY);
+    alarm_request_match(p);
     return true;
 }
 

@@ -46,13 +46,14 @@ static struct value encode_topic(struct pipeline *p)
 {
     struct text topic = text_builder_view(p->vm.topic);
     const struct metadata *metadata = p->vm.metadata;
-    if (!p->program->reads_metadata || metadata == NULL || metadata_is_empty(metadata)) return value_string(topic);
+    if (metadata == NULL || metadata_is_empty(metadata)) return value_string(topic);
+    if (!p->program->reads_metadata && !(p->program->has_alarms && metadata->is_retained)) return value_string(topic);
     struct text_builder *out = &p->retained_topic;
     text_builder_clear(out);
     text_append(out, topic);
     text_append_char(out, '\0');
     text_append_char(out, metadata->is_retained ? '1' : '0');
-    text_append(out, metadata->headers);
+    if (p->program->reads_metadata) text_append(out, metadata->headers);
     return value_string(text_builder_view(out));
 }
 void retained_event_set(struct pipeline *p, struct stage *stage, struct retained *values, const struct event *event)

@@ -190,6 +190,10 @@ struct cell *store_find(struct store *store, struct key key)
     return key.length == KEY_NUMBER_BYTES ? find(store, (struct key){.data = key.data, .length = KEY_NUMBER_BYTES})
                                           : find_generic(store, key);
 }
+struct cell *store_peek(const struct store *store, struct key key)
+{
+    return store->count == 0 ? NULL : store->slots[slot_of(store, key, (uint32_t)key_hash(key, store->seed))].cell;
+}
 /* Guesses the cell for a hash without unpredictable branches. May return the wrong cell or NULL. */
 static inline const struct cell *likely_cell(const struct store *store, uint32_t hash)
 {

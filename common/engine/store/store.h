@@ -99,6 +99,8 @@ static inline bool store_is_empty(const struct store *store)
  *
  * A cell pointer is valid until the cell is removed. */
 struct cell *store_find(struct store *store, struct key key); /* Returns NULL if the key has no cell. */
+/* Like store_find(), but does not advance the tick, so the search leaves no trace in snapshots. */
+struct cell *store_peek(const struct store *store, struct key key);
 /* Returns the cell for the key. If there is none, creates one with a zeroed head, regardless of the budget. */
 struct cell *store_get_or_create(struct store *store, struct key key);
 struct cell *store_create(struct store *store, struct key key); /* The key must not have a cell. */

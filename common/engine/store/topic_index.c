@@ -47,17 +47,17 @@ static void build(struct topic_index *index, const struct store *store, struct w
         if (store->cells[i] != NULL) topic_index_update(index, store, work, store->cells[i]);
 }
 
-void topic_index_delete(struct topic_index *index, struct store *store, struct work *work, struct text topic)
+struct cell *topic_index_take(struct topic_index *index, const struct store *store, struct work *work, struct text topic)
 {
-    if (store->count == 0 || topic.length == 0) return;
+    if (store->count == 0 || topic.length == 0) return NULL;
     if (index->capacity != store->cells_capacity) build(index, store, work);
     uint32_t head = bucket_of(store, topic);
-    for (uint32_t node = index->links[head].next, next; node != head; node = next) {
-        next = index->links[node].next;
+    for (uint32_t node = index->links[head].next; node != head; node = index->links[node].next) {
         if (node >= store->cells_used || !text_equal(topic_of(work, store->cells[node]), topic)) continue;
         unlink_node(index->links, node);
-        store_remove(store, store->cells[node]);
+        return store->cells[node];
     }
+    return NULL;
 }
 
 void topic_index_free(struct topic_index *index)

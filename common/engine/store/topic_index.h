@@ -14,7 +14,7 @@ struct topic_index { /* A zeroed struct is an index that has not been built. */
 /* Call after writing a cell's topic. Cells may be removed from the store without updating the index. */
 void topic_index_update(struct topic_index *index, const struct store *store, struct work *work,
                         const struct cell *cell);
-/* Removes the topic's cells from the store. */
-void topic_index_delete(struct topic_index *index, struct store *store, struct work *work, struct text topic);
+/* Takes one of the topic's cells out of the index and returns it, or NULL. The caller removes it from the store. */
+struct cell *topic_index_take(struct topic_index *index, const struct store *store, struct work *work, struct text topic);
 /* Discards the index. Call this whenever cells are added to the store in any other way. */
 void topic_index_free(struct topic_index *index);

@@ -5,6 +5,7 @@
  * reorder buffers. A batch moves it afterwards, so that the events of a batch cannot close each other's windows. */
 #include "common/base/mem.h"
 #include "common/json/number_short.h"
+#include "common/engine/operators/alarm.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/time/time_field.h"
 
@@ -95,7 +96,7 @@ void event_time_reset(struct pipeline *p)
     pipeline_flush(p);
     for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
         struct stage *stage = p->scheduler.stages[i];
-        for (uint32_t k = 0; k < stage->store.cells_used; k++) {
+        for (uint32_t k = 0; stage->class != &alarm_class && k < stage->store.cells_used; k++) {
             struct cell *cell = stage->store.cells[k];
             if (cell != NULL && (cell->due_ms != STORE_NEVER || stage->owner != NULL))
                 store_remove(&stage->store, cell);
@@ -105,6 +106,8 @@ void event_time_reset(struct pipeline *p)
         p->watermark.connections[i].newest_ms = WATERMARK_NONE;
     p->event_time->target_ms = WATERMARK_NONE;
     p->event_time->newest_ms = p->scheduler.clock_ms = p->scheduler.due_ms = 0;
+    p->event_time->outages.count = 0;
+    alarm_restart_timers(p);
 }
 
 /* ---- Inputs ---- */

@@ -28,6 +28,7 @@ __attribute__((noinline)) static struct cell *create_clock(struct pipeline *p, s
 /* A key's clock is needed until the watermark is one timeout past it. From then on, any older event is late anyway. */
 static inline void retain_clock(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t time_ms)
 {
+    if (stage->timing.keeps_key_clocks) return;
     int64_t end_ms = timeout_end(stage, time_ms);
     if (cell->due_ms != STORE_NEVER)
         cell_postpone(cell, end_ms);
@@ -121,6 +122,7 @@ static void buffer_on_timer(struct pipeline *p, struct stage *stage, struct cell
     (void)due_ms;
     p->current.input = waiting_of(cell)->input;
     p->current.number = waiting_of(cell)->event_number;
+    p->vm.given = NULL; /* The results of a preceding prev() are not buffered. */
     retained_event_deliver(p, stage->owner, ordering_key(p, cell), cell->head, stage_resume);
     store_remove(&stage->store, cell);
 }

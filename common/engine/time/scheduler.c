@@ -1,6 +1,7 @@
 /* Advances the program clock, fires timers and flushes the pipeline at the end of the input. */
 #include "common/base/mem.h"
 #include "common/vpl/program/program_time.h"
+#include "common/engine/operators/alarm.h"
 #include "common/engine/time/ordering.h"
 
 #define REVIEW_MS 60000 /* Cached pool memory is released after it has been unused for this long. */
@@ -57,7 +58,7 @@ static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
         if (stage->store.count == 0 && !needs_start(stage)) continue;
         if (stage->store.count > 0 && !store_may_be_due(&stage->store, next_ms)) continue;
         int64_t due = stage->store.count == 0 ? 0 : store_due_ms(&stage->store);
-        if (due > next_ms || due > stage->paused_ms || due == STORE_NEVER) continue;
+        if (due > next_ms || (due > stage->paused_ms && stage->class->resume == NULL) || due == STORE_NEVER) continue;
         if (due == next_ms &&
             (!ordering_is_buffer(next) || ordering_next_arrival(next) <= ordering_next_arrival(stage)))
             continue;
@@ -119,6 +120,17 @@ void clock_fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
     end_timer_evaluation(p);
 }
 
+void clock_run_on_cell(struct pipeline *p, struct stage *stage, struct cell *cell,
+                       void (*action)(struct pipeline *p, struct stage *stage, struct cell *cell))
+{
+    begin_timer_evaluation(p, stage);
+    stage->now_ms = p->vm.now_ms = p->scheduler.clock_ms;
+    select_cell(p, stage, cell);
+    action(p, stage, cell);
+    stage_check_interrupt(p, stage);
+    end_timer_evaluation(p);
+}
+
 void clock_fire_before_event(struct pipeline *p, struct stage *stage)
 {
     struct key key = p->current.key;
@@ -157,6 +169,7 @@ int64_t pipeline_due_ms(const struct pipeline *p)
     int64_t due_ms;
     if (pipeline_is_behind(p)) return 0;
     (void)next_due(p, &due_ms);
+    if (p->alarms.needs_match) due_ms = 0;
     if (p->event_time != NULL) due_ms = watermark_reaches_at(&p->watermark, due_ms);
     for (uint32_t i = 0; i < p->stages.stateful_count && p->scheduler.review_ms < due_ms; i++)
         if (pool_has_spare(&p->stages.stateful[i]->store.pool)) due_ms = p->scheduler.review_ms;
@@ -209,6 +222,7 @@ __attribute__((noinline)) static bool fire_apart_from_input(struct pipeline *p, 
     struct work *work = &p->vm.work;
     uint64_t output_bytes_left = work->output_bytes_left, input_number = work->input_number;
     p->scheduler.target_ms = to_ms;
+    if (p->alarms.needs_match) alarm_match_tables(p, to_ms);
     bool has_reached = fire_due_timers(p, to_ms);
     if (work->input_number == input_number) return has_reached;
     work_begin(work);
@@ -269,6 +283,7 @@ bool pipeline_fire_next_timer(struct pipeline *p)
     int64_t due_ms;
     pipeline_drain_reorder_buffer(p);
     stop_timer_sources(p);
+    p->scheduler.has_ended = true;
     if (next_due(p, &due_ms) == NULL) return false;
     (void)clock_advance(p, due_ms);
     return true;
@@ -294,13 +309,8 @@ static void flush_stages(struct pipeline *p, uint32_t count)
         uint32_t cells_count = stage->store.count;
         struct cell **cells = store_cells_by_age(&stage->store);
         for (uint32_t j = 0; j < cells_count; j++) {
-            begin_timer_evaluation(p, stage);
-            stage->now_ms = p->vm.now_ms = p->scheduler.clock_ms;
-            select_cell(p, stage, cells[j]);
-            stage->class->flush(p, stage, cells[j]);
-            stage_check_interrupt(p, stage);
+            clock_run_on_cell(p, stage, cells[j], stage->class->flush);
             store_remove(&stage->store, cells[j]);
-            end_timer_evaluation(p);
             flush_stages(p, i);
         }
         free(cells);

@@ -39,6 +39,15 @@ static int64_t sequence_timeout(const struct program_match *match)
     return longest_ms + 1;
 }
 
+/* An event is late once the shortest timer that it could start has expired. */
+static void describe_alarm(const struct program_alarm *alarm, struct timing *timing)
+{
+    if (alarm->raise_ms > 0) timing->timeout_ms = alarm->raise_ms;
+    if (alarm->clear_ms > 0) timing->timeout_ms = clock_earlier(timing->timeout_ms, alarm->clear_ms);
+    timing->accepts_late = timing->yields_to_results = true;
+    timing->keeps_key_clocks = alarm->form != PROGRAM_ALARM_OCCURRENCE;
+}
+
 struct timing timing_of(const struct program_operator *op, bool is_event_time)
 {
     struct timing timing = {.order = TIMING_ORDERED,
@@ -55,6 +64,7 @@ struct timing timing_of(const struct program_operator *op, bool is_event_time)
         timing.timeout_ms = op->number;
         timing.accepts_late = true;
         break;
+    case OPERATOR_ALARM: describe_alarm(op->alarm, &timing); break;
     case OPERATOR_WINDOW: describe_window(op->window, is_event_time, &timing); break;
     case OPERATOR_MATCH:
         timing.timeout_ms = sequence_timeout(op->match);

@@ -24,6 +24,8 @@ struct timing {
     bool has_wildcard_key; /* An event with the empty key affects all keys. */
     bool measures_silence; /* With processing time, the timers pause while a source is not listening. */
     bool accepts_late; /* A late event is reported but still processed, unless its key has seen a newer event. */
+    bool keeps_key_clocks; /* An event that is older than the newest one of its key is dropped, however old it is. */
+    bool yields_to_results; /* The result of an upstream timer comes before the operator's own timers of that time. */
     bool forwards_window; /* The outputs keep current.window_end_ms, so that rollups assign them to that window. */
 };
 

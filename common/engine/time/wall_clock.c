@@ -30,7 +30,8 @@ static int64_t last_reading(const struct pipeline *p)
 }
 
 /* ---- Silence timers ---- */
-void wall_clock_shift_stage(struct pipeline *p, struct stage *stage, int64_t by_ms)
+/* Moves all timers and stored times of the stage by `by_ms`. */
+static void shift_stage(struct pipeline *p, struct stage *stage, int64_t by_ms)
 {
     for (uint32_t i = 0; by_ms != 0 && i < stage->store.cells_used; i++) {
         struct cell *cell = stage->store.cells[i];
@@ -41,6 +42,19 @@ void wall_clock_shift_stage(struct pipeline *p, struct stage *stage, int64_t by_
     }
     stage_shift_marks(stage, p->scheduler.clock_ms, by_ms);
     p->scheduler.due_ms = INT64_MIN;
+}
+
+void wall_clock_resume_stage(struct pipeline *p, struct stage *stage, int64_t now_ms)
+{
+    int64_t by_ms = now_ms - stage->paused_ms;
+    stage->paused_ms = STORE_NEVER;
+    if (stage->class->resume == NULL) {
+        shift_stage(p, stage, by_ms);
+        return;
+    }
+    for (uint32_t i = 0; i < stage->store.cells_used; i++)
+        if (stage->store.cells[i] != NULL) stage->class->resume(p, stage, stage->store.cells[i], by_ms);
+    stage_shift_marks(stage, p->scheduler.clock_ms, by_ms);
 }
 
 /* An event type without a source of its own can arrive on any connection. */
@@ -79,7 +93,7 @@ void wall_clock_update_pauses(struct pipeline *p)
         struct stage *stage = p->stages.stateful[i];
         if (!stage->timing.measures_silence || is_down[stage->stream] == stage_is_paused(stage)) continue;
         if (stage_is_paused(stage)) {
-            wall_clock_shift_stage(p, stage, last_reading(p) - stage->paused_ms);
+            wall_clock_resume_stage(p, stage, last_reading(p));
             stage_propagate_marks(p, stage);
         }
         stage->paused_ms = is_down[stage->stream] ? p->scheduler.clock_ms : STORE_NEVER;
@@ -94,6 +108,18 @@ bool pipeline_needs_listening(const struct pipeline *p)
     return p->event_time != NULL && p->stages.stateful_count > 0;
 }
 
+/* Records an outage that ends now. A log is left out, because it retains the events of an outage. */
+static void record_outage(struct pipeline *p, const struct source *source)
+{
+    const struct watermark_connection *c = source->connection;
+    if (p->event_time == NULL || p->alarms.count == 0 || !c->is_timed || p->event_time->target_ms == WATERMARK_NONE ||
+        program_connector_has(&p->program->connectors[source->from->connector], CONNECTOR_LOG))
+        return;
+    /* The source may have been silent before the outage, while its event time stood still. */
+    int64_t from_ms = clock_later(p->event_time->target_ms, clock_shifted(c->newest_ms, c->down_ms - c->raised_ms));
+    outages_add(&p->event_time->outages, from_ms, p->watermark.wall_ms - c->down_ms);
+}
+
 void pipeline_set_listening(struct pipeline *p, uint32_t route, enum pipeline_listening state, uint64_t now_ms)
 {
     const struct source *source = p->routes.sources, *end = source + p->routes.sources_count;
@@ -101,6 +127,7 @@ void pipeline_set_listening(struct pipeline *p, uint32_t route, enum pipeline_li
     if (source == end || source->connection->listening == state) return;
     bool affects_pauses = state == PIPELINE_NOT_LISTENING || source->connection->listening == PIPELINE_NOT_LISTENING;
     pipeline_advance(p, (uint64_t)clock_later((int64_t)now_ms, last_reading(p)));
+    if (source->connection->listening == PIPELINE_NOT_LISTENING) record_outage(p, source);
     watermark_set_listening(&p->watermark, source->connection, state);
     if (affects_pauses) wall_clock_update_pauses(p);
 }
@@ -128,7 +155,7 @@ static void step_processing_time(struct pipeline *p, int64_t to_ms)
         if (stage->class->start != NULL)
             stage->class->start(p, stage, to_ms);
         else if (stage->timing.period == NULL)
-            wall_clock_shift_stage(p, stage, by_ms);
+            shift_stage(p, stage, by_ms);
         else
             stage_shift_marks(stage, p->scheduler.clock_ms, by_ms);
         if (stage_is_paused(stage)) stage->paused_ms = clock_shifted(stage->paused_ms, by_ms);

@@ -8,8 +8,8 @@
 void wall_clock_map_connections(struct pipeline *p);
 /* Pauses or resumes the silence timers of each operator according to the state of the connections that feed it. */
 void wall_clock_update_pauses(struct pipeline *p);
-/* Moves all timers and stored times of the stage by `by_ms`. */
-void wall_clock_shift_stage(struct pipeline *p, struct stage *stage, int64_t by_ms);
+/* Ends the stage's pause at `now_ms`. Its timers keep the duration that remained when the pause began. */
+void wall_clock_resume_stage(struct pipeline *p, struct stage *stage, int64_t now_ms);
 
 struct clock_header { /* The fixed part of the clocks in a snapshot. The connections follow it. */
     int64_t clock_ms, wall_ms;

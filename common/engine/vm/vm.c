@@ -5,6 +5,7 @@
 #include "common/base/regex.h"
 #include "common/engine/value/array_index.h"
 #include "common/engine/value/value_limits.h"
+#include "common/engine/vm/logic.h"
 
 /* 1 MiB. A call that needs more stack fails as if it exceeded the call depth limit. */
 #define STACK_VALUES_MAX 65536u
@@ -378,6 +379,13 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_IS_NOT_NULL: UNARY(value_bool(!value_is_null(top[-1]))); break;
         case OP_NOT: UNARY(value_bool(!mistyped_is_true(work, top[-1]))); break;
         case OP_TRUTH: UNARY(value_bool(mistyped_is_true(work, top[-1]))); break;
+        case OP_COMPARE: BINARY(logic_compare(work, (enum opcode)in.a, left, right)); break;
+        case OP_CONDITION: UNARY(logic_condition(work, top[-1], in.a != 0)); break;
+        case OP_COMBINE: BINARY(logic_combine(in.a != 0, left, right)); break;
+        case OP_ADD_NUMBERS: BINARY(logic_add(work, left, right)); break;
+        case OP_JUMP_IF:
+            if (logic_truth(top[-1]) == in.b) at = &program->instructions[in.a];
+            break;
         case OP_ARRAY:
             top -= in.a;
             *top = make_array(vm, top, in.a);

@@ -163,6 +163,7 @@ struct checker {
     bool has_event_time; /* True if the sources set `time:`. */
     bool is_stateful; /* True if the current stream has a stateful operator. */
     uint32_t topic_levels_count; /* The number of levels that all sharded topics have, or 0 if it varies. */
+    uint32_t alarm_work; /* The work that check_alarm_pitfalls() has done so far. */
     uint32_t lineage_work; /* The work that check_key_lineage() has done so far. */
     LIST_OF(struct keyed_state) keyed_states;
     LIST_OF(struct name) unknown_connectors; /* Undeclared connectors that the cluster must provide. */
@@ -243,6 +244,7 @@ struct stream_state { /* The checker's state while it walks the operators of one
     struct scope scope;
     bool is_built; /* True once a source or operator has built a new event. */
     struct op *window; /* The preceding .window, or NULL. */
+    const struct op *alarm; /* The preceding .alarm, or NULL. */
     const struct expr *keep; /* The window's `keep` argument, or NULL. */
     uint32_t aggregates;
     struct expr *key; /* The key of the latest .partition_by, or NULL. */
@@ -277,6 +279,8 @@ void check_lateness(struct checker *c, struct stream_state *state, struct op *op
 void check_to(struct checker *c, struct stream_state *state, struct op *op);
 void check_log(struct checker *c, struct stream_state *state, struct op *op);
 void check_tap(struct checker *c, struct stream_state *state, struct op *op);
+/* Checks the `labels` of .tap or .alarm and returns them. `reserved` lists the forbidden names and ends with NULL. */
+struct arg_list check_labels(struct checker *c, struct scope *scope, const struct expr *labels, const char *const *reserved);
 /* Reads a positive constant duration in ms, or reports E062. */
 void check_duration(struct checker *c, const struct expr *expr, int64_t *out);
 /* Returns true if `call` was handled as an aggregate and needs no further checks. */
@@ -322,6 +326,14 @@ void check_loop_can_start(struct checker *c, const struct step *step, const stru
 
 /* Sets the inferred keys of a sequence without .partition_by, or reports W028. Defined in check_match_key.c. */
 void check_infer_match_keys(struct checker *c, const struct stream_decl *stream);
+
+/* ---- Alarms (check_alarm.c and check_alarm_pitfalls.c) ---- */
+/* Inserts a .lookup before an alarm that has `expect`. Call it before anything points to the stream's operators. */
+void check_alarm_add_lookup(struct checker *c, struct stream_decl *stream);
+void check_alarm(struct checker *c, struct stream_state *state, struct op *op);
+void check_alarm_pitfalls(struct checker *c, const struct stream_decl *stream, const struct op *op);
+/* Warns if the topic of a checked .to reads a field that some outputs of the stream's alarm lack. */
+void check_alarm_sink(struct checker *c, const struct op *alarm, const struct op *to);
 
 /* ---- Batches (check_unnest.c) ---- */
 void check_unnest(struct checker *c, struct stream_state *state, struct op *op);

@@ -346,6 +346,14 @@ static bool add_components(struct tracer *t, struct key_use *use, const struct e
     return restores_message;
 }
 
+/* Returns the paths of the value that an event supplies for one key field of a lookup. */
+static struct paths trace_lookup_value(struct tracer *t, const struct flow *flow, const struct op *op, const struct arg *arg)
+{
+    if (!op->table.is_expected) return trace_on(t, flow, arg->value);
+    bool is_composite = op[1].alarm.key->kind == EXPR_ARRAY;
+    return is_composite ? member_of(t, flow->key, index_name(t, arg->value->literal.integer)) : flow->key;
+}
+
 /* A row is stored on the instance that produced it, so both the row and the event must supply the key. */
 static void use_lookup(struct tracer *t, const struct flow *flow, struct op *op)
 {
@@ -354,7 +362,7 @@ static void use_lookup(struct tracer *t, const struct flow *flow, struct op *op)
     for (uint32_t i = 0; op->table.kind == PROGRAM_TABLE_DERIVED && i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];
         struct paths of_row = arg->is_key ? trace_on(t, &rows, arg->value) : member_of(t, rows.fields, arg->name.text);
-        add_component(t, &op->key, i, intersect(t, of_row, trace_on(t, flow, arg->value)));
+        add_component(t, &op->key, i, intersect(t, of_row, trace_lookup_value(t, flow, op, arg)));
     }
 }
 
@@ -393,6 +401,12 @@ static void follow_built(struct tracer *t, struct flow *flow, const struct op *o
     flow->fields = with_items(t, &(struct context){.event = flow}, copied, &op->args);
 }
 
+static void follow_alarm(struct tracer *t, struct flow *flow)
+{
+    for (uint32_t i = 0; i < PROGRAM_ALARM_FIELDS; i++)
+        flow->fields = with_member(t, flow->fields, program_alarm_fields[i], i == PROGRAM_ALARM_KEY ? flow->key : (struct paths){0});
+}
+
 /* `window` is the .window before the operator, or NULL. */
 static void follow_operator(struct tracer *t, struct flow *flow, struct op *op, const struct op *window)
 {
@@ -413,6 +427,7 @@ static void follow_operator(struct tracer *t, struct flow *flow, struct op *op, 
     case OP_ID_SELECT:
     case OP_ID_EMIT: follow_built(t, flow, op); return;
     case OP_ID_AGGREGATE: follow_aggregate(t, flow, op, window); return;
+    case OP_ID_ALARM: follow_alarm(t, flow); return;
     case OP_ID_UNNEST: follow_unnest(t, flow, first); return;
     case OP_ID_PROCESS:
         expr_visit(first, follow_call, &(struct frame){.t = t, .emitted = &emitted, .event = flow});

@@ -245,7 +245,7 @@ static void add_within(struct checker *c, const struct op *op, int64_t *within)
 static bool is_rebuilding(const struct op *op)
 {
     return is_call(op, OP_ID_SELECT) || is_call(op, OP_ID_EMIT) || is_call(op, OP_ID_AGGREGATE) ||
-           is_call(op, OP_ID_PROCESS) || is_call(op, OP_ID_UNNEST);
+           is_call(op, OP_ID_PROCESS) || is_call(op, OP_ID_UNNEST) || is_call(op, OP_ID_ALARM);
 }
 
 /* Uses the first .partition_by as the key of the whole sequence, unless it follows an operator that builds new

@@ -45,6 +45,7 @@ void check_partitioning_op(struct checker *c, const struct stream_state *stream,
     case OP_ID_LIMIT:
     case OP_ID_FIRST:
     case OP_ID_CHANGED:
+    case OP_ID_ALARM:
     case OP_ID_DEBOUNCE:
     case OP_ID_THROTTLE: break;
     default:
@@ -103,6 +104,7 @@ bool check_allows_prev(const struct op *op)
     case OP_ID_EMIT:
     case OP_ID_PRINT:
     case OP_ID_TAP:
+    case OP_ID_ALARM:
     case OP_ID_LOG: return true;
     default: return false;
     }

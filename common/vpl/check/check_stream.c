@@ -754,6 +754,7 @@ static void check_op(struct checker *c, struct stream_state *state, struct op *o
     case OP_ID_LIMIT: check_limit(c, state, op); return;
     case OP_ID_WATERMARK:
     case OP_ID_ALLOWED_LATENESS: check_lateness(c, state, op); return;
+    case OP_ID_ALARM: check_alarm(c, state, op); return;
     case OP_ID_CHANGED: check_changed(c, state, op); return;
     case OP_ID_DEBOUNCE:
     case OP_ID_THROTTLE: check_interval(c, op); return;
@@ -778,6 +779,7 @@ static void check_ops(struct checker *c, struct stream_state *state)
         check_op(c, state, op);
         check_partitioning_op(c, state, op, c->prev_calls > prevs);
         check_pitfalls(c, state, op, c->prev_calls > prevs);
+        if (state->alarm != NULL && op_is(op, OP_ID_TO)) check_alarm_sink(c, state->alarm, op);
     }
 }
 
@@ -799,6 +801,7 @@ static void resolve_source(struct checker *c, struct stream_decl *stream, struct
 
 static void resolve_sources(struct checker *c, struct stream_decl *stream)
 {
+    check_alarm_add_lookup(c, stream);
     check_find_matches(c, stream);
     check_collect_steps(c, stream);
     for (uint32_t i = 0; i < stream->steps.count; i++) resolve_source(c, stream, stream->steps.items[i]);

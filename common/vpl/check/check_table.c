@@ -4,11 +4,6 @@
 #include "common/base/bytes.h"
 #include "common/vpl/check/check.h"
 
-static bool is_op(const struct op *op, enum op_id id)
-{
-    return op->info != NULL && op->info->id == id;
-}
-
 static struct table_role role_of(const struct checker *c, const struct step *step)
 {
     if (step->stream != PROGRAM_NONE) return c->ast->streams.items[step->stream]->role;
@@ -56,8 +51,10 @@ void check_lookup(struct checker *c, struct stream_state *state, struct op *op)
     for (uint32_t i = 0; i < op->args.count; i++) {
         struct arg *key = &op->args.items[i];
         check_lookup_key(c, &state->scope, op, key);
+        struct name column = key->name;
+        (void)text_cut(key->name.text, '.', &column.text, &(struct text){0});
         if (!key->is_key && file == NULL)
-            check_field(c, &(struct scope){.kind = SCOPE_STREAM, .shape = part.shape}, key->name);
+            check_field(c, &(struct scope){.kind = SCOPE_STREAM, .shape = part.shape}, column);
     }
     /* The order in which a reader lists the keys must not affect the table. */
     if (op->args.count > 1) qsort(op->args.items, op->args.count, sizeof *op->args.items, compare_names);
@@ -82,7 +79,7 @@ void check_table_role(struct checker *c, struct stream_decl *stream, bool is_sta
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         const struct op *op = &stream->ops.items[i];
         role->has_other_use |=
-            is_op(op, OP_ID_TO) || is_op(op, OP_ID_PRINT) || is_op(op, OP_ID_LOG) || is_op(op, OP_ID_TAP);
+            op_is(op, OP_ID_TO) || op_is(op, OP_ID_PRINT) || op_is(op, OP_ID_LOG) || op_is(op, OP_ID_TAP);
     }
     PUSH(c->front, &c->order, stream);
 }

@@ -76,7 +76,7 @@ static struct text check_metric_name(struct checker *c, const struct expr *expr,
 
 /* ---- Labels ---- */
 /* Adds a label that is named after the field that it reads. */
-static void add_field_label(struct checker *c, struct op *op, struct expr *field)
+static void add_field_label(struct checker *c, struct arg_list *out, struct expr *field)
 {
     struct arg label = {.name.at = field->at, .value = field};
     if (field->kind == EXPR_NAME) label.name.text = field->name;
@@ -84,36 +84,40 @@ static void add_field_label(struct checker *c, struct op *op, struct expr *field
     if (label.name.text.length == 0)
         report(c->front, E081, field->at, LABELS_HINT, "a label in a list must be a field");
     else
-        PUSH(c->front, &op->tap.labels, label);
+        PUSH(c->front, out, label);
 }
 
-static void read_labels(struct checker *c, struct op *op, const struct expr *labels)
+static void read_labels(struct checker *c, struct arg_list *out, const struct expr *labels)
 {
     if (labels->kind == EXPR_ARRAY) {
-        for (uint32_t i = 0; i < labels->operands.count; i++) add_field_label(c, op, labels->operands.items[i]);
+        for (uint32_t i = 0; i < labels->operands.count; i++) add_field_label(c, out, labels->operands.items[i]);
     } else if (labels->kind == EXPR_MAP) {
         for (uint32_t i = 0; i < labels->entries.count; i++) {
             struct arg label = {.name = labels->entries.items[i].key, .value = labels->entries.items[i].value};
-            PUSH(c->front, &op->tap.labels, label);
+            PUSH(c->front, out, label);
         }
     } else {
         report(c->front, E081, labels->at, LABELS_HINT, "`labels` must be a list of fields or a map");
     }
-    if (op->tap.labels.count > LIMIT_TAP_LABELS_MAX)
+    if (out->count > LIMIT_TAP_LABELS_MAX)
         report(c->front, E094, labels->at, front_format(c->front, "the limit is %u", LIMIT_TAP_LABELS_MAX),
                "too many labels");
 }
 
-static void check_labels(struct checker *c, struct scope *scope, const struct arg_list *labels)
+struct arg_list check_labels(struct checker *c, struct scope *scope, const struct expr *labels, const char *const *reserved)
 {
-    static const char *const reserved[] = {"group", "pipeline", "overflow", "incomplete"};
+    struct arg_list list = {0};
     OWNED(map) seen = {0};
-    for (uint32_t i = 0; i < labels->count; i++) {
-        struct name *name = &labels->items[i].name;
-        check_name(c, "label", *name, index_of(name->text, reserved, ARRAY_COUNT(reserved)) < ARRAY_COUNT(reserved));
+    read_labels(c, &list, labels);
+    for (uint32_t i = 0; i < list.count; i++) {
+        struct name *name = &list.items[i].name;
+        const char *const *match = reserved;
+        while (*match != NULL && !text_is(name->text, *match)) match++;
+        check_name(c, "label", *name, *match != NULL);
         check_unique_name(c, &seen, name);
-        check_expr(c, scope, labels->items[i].value);
+        check_expr(c, scope, list.items[i].value);
     }
+    return list;
 }
 
 static bool has_same_names(const struct arg_list *a, const struct arg_list *b)
@@ -154,6 +158,7 @@ static void check_value(struct checker *c, struct scope *scope, struct expr *val
 
 void check_tap(struct checker *c, struct stream_state *state, struct op *op)
 {
+    static const char *const reserved[] = {"group", "pipeline", "overflow", "incomplete", NULL};
     struct expr *params[TAP_PARAMS] = {0};
     uint32_t errors = c->front->errors;
     if (!read_params(c, op, params)) return;
@@ -161,8 +166,7 @@ void check_tap(struct checker *c, struct stream_state *state, struct op *op)
     struct expr *name = params[is_gauge ? TAP_GAUGE : TAP_COUNTER];
     struct metric_use use = {.name = {check_metric_name(c, name, is_gauge), name->at}, .is_gauge = is_gauge};
     check_expr(c, &state->scope, name);
-    if (params[TAP_LABELS] != NULL) read_labels(c, op, params[TAP_LABELS]);
-    check_labels(c, &state->scope, &op->tap.labels);
+    if (params[TAP_LABELS] != NULL) op->tap.labels = check_labels(c, &state->scope, params[TAP_LABELS], reserved);
     op->tap.value = params[TAP_VALUE];
     if (op->tap.value != NULL) check_value(c, &state->scope, op->tap.value);
     use.labels = op->tap.labels;

@@ -51,7 +51,7 @@ static bool can_wait(const struct stream_decl *stream, uint32_t count)
         const struct op *op = &stream->ops.items[k];
         if (op->info == NULL) continue;
         found |= op->info->id == OP_ID_WINDOW || op->info->id == OP_ID_CHANGED || op->info->id == OP_ID_DEBOUNCE ||
-                 op->info->id == OP_ID_THROTTLE;
+                 op->info->id == OP_ID_THROTTLE || op->info->id == OP_ID_ALARM;
         for (uint32_t i = 0; i < op->args.count; i++) expr_visit(op->args.items[i].value, find_stateful_call, &found);
     }
     return found;

@@ -218,10 +218,81 @@ static void emit_equality(struct emitter *e, enum opcode opcode, struct expr *le
     emit_op(e, opcode, constants, 0, -1);
 }
 
+/* ---- Three-valued logic ---- */
+
+static void emit_truth(struct emitter *e, const struct expr *expr, bool is_negated)
+{
+    emit_expr(e, expr);
+    emit_op(e, OP_CONDITION, is_negated, 0, 0);
+}
+
+static void emit_comparison(struct emitter *e, enum opcode opcode, struct expr *left, struct expr *right)
+{
+    emit_expr(e, left);
+    emit_expr(e, right);
+    emit_op(e, OP_COMPARE, opcode, 0, -1);
+}
+
+/* An unknown operand does not end the chain, because a later operand can still decide it. */
+static void emit_three_valued_logic(struct emitter *e, const struct expr *expr, bool is_or)
+{
+    emit_truth(e, expr->operands.items[0], false);
+    for (uint32_t i = 1; i < expr->operands.count; i++) {
+        uint32_t decided = emit_op(e, OP_JUMP_IF, 0, is_or ? PROGRAM_TRUE : PROGRAM_FALSE, 0);
+        emit_truth(e, expr->operands.items[i], false);
+        emit_op(e, OP_COMBINE, is_or, 0, -1);
+        emit_patch(e, decided);
+    }
+}
+
+static bool is_null_literal(const struct expr *expr)
+{
+    return expr->kind == EXPR_LITERAL && expr->literal.kind == CONSTANT_NULL;
+}
+
+/* Returns false if the chain is the same as in two-valued logic, like a comparison with the literal `null`. */
+static bool emit_three_valued_chain(struct emitter *e, const struct expr *expr)
+{
+    enum opcode opcode = expr->links.items[0].opcode;
+    struct expr *const *operands = expr->operands.items;
+    if (opcode == OP_AND || opcode == OP_OR) {
+        emit_three_valued_logic(e, expr, opcode == OP_OR);
+        return true;
+    }
+    if (opcode < OP_EQUAL || opcode > OP_NOT_IN || is_null_literal(operands[0]) || is_null_literal(operands[1])) return false;
+    emit_comparison(e, opcode, operands[0], operands[1]);
+    return true;
+}
+
+/* Emits a value on which a statement's control flow depends. If it is unknown, so is the function's result. */
+static void emit_deciding(struct emitter *e, const struct expr *expr, bool is_condition)
+{
+    emit_expr(e, expr);
+    if (!e->is_three_valued) return;
+    if (is_condition) emit_op(e, OP_CONDITION, 0, 0, 0);
+    uint32_t known = emit_op(e, OP_COALESCE, 0, 0, -1);
+    emit_op(e, OP_NULL, 0, 0, 1);
+    emit_op(e, OP_RETURN, 0, 0, 0);
+    emit_patch(e, known);
+}
+
+struct program_code emit_three_valued(struct emitter *e, const struct expr *condition)
+{
+    if (condition == NULL) return (struct program_code){0};
+    e->is_three_valued = true;
+    emit_begin(e);
+    emit_truth(e, condition, false);
+    e->is_three_valued = false;
+    return emit_end(e);
+}
+
+/* ---- Chains, conditionals and calls ---- */
+
 static void emit_chain(struct emitter *e, const struct expr *expr)
 {
     enum opcode opcode = expr->links.items[0].opcode;
     uint32_t count = expr->operands.count;
+    if (e->is_three_valued && emit_three_valued_chain(e, expr)) return;
     if (opcode == OP_AND || opcode == OP_OR || opcode == OP_COALESCE) {
         emit_short_circuit(e, expr, opcode);
         return;
@@ -234,7 +305,8 @@ static void emit_chain(struct emitter *e, const struct expr *expr)
     for (uint32_t i = 1; i < count; i++) {
         emit_expr(e, expr->operands.items[i]);
         const struct chain_link *link = &expr->links.items[i - 1];
-        if (opcode != OP_POWER) emit_op(e, link->is_concat ? OP_CONCAT : link->opcode, 0, 0, -1);
+        enum opcode plain = e->is_three_valued && link->opcode == OP_ADD ? OP_ADD_NUMBERS : link->opcode;
+        if (opcode != OP_POWER) emit_op(e, link->is_concat ? OP_CONCAT : plain, 0, 0, -1);
     }
     /* `**` is right-associative. */
     for (uint32_t i = 1; opcode == OP_POWER && i < count; i++) emit_op(e, OP_POWER, 0, 0, -1);
@@ -242,7 +314,12 @@ static void emit_chain(struct emitter *e, const struct expr *expr)
 
 static void emit_if(struct emitter *e, const struct expr *expr)
 {
+    uint32_t unknown = 0;
     emit_expr(e, expr->operands.items[0]);
+    if (e->is_three_valued) {
+        emit_op(e, OP_CONDITION, 0, 0, 0);
+        unknown = emit_op(e, OP_JUMP_IF, 0, PROGRAM_UNKNOWN, 0);
+    }
     uint32_t otherwise = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
     emit_expr(e, expr->operands.items[1]);
     /* Count the `then` value as popped, because the `else` branch pushes its own value. */
@@ -250,6 +327,7 @@ static void emit_if(struct emitter *e, const struct expr *expr)
     emit_patch(e, otherwise);
     emit_expr(e, expr->operands.items[2]);
     emit_patch(e, end);
+    if (e->is_three_valued) emit_patch(e, unknown);
 }
 
 /* Optimizes `len(b)` for a repeated step `b` to read a counter, so that its events need not be stored. A field `b` of
@@ -292,7 +370,8 @@ static void emit_call(struct emitter *e, const struct expr *expr)
         return;
     }
     if (expr->builtin == BUILTIN_CONTAINS) {
-        emit_equality(e, OP_IN, expr->operands.items[1], expr->operands.items[0]);
+        (e->is_three_valued ? emit_comparison : emit_equality)(e, OP_IN, expr->operands.items[1],
+                                                               expr->operands.items[0]);
         return;
     }
     if (emit_length(e, expr)) return;
@@ -304,7 +383,8 @@ static void emit_call(struct emitter *e, const struct expr *expr)
         emit_op(e, OP_BUILTIN, expr->builtin, count, 1 - (int32_t)count);
         return;
     }
-    emit_op(e, OP_CALL, expr->index, 0, 1 - (int32_t)count);
+    e->has_three_valued_call |= e->is_three_valued;
+    emit_op(e, OP_CALL, expr->index + (e->is_three_valued ? e->ast->functions.count : 0), 0, 1 - (int32_t)count);
     emit_read_function(e, expr->index);
 }
 
@@ -322,7 +402,10 @@ static void emit_expr_of_kind(struct emitter *e, const struct expr *expr)
             emit_looked_up(e, &expr->operands.items[0]->name, 1, true);
         else
             emit_expr(e, expr->operands.items[0]);
-        emit_op(e, expr->opcode, 0, 0, 0);
+        if (e->is_three_valued && expr->opcode == OP_NOT)
+            emit_op(e, OP_CONDITION, true, 0, 0);
+        else
+            emit_op(e, expr->opcode, 0, 0, 0);
         return;
     case EXPR_ACCESS: emit_access(e, expr); return;
     case EXPR_ARRAY: emit_array(e, expr); return;
@@ -512,7 +595,7 @@ static void emit_if_stmt(struct emitter *e, const struct stmt *stmt, bool is_tai
         uint32_t otherwise = 0;
         has_else = branch->condition == NULL;
         if (!has_else) {
-            emit_expr(e, branch->condition);
+            emit_deciding(e, branch->condition, true);
             otherwise = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
         }
         emit_block(e, &branch->block, is_tail);
@@ -541,11 +624,11 @@ static void emit_loop_body(struct emitter *e, const struct stmt *stmt, uint32_t 
 static void emit_for(struct emitter *e, const struct stmt *stmt)
 {
     if (stmt->expr->kind == EXPR_RANGE) {
-        emit_expr(e, stmt->expr->operands.items[0]);
-        emit_expr(e, stmt->expr->operands.items[1]);
+        emit_deciding(e, stmt->expr->operands.items[0], false);
+        emit_deciding(e, stmt->expr->operands.items[1], false);
         emit_op(e, OP_FOR_RANGE, stmt->expr->is_inclusive, stmt->loop_slot, -2);
     } else {
-        emit_expr(e, stmt->expr);
+        emit_deciding(e, stmt->expr, false);
         emit_op(e, OP_FOR, 0, stmt->loop_slot, -1);
     }
     struct loop loop = {.next = emit_here(e)};
@@ -562,7 +645,7 @@ static void emit_while(struct emitter *e, const struct stmt *stmt)
     emit_op(e, OP_WHILE, 0, stmt->loop_slot, 0);
     struct loop loop = {.next = emit_here(e)};
     PUSH(e->front, &e->loops, loop);
-    emit_expr(e, stmt->expr);
+    emit_deciding(e, stmt->expr, true);
     uint32_t exit = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
     uint32_t limit = emit_here(e);
     emit_op(e, OP_WHILE_NEXT, 0, stmt->loop_slot, 0);
@@ -672,6 +755,27 @@ void emit_functions(struct emitter *e)
     e->reads = NULL;
     e->program->functions = functions;
     e->program->functions_count = count;
+}
+
+void emit_three_valued_functions(struct emitter *e)
+{
+    uint32_t count = e->ast->functions.count;
+    if (!e->has_three_valued_call) return;
+    struct program_function *functions = arena_alloc(&e->program->arena, 2 * count * sizeof *functions);
+    e->is_three_valued = true;
+    for (uint32_t i = 0; i < count; i++) {
+        const struct fn_decl *function = e->ast->functions.items[i];
+        functions[i] = functions[count + i] = e->program->functions[i];
+        if (function->has_emit) continue; /* Only .process can call it. */
+        e->reads = &e->function_reads[i];
+        emit_begin(e);
+        emit_block(e, &function->block, true);
+        functions[count + i].code = emit_end(e);
+    }
+    e->is_three_valued = false;
+    e->reads = NULL;
+    e->program->functions = functions;
+    e->program->functions_count = 2 * count;
 }
 
 void emit_global_initializers(struct emitter *e)

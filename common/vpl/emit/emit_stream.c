@@ -1,6 +1,7 @@
 /* Emits the inputs and operators of each stream, and links streams to their consumers. */
 #include "common/base/bytes.h"
 #include "common/catalog/connector_type.h"
+#include "common/catalog/shard.h"
 #include "common/vpl/emit/emit.h"
 
 /* ==== windows =======================================================================================================
@@ -161,8 +162,10 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
         if (prev_values.histories.items[value].events < back) prev_values.histories.items[value].events = back;
         calls.items[i]->index = i;
     }
+    e->is_three_valued = op_is(op, OP_ID_ALARM);
     for (uint32_t i = 0; i < prev_values.values.count; i++)
         prev_values.histories.items[i].value = emit_argument(e, prev_values.values.items[i]);
+    e->is_three_valued = false;
     for (uint32_t i = 0; i < calls.count; i++) {
         const struct expr *of = calls.items[i]->operands.items[0];
         if (of->kind == EXPR_NAME && of->resolved == RESOLVED_ITEM)
@@ -170,6 +173,7 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
     }
     struct program_prev *prev = arena_zalloc(&e->program->arena, sizeof *prev);
     *prev = (struct program_prev){.refs = refs,
+                                  .prefers_numbers = op_is(op, OP_ID_ALARM),
                                   .is_recursive = is_recursive,
                                   .refs_count = calls.count,
                                   .values_count = prev_values.values.count,
@@ -403,6 +407,30 @@ static struct program_operator emit_tap(struct emitter *e, const struct op *op)
     return out;
 }
 
+static struct program_operator emit_alarm(struct emitter *e, const struct stream_decl *stream, const struct op *op)
+{
+    const struct alarm_decl *decl = &op->alarm;
+    const char *shard = e->front->options->own_shard;
+    struct program_operator out = {.kind = OPERATOR_ALARM,
+                                   .identity = decl->identity,
+                                   .predicate = PROGRAM_NONE,
+                                   .path = PROGRAM_NONE,
+                                   .type = emit_text(e, stream->name.text),
+                                   .code = emit_three_valued(e, decl->when)};
+    struct program_key_field *fields = emit_copy(e, decl->key_fields.items, decl->key_fields.count, sizeof *fields);
+    for (uint32_t i = 0; i < decl->key_fields.count; i++) fields[i].path = emit_text(e, fields[i].path);
+    struct program_alarm alarm = decl->settings;
+    alarm.clear = emit_three_valued(e, decl->clear);
+    alarm.has_expect = decl->expect != NULL;
+    alarm.key_fields = fields;
+    alarm.key_fields_count = decl->key_fields.count;
+    if (shard_kind_of(shard) == SHARD_FILTER) alarm.shard = emit_text(e, text_of(shard));
+    if (decl->labels.count > 0) emit_items(e, &(struct op){.info = op->info, .args = decl->labels}, &out);
+    out.alarm = emit_copy(e, &alarm, 1, sizeof alarm);
+    e->program->has_alarms = true;
+    return out;
+}
+
 static struct program_operator emit_operator(struct emitter *e, const struct stream_decl *stream, const struct op *op)
 {
     struct program_operator out = {.predicate = PROGRAM_NONE, .path = PROGRAM_NONE};
@@ -450,6 +478,7 @@ static struct program_operator emit_operator(struct emitter *e, const struct str
         return out;
     case OP_ID_UNNEST: return emit_unnest(e, stream, op);
     case OP_ID_TAP: return emit_tap(e, op);
+    case OP_ID_ALARM: return emit_alarm(e, stream, op);
     case OP_ID_CHANGED: return emit_changed(e, op);
     case OP_ID_DEBOUNCE: return emit_counted(OPERATOR_DEBOUNCE, op);
     case OP_ID_THROTTLE: return emit_counted(OPERATOR_THROTTLE, op);
@@ -625,7 +654,7 @@ static bool is_rebuilding(const struct program_operator *op)
 /* True if the operator publishes or stores the whole event. */
 static bool needs_whole_event(const struct program_operator *op)
 {
-    return op->kind == OPERATOR_TO || op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE;
+    return op->kind == OPERATOR_TO || op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE || op->kind == OPERATOR_ALARM;
 }
 
 static bool configures_from(const struct op *op)
@@ -655,7 +684,7 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
             *(next = &operators[out->operators_count++]) = emit_operator(e, decl, op);
         else
             *next = emit_operator(e, decl, op);
-        first->identity = named->identity;
+        if (first->identity == NULL) first->identity = named->identity;
         next->display_name = named->info->name;
         next->line = named->name.at.line;
         first->span = next->span = merge_spans(named->span, op->span);

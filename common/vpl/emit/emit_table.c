@@ -48,6 +48,30 @@ static bool add_id(struct emitter *e, struct table *table, uint64_t id)
     return true;
 }
 
+/* Returns an expression that reads the field `name`, which may be a path such as "ids.dev". */
+static struct expr *field_expr(struct emitter *e, struct name name)
+{
+    struct expr *field = arena_zalloc(&e->front->arena, 2 * sizeof *field), *access = field + 1;
+    struct text rest;
+    *field = (struct expr){.kind = EXPR_NAME, .at = name.at, .resolved = RESOLVED_FIELD};
+    if (!text_cut(name.text, '.', &field->name, &rest)) return field;
+    *access = (struct expr){.kind = EXPR_ACCESS, .at = name.at};
+    PUSH(e->front, &access->operands, field);
+    while (rest.length > 0) {
+        struct suffix member = {.kind = SUFFIX_MEMBER};
+        (void)text_cut(rest, '.', &member.name.text, &rest);
+        PUSH(e->front, &access->suffixes, member);
+    }
+    return access;
+}
+
+static const uint32_t *emit_components(struct emitter *e, const struct op *op)
+{
+    uint32_t *components = arena_alloc(&e->program->arena, op->args.count * sizeof *components);
+    for (uint32_t i = 0; i < op->args.count; i++) components[i] = (uint32_t)op->args.items[i].value->literal.integer;
+    return components;
+}
+
 struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint32_t input)
 {
     struct program_lookup *lookup = arena_zalloc(&e->program->arena, sizeof *lookup);
@@ -56,11 +80,10 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
     struct path_set *reads = e->reads;
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *key = &op->args.items[i];
-        struct expr field = {.kind = EXPR_NAME, .at = key->name.at, .name = key->name.text, .resolved = RESOLVED_FIELD};
         e->reads = e->own_reads;
-        fields[i] = emit_argument(e, key->is_key ? key->value : &field);
+        fields[i] = emit_argument(e, key->is_key ? key->value : field_expr(e, key->name));
         e->reads = reads;
-        values[i] = emit_argument(e, key->value);
+        if (!op->table.is_expected) values[i] = emit_argument(e, key->value);
     }
     uint32_t number = table_of(e, op->step.source.text);
     struct table *table = &e->tables.items[number];
@@ -72,6 +95,8 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
                                                                                                         : PROGRAM_NONE,
                                       .fields = fields,
                                       .values = values,
+.is_composite = op->table.is_expected && op[1].alarm.key->kind == EXPR_ARRAY,
+                                      .components = op->table.is_expected ? emit_components(e, op) : NULL,
                                       .fields_count = op->args.count};
     return (struct program_operator){.kind = OPERATOR_LOOKUP,
                                      .path = PROGRAM_NONE,

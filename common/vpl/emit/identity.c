@@ -246,6 +246,24 @@ static void identify_unnest(struct builder *b, struct flow *flow, const struct o
             lineage_mix(flow->scope.time, lineage_of(&b->lineage, &flow->scope, op->args.items[1].value));
 }
 
+/* Only another form or key removes an alarm. The stored events are kept even if their fields are redefined. */
+static void identify_alarm(struct builder *b, struct flow *flow, struct op *op)
+{
+    struct lineage_fields added = {0};
+    (void)identify_arguments(b, flow, op);
+    uint64_t id = lineage_mix(lineage_mix(lineage_name(TEXT("alarm")), op->alarm.settings.form), flow->key);
+    struct state_identity *identity = add_identity(b, flow, "alarm", op->name.at, id, (struct lineage_fields){0});
+    identity->holds_times = false; /* Another clock only restarts the timers. */
+    op->alarm.identity = identity;
+    for (uint32_t i = 0; i < PROGRAM_ALARM_FIELDS; i++) {
+        uint64_t name = lineage_name(program_alarm_fields[i]);
+        lineage_add(&b->lineage, &added,
+                    (struct state_member){name, i == PROGRAM_ALARM_KEY ? flow->key : name, STATE_FIELD, program_alarm_fields[i]});
+    }
+    flow->scope.fields = lineage_overlay(&b->lineage, added, &flow->scope.fields);
+    flow->inputs = lineage_mix(flow->inputs, id);
+}
+
 static struct flow flow_of(const struct builder *b, const struct step *step)
 {
     if (step->stream == PROGRAM_NONE)
@@ -274,6 +292,7 @@ static void identify_lookup(struct builder *b, struct flow *flow, struct op *op)
     struct flow table = flow_of(b, &op->step);
     struct lineage_fields row = {0};
     uint64_t origin = lineage_mix(lineage_name(op->step.source.text), hash_operator(b, &flow->scope, op));
+    if (op->table.is_expected) origin = lineage_mix(origin, flow->key);
     op->identity = identify_table(b, &table, op);
     lineage_add_part(&b->lineage, &row, op->step.source.text, origin, &table.scope.fields);
     flow->scope.fields = lineage_overlay(&b->lineage, row, &flow->scope.fields);
@@ -295,6 +314,7 @@ static uint32_t identify_operator(struct builder *b, struct flow *flow, uint32_t
     case OP_ID_PRINT:
     case OP_ID_TAP:
     case OP_ID_LOG: (void)identify_arguments(b, flow, op); break;
+    case OP_ID_ALARM: identify_alarm(b, flow, op); break;
     case OP_ID_UNNEST: identify_unnest(b, flow, op); break;
     case OP_ID_PROCESS: flow->scope.fields = (struct lineage_fields){.rest = hash_operator(b, &flow->scope, op)}; break;
     case OP_ID_PARTITION_BY: flow->key = lineage_of(&b->lineage, &flow->scope, op->args.items[0].value); break;

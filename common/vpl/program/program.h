@@ -50,6 +50,8 @@ enum operand_kind {
 /* The operands of ==, != or `in` that do not depend on the event. The other operand is converted to their type. */
 enum constant_operand { CONSTANT_OPERAND_LEFT = 1, CONSTANT_OPERAND_RIGHT = 2 };
 
+enum program_truth { PROGRAM_FALSE, PROGRAM_TRUE, PROGRAM_UNKNOWN };
+
 struct instruction {
     uint16_t opcode; /* enum opcode */
     uint16_t b;
@@ -312,6 +314,7 @@ struct program_prev_ref {
 struct program_prev {
     const struct program_prev_ref *refs;
     uint32_t refs_count;
+    bool prefers_numbers; /* A value that is not a number is skipped if the previous value is one. */
     bool is_recursive; /* A stored value depends on earlier stored values, as in a running total. */
     const struct program_prev_value *values;
     uint32_t values_count;
@@ -493,6 +496,40 @@ struct program_lookup {
     const struct program_argument *fields; /* The key fields of a row. */
     const struct program_argument *values; /* The expressions on the event that must equal `fields`. */
     uint32_t fields_count;
+    /* For the `expect` of an alarm, the component of the partition key that each field must equal. `values` are then
+     * empty. Otherwise NULL. */
+    const uint32_t *components;
+    bool is_composite; /* That partition key is an array. */
+};
+
+/* ---- Alarms ---- */
+enum program_alarm_form { PROGRAM_ALARM_CONDITION = 0, PROGRAM_ALARM_ABSENCE = 1, PROGRAM_ALARM_OCCURRENCE = 2 };
+enum program_alarm_field { /* The fields that an alarm adds to its outputs, in order. */
+    PROGRAM_ALARM_NAME,
+    PROGRAM_ALARM_KEY,
+    PROGRAM_ALARM_TRANSITION,
+    PROGRAM_ALARM_ACTIVE,
+    PROGRAM_ALARM_SINCE,
+    PROGRAM_ALARM_LABELS,
+    PROGRAM_ALARM_FIELDS
+};
+extern const struct text program_alarm_fields[PROGRAM_ALARM_FIELDS]; /* Their names. */
+bool program_is_alarm_field(struct text name);
+struct program_key_field { /* A field that an output without a stored event takes from the partition key. */
+    struct text path; /* Such as "id" or "ids.dev". */
+    uint32_t component; /* The index in a composite key, or PROGRAM_NONE for the whole key. */
+};
+/* The operator's `code` is `when`, and its `items` are the labels. Both conditions use three-valued logic. */
+struct program_alarm {
+    enum program_alarm_form form;
+    int64_t raise_ms; /* `for` or `absent`. */
+    int64_t clear_ms; /* `clear_for`. */
+    int64_t repeat_ms; /* 0 disables reminders. */
+    struct program_code clear; /* Empty if it was omitted. */
+    bool has_expect; /* The preceding operator is the lookup of the expected keys. */
+    struct text shard; /* The topic filter in vpl_options.own_shard, or empty. */
+    const struct program_key_field *key_fields;
+    uint32_t key_fields_count;
 };
 
 struct program_term { /* A value that a condition reads from outside its event, such as prev(x) or a table field. */
@@ -570,6 +607,7 @@ struct program_operator {
     const struct program_changed *changed;
     const struct program_join *join;
     const struct program_lookup *lookup;
+    const struct program_alarm *alarm;
     /* For .partition_by, .distinct, a sequence, a join or a lookup. The components of a lookup have no `items`. For
      * .unnest, these are the fields of the parent event that hold vpl_options.partition_key. */
     struct program_key_names key_names;
@@ -729,6 +767,7 @@ struct program {
     uint32_t globals_count;
     const struct program_initializer *initializers;
     uint32_t initializers_count;
+    /* The declared functions. If the program uses three-valued logic, copies that use it follow in the same order. */
     const struct program_function *functions;
     uint32_t functions_count;
     /* The `emit` statements in functions. Their items have no code, because the values come from the stack. */
@@ -749,6 +788,7 @@ struct program {
     struct state_manifest manifest;
     struct program_split_state split_state; /* The first such operator. It is an error with several replicas. */
     bool has_dotted_topics, has_slashed_topics; /* The separators of the sources' topic levels. */
+    bool has_alarms;
     bool reads_metadata; /* The program needs the headers, keys or retain flags of its inputs. */
     uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
     struct arena arena; /* Owns all of the program's memory, including this struct. */

@@ -194,6 +194,7 @@ static struct state_change discard(const struct comparison *c, const struct stat
     if (old->is_rebuilt) return (struct state_change){.effect = STATE_KEPT, .note = copy_message(c, &loss)};
     text_append_format(&loss, "the state of `%.*s` in `%.*s` is %s because %s", TEXT_ARGS(old->name),
                        TEXT_ARGS(old->stream), effect == STATE_RESET ? "reset" : "discarded", cause);
+    if (text_is(old->name, "alarm")) text_append_cstr(&loss, "; its active alarms end with `removed`");
     return (struct state_change){.effect = effect, .loss = copy_message(c, &loss)};
 }
 static bool may_reorder(const struct state_identity *identity)

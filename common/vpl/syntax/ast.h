@@ -371,6 +371,16 @@ struct key_use {
     bool has_nested_topic_part;
 };
 
+struct alarm_decl { /* The checked arguments of .alarm. */
+    struct program_alarm settings; /* The form and the durations. The emitter adds the rest. */
+    struct expr *when, *clear; /* NULL if omitted. */
+    struct arg_list labels;
+    struct expr *key; /* The partition key, or NULL. */
+    LIST_OF(struct program_key_field) key_fields;
+    const struct op *expect; /* The lookup that was inserted for `expect`, or NULL. */
+    const struct state_identity *identity; /* op.identity belongs to the prev() calls. */
+};
+
 struct op {
     enum op_kind kind;
     struct name name; /* The operator name. For `->`, only the position is set. */
@@ -388,7 +398,11 @@ struct op {
         uint64_t id;
         uint64_t lineage; /* For a loaded table, a hash of everything that determines its rows. */
         struct table_decl *file;
+        /* The lookup stands for the `expect` of an alarm. The value of each argument is then the index of a component
+         * of the partition key. */
+        bool is_expected;
     } table;
+    struct alarm_decl alarm;
     struct { /* For .tap. The expressions are part of `args`. */
         uint32_t metric; /* Index into ast.metrics. */
         struct expr *value; /* NULL if omitted. */
@@ -407,6 +421,11 @@ struct op {
     struct expr *data;
     struct state_identity *identity; /* Identifies the state of the operator or of its prev() calls. May be NULL. */
 };
+
+static inline bool op_is(const struct op *op, enum op_id id)
+{
+    return op->info != NULL && op->info->id == id;
+}
 
 struct metric_use { /* A metric, as defined by its first .tap. */
     struct name name;

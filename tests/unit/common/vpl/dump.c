@@ -326,6 +326,11 @@ static void dump_operator(const struct program *p, const struct program_operator
     case OPERATOR_THROTTLE:
     case OPERATOR_TIMER:
     case OPERATOR_LIMIT: text_append_format(out, " %" PRId64 "\n", op->number); return;
+    case OPERATOR_ALARM:
+        text_append_format(out, " %" PRId64 " %" PRId64 "\n", op->alarm->raise_ms, op->alarm->clear_ms);
+        dump_code(p, op->code, out);
+        dump_code(p, op->alarm->clear, out);
+        return;
     case OPERATOR_WINDOW: dump_window(p, op, out); return;
     case OPERATOR_MATCH:
         dump_match(p, op->match, out);

@@ -1,0 +1,247 @@
+/* Lists, renders and removes the alarms of a pipeline. */
+#include "common/engine/alarms.h"
+
+#include "common/base/mem.h"
+#include "common/engine/operators/alarm.h"
+#include "common/vpl/program/program_alarm.h"
+
+/* Work is measured in evaluation steps. */
+#define STEPS_PER_CALL 100000u
+#define STEPS_PER_CELL 5u
+#define STEPS_PER_ALARM 200u
+
+/* ---- Reading ---- */
+struct reader {
+    struct pipeline *p;
+    const bool *is_selected; /* Indexed by stream. NULL selects all alarms. */
+    void (*read)(struct reader *reader);
+    struct stage *stage;
+    struct cell *cell;
+    alarms_view_fn visit; /* For alarms_list(). */
+    void *self;
+    struct text_builder key;
+    const struct stage *sink; /* For alarms_render(). */
+};
+
+/* The high half of the position is an index into p->alarms.stages, and the low half is a cell index. */
+static bool walk(struct reader *reader, uint64_t *position)
+{
+    struct work *work = &reader->p->vm.work;
+    for (uint64_t s = *position >> 32; s < reader->p->alarms.count; *position = ++s << 32) {
+        struct stage *stage = reader->stage = reader->p->alarms.stages[s];
+        if (reader->is_selected != NULL && !reader->is_selected[stage->stream]) continue;
+        for (; (uint32_t)*position < stage->store.cells_used; (*position)++) {
+            if (work_steps_spent(work) > STEPS_PER_CALL) return false;
+            reader->cell = stage->store.cells[(uint32_t)*position];
+            bool is_active = reader->cell != NULL && alarm_state_of(stage, reader->cell)->is_active;
+            work_record(work, is_active ? STEPS_PER_ALARM + reader->cell->head[RETAINED_EVENT_TEXT].length / 4 : STEPS_PER_CELL);
+            if (!is_active) continue;
+            work_begin(work);
+            reader->read(reader);
+            work_batch_end(work);
+        }
+    }
+    return true;
+}
+
+/* Evaluates with a temporary arena and budget, because the real ones are part of the state. */
+static bool read_alarms(struct reader *reader, uint64_t *position)
+{
+    struct pipeline *p = reader->p;
+    struct vm live = p->vm;
+    p->vm.work = (struct work){.stream = WORK_NO_STREAM,
+                               .budgets = mem_zalloc_array(p->program->streams_count + 1, sizeof(struct work_budget))};
+    p->vm.on_print = NULL;
+    bool is_done = walk(reader, position);
+    work_free(&p->vm.work);
+    text_builder_free(&reader->key);
+    live.stack = p->vm.stack;
+    live.stack_size = p->vm.stack_size;
+    p->vm = live;
+    return is_done;
+}
+
+static void write_key(struct work *work, const struct stage *stage, const struct cell *cell, struct text_builder *out)
+{
+    text_builder_clear(out);
+    (void)value_append_json(out, key_value(work, cell_key(&stage->store, cell)),
+                            (struct value_text_limits){.depth = VALUE_DEPTH_MAX, .length = SIZE_MAX});
+}
+
+static void view_alarm(struct reader *reader)
+{
+    struct cell *cell = reader->cell;
+    write_key(&reader->p->vm.work, reader->stage, cell, &reader->key);
+    reader->visit(reader->self,
+                  &(struct alarm_view){.stream = reader->stage->op->type,
+                                       .line = reader->stage->op->line,
+                                       .key = text_builder_view(&reader->key),
+                                       .since_ms = alarm_state_of(reader->stage, cell)->since_ms,
+                                       .event_ms = alarm_has_event(cell) ? cell->head[RETAINED_EVENT_TIME].integer : ALARMS_NO_EVENT,
+                                       .is_clearing = alarm_is_clearing(reader->stage, cell),
+                                       .handle = reader});
+}
+
+bool alarms_list(struct pipeline *p, uint64_t *position, alarms_view_fn visit, void *self)
+{
+    return read_alarms(&(struct reader){.p = p, .read = view_alarm, .visit = visit, .self = self}, position);
+}
+
+void alarm_view_labels(const struct alarm_view *view, struct text_builder *out)
+{
+    const struct reader *reader = view->handle;
+    struct value labels = retained_get(&reader->cell->head[ALARM_LABELS], &reader->p->vm.work);
+    (void)value_append_json(out, labels.kind == VALUE_MAP ? labels : value_map(NULL, 0),
+                            (struct value_text_limits){.depth = VALUE_DEPTH_MAX, .length = SIZE_MAX});
+}
+
+bool alarm_view_event(const struct alarm_view *view, size_t bytes_max, struct text_builder *out)
+{
+    const struct reader *reader = view->handle;
+    const struct retained *values = reader->cell->head;
+    OWNED(text_builder) json = {0};
+    struct event event;
+    if (!alarm_has_event(reader->cell) || !retained_event_get(reader->p, values, &event) ||
+        !event_append_fields(&reader->p->vm.work, &event, &json) || json.length > bytes_max)
+        return false;
+    text_append(out, text_builder_view(&json));
+    return true;
+}
+
+struct text alarm_view_topic(const struct alarm_view *view)
+{
+    const struct reader *reader = view->handle;
+    struct text topic = TEXT("");
+    if (alarm_has_event(reader->cell))
+        (void)text_cut(retained_text(&reader->cell->head[RETAINED_EVENT_TOPIC]), '\0', &topic, &(struct text){0});
+    return topic;
+}
+
+static void publish(struct pipeline *p, struct stage *stage, struct key key, const struct event *event)
+{
+    const struct stage *sink = ((const struct alarm_context *)stage->context)->output->self;
+    p->vm.work.stream = sink->stream;
+    p->current.key = sink->stream == stage->stream ? key : (struct key){0};
+    stream_publish(p, event, &sink->op->sink);
+}
+
+static void render_alarm(struct reader *reader)
+{
+    struct pipeline *p = reader->p;
+    int64_t time_ms = clock_later(p->vm.now_ms, alarm_state_of(reader->stage, reader->cell)->announced_ms);
+    alarm_output_run(p, reader->stage, &(struct alarm_output){reader->cell, ALARM_REPEATED, time_ms, publish, reader->sink});
+}
+
+bool alarms_render(struct pipeline *p, uint32_t stream, uint32_t at, uint64_t now_ms, uint64_t *position,
+                   pipeline_output_fn on_output, void *self)
+{
+    bool is_source[LIMIT_VPL_STREAMS_MAX] = {0};
+    struct reader reader = {.p = p, .is_selected = is_source, .read = render_alarm, .sink = &p->stages.by_stream[stream][at]};
+    struct pipeline_options options = p->options;
+    struct pipeline_counters counters = p->counters;
+    struct encoding encoding = p->output.encoding;
+    int64_t live_ms = p->vm.now_ms;
+    (void)program_alarms_before(p->program, stream, at, is_source);
+    p->options.on_output = on_output;
+    p->options.on_invalid_output = NULL;
+    p->options.self = self;
+    p->output.encoding = (struct encoding){0};
+    p->vm.now_ms = clock_later(p->scheduler.clock_ms, p->event_time == NULL ? (int64_t)now_ms : 0);
+    bool is_done = read_alarms(&reader, position);
+    encoding_free(&p->output.encoding);
+    p->vm.now_ms = live_ms;
+    p->output.encoding = encoding;
+    p->counters = counters;
+    p->options = options;
+    return is_done;
+}
+
+/* ---- Removing ---- */
+static void advance(struct pipeline *p, uint64_t now_ms)
+{
+    pipeline_advance(p, now_ms);
+    while (!pipeline_catch_up(p, now_ms)) continue;
+}
+
+/* Returns 1 if the key was active. */
+static uint64_t remove_cell(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    bool was_active = alarm_state_of(stage, cell)->is_active;
+    alarm_remove(p, stage, cell);
+    alarm_request_match(p);
+    return was_active;
+}
+
+/* A JSON match takes precedence, so that the keys 7 and "7" can both be named. */
+static struct cell *find_key(struct pipeline *p, struct stage *stage, struct text wanted)
+{
+    OWNED(text_builder) json = {0};
+    for (uint32_t i = 0; i < stage->store.cells_used; i++) {
+        if (stage->store.cells[i] == NULL) continue;
+        write_key(&p->vm.work, stage, stage->store.cells[i], &json);
+        if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
+        if (text_equal(text_builder_view(&json), wanted)) return stage->store.cells[i];
+    }
+    return store_peek(&stage->store, key_of(&p->vm.work, &stage->key, value_string(wanted)));
+}
+
+uint64_t alarms_remove_key(struct pipeline *p, struct text stream, struct text key, uint64_t now_ms)
+{
+    advance(p, now_ms);
+    for (struct stage **stage = p->alarms.stages; stage < p->alarms.stages + p->alarms.count; stage++) {
+        if (!text_equal((*stage)->op->type, stream)) continue;
+        uint64_t steps_left = work_suspend(&p->vm.work);
+        struct cell *cell = find_key(p, *stage, key);
+        work_resume(&p->vm.work, steps_left);
+        return cell == NULL ? 0 : remove_cell(p, *stage, cell);
+    }
+    return 0;
+}
+
+static bool is_continued(struct pipeline *after, struct stage *successor, const struct stage *stage, struct cell *cell)
+{
+    if (successor == NULL) return false;
+    uint64_t steps_left = work_suspend(&after->vm.work);
+    bool is_kept = alarm_expects(after, successor, cell_key(&stage->store, cell), alarm_state_of(stage, cell)->is_unseen, false);
+    work_resume(&after->vm.work, steps_left);
+    work_batch_end(&after->vm.work);
+    return is_kept;
+}
+
+/* The cells are visited in the order of their creation, which a snapshot preserves. `successor` may be NULL. */
+static uint64_t remove_cells(struct pipeline *p, struct stage *stage, struct pipeline *after, struct stage *successor)
+{
+    if (successor != NULL && stage->op->alarm->form != PROGRAM_ALARM_ABSENCE) return 0;
+    struct cell **cells = store_cells_by_age(&stage->store);
+    uint64_t removed = 0;
+    for (struct cell **cell = cells; *cell != NULL; cell++)
+        if (!is_continued(after, successor, stage, *cell)) removed += remove_cell(p, stage, *cell);
+    free(cells);
+    return removed;
+}
+
+uint64_t alarms_remove_all(struct pipeline *p, uint64_t now_ms)
+{
+    uint64_t removed = 0;
+    advance(p, now_ms);
+    for (uint32_t i = 0; i < p->alarms.count; i++) removed += remove_cells(p, p->alarms.stages[i], NULL, NULL);
+    return removed;
+}
+
+uint64_t alarms_remove_edited(struct pipeline *p, struct pipeline *after, uint64_t now_ms)
+{
+    OWNED(arena) arena = {0};
+    uint64_t removed = 0;
+    if (p->alarms.count == 0) return 0;
+    advance(p, now_ms);
+    const struct state_change *changes = state_manifest_compare(&p->program->manifest, &after->program->manifest, &arena);
+    bool has_same_keys = p->snapshots.partitioning_id == after->snapshots.partitioning_id;
+    for (struct stage **stage = p->alarms.stages; stage < p->alarms.stages + p->alarms.count; stage++) {
+        struct stage *successor = NULL;
+        for (uint32_t i = 0; has_same_keys && i < after->alarms.count; i++)
+            if (after->alarms.stages[i]->op->identity == changes[(*stage)->op->identity->index].successor)
+                successor = after->alarms.stages[i];
+        removed += remove_cells(p, *stage, after, successor);
+    }
+    return removed;
+}

@@ -1,0 +1,56 @@
+/* The engine's interface for listing, resending and removing alarms. The rules of pipeline.h apply, and all functions
+ * must be called between messages. program.has_alarms tells whether a program has any, and program_alarm.h relates them
+ * to its sinks. */
+#pragma once
+
+#include "common/engine/pipeline.h"
+
+/* ---- Reading ----
+ *
+ * These functions change neither the state nor the counters, so a standby does not need them. They allocate. A call
+ * takes about a millisecond, and returns false if keys remain. Start with *position = 0, and call again with the same
+ * position to continue. Inputs may be processed in between. A key that is active throughout is visited exactly once,
+ * unless the pipeline is replaced. */
+
+#define ALARMS_NO_EVENT INT64_MIN
+
+struct alarm_view { /* One active or clearing key. Valid only during the callback. */
+    struct text stream; /* The name of the alarm. */
+    uint32_t line; /* The source line of the operator. */
+    struct text key; /* As JSON. It is `null` for an alarm without a partition key. */
+    int64_t since_ms; /* The time of the raise. */
+    int64_t event_ms; /* The time of the stored event, or ALARMS_NO_EVENT. */
+    bool is_clearing;
+    const void *handle; /* For the functions below. */
+};
+typedef void (*alarms_view_fn)(void *self, const struct alarm_view *view);
+/* Visits the active and clearing keys in no particular order. */
+bool alarms_list(struct pipeline *pipeline, uint64_t *position, alarms_view_fn visit, void *self);
+/* Appends the labels as a JSON object, which may be empty. */
+void alarm_view_labels(const struct alarm_view *view, struct text_builder *out);
+/* Appends the fields of the stored event as a JSON object. Returns false and appends nothing if there is no event, or if
+ * it is longer than `bytes_max`. */
+bool alarm_view_event(const struct alarm_view *view, size_t bytes_max, struct text_builder *out);
+/* Returns the topic of the stored event, or an empty string. A window result has only the levels in its key. */
+struct text alarm_view_topic(const struct alarm_view *view);
+
+/* Calls `on_output` with the output that the `.to` at program->streams[stream].operators[at] would publish for a
+ * reminder, for each active or clearing key that feeds it. The operators in between are not applied, so
+ * program_alarms_before() should be true for this `.to`. `now_ms` is wall-clock time. */
+bool alarms_render(struct pipeline *pipeline, uint32_t stream, uint32_t at, uint64_t now_ms, uint64_t *position,
+                   pipeline_output_fn on_output, void *self);
+
+/* ---- Removing ----
+ *
+ * These functions change the state, so a standby must make the same calls and then computes the same outputs. Each of
+ * them first advances the clock to `now_ms`, which is wall-clock time. It then emits `removed` for the active and
+ * clearing keys that it forgets, through pipeline_options.on_output. It returns the number of those keys. */
+
+/* Removes one key of the alarm in `stream`. `key` is the JSON of alarm_view.key, or a string without its quotes. A key
+ * that `expect` still lists is watched again from now on. */
+uint64_t alarms_remove_key(struct pipeline *pipeline, struct text stream, struct text key, uint64_t now_ms);
+/* Removes all keys. Call it before a pipeline is deleted or its state is reset. */
+uint64_t alarms_remove_all(struct pipeline *pipeline, uint64_t now_ms);
+/* Removes the keys that `after` would not continue. Call it directly before pipeline_take_state(after, pipeline), which
+ * then reports no reset for these alarms. The state of `after` is not changed. */
+uint64_t alarms_remove_edited(struct pipeline *pipeline, struct pipeline *after, uint64_t now_ms);

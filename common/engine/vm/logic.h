@@ -1,0 +1,21 @@
+/* Three-valued logic, as in SQL (Kleene, 1938). A condition is true, false or null, which stands for unknown.
+ *
+ * An operation is unknown if an operand is null or mistyped. Mistyped operands are counted at the running operator.
+ * A string that is exactly a JSON number is read as that number. Use these functions only on the pipeline's thread. */
+#pragma once
+
+#include "common/engine/value/mistyped.h"
+
+/* Reads true, 1, "true" and "1" as true, and false, 0, "false" and "0" as false. */
+struct value logic_condition(struct work *work, struct value v, bool is_negated);
+/* Applies a comparison, OP_IN or OP_NOT_IN. */
+struct value logic_compare(struct work *work, enum opcode opcode, struct value a, struct value b);
+/* Computes `a or b`, or `a and b`, of two conditions. */
+struct value logic_combine(bool is_or, struct value a, struct value b);
+/* Like value_add(), but converts quoted numbers unless the other operand is another string. */
+struct value logic_add(struct work *work, struct value a, struct value b);
+
+static inline enum program_truth logic_truth(struct value condition)
+{
+    return condition.kind != VALUE_BOOL ? PROGRAM_UNKNOWN : condition.boolean ? PROGRAM_TRUE : PROGRAM_FALSE;
+}
