@@ -135,8 +135,12 @@ static void run_program(const struct trial *trial, struct text source, struct fi
     OWNED(text_builder) timer_outputs = {0};
     struct run run = {.w = w, .timer_outputs = json_writer_of(&timer_outputs), .start_bytes = w->out->length};
     struct vpl_options vpl = compile_options(trial->control, &arena);
-    struct pipeline_options options = {
-        .on_output = on_output, .on_reason = on_reason, .self = &run, .is_replay = true, .has_virtual_clock = true, .omits_replies = true};
+    struct pipeline_options options = {.on_output = on_output,
+                                       .on_reason = on_reason,
+                                       .self = &run,
+                                       .is_replay = true,
+                                       .has_virtual_clock = true,
+                                       .omits_replies = true};
     struct program *program = NULL;
     vpl.has_clauses = vpl.has_masks = true;
     vpl.bundle = files;

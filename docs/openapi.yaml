@@ -804,6 +804,7 @@ schemas:
       rejected: integer
       late: integer
       mistyped: integer
+      unknown: integer
     optional: [condition]
   Operators:
     properties:

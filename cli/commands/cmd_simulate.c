@@ -572,7 +572,9 @@ static void print_mistyped(const struct pipeline *pipeline)
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
         struct pipeline_operator op = pipeline_operator(pipeline, i);
         if (op.unknown > 0)
-            fprintf(stderr, "unknown inputs: stream=%.*s operator=%s line=%u events=%" PRIu64 " (they did not change the alarm)\n",
+            fprintf(stderr,
+                    "unknown inputs: stream=%.*s operator=%s line=%u events=%" PRIu64
+                    " (they did not change the alarm)\n",
                     TEXT_ARGS(op.stream), op.name, op.line, op.unknown);
         if (op.mistyped == 0) continue;
         fprintf(stderr, "mistyped values: stream=%.*s operator=%s line=%u values=%" PRIu64 " (%s)\n",
@@ -733,7 +735,7 @@ static int simulate(const struct simulate_options *options, const struct simulat
                                            .time_problems = &s.time_problems,
                                            .log_lines_per_s_max = UINT32_MAX,
                                            .is_replay = text_of(options->time).length == 0,
-.has_virtual_clock = true,
+                                           .has_virtual_clock = true,
                                            .seed = rng_seed_from_system()};
     s.pipeline.state_budget_bytes = state_budget_parse(options->state_budget);
     if (s.pipeline.state_budget_bytes == 0) return command_usage("simulate", "--state-budget " STATE_BUDGET_SYNTAX);

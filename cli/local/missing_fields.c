@@ -32,7 +32,8 @@ static void mark_event_names(struct missing_fields *fields)
 /* Marks the names that an operator defines as seen, because input events do not need to contain them. */
 static void mark_defined_names(struct missing_fields *fields, const struct program_operator *op)
 {
-    for (uint32_t i = 0; op->alarm != NULL && i < PROGRAM_ALARM_FIELDS; i++) mark_name_seen(fields, program_alarm_fields[i]);
+    for (uint32_t i = 0; op->alarm != NULL && i < PROGRAM_ALARM_FIELDS; i++)
+        mark_name_seen(fields, program_alarm_fields[i]);
     for (uint32_t i = 0; op->alarm == NULL && i < op->items_count; i++)
         if (!is_copy(fields->program, &op->items[i])) mark_name_seen(fields, op->items[i].name);
     for (uint32_t i = 0; op->match != NULL && i < op->match->steps_count; i++)

@@ -34,7 +34,8 @@ static bool walk(struct reader *reader, uint64_t *position)
             if (work_steps_spent(work) > STEPS_PER_CALL) return false;
             reader->cell = stage->store.cells[(uint32_t)*position];
             bool is_active = reader->cell != NULL && alarm_state_of(stage, reader->cell)->is_active;
-            work_record(work, is_active ? STEPS_PER_ALARM + reader->cell->head[RETAINED_EVENT_TEXT].length / 4 : STEPS_PER_CELL);
+            work_record(work, is_active ? STEPS_PER_ALARM + reader->cell->head[RETAINED_EVENT_TEXT].length / 4
+                                        : STEPS_PER_CELL);
             if (!is_active) continue;
             work_begin(work);
             reader->read(reader);
@@ -77,7 +78,8 @@ static void view_alarm(struct reader *reader)
                                        .line = reader->stage->op->line,
                                        .key = text_builder_view(&reader->key),
                                        .since_ms = alarm_state_of(reader->stage, cell)->since_ms,
-                                       .event_ms = alarm_has_event(cell) ? cell->head[RETAINED_EVENT_TIME].integer : ALARMS_NO_EVENT,
+                                       .event_ms = alarm_has_event(cell) ? cell->head[RETAINED_EVENT_TIME].integer
+                                                                         : ALARMS_NO_EVENT,
                                        .is_clearing = alarm_is_clearing(reader->stage, cell),
                                        .handle = reader});
 }
@@ -129,14 +131,16 @@ static void render_alarm(struct reader *reader)
 {
     struct pipeline *p = reader->p;
     int64_t time_ms = clock_later(p->vm.now_ms, alarm_state_of(reader->stage, reader->cell)->announced_ms);
-    alarm_output_run(p, reader->stage, &(struct alarm_output){reader->cell, ALARM_REPEATED, time_ms, publish, reader->sink});
+    alarm_output_run(p, reader->stage,
+                     &(struct alarm_output){reader->cell, ALARM_REPEATED, time_ms, publish, reader->sink});
 }
 
 bool alarms_render(struct pipeline *p, uint32_t stream, uint32_t at, uint64_t now_ms, uint64_t *position,
                    pipeline_output_fn on_output, void *self)
 {
     bool is_source[LIMIT_VPL_STREAMS_MAX] = {0};
-    struct reader reader = {.p = p, .is_selected = is_source, .read = render_alarm, .sink = &p->stages.by_stream[stream][at]};
+    struct reader reader = {
+        .p = p, .is_selected = is_source, .read = render_alarm, .sink = &p->stages.by_stream[stream][at]};
     struct pipeline_options options = p->options;
     struct pipeline_counters counters = p->counters;
     struct encoding encoding = p->output.encoding;
@@ -202,7 +206,8 @@ static bool is_continued(struct pipeline *after, struct stage *successor, const 
 {
     if (successor == NULL) return false;
     uint64_t steps_left = work_suspend(&after->vm.work);
-    bool is_kept = alarm_expects(after, successor, cell_key(&stage->store, cell), alarm_state_of(stage, cell)->is_unseen, false);
+    bool is_kept =
+        alarm_expects(after, successor, cell_key(&stage->store, cell), alarm_state_of(stage, cell)->is_unseen, false);
     work_resume(&after->vm.work, steps_left);
     work_batch_end(&after->vm.work);
     return is_kept;
@@ -234,7 +239,8 @@ uint64_t alarms_remove_edited(struct pipeline *p, struct pipeline *after, uint64
     uint64_t removed = 0;
     if (p->alarms.count == 0) return 0;
     advance(p, now_ms);
-    const struct state_change *changes = state_manifest_compare(&p->program->manifest, &after->program->manifest, &arena);
+    const struct state_change *changes =
+        state_manifest_compare(&p->program->manifest, &after->program->manifest, &arena);
     bool has_same_keys = p->snapshots.partitioning_id == after->snapshots.partitioning_id;
     for (struct stage **stage = p->alarms.stages; stage < p->alarms.stages + p->alarms.count; stage++) {
         struct stage *successor = NULL;

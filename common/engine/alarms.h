@@ -28,8 +28,8 @@ typedef void (*alarms_view_fn)(void *self, const struct alarm_view *view);
 bool alarms_list(struct pipeline *pipeline, uint64_t *position, alarms_view_fn visit, void *self);
 /* Appends the labels as a JSON object, which may be empty. */
 void alarm_view_labels(const struct alarm_view *view, struct text_builder *out);
-/* Appends the fields of the stored event as a JSON object. Returns false and appends nothing if there is no event, or if
- * it is longer than `bytes_max`. */
+/* Appends the fields of the stored event as a JSON object. Returns false and appends nothing if there is no event, or
+ * if it is longer than `bytes_max`. */
 bool alarm_view_event(const struct alarm_view *view, size_t bytes_max, struct text_builder *out);
 /* Returns the topic of the stored event, or an empty string. A window result has only the levels in its key. */
 struct text alarm_view_topic(const struct alarm_view *view);

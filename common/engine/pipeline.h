@@ -393,13 +393,13 @@ struct pipeline_operator {
     uint32_t line; /* Source line of the operator, or of the stream if the operator is implicit. */
     const struct program_clause *clauses; /* The `and` clauses of a condition. Requires vpl_options.has_clauses. */
     uint32_t clauses_count;
-    uint64_t unknown; /* Events that did not change an alarm because its condition or key was unknown. */
     const char *mistyped_fix; /* A static string. Set if `mistyped` is not 0. */
     union {
         struct {
             uint64_t events_in, events_out, partitions, bytes, rejected, late, mistyped;
+            uint64_t unknown; /* Events that did not change an alarm because its condition or key was unknown. */
         };
-        uint64_t numbers[7];
+        uint64_t numbers[8];
     };
 };
 /* These two functions list the operators in program order and may be called from any thread. State sizes are those of

@@ -66,7 +66,8 @@ static int owns_key(const struct pipeline *p, const struct selector *selector, s
     return 0;
 }
 
-bool repartition_owns_key(const struct pipeline *p, const struct stage *stage, struct pipeline_share share, struct key key)
+bool repartition_owns_key(const struct pipeline *p, const struct stage *stage, struct pipeline_share share,
+                          struct key key)
 {
     struct selector selector;
     bool is_owned;

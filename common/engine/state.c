@@ -21,7 +21,14 @@ static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
 }
 
 /* Distinguishes an operator's stage from its helper stages. The last three roles belong to no operator. */
-enum role { ROLE_OPERATOR = 0, ROLE_KEY_CLOCKS = 1, ROLE_REORDER_BUFFER = 2, ROLE_DECODERS = 3, ROLE_POINT_CLOCK = 4, ROLE_OUTAGES = 5 };
+enum role {
+    ROLE_OPERATOR = 0,
+    ROLE_KEY_CLOCKS = 1,
+    ROLE_REORDER_BUFFER = 2,
+    ROLE_DECODERS = 3,
+    ROLE_POINT_CLOCK = 4,
+    ROLE_OUTAGES = 5
+};
 
 static enum role role_of(const struct stage *stage)
 {
@@ -277,7 +284,8 @@ static bool can_move(const struct snapshot *snapshot, const struct stage *stage,
            stage->store.layout.has_split_rows == from->store.layout.has_split_rows;
 }
 
-static int take_store(struct pipeline *p, const struct snapshot *snapshot, struct stage *stage, int64_t paused_ms, struct stage *from)
+static int take_store(struct pipeline *p, const struct snapshot *snapshot, struct stage *stage, int64_t paused_ms,
+                      struct stage *from)
 {
     OWNED(bytes_buffer) content = {0};
     if (!can_move(snapshot, stage, from)) {
@@ -349,7 +357,8 @@ static int read_sections(struct pipeline *p, struct snapshot *snapshot, struct t
     if (rc != 0 || !snapshot->keeps_clock) p->vm.now_ms = p->scheduler.clock_ms = clock_ms;
     if (!snapshot->keeps_clock) alarm_restart_timers(p);
     bool has_outages = snapshot->share == NULL || snapshot->outages.count > 0;
-    if (rc == 0 && snapshot->keeps_clock && p->event_time != NULL && has_outages) p->event_time->outages = snapshot->outages;
+    if (rc == 0 && snapshot->keeps_clock && p->event_time != NULL && has_outages)
+        p->event_time->outages = snapshot->outages;
     alarm_request_match(p);
     return rc;
 }

@@ -300,7 +300,7 @@ __attribute__((noinline)) static void publish_encoded(struct pipeline *p, const 
 }
 
 __attribute__((noinline)) void stream_publish(struct pipeline *p, const struct event *event,
-                                             const struct program_sink *sink)
+                                              const struct program_sink *sink)
 {
     struct pipeline_output output;
     if (UNLIKELY(p->input.rows_only != TABLES_NONE)) return;
@@ -607,7 +607,8 @@ static inline bool stage_prepare(struct pipeline *p, struct stage *stage, const 
         stage_check_interrupt(p, stage);
         if (!is_admitted) return false;
     }
-    if (UNLIKELY(store_may_be_due(&stage->store, stage->now_ms)) && !stage->timing.yields_to_results) clock_fire_before_event(p, stage);
+    if (UNLIKELY(store_may_be_due(&stage->store, stage->now_ms)) && !stage->timing.yields_to_results)
+        clock_fire_before_event(p, stage);
     return true;
 }
 

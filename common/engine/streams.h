@@ -438,11 +438,13 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
 const struct store *lookup_rows(const struct stage *stage);
 bool lookup_is_complete(const struct stage *stage); /* False while the table has to be loaded. */
 /* Sets out->row and out->has_parts from a cell of lookup_rows(). */
-void lookup_read_row(struct pipeline *p, const struct stage *stage, const struct cell *row, struct event_lookup_result *out);
+void lookup_read_row(struct pipeline *p, const struct stage *stage, const struct cell *row,
+                     struct event_lookup_result *out);
 /* Returns the row for the partition key of an alarm with `expect`, or NULL. Does not change the state. */
 const struct cell *lookup_find_expected(struct pipeline *p, struct stage *stage, struct key partition);
 /* Returns a component of such a partition key, or null. */
-struct value lookup_component(struct work *work, const struct program_lookup *lookup, struct key partition, uint32_t component);
+struct value lookup_component(struct work *work, const struct program_lookup *lookup, struct key partition,
+                              uint32_t component);
 /* CSV has no types, so the cell 42 must match both the number and the string, which may be a topic level. */
 struct value lookup_as_csv_cell(struct value v);
 /* Returns true if the stream input leads to a table within p->input.rows_only. */
@@ -473,7 +475,8 @@ uint32_t replica_of_value(struct value value, uint32_t replicas);
 /* Returns true if it can be determined for each cell of the stage whether it belongs to the share. */
 bool repartition_is_supported(const struct pipeline *p, const struct stage *stage, struct pipeline_share share);
 /* Returns true if the key of one of the stage's cells belongs to the share. */
-bool repartition_owns_key(const struct pipeline *p, const struct stage *stage, struct pipeline_share share, struct key key);
+bool repartition_owns_key(const struct pipeline *p, const struct stage *stage, struct pipeline_share share,
+                          struct key key);
 /* Serializes the cells of the stage that belong to the share and are not yet in `imported`, for store_read(). Writes
  * nothing if no cell qualifies. Sets *has_conflict if `imported` already has a key that only one instance should hold.
  * Returns ERR_CORRUPT if a key is malformed. */

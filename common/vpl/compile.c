@@ -69,7 +69,7 @@ static void warn_of_silence(struct front *front, const struct ast *ast, const st
         report(front, W035, ast->streams.items[s]->name.at, "add `idle: 30s` to `.from`",
                "%s cannot time out while no events arrive, because with `time:` only events advance the watermark",
                op->kind == OPERATOR_DEBOUNCE ? "`debounce`"
-               : op->kind == OPERATOR_ALARM ? "the alarm"
+               : op->kind == OPERATOR_ALARM  ? "the alarm"
                : op->kind == OPERATOR_WINDOW ? "the session window"
                                              : "the absence pattern");
     }
@@ -133,7 +133,8 @@ static void check_expected_keys(struct front *front, const struct ast *ast, cons
     for (uint32_t s = 0; s < program->streams_count; s++) {
         const struct program_stream *stream = &program->streams[s];
         const struct program_operator *op = program_stream_alarm(stream);
-        if (op == NULL || !op->alarm->has_expect || has_owner(front->options, stream, (uint32_t)(op - stream->operators)))
+        if (op == NULL || !op->alarm->has_expect ||
+            has_owner(front->options, stream, (uint32_t)(op - stream->operators)))
             continue;
         report(front, E101, ast->streams.items[s]->name.at, "move this alarm to a pipeline without shards or replicas",
                "`expect` cannot be divided, because the alarm's key does not determine its shard or replica");

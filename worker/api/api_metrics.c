@@ -118,6 +118,7 @@ static void put_operators(struct json_writer *w, const struct host_view *pipelin
         json_field_u64(w, "rejected", operator.rejected);
         json_field_u64(w, "late", operator.late);
         json_field_u64(w, "mistyped", operator.mistyped);
+        json_field_u64(w, "unknown", operator.unknown);
         json_end_object(w);
     }
     json_end_array(w);

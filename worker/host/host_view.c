@@ -321,6 +321,7 @@ static const struct {
     {"perun_operator_rejected_total", "Events that the operator rejected at the state budget"},
     {"perun_operator_late_total", "Late events received from the source"},
     {"perun_operator_mistyped_total", "Values that the operator could not use because of their type"},
+    {"perun_operator_unknown_total", "Events that did not change an alarm because its condition was unknown"},
 };
 static void export_operator(struct host *host, const struct instance *instance,
                             const struct pipeline_operator *operator)

@@ -14,7 +14,8 @@ static int64_t delay_ms(const struct stage *stage, const struct alarm_state *sta
 static int64_t deadline_ms(const struct pipeline *p, const struct stage *stage, const struct alarm_state *state)
 {
     if (state->start_ms == STORE_NEVER || state->is_retired) return state->start_ms;
-    if (p->event_time != NULL) return outages_deadline(&p->event_time->outages, state->start_ms, delay_ms(stage, state));
+    if (p->event_time != NULL)
+        return outages_deadline(&p->event_time->outages, state->start_ms, delay_ms(stage, state));
     int64_t end_ms = state->start_ms + delay_ms(stage, state);
     return end_ms > stage->paused_ms ? STORE_NEVER : end_ms;
 }
@@ -119,7 +120,8 @@ static enum program_truth test(struct pipeline *p, const struct stage *stage, co
                                const struct event *event)
 {
     /* An event that was buffered before an edit added prev() has bypassed that operator. */
-    if (UNLIKELY(p->vm.given == NULL) && stage->index > 0 && stage[-1].op->kind == OPERATOR_PREV) return PROGRAM_UNKNOWN;
+    if (UNLIKELY(p->vm.given == NULL) && stage->index > 0 && stage[-1].op->kind == OPERATOR_PREV)
+        return PROGRAM_UNKNOWN;
     return logic_truth(stage_read(p, event, code, PROGRAM_NONE));
 }
 /* A result of upstream state says nothing about a recovery if it lacks events, as a window does during an outage. */
@@ -139,7 +141,9 @@ static enum program_truth test_clear(struct pipeline *p, const struct stage *sta
 static void apply_test(struct pipeline *p, struct stage *stage, struct cell *cell, bool is_leaving)
 {
     struct alarm_state *state = alarm_state_of(stage, cell);
-    explain(stage, !state->is_active ? "the alarm is pending" : is_leaving ? "the alarm is clearing" : "the alarm is active");
+    explain(stage, !state->is_active ? "the alarm is pending"
+                   : is_leaving      ? "the alarm is clearing"
+                                     : "the alarm is active");
     if (!is_leaving && state->start_ms == STORE_NEVER) return;
     if (!is_leaving)
         state->start_ms = STORE_NEVER;

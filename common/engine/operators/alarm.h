@@ -69,7 +69,8 @@ struct key alarm_expected_key(struct pipeline *p, struct stage *stage, struct ke
  * `has_tables` is set. */
 bool alarm_expects(struct pipeline *p, struct stage *stage, struct key key, bool is_unseen, bool has_tables);
 /* Reports that a table has a new row, or is about to delete one. */
-void alarm_on_row(struct pipeline *p, const struct table *table, const struct cell *row, bool is_deleted, int64_t now_ms);
+void alarm_on_row(struct pipeline *p, const struct table *table, const struct cell *row, bool is_deleted,
+                  int64_t now_ms);
 /* Makes the next advance of the clock call alarm_match_tables(). */
 void alarm_request_match(struct pipeline *p);
 /* Watches all expected keys and retires the others. This changes nothing if the cells already match the rows, so a

@@ -75,7 +75,8 @@ bool alarm_expects(struct pipeline *p, struct stage *stage, struct key key, bool
 {
     if (!stage->op->alarm->has_expect) return !is_unseen;
     if (!key_equal(alarm_expected_key(p, stage, key), key) || !is_own_key(p, stage, key)) return false;
-    bool is_complete = stage[-1].op->lookup->kind == PROGRAM_TABLE_FILE || (has_tables && lookup_is_complete(&stage[-1]));
+    bool is_complete =
+        stage[-1].op->lookup->kind == PROGRAM_TABLE_FILE || (has_tables && lookup_is_complete(&stage[-1]));
     return !is_complete || lookup_find_expected(p, &stage[-1], key) != NULL;
 }
 
@@ -98,7 +99,8 @@ static void retire_row(struct pipeline *p, struct stage *stage, const struct cel
     alarm_retire(p, stage, cell, now_ms);
 }
 
-void alarm_on_row(struct pipeline *p, const struct table *table, const struct cell *row, bool is_deleted, int64_t now_ms)
+void alarm_on_row(struct pipeline *p, const struct table *table, const struct cell *row, bool is_deleted,
+                  int64_t now_ms)
 {
     struct work_mark mark = work_mark(&p->vm.work);
     uint64_t steps_left = work_suspend(&p->vm.work);
@@ -123,7 +125,8 @@ static void match_table(struct pipeline *p, struct stage *stage, int64_t now_ms)
     struct work_mark mark = work_mark(&p->vm.work);
     for (uint32_t i = 0; i < stage->store.cells_used; i++) {
         struct cell *cell = stage->store.cells[i];
-        if (cell != NULL && !alarm_expects(p, stage, cell_key(&stage->store, cell), alarm_state_of(stage, cell)->is_unseen, true))
+        if (cell != NULL &&
+            !alarm_expects(p, stage, cell_key(&stage->store, cell), alarm_state_of(stage, cell)->is_unseen, true))
             alarm_retire(p, stage, cell, now_ms);
         work_reclaim(&p->vm.work, mark);
     }

@@ -22,7 +22,8 @@ static struct value key_fields(struct work *work, const struct program_alarm *al
     struct value whole = key_value(work, key), fields = value_null();
     for (uint32_t i = 0; i < alarm->key_fields_count; i++) {
         const struct program_key_field *field = &alarm->key_fields[i];
-        struct value v = field->component == PROGRAM_NONE ? whole : value_index(work, whole, value_int(field->component));
+        struct value v =
+            field->component == PROGRAM_NONE ? whole : value_index(work, whole, value_int(field->component));
         fields = with_path(work, fields, field->path, v);
     }
     return fields;
@@ -86,11 +87,14 @@ static bool find_expected_row(struct pipeline *p, struct stage *stage, const str
 
 /* Writes at most PROGRAM_ALARM_FIELDS + 1 fields and returns the end. In a match or joined event, a missing field would
  * be searched in the parts, so such an event also gets `timestamp` and the fields that are null. */
-static struct value_member *add_alarm_fields(struct pipeline *p, const struct stage *stage, const struct alarm_output *output,
-                                             bool has_parts, struct value_member *next)
+static struct value_member *add_alarm_fields(struct pipeline *p, const struct stage *stage,
+                                             const struct alarm_output *output, bool has_parts,
+                                             struct value_member *next)
 {
-    static const char *const transitions[] = {
-        [ALARM_RAISED] = "raised", [ALARM_REPEATED] = "repeated", [ALARM_CLEARED] = "cleared", [ALARM_REMOVED] = "removed"};
+    static const char *const transitions[] = {[ALARM_RAISED] = "raised",
+                                              [ALARM_REPEATED] = "repeated",
+                                              [ALARM_CLEARED] = "cleared",
+                                              [ALARM_REMOVED] = "removed"};
     const struct alarm_state *state = alarm_state_of(stage, output->cell);
     const struct value values[PROGRAM_ALARM_FIELDS] = {
         [PROGRAM_ALARM_NAME] = value_string(stage->op->type),
@@ -111,7 +115,8 @@ static bool build_output(struct pipeline *p, const struct stage *stage, const st
 {
     uint32_t count;
     const struct value_member *fields = event_fields(&p->vm.work, stored, &count);
-    struct value_member *copies = work_alloc_uncharged(&p->vm.work, (count + PROGRAM_ALARM_FIELDS + 1) * sizeof *copies),
+    struct value_member *copies =
+                            work_alloc_uncharged(&p->vm.work, (count + PROGRAM_ALARM_FIELDS + 1) * sizeof *copies),
                         *next = copies;
     if (copies == NULL) return false;
     for (uint32_t i = 0; i < count; i++)

@@ -5,7 +5,7 @@
 #include "common/base/mem.h"
 #include "common/engine/operators/retained_event.h"
 #include "common/engine/diagnose/cell_view.h"
-#include "common/engine/vm/logic.h"
+#include "common/engine/value/operand.h"
 
 /* ---- prev() ---- */
 /* The history of one expression. The ring has one extra slot so that storing the current value does not overwrite a
@@ -41,7 +41,8 @@ static void prev_close(struct stage *stage)
 }
 static bool follows_number(struct pipeline *p, const struct cell *cell, struct ring ring, uint64_t seen)
 {
-    return logic_is_numeric(retained_get(&cell->head[ring.first + (seen + ring.size - 1) % ring.size], &p->vm.work));
+    return value_is_number(
+        operand_number(retained_get(&cell->head[ring.first + (seen + ring.size - 1) % ring.size], &p->vm.work)));
 }
 static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
@@ -63,7 +64,9 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
     uint32_t stored = 0;
     for (uint32_t i = 0; i < program->values_count; i++) {
         if (value_is_null(now[i]) && !program->values[i].keeps_nulls) continue;
-        if (program->prefers_numbers && !logic_is_numeric(now[i]) && follows_number(p, cell, history->rings[i], seen[i])) continue;
+        if (program->prefers_numbers && !value_is_number(operand_number(now[i])) &&
+            follows_number(p, cell, history->rings[i], seen[i]))
+            continue;
         retained_set(&stage->store.pool, &cell->head[history->rings[i].first + seen[i]++ % history->rings[i].size],
                      &p->vm.work, now[i]);
         stored++;

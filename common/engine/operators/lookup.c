@@ -53,7 +53,8 @@ static struct key read_key(struct pipeline *p, struct stage *stage, const struct
     return (struct key){.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
 }
 
-struct value lookup_component(struct work *work, const struct program_lookup *lookup, struct key partition, uint32_t component)
+struct value lookup_component(struct work *work, const struct program_lookup *lookup, struct key partition,
+                              uint32_t component)
 {
     struct value whole = key_value(work, partition);
     return lookup->is_composite ? value_index(work, whole, value_int(component)) : whole;
@@ -95,7 +96,8 @@ static struct value file_row(struct work *work, const struct program_table *file
     return value_of_scan(work, &(struct scan_value){.kind = SCAN_OBJECT, .text = file->rows[index]});
 }
 
-void lookup_read_row(struct pipeline *p, const struct stage *stage, const struct cell *row, struct event_lookup_result *out)
+void lookup_read_row(struct pipeline *p, const struct stage *stage, const struct cell *row,
+                     struct event_lookup_result *out)
 {
     const struct program_lookup *lookup = stage->op->lookup;
     out->row = retained_get(&row->head[ROW_FIELDS], &p->vm.work);
@@ -109,7 +111,8 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
     const struct table *table = stage->context;
     struct event_lookup_result found = {.previous = event->lookups, .table = lookup->table};
     p->vm.work.is_interrupted = false;
-    struct key key = lookup->components != NULL ? expected_key(p, stage, p->current.key) : read_key(p, stage, lookup->values, event);
+    struct key key =
+        lookup->components != NULL ? expected_key(p, stage, p->current.key) : read_key(p, stage, lookup->values, event);
     const struct cell *cell = key_is_set(key) ? stage_find(p, table->stage, key) : NULL;
     stage->is_incomplete = key_is_set(key) && table->stage->is_incomplete;
     if (cell != NULL) {
@@ -208,7 +211,8 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     topic_index_update(&table->topics, &stage->store, work, cell);
     work_resume(work, steps_left);
     stage_renew(p, cell);
-    if (p->alarms.count > 0) alarm_on_row(p, table, cell, false, p->input.load_ms != 0 ? ALARM_LATER : p->scheduler.clock_ms);
+    if (p->alarms.count > 0)
+        alarm_on_row(p, table, cell, false, p->input.load_ms != 0 ? ALARM_LATER : p->scheduler.clock_ms);
     return false;
 }
 
@@ -239,8 +243,11 @@ static void table_inspect(struct cell_view *view)
     cell_view_value_row(view, "values", row);
 }
 
-const struct operator_class lookup_class = {
-    .open = table_open, .on_event = table_on_row, .shed = table_shed, .validate = table_validate, .inspect = table_inspect};
+const struct operator_class lookup_class = {.open = table_open,
+                                            .on_event = table_on_row,
+                                            .shed = table_shed,
+                                            .validate = table_validate,
+                                            .inspect = table_inspect};
 
 static bool matches_message(const struct pipeline *p, const struct table *table)
 {
@@ -260,7 +267,8 @@ static void delete_rows(struct pipeline *p, struct table *table, int64_t now_ms)
 {
     if (!matches_message(p, table)) return;
     struct text address = row_address(p, table, text_builder_view(&p->matched.topic));
-    for (struct cell *row; (row = topic_index_take(&table->topics, &table->stage->store, &p->vm.work, address)) != NULL;)
+    for (struct cell *row;
+         (row = topic_index_take(&table->topics, &table->stage->store, &p->vm.work, address)) != NULL;)
         delete_row(p, table, row, now_ms);
 }
 
@@ -359,8 +367,7 @@ uint64_t pipeline_sweep_rows(struct pipeline *p, enum table_scope scope, uint32_
         struct row_origin loaded = {source_id_of(p, &p->routes.sources[i]), (int64_t)load_ms};
         for (uint32_t k = 0; p->routes.sources[i].route == route && k < p->tables.count; k++)
             if (p->tables.items[k].has_source[i] && is_in_scope(&p->tables.items[k], scope))
-                deleted +=
-                    sweep_source(p, &p->tables.items[k], loaded, p->routes.sources[i].from->query.length > 0);
+                deleted += sweep_source(p, &p->tables.items[k], loaded, p->routes.sources[i].from->query.length > 0);
     }
     return deleted;
 }

@@ -1,5 +1,5 @@
-/* Stores complete events in operator state, for debounce, throttle, alarms and windows without aggregates. An original event is
- * later published with its original payload. Use these functions only on the pipeline's thread. */
+/* Stores complete events in operator state, for debounce, throttle, alarms and windows without aggregates. An original
+ * event is later published with its original payload. Use these functions only on the pipeline's thread. */
 #pragma once
 
 #include "common/engine/streams.h"

@@ -47,7 +47,8 @@ char key_topic_separator(const struct program *program, struct text topic)
 struct key_topic *key_topic_create(const struct program *program, const struct program_stream *stream, uint32_t at)
 {
     enum operator_kind kind = stream->operators[at].kind;
-    if (kind != OPERATOR_WINDOW && kind != OPERATOR_MATCH && kind != OPERATOR_JOIN && kind != OPERATOR_ALARM) return NULL;
+    if (kind != OPERATOR_WINDOW && kind != OPERATOR_MATCH && kind != OPERATOR_JOIN && kind != OPERATOR_ALARM)
+        return NULL;
     const struct program_key_names *names = program_key_names(stream, at);
     struct key_topic *topic = NULL;
     for (uint32_t i = 0; i < names->count; i++) {

@@ -47,7 +47,8 @@ static void build(struct topic_index *index, const struct store *store, struct w
         if (store->cells[i] != NULL) topic_index_update(index, store, work, store->cells[i]);
 }
 
-struct cell *topic_index_take(struct topic_index *index, const struct store *store, struct work *work, struct text topic)
+struct cell *topic_index_take(struct topic_index *index, const struct store *store, struct work *work,
+                              struct text topic)
 {
     if (store->count == 0 || topic.length == 0) return NULL;
     if (index->capacity != store->cells_capacity) build(index, store, work);

@@ -15,6 +15,7 @@ struct topic_index { /* A zeroed struct is an index that has not been built. */
 void topic_index_update(struct topic_index *index, const struct store *store, struct work *work,
                         const struct cell *cell);
 /* Takes one of the topic's cells out of the index and returns it, or NULL. The caller removes it from the store. */
-struct cell *topic_index_take(struct topic_index *index, const struct store *store, struct work *work, struct text topic);
+struct cell *topic_index_take(struct topic_index *index, const struct store *store, struct work *work,
+                              struct text topic);
 /* Discards the index. Call this whenever cells are added to the store in any other way. */
 void topic_index_free(struct topic_index *index);

@@ -19,7 +19,8 @@ void outages_add(struct outages *outages, int64_t from_ms, int64_t length_ms)
 int64_t outages_deadline(const struct outages *outages, int64_t start_ms, int64_t length_ms)
 {
     int64_t deadline_ms = start_ms + length_ms;
-    for (const struct outage *outage = outages->items; length_ms > 0 && outage < outages->items + outages->count; outage++)
+    for (const struct outage *outage = outages->items; length_ms > 0 && outage < outages->items + outages->count;
+         outage++)
         if (outage->until_ms > start_ms && outage->from_ms < deadline_ms)
             deadline_ms += outage->until_ms - clock_later(outage->from_ms, start_ms);
     return deadline_ms;

@@ -1,7 +1,7 @@
 /* The intervals of event time in which a source was not listening, so that its events may have been lost.
  *
- * After an outage, the next event moves the watermark across such an interval at once. The timers of alarms do not count
- * that time, because the silence says nothing about the devices. All times are in milliseconds. */
+ * After an outage, the next event moves the watermark across such an interval at once. The timers of alarms do not
+ * count that time, because the silence says nothing about the devices. All times are in milliseconds. */
 #pragma once
 
 #include "common/base/bytes.h"

@@ -12,6 +12,20 @@ struct value logic_condition(struct work *work, struct value v, bool is_negated)
     return negated_if(is_negated, mistyped_read_bool(work, v));
 }
 
+struct value logic_require(struct work *work, struct value v, uint32_t types)
+{
+    if (value_is_null(v) || (types >> v.kind & 1) != 0) return v;
+    mistyped_count(work, "a loop cannot iterate over the value, so convert or filter it");
+    return value_null();
+}
+
+bool logic_are_known(const struct value *values, uint32_t count)
+{
+    for (uint32_t i = 0; i < count; i++)
+        if (value_is_null(values[i])) return false;
+    return true;
+}
+
 struct value logic_combine(bool is_or, struct value a, struct value b)
 {
     enum program_truth deciding = is_or ? PROGRAM_TRUE : PROGRAM_FALSE;

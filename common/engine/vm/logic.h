@@ -14,6 +14,9 @@ struct value logic_compare(struct work *work, enum opcode opcode, struct value a
 struct value logic_combine(bool is_or, struct value a, struct value b);
 /* Like value_add(), but converts quoted numbers unless the other operand is another string. */
 struct value logic_add(struct work *work, struct value a, struct value b);
+/* Returns unknown unless the value has one of the `types`, a set of enum argument_type. */
+struct value logic_require(struct work *work, struct value v, uint32_t types);
+bool logic_are_known(const struct value *values, uint32_t count);
 
 static inline enum program_truth logic_truth(struct value condition)
 {

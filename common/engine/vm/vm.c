@@ -382,6 +382,12 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_COMPARE: BINARY(logic_compare(work, (enum opcode)in.a, left, right)); break;
         case OP_CONDITION: UNARY(logic_condition(work, top[-1], in.a != 0)); break;
         case OP_COMBINE: BINARY(logic_combine(in.a != 0, left, right)); break;
+        case OP_REQUIRE: UNARY(logic_require(work, top[-1], in.a)); break;
+        case OP_BUILTIN_KNOWN:
+            top -= in.b;
+            *top = logic_are_known(top, in.b) ? builtin_call(vm, (enum builtin)in.a, top, in.b) : value_null();
+            top++;
+            break;
         case OP_ADD_NUMBERS: BINARY(logic_add(work, left, right)); break;
         case OP_JUMP_IF:
             if (logic_truth(top[-1]) == in.b) at = &program->instructions[in.a];

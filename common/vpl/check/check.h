@@ -280,7 +280,8 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op);
 void check_log(struct checker *c, struct stream_state *state, struct op *op);
 void check_tap(struct checker *c, struct stream_state *state, struct op *op);
 /* Checks the `labels` of .tap or .alarm and returns them. `reserved` lists the forbidden names and ends with NULL. */
-struct arg_list check_labels(struct checker *c, struct scope *scope, const struct expr *labels, const char *const *reserved);
+struct arg_list check_labels(struct checker *c, struct scope *scope, const struct expr *labels,
+                             const char *const *reserved);
 /* Reads a positive constant duration in ms, or reports E062. */
 void check_duration(struct checker *c, const struct expr *expr, int64_t *out);
 /* Returns true if `call` was handled as an aggregate and needs no further checks. */

@@ -97,14 +97,16 @@ static bool has_number(const struct table_decl *file, struct text column)
 static void check_csv_owner(struct checker *c, const struct op *lookup, struct expr *key)
 {
     const struct vpl_options *options = c->front->options;
-    if (options->replicas <= 1 || options->partition_key == NULL || text_starts_with(text_of(options->partition_key), "topic("))
+    if (options->replicas <= 1 || options->partition_key == NULL ||
+        text_starts_with(text_of(options->partition_key), "topic("))
         return;
     for (uint32_t i = 0; i < lookup->args.count; i++) {
         const struct arg *column = &lookup->args.items[i];
         struct text name = expr_key_name(c->front, component_at(key, (uint32_t)column->value->literal.integer));
         bool may_divide = lookup->args.count == 1 || text_is(name, options->partition_key);
         if (may_divide && has_number(lookup->table.file, column->name.text))
-            report(c->front, E101, column->name.at, "use a JSON table, in which the keys have the type that devices send",
+            report(c->front, E101, column->name.at,
+                   "use a JSON table, in which the keys have the type that devices send",
                    "`expect` cannot assign the CSV column `%.*s` to replicas, because a number may arrive in quotes",
                    TEXT_ARGS(column->name.text));
     }
@@ -118,7 +120,8 @@ static void check_expect(struct checker *c, const struct op *op, const struct ex
         report(c->front, E023, columns->at, "add `.partition_by` with the value that the column holds",
                "`expect` requires a partition key");
     else if (components_count(key) != lookup->args.count || (key->kind == EXPR_ARRAY) != (columns->kind == EXPR_ARRAY))
-        report(c->front, E022, columns->at, EXPECT_HINT, "`expect` must have one column for each part of the partition key");
+        report(c->front, E022, columns->at, EXPECT_HINT,
+               "`expect` must have one column for each part of the partition key");
     else if (lookup->args.count > LIMIT_EXPECT_COLUMNS_MAX)
         report(c->front, E094, columns->at, front_format(c->front, "the limit is %u", LIMIT_EXPECT_COLUMNS_MAX),
                "too many columns in `expect`");
@@ -224,10 +227,11 @@ static void find_key_fields(struct checker *c, const struct stream_state *state,
 
 static void describe_outputs(struct checker *c, struct stream_state *state)
 {
-    static const enum vpl_kind kinds[PROGRAM_ALARM_FIELDS] = {
-        [PROGRAM_ALARM_NAME] = KIND_STRING,     [PROGRAM_ALARM_TRANSITION] = KIND_STRING,
-        [PROGRAM_ALARM_ACTIVE] = KIND_BOOL,     [PROGRAM_ALARM_SINCE] = KIND_TIMESTAMP,
-        [PROGRAM_ALARM_LABELS] = KIND_MAP};
+    static const enum vpl_kind kinds[PROGRAM_ALARM_FIELDS] = {[PROGRAM_ALARM_NAME] = KIND_STRING,
+                                                              [PROGRAM_ALARM_TRANSITION] = KIND_STRING,
+                                                              [PROGRAM_ALARM_ACTIVE] = KIND_BOOL,
+                                                              [PROGRAM_ALARM_SINCE] = KIND_TIMESTAMP,
+                                                              [PROGRAM_ALARM_LABELS] = KIND_MAP};
     const struct shape *before = state->scope.shape;
     state->is_built = true;
     state->scope.roots = NULL;

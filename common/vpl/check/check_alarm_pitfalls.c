@@ -131,7 +131,8 @@ static bool visit_nullable(void *self, struct expr *expr)
     if (expr->kind == EXPR_CALL && expr->is_given && text_is(expr->name, "count")) return false;
     struct walk walk = {search->c, field_of(expr), tests_field, is_never_null, .depth = search->depth};
     bool is_unchecked = walk.field.length > 0 && !walk_upstream(walk, search->at);
-    if (is_unchecked || (expr->kind == EXPR_NAME && (expr->resolved == RESOLVED_LOCAL || expr->resolved == RESOLVED_LOOKED_UP)))
+    if (is_unchecked ||
+        (expr->kind == EXPR_NAME && (expr->resolved == RESOLVED_LOCAL || expr->resolved == RESOLVED_LOOKED_UP)))
         search->found = expr;
     return walk.field.length == 0;
 }
@@ -149,15 +150,16 @@ static bool is_null_literal(const struct expr *expr)
 static bool is_null_test(const struct expr *expr)
 {
     if (expr->kind == EXPR_IS_NULL) return true;
-    return expr->kind == EXPR_CHAIN && (is_null_literal(expr->operands.items[0]) || is_null_literal(expr->operands.items[1]));
+    return expr->kind == EXPR_CHAIN &&
+           (is_null_literal(expr->operands.items[0]) || is_null_literal(expr->operands.items[1]));
 }
 
 /* True if the operation has a result although its operand is null. */
 static bool hides_null(const struct hiding *search, struct expr *expr)
 {
     if (expr->kind == EXPR_CALL) {
-        bool is_total = text_is(expr->name, "sum") || text_is(expr->name, "increase") ||
-                        text_is(expr->name, "duration_where");
+        bool is_total =
+            text_is(expr->name, "sum") || text_is(expr->name, "increase") || text_is(expr->name, "duration_where");
         return expr->is_given && is_total && may_be_null(*search, expr);
     }
     if (expr->kind == EXPR_IF) return may_be_null(*search, expr->operands.items[0]);
@@ -178,7 +180,8 @@ static void search_block(struct hiding *search, const struct block *block)
         for (uint32_t k = 0; k < stmt->branches.count; k++) {
             struct expr *condition = stmt->branches.items[k].condition;
             if (condition != NULL && is_null_test(condition)) return; /* The function handles null itself. */
-            if (condition != NULL && search->found == NULL && may_be_null(*search, condition)) search->found = condition;
+            if (condition != NULL && search->found == NULL && may_be_null(*search, condition))
+                search->found = condition;
             search_block(search, &stmt->branches.items[k].block);
         }
         search_block(search, &stmt->block);
@@ -188,7 +191,8 @@ static void search_block(struct hiding *search, const struct block *block)
 static void search_call(struct hiding *search, struct expr *call)
 {
     const struct fn_decl *function = map_get(&search->c->functions, call->name);
-    if (function == NULL || search->depth > DEPTH_MAX || (function->reads == NULL && !may_be_null(*search, call))) return;
+    if (function == NULL || search->depth > DEPTH_MAX || (function->reads == NULL && !may_be_null(*search, call)))
+        return;
     struct hiding inner = {.c = search->c, .at = search->at, .depth = search->depth + DEPTH_PER_CALL};
     search_block(&inner, &function->block);
     search->found = inner.found;
@@ -223,16 +227,19 @@ static bool warn_of_hidden_null(void *self, struct expr *expr)
     struct hiding *search = self;
     struct front *front = search->c->front;
     struct walk walk = {search->c, field_of(expr), NULL, search_definition, search, .depth = 0};
-    if (search->found != NULL || walk.field.length == 0 || !walk_upstream(walk, search->at)) return search->found == NULL;
+    if (search->found != NULL || walk.field.length == 0 || !walk_upstream(walk, search->at))
+        return search->found == NULL;
     const char *line = front_line(front, search->found->at, expr->at);
     if (search->found->kind == EXPR_CALL && search->found->is_given)
         report(front, W035, expr->at, "drop unusable values before the window, as in `.where(to_float(x) is not null)`",
-               "`%.*s` depends on `%.*s` on %s, which is 0 if all values are missing or mistyped and can then clear the alarm",
+               "`%.*s` depends on `%.*s` on %s, which is 0 if all values are missing or mistyped and can then clear "
+               "the alarm",
                TEXT_ARGS(walk.field), TEXT_ARGS(search->found->name), line);
     else
         report(front, W035, expr->at,
                "move the comparison into `when`, or drop unusable values before it with `.where`",
-               "`%.*s` depends on a condition on %s, which is false for a missing or mistyped value and can then clear the alarm",
+               "`%.*s` depends on a condition on %s, which is false for a missing or mistyped value and can then clear "
+               "the alarm",
                TEXT_ARGS(walk.field), line);
     return false;
 }
@@ -310,7 +317,8 @@ static void warn_of_topic(struct checker *c, const struct alarm_decl *alarm, str
     struct text field = piece == NULL ? TEXT("") : field_of(piece);
     if (field.length == 0 || is_key_field(alarm, field) || program_is_alarm_field(field)) return;
     report(c->front, W035, piece->at, "use `key`, a column of the expected table, or a default with `??`",
-           "a key that has never sent an event has no field `%.*s`, so its alarm cannot be published", TEXT_ARGS(field));
+           "a key that has never sent an event has no field `%.*s`, so its alarm cannot be published",
+           TEXT_ARGS(field));
 }
 
 void check_alarm_sink(struct checker *c, const struct op *alarm, const struct op *to)
@@ -329,6 +337,7 @@ void check_alarm_pitfalls(struct checker *c, const struct stream_decl *stream, c
     expr_visit(alarm->when, warn_of_hidden_null, &search);
     expr_visit(alarm->clear, warn_of_hidden_null, &search);
     if (fields.count > 0)
-        (void)walk_upstream((struct walk){c, field_of(fields.items[0]), warn_of_filter, .when = alarm->when}, search.at);
+        (void)walk_upstream((struct walk){c, field_of(fields.items[0]), warn_of_filter, .when = alarm->when},
+                            search.at);
     for (uint32_t i = 0; i < alarm->labels.count; i++) warn_of_label(c, alarm, &alarm->labels.items[i]);
 }

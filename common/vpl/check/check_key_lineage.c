@@ -347,7 +347,8 @@ static bool add_components(struct tracer *t, struct key_use *use, const struct e
 }
 
 /* Returns the paths of the value that an event supplies for one key field of a lookup. */
-static struct paths trace_lookup_value(struct tracer *t, const struct flow *flow, const struct op *op, const struct arg *arg)
+static struct paths trace_lookup_value(struct tracer *t, const struct flow *flow, const struct op *op,
+                                       const struct arg *arg)
 {
     if (!op->table.is_expected) return trace_on(t, flow, arg->value);
     bool is_composite = op[1].alarm.key->kind == EXPR_ARRAY;
@@ -404,7 +405,8 @@ static void follow_built(struct tracer *t, struct flow *flow, const struct op *o
 static void follow_alarm(struct tracer *t, struct flow *flow)
 {
     for (uint32_t i = 0; i < PROGRAM_ALARM_FIELDS; i++)
-        flow->fields = with_member(t, flow->fields, program_alarm_fields[i], i == PROGRAM_ALARM_KEY ? flow->key : (struct paths){0});
+        flow->fields = with_member(t, flow->fields, program_alarm_fields[i],
+                                   i == PROGRAM_ALARM_KEY ? flow->key : (struct paths){0});
 }
 
 /* `window` is the .window before the operator, or NULL. */

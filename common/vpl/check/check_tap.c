@@ -104,7 +104,8 @@ static void read_labels(struct checker *c, struct arg_list *out, const struct ex
                "too many labels");
 }
 
-struct arg_list check_labels(struct checker *c, struct scope *scope, const struct expr *labels, const char *const *reserved)
+struct arg_list check_labels(struct checker *c, struct scope *scope, const struct expr *labels,
+                             const char *const *reserved)
 {
     struct arg_list list = {0};
     OWNED(map) seen = {0};

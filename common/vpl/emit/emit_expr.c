@@ -259,17 +259,22 @@ static bool emit_three_valued_chain(struct emitter *e, const struct expr *expr)
         emit_three_valued_logic(e, expr, opcode == OP_OR);
         return true;
     }
-    if (opcode < OP_EQUAL || opcode > OP_NOT_IN || is_null_literal(operands[0]) || is_null_literal(operands[1])) return false;
+    if (opcode < OP_EQUAL || opcode > OP_NOT_IN || is_null_literal(operands[0]) || is_null_literal(operands[1]))
+        return false;
     emit_comparison(e, opcode, operands[0], operands[1]);
     return true;
 }
 
-/* Emits a value on which a statement's control flow depends. If it is unknown, so is the function's result. */
-static void emit_deciding(struct emitter *e, const struct expr *expr, bool is_condition)
+/* Emits a value on which a statement's control flow depends. In three-valued logic, the function returns unknown
+ * unless the value has one of the `types`. */
+static void emit_deciding(struct emitter *e, const struct expr *expr, uint32_t types)
 {
     emit_expr(e, expr);
     if (!e->is_three_valued) return;
-    if (is_condition) emit_op(e, OP_CONDITION, 0, 0, 0);
+    if (types == ARG_BOOL)
+        emit_op(e, OP_CONDITION, 0, 0, 0);
+    else
+        emit_op(e, OP_REQUIRE, types, 0, 0);
     uint32_t known = emit_op(e, OP_COALESCE, 0, 0, -1);
     emit_op(e, OP_NULL, 0, 0, 1);
     emit_op(e, OP_RETURN, 0, 0, 0);
@@ -380,7 +385,8 @@ static void emit_call(struct emitter *e, const struct expr *expr)
         emit_expr(e, i == builtin_find_param(expr->builtin, ARG_REGEX) ? &regex : expr->operands.items[i]);
     if (expr->builtin != BUILTIN_COUNT) {
         e->program->reads_metadata |= expr_reads_metadata(expr);
-        emit_op(e, OP_BUILTIN, expr->builtin, count, 1 - (int32_t)count);
+        bool needs_known = e->is_three_valued && builtin_has(expr->builtin, FN_HIDES_NULL);
+        emit_op(e, needs_known ? OP_BUILTIN_KNOWN : OP_BUILTIN, expr->builtin, count, 1 - (int32_t)count);
         return;
     }
     e->has_three_valued_call |= e->is_three_valued;
@@ -595,7 +601,7 @@ static void emit_if_stmt(struct emitter *e, const struct stmt *stmt, bool is_tai
         uint32_t otherwise = 0;
         has_else = branch->condition == NULL;
         if (!has_else) {
-            emit_deciding(e, branch->condition, true);
+            emit_deciding(e, branch->condition, ARG_BOOL);
             otherwise = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
         }
         emit_block(e, &branch->block, is_tail);
@@ -624,11 +630,11 @@ static void emit_loop_body(struct emitter *e, const struct stmt *stmt, uint32_t 
 static void emit_for(struct emitter *e, const struct stmt *stmt)
 {
     if (stmt->expr->kind == EXPR_RANGE) {
-        emit_deciding(e, stmt->expr->operands.items[0], false);
-        emit_deciding(e, stmt->expr->operands.items[1], false);
+        emit_deciding(e, stmt->expr->operands.items[0], ARG_INT);
+        emit_deciding(e, stmt->expr->operands.items[1], ARG_INT);
         emit_op(e, OP_FOR_RANGE, stmt->expr->is_inclusive, stmt->loop_slot, -2);
     } else {
-        emit_deciding(e, stmt->expr, false);
+        emit_deciding(e, stmt->expr, ARG_INT | ARG_ARRAY | ARG_MAP);
         emit_op(e, OP_FOR, 0, stmt->loop_slot, -1);
     }
     struct loop loop = {.next = emit_here(e)};
@@ -645,7 +651,7 @@ static void emit_while(struct emitter *e, const struct stmt *stmt)
     emit_op(e, OP_WHILE, 0, stmt->loop_slot, 0);
     struct loop loop = {.next = emit_here(e)};
     PUSH(e->front, &e->loops, loop);
-    emit_deciding(e, stmt->expr, true);
+    emit_deciding(e, stmt->expr, ARG_BOOL);
     uint32_t exit = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
     uint32_t limit = emit_here(e);
     emit_op(e, OP_WHILE_NEXT, 0, stmt->loop_slot, 0);

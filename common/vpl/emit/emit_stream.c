@@ -654,7 +654,8 @@ static bool is_rebuilding(const struct program_operator *op)
 /* True if the operator publishes or stores the whole event. */
 static bool needs_whole_event(const struct program_operator *op)
 {
-    return op->kind == OPERATOR_TO || op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE || op->kind == OPERATOR_ALARM;
+    return op->kind == OPERATOR_TO || op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE ||
+           op->kind == OPERATOR_ALARM;
 }
 
 static bool configures_from(const struct op *op)

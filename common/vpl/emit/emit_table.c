@@ -95,7 +95,7 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
                                                                                                         : PROGRAM_NONE,
                                       .fields = fields,
                                       .values = values,
-.is_composite = op->table.is_expected && op[1].alarm.key->kind == EXPR_ARRAY,
+                                      .is_composite = op->table.is_expected && op[1].alarm.key->kind == EXPR_ARRAY,
                                       .components = op->table.is_expected ? emit_components(e, op) : NULL,
                                       .fields_count = op->args.count};
     return (struct program_operator){.kind = OPERATOR_LOOKUP,

@@ -258,7 +258,8 @@ static void identify_alarm(struct builder *b, struct flow *flow, struct op *op)
     for (uint32_t i = 0; i < PROGRAM_ALARM_FIELDS; i++) {
         uint64_t name = lineage_name(program_alarm_fields[i]);
         lineage_add(&b->lineage, &added,
-                    (struct state_member){name, i == PROGRAM_ALARM_KEY ? flow->key : name, STATE_FIELD, program_alarm_fields[i]});
+                    (struct state_member){name, i == PROGRAM_ALARM_KEY ? flow->key : name, STATE_FIELD,
+                                          program_alarm_fields[i]});
     }
     flow->scope.fields = lineage_overlay(&b->lineage, added, &flow->scope.fields);
     flow->inputs = lineage_mix(flow->inputs, id);

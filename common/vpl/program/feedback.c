@@ -107,7 +107,8 @@ static void add_types_before(struct type_walk *walk, const struct program_stream
             return;
         }
         bool is_new = op->kind == OPERATOR_EMIT || op->kind == OPERATOR_MATCH || op->kind == OPERATOR_JOIN ||
-                      op->kind == OPERATOR_TIMER || op->kind == OPERATOR_ALARM || (op->kind == OPERATOR_WINDOW && op->window->has_aggregate);
+                      op->kind == OPERATOR_TIMER || op->kind == OPERATOR_ALARM ||
+                      (op->kind == OPERATOR_WINDOW && op->window->has_aggregate);
         if (is_new || (op->kind == OPERATOR_SELECT && type_item(op) != NULL)) {
             add_type(&walk->types, built_type(program, op));
             return;

@@ -505,13 +505,13 @@ struct program_lookup {
 /* ---- Alarms ---- */
 enum program_alarm_form { PROGRAM_ALARM_CONDITION = 0, PROGRAM_ALARM_ABSENCE = 1, PROGRAM_ALARM_OCCURRENCE = 2 };
 enum program_alarm_field { /* The fields that an alarm adds to its outputs, in order. */
-    PROGRAM_ALARM_NAME,
-    PROGRAM_ALARM_KEY,
-    PROGRAM_ALARM_TRANSITION,
-    PROGRAM_ALARM_ACTIVE,
-    PROGRAM_ALARM_SINCE,
-    PROGRAM_ALARM_LABELS,
-    PROGRAM_ALARM_FIELDS
+                           PROGRAM_ALARM_NAME,
+                           PROGRAM_ALARM_KEY,
+                           PROGRAM_ALARM_TRANSITION,
+                           PROGRAM_ALARM_ACTIVE,
+                           PROGRAM_ALARM_SINCE,
+                           PROGRAM_ALARM_LABELS,
+                           PROGRAM_ALARM_FIELDS
 };
 extern const struct text program_alarm_fields[PROGRAM_ALARM_FIELDS]; /* Their names. */
 bool program_is_alarm_field(struct text name);

@@ -4,7 +4,10 @@
 #include "common/base/limits.h"
 
 /* ---- Output fields ---- */
-#define NAME(literal) {.data = literal, .length = sizeof literal - 1}
+#define NAME(literal) \
+    { \
+        .data = literal, .length = sizeof literal - 1 \
+    }
 const struct text program_alarm_fields[PROGRAM_ALARM_FIELDS] = {
     [PROGRAM_ALARM_NAME] = NAME("alarm"),
     [PROGRAM_ALARM_KEY] = NAME("key"),

@@ -606,6 +606,7 @@ def test_operator_statistics_include_state_size():
             "rejected": 0,
             "late": 0,
             "mistyped": 0,
+            "unknown": 0,
         }
         metrics = cluster.workers[0].api.get("/metrics").body.decode()
         assert (
