@@ -73,6 +73,7 @@ nav:
           - reference/vpl/joins.md
           - reference/vpl/tables.md
           - reference/vpl/sequences.md
+          - reference/vpl/alarms.md
           - reference/vpl/updates.md
           - reference/vpl/diagnostics.md
           - reference/vpl/limits.md
