@@ -208,6 +208,7 @@ def suite_jobs(suite, build):
                 for title, script in (
                     ("lang", "run.py"),
                     ("random programs", "random_programs.py"),
+                    ("random alarms", "random_alarms.py"),
                     ("equivalent rules", "equivalent_rules.py"),
                     ("neutral operators", "neutral_operators.py"),
                     ("local time", "local_time.py"),

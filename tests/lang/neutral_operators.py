@@ -130,6 +130,7 @@ NEUTRAL = {
 }
 NEVER_NEUTRAL = {
     "aggregate": "replaces the events",
+    "alarm": "replaces the events",
     "debounce": "delays events",
     "throttle": "delays events",
     "strict": "removes matches",

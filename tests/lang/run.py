@@ -231,7 +231,18 @@ def check_diagnostics(perun, script):
 # Maps each reference page to a pattern for the headings that count as rules.
 RULE_HEADINGS = {
     **dict.fromkeys(
-        ["syntax", "expressions", "streams", "connectors", "formats", "windows", "joins", "tables", "sequences"],
+        [
+            "syntax",
+            "expressions",
+            "streams",
+            "connectors",
+            "formats",
+            "windows",
+            "joins",
+            "tables",
+            "sequences",
+            "alarms",
+        ],
         r"^## (.*)$",
     ),
     **dict.fromkeys(["functions", "diagnostics", "limits"], r"\A# (.*)$"),

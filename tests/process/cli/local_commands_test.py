@@ -415,6 +415,15 @@ stream Loop = E{2} as r .within(1m).emit(total: sum(r.celsius), oldest: r[0].cel
     )
 
 
+def test_simulate_counts_unknown_inputs_and_knows_the_fields_of_an_alarm(tmp_path):
+    program = 'stream S = E.alarm(when: t > 80, labels: {zone}).where(transition == "raised" and active)\n'
+    events = b'{"type":"E","t":90}\n{"type":"E"}\n{"type":"E","t":"n/a"}\n'
+    report = simulate(tmp_path, events, program=program).stderr.decode()
+    assert "no event contains `zone`; check" in report
+    assert "unknown inputs: stream=S operator=alarm line=1 events=2 " in report
+    assert "mistyped values: stream=S operator=alarm line=1 values=1 " in report
+
+
 def test_the_clock_is_virtual(tmp_path):
     program = "stream S = E.emit(t: now())\n"
     stamp = b'{"event_type":"S","timestamp":"%s","t":"%s"}\n'

@@ -210,6 +210,8 @@ TEST(stateful_operators_do_not_allocate_per_event_after_warm_up)
         EACH ".changed()",
         EACH ".debounce(3ms)",
         EACH ".throttle(1s)",
+        EACH ".alarm(when: v > prev(v), clear_for: 3ms, repeat: 5ms, labels: [s])",
+        EACH ".alarm(absent: 3ms)",
         EACH ".emit(d: v - prev(v, 3), p: prev(s))",
         EACH ".distinct(o)",
         EACH ".limit(5)",

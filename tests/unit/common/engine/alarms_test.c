@@ -1,0 +1,550 @@
+/* Tests alarms through outages, edits, table changes, shards and the state budget, and the interface of alarms.h. Times
+ * are in seconds. An output is written as `key:transition@time`, after its topic if it has one.
+ *
+ * Every action is applied to two pipelines. The second is restored from a snapshot before each action, and must produce
+ * the same outputs and state as the first. */
+#include <inttypes.h>
+
+#include "common/engine/alarms.h"
+#include "common/engine/operators/tables.h"
+#include "common/json/scan.h"
+#include "common/vpl/program/program_alarm.h"
+#include "tests/unit/test.h"
+
+struct twins {
+    struct vpl_options compile;
+    struct pipeline_options options;
+    const char *csv; /* The content of the table T. */
+    struct vpl_file file;
+    struct program *program;
+    struct pipeline *pipelines[2];
+    struct text_builder outputs[2];
+};
+struct action {
+    enum { SEND, RETAINED, WAIT, DOWN, UP, RESTART, STEP, LOAD, SWEEP, REMOVE, REMOVE_ALL } kind;
+    uint64_t at_s;
+    const char *name; /* A topic or a key. */
+    const char *json;
+    uint64_t to_s; /* For STEP. */
+};
+
+static void on_output(void *self, const struct pipeline_output *output)
+{
+    OWNED(text_builder) fields = {0};
+    pipeline_output_fields(output, &fields);
+    struct scan_value key = scan_member(text_builder_view(&fields), TEXT("key")),
+                      transition = scan_member(text_builder_view(&fields), TEXT("transition"));
+    if (output->topic.length > 0) text_append_format(self, "%.*s=", TEXT_ARGS(output->topic));
+    if (key.kind != SCAN_MISSING) text_append_format(self, "%.*s:", TEXT_ARGS(key.text));
+    text_append_format(self, "%.*s@%" PRId64 " ", TEXT_ARGS(transition.text), output->time_ms / 1000);
+}
+
+static const struct vpl_file *open_file(void *self, uint32_t from UNUSED, struct text path UNUSED, uint32_t *number,
+                                        const char **why UNUSED)
+{
+    struct twins *t = self;
+    *number = 1;
+    t->file = (struct vpl_file){"t.csv", text_of(t->csv)};
+    return &t->file;
+}
+
+static struct program *compile(struct twins *t, const char *streams)
+{
+    OWNED(diag_list) why = {0};
+    OWNED(text_builder) source = {0};
+    struct program *program = NULL;
+    struct vpl_options options = t->compile;
+    options.files = &(struct vpl_files){.self = t, .open = open_file};
+    text_append_format(&source, "connector M = mqtt(host: \"h\")\n%s%s\n",
+                       t->csv == NULL ? "" : "table T = csv(\"t.csv\")\n", streams);
+    if (vpl_compile(&program, text_builder_view(&source), &options, &why) != 0)
+        for (uint32_t i = 0; i < why.count; i++) fprintf(stderr, "%s: %s\n", streams, why.items[i].message);
+    INVARIANT(program != NULL);
+    return program;
+}
+
+static struct pipeline *create(struct twins *t, const struct program *program, uint32_t index)
+{
+    OWNED(diag_list) why = {0};
+    struct pipeline *p;
+    t->options.on_output = on_output;
+    t->options.self = &t->outputs[index];
+    INVARIANT(pipeline_create(&p, program, &t->options, &why) == 0);
+    return p;
+}
+
+static void twins_open(struct twins *t, const char *streams)
+{
+    t->program = compile(t, streams);
+    for (uint32_t i = 0; i < 2; i++) t->pipelines[i] = create(t, t->program, i);
+}
+
+static void twins_free(struct twins *t)
+{
+    for (uint32_t i = 0; i < 2; i++) {
+        pipeline_free(t->pipelines[i]);
+        text_builder_free(&t->outputs[i]);
+    }
+    program_free(t->program);
+}
+
+static void apply(struct pipeline *p, struct action a)
+{
+    struct pipeline_result result;
+    struct metadata metadata = {.is_retained = a.kind == RETAINED};
+    struct bytes payload = a.json == NULL ? bytes_of("{}", 2) : bytes_of(a.json, strlen(a.json));
+    uint64_t now_ms = a.at_s * 1000;
+    pipeline_set_metadata(p, &metadata);
+    switch (a.kind) {
+    case SEND:
+    case RETAINED: pipeline_input(p, 0, text_of(a.name), payload, now_ms, &result); break;
+    case WAIT: pipeline_advance(p, now_ms); break;
+    case DOWN: pipeline_set_listening(p, 0, PIPELINE_NOT_LISTENING, now_ms); break;
+    case UP: pipeline_set_listening(p, 0, PIPELINE_LISTENING, now_ms); break;
+    case RESTART: (void)pipeline_restart(p, now_ms); break;
+    case STEP: pipeline_step_clock(p, now_ms, a.to_s * 1000); break;
+    case LOAD: (void)pipeline_load_rows(p, TABLES_LOADABLE, 0, text_of(a.name), payload, now_ms, now_ms); break;
+    case SWEEP:
+        (void)pipeline_sweep_rows(p, TABLES_LOADABLE, 0, now_ms);
+        (void)pipeline_mark_loaded(p, 0);
+        break;
+    case REMOVE: (void)alarms_remove_key(p, TEXT("A"), text_of(a.name), now_ms); break;
+    case REMOVE_ALL: (void)alarms_remove_all(p, now_ms); break;
+    }
+    pipeline_set_metadata(p, NULL);
+    pipeline_batch_end(p);
+}
+
+static bool restore_twin(struct twins *t)
+{
+    OWNED(bytes_buffer) state = {0};
+    pipeline_write_state(t->pipelines[1], &state);
+    pipeline_free(t->pipelines[1]);
+    t->pipelines[1] = create(t, t->program, 1);
+    for (uint32_t i = 0; i < 2; i++) text_builder_clear(&t->outputs[i]);
+    return pipeline_replace_state(t->pipelines[1], bytes_buffer_view(&state)) == 0;
+}
+
+static const char *common_output(struct twins *t)
+{
+    OWNED(bytes_buffer) first = {0}, second = {0};
+    pipeline_write_state(t->pipelines[0], &first);
+    pipeline_write_state(t->pipelines[1], &second);
+    if (first.length != second.length || memcmp(first.data, second.data, first.length) != 0) return "the states differ";
+    bool is_same = strcmp(text_builder_cstr(&t->outputs[0]), text_builder_cstr(&t->outputs[1])) == 0;
+    return is_same ? text_builder_cstr(&t->outputs[0]) : "the outputs differ";
+}
+
+static const char *act(struct twins *t, struct action a)
+{
+    if (!restore_twin(t)) return "the snapshot was refused";
+    for (uint32_t i = 0; i < 2; i++) apply(t->pipelines[i], a);
+    return common_output(t);
+}
+
+static const char *edit(struct twins *t, uint64_t at_s, const char *streams)
+{
+    OWNED(text_builder) reason = {0};
+    if (!restore_twin(t)) return "the snapshot was refused";
+    struct program *program = compile(t, streams);
+    for (uint32_t i = 0; i < 2; i++) {
+        struct pipeline *next = create(t, program, i);
+        (void)alarms_remove_edited(t->pipelines[i], next, at_s * 1000);
+        INVARIANT(pipeline_take_state(next, t->pipelines[i], &reason) == 0);
+        pipeline_free(t->pipelines[i]);
+        t->pipelines[i] = next;
+    }
+    program_free(t->program);
+    t->program = program;
+    return common_output(t);
+}
+
+#define EXPECT(output, ...) CHECK_STR(act(&t, (struct action){.kind = __VA_ARGS__, .to_s = 0}), output)
+#define EXPECT_STEP(output, from_s, after_s) \
+    CHECK_STR(act(&t, (struct action){.kind = STEP, .at_s = (from_s), .to_s = (after_s)}), output)
+#define EXPECT_EDIT(output, at_s, streams) CHECK_STR(edit(&t, at_s, streams), output)
+#define SOURCE(options) "stream A = E.from(M, topic: \"d/+\"" options ")"
+#define KEYED SOURCE("") ".partition_by(topic(1))"
+#define TIMED(options) SOURCE(", time: ts * 1000" options) ".partition_by(topic(1))"
+#define HOT "{\"t\":90}"
+#define COOL "{\"t\":70}"
+#define AT(ts, t) "{\"ts\":" #ts ",\"t\":" #t "}"
+
+/* ---- Outages and clock steps ---- */
+TEST(an_outage_pauses_the_timers_but_not_the_reminders)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".alarm(when: t > 80, clear_for: 30s, repeat: 50s)");
+    EXPECT("a:raised@100 ", SEND, 100, "d/a", HOT);
+    EXPECT("", SEND, 110, "d/a", COOL);
+    EXPECT("", DOWN, 120);
+    EXPECT("a:repeated@150 ", WAIT, 150);
+    EXPECT("a:repeated@200 ", WAIT, 200);
+    EXPECT("", UP, 210);
+    EXPECT("", WAIT, 229);
+    EXPECT("a:cleared@230 ", WAIT, 230);
+}
+
+TEST(reminders_missed_in_downtime_become_one)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".alarm(clear_for: 1m, repeat: 10s)");
+    EXPECT("a:raised@100 ", SEND, 100, "d/a");
+    EXPECT("", RESTART, 1000);
+    EXPECT("a:repeated@1000 ", UP, 1000);
+    EXPECT("a:repeated@1010 ", WAIT, 1010);
+}
+
+TEST(an_outage_on_event_time_neither_raises_nor_clears)
+{
+    static const char *const programs[][3] = {
+        {TIMED(", idle: 5s") ".alarm(absent: 60s)", "", "a:raised@1060 "},
+        {TIMED(", idle: 5s") ".alarm(when: t > 80, for: 60s)", "", "a:raised@1060 "},
+        {TIMED(", idle: 5s") ".where(t > 80).alarm(clear_for: 60s)", "a:raised@100 ", "a:cleared@1060 "}};
+    for (size_t i = 0; i < ARRAY_COUNT(programs); i++) {
+        OWNED(twins) t = {0};
+        twins_open(&t, programs[i][0]);
+        EXPECT(programs[i][1], SEND, 100, "d/a", AT(100, 90));
+        EXPECT("", DOWN, 120);
+        EXPECT("", WAIT, 1000);
+        EXPECT("", UP, 1020);
+        EXPECT("", SEND, 1035, "d/b", AT(1035, 70));
+        EXPECT("", WAIT, 1059);
+        EXPECT(programs[i][2], WAIT, 1060);
+    }
+}
+
+TEST(the_backlog_of_an_outage_raises_its_alarms)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED(", idle: 5s") ".alarm(when: t > 80, for: 60s)");
+    EXPECT("", SEND, 100, "d/a", AT(100, 90));
+    EXPECT("", DOWN, 110);
+    EXPECT("", UP, 1000);
+    EXPECT("", SEND, 1000, "d/a", AT(160, 90));
+    EXPECT("", SEND, 1000, "d/a", AT(300, 70));
+    EXPECT("a:raised@160 a:cleared@300 ", WAIT, 1010);
+}
+
+TEST(an_empty_window_does_not_clear_during_an_outage)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".window(10s, keep: 1h).aggregate(n: count()).alarm(when: n > 0)");
+    EXPECT("", SEND, 101, "d/a");
+    EXPECT("a:raised@110 ", DOWN, 110);
+    EXPECT("", UP, 150);
+    EXPECT("a:cleared@160 ", WAIT, 160);
+}
+
+TEST(a_clock_step_keeps_active_alarms_and_remaining_durations)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".alarm(clear_for: 60s)");
+    EXPECT("a:raised@1000 ", SEND, 1000, "d/a");
+    EXPECT_STEP("", 1020, 500);
+    EXPECT("", WAIT, 539);
+    EXPECT("a:cleared@540 ", WAIT, 540);
+}
+
+TEST(a_clock_step_back_on_event_time_restarts_the_timers)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED(", idle: 5s") ".alarm(clear_for: 60s)");
+    EXPECT("a:raised@1000 ", SEND, 1000, "d/a", AT(1000, 0));
+    EXPECT_STEP("", 1020, 500);
+    EXPECT("b:raised@510 ", SEND, 510, "d/b", AT(510, 0));
+    EXPECT("a:cleared@570 b:cleared@570 ", WAIT, 570);
+}
+
+/* ---- Old messages ---- */
+TEST(a_retained_message_can_raise_but_not_clear)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".debounce(1s).alarm(when: t > 80)");
+    EXPECT("", RETAINED, 100, "d/a", HOT);
+    EXPECT("a:raised@101 ", RETAINED, 110, "d/a", COOL);
+    EXPECT("", SEND, 120, "d/a", COOL);
+    EXPECT("a:cleared@121 ", WAIT, 130);
+}
+
+TEST(a_retained_message_only_starts_the_first_timer_of_an_absence)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".alarm(absent: 60s)");
+    EXPECT("", RETAINED, 100, "d/a");
+    EXPECT("", RETAINED, 150, "d/a");
+    EXPECT("a:raised@160 ", RETAINED, 170, "d/a");
+    EXPECT("a:cleared@180 ", SEND, 180, "d/a");
+}
+
+TEST(an_old_event_never_clears_however_late_it_is)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED("") ".alarm(when: t > 80, for: 10s)");
+    EXPECT("", SEND, 100, "d/a", AT(100, 90));
+    EXPECT("a:raised@110 ", SEND, 9000, "d/b", AT(9000, 70));
+    EXPECT("", RETAINED, 9001, "d/a", AT(50, 70));
+    EXPECT("a:cleared@9000 ", SEND, 9002, "d/a", AT(200, 70));
+}
+
+/* ---- Edits ---- */
+TEST(new_thresholds_units_and_durations_keep_the_state)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".select(t).alarm(when: t > 80, for: 60s)");
+    EXPECT("", SEND, 100, "d/a", HOT);
+    EXPECT_EDIT("", 120, KEYED ".select(t: t * 10).alarm(when: t > 800, for: 30s, repeat: 1h)");
+    EXPECT("a:raised@130 ", WAIT, 130);
+    EXPECT_EDIT("", 140, KEYED ".select(t: t * 10).alarm(when: t > 950, clear: t < 750, repeat: 20s)");
+    EXPECT("a:repeated@150 ", SEND, 150, "d/a", HOT);
+    EXPECT("a:cleared@160 ", SEND, 160, "d/a", COOL);
+}
+
+TEST(another_key_form_or_name_removes_the_alarm)
+{
+#define BY(id) SOURCE("") ".emit(t, id: " id ").partition_by(id)"
+    static const char *const edits[] = {BY("upper(topic(1))") ".alarm(when: t > 80)",
+                                        BY("topic(1)") ".alarm(absent: 1h)", BY("topic(1)"),
+                                        BY("topic(1)") "\nstream B = A.partition_by(id).alarm(when: t > 80)"};
+    for (size_t i = 0; i < ARRAY_COUNT(edits); i++) {
+        OWNED(twins) t = {0};
+        twins_open(&t, BY("topic(1)") ".alarm(when: t > 80).to(M, topic: \"old\")");
+        EXPECT("old=a:raised@100 ", SEND, 100, "d/a", HOT);
+        EXPECT_EDIT("old=a:removed@120 ", 120, edits[i]);
+        EXPECT("", REMOVE_ALL, 130);
+    }
+}
+
+TEST(another_clock_restarts_the_timers)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".alarm(when: t > 80, clear_for: 60s)");
+    EXPECT("a:raised@100 ", SEND, 100, "d/a", HOT);
+    EXPECT("", SEND, 110, "d/a", COOL);
+    EXPECT("", DOWN, 115);
+    EXPECT_EDIT("", 120, TIMED(", idle: 5s") ".alarm(when: t > 80, clear_for: 60s)");
+    EXPECT("", SEND, 500, "d/b", AT(500, 70));
+    EXPECT_EDIT("", 510, KEYED ".alarm(when: t > 80, clear_for: 60s)");
+    EXPECT("", WAIT, 520);
+    EXPECT("", WAIT, 579);
+    EXPECT("a:cleared@580 ", WAIT, 580);
+}
+
+TEST(a_buffered_event_is_unknown_after_an_edit_adds_prev)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED(", allowed_lateness: 10s") ".alarm(when: t > 80)");
+    EXPECT("", SEND, 100, "d/a", AT(100, 90));
+    EXPECT_EDIT("", 101, TIMED(", allowed_lateness: 10s") ".alarm(when: t > prev(t))");
+    EXPECT("", SEND, 200, "d/a", AT(200, 90));
+}
+
+/* ---- Expected keys ---- */
+#define EXPECTING KEYED ".alarm(absent: 60s, expect: T.id).to(M, topic: \"${T.zone}/${topic(1)}\")"
+
+TEST(an_edited_file_adds_and_removes_keys)
+{
+    OWNED(twins) t = {.csv = "id,zone\n7,n\nb,s\n"};
+    twins_open(&t, EXPECTING);
+    EXPECT("", RESTART, 90);
+    EXPECT("", UP, 100);
+    EXPECT("n/7=7:raised@160 s/b=b:raised@160 ", WAIT, 160);
+    t.csv = "id,zone\n7,n\nc,s\n";
+    EXPECT_EDIT("s/b=b:removed@170 ", 170, EXPECTING);
+    EXPECT("n/7=7:cleared@180 ", SEND, 180, "d/7");
+    EXPECT("", SEND, 190, "d/b");
+    EXPECT("n/7=7:raised@240 s/c=c:raised@240 ", WAIT, 300);
+    EXPECT_EDIT("s/c=c:removed@310 ", 310, KEYED ".alarm(absent: 60s)");
+    EXPECT("7:cleared@320 ", SEND, 320, "d/7");
+}
+
+#define ROWS "stream T = Row.from(M, topic: \"row/+\")\n"
+TEST(rows_of_a_stream_table_start_and_end_the_watch)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, ROWS EXPECTING);
+    EXPECT("", WAIT, 10);
+    EXPECT("", LOAD, 100, "row/a", "{\"id\":\"a\",\"zone\":\"n\"}");
+    EXPECT("", LOAD, 100, "row/b", "{\"id\":\"b\",\"zone\":\"n\"}");
+    EXPECT("", SWEEP, 100);
+    EXPECT("", WAIT, 100);
+    EXPECT("", SEND, 120, "row/c", "{\"id\":\"c\",\"zone\":\"s\"}");
+    EXPECT("", SEND, 130, "row/a", "{\"id\":\"a\",\"zone\":\"w\"}");
+    EXPECT("w/a=a:raised@160 n/b=b:raised@160 s/c=c:raised@180 ", WAIT, 200);
+    EXPECT("", SEND, 210, "row/c", "");
+    EXPECT("s/c=c:removed@210 ", WAIT, 210);
+    EXPECT("", LOAD, 300, "row/a", "{\"id\":\"a\",\"zone\":\"w\"}");
+    EXPECT("", SWEEP, 300);
+    EXPECT("n/b=b:removed@300 ", WAIT, 300);
+}
+
+TEST(loading_a_table_again_removes_no_alarm)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, ROWS KEYED ".alarm(absent: 60s, expect: T.id)");
+    EXPECT("", LOAD, 100, "row/a", "{\"id\":\"a\"}");
+    EXPECT("", LOAD, 100, "row/b", "{\"id\":\"b\"}");
+    EXPECT("", SWEEP, 100);
+    EXPECT("", WAIT, 100);
+    EXPECT("a:raised@160 b:raised@160 ", WAIT, 200);
+    EXPECT_EDIT("", 200,
+                "stream T = Row.from(M, topic: \"row/+\").where(id != \"b\")\n" KEYED
+                ".alarm(absent: 60s, expect: T.id)");
+    EXPECT("", WAIT, 210);
+    EXPECT("", LOAD, 220, "row/a", "{\"id\":\"a\"}");
+    EXPECT("", SWEEP, 220);
+    EXPECT("b:removed@220 ", WAIT, 220);
+}
+
+TEST(no_expected_key_is_timed_before_the_first_watermark)
+{
+    OWNED(twins) t = {.csv = "id\na\n"};
+    twins_open(&t, TIMED(", idle: 5s") ".alarm(absent: 60s, expect: T.id)");
+    EXPECT("", WAIT, 500);
+    EXPECT("", SEND, 1000, "d/x", AT(1000, 0));
+    EXPECT("a:raised@1060 ", WAIT, 1060);
+}
+
+TEST(each_filter_shard_watches_its_own_keys)
+{
+    static char north[] = "d/1", south[] = "d/b";
+    char *shards[] = {north, south};
+    for (uint32_t i = 0; i < 2; i++) {
+        OWNED(twins) t = {.csv = "id\n1\nb\nc\n",
+                          .compile = {.shards = shards, .shards_count = 2, .own_shard = shards[i]}};
+        twins_open(&t, KEYED ".alarm(absent: 60s, expect: T.id)");
+        EXPECT("", WAIT, 100);
+        EXPECT(i == 0 ? "1:raised@160 " : "b:raised@160 ", WAIT, 160);
+    }
+}
+
+TEST(the_replica_that_raises_an_expected_key_also_clears_it)
+{
+    static const char *const topics[] = {"d/1", "d/2", "d/3", "d/a", "d/b", "d/c"};
+    size_t raised_bytes = 0, cleared_count = 0;
+    for (uint32_t replica = 0; replica < 3; replica++) {
+        OWNED(twins) t = {.csv = "id\n1\n2\n3\na\nb\nc\n",
+                          .compile = {.replicas = 3, .partition_key = "topic(1)"},
+                          .options = {.replica = replica, .replicas = 3, .partition_key = "topic(1)"}};
+        twins_open(&t, KEYED ".alarm(absent: 60s, expect: T.id)");
+        EXPECT("", WAIT, 100);
+        raised_bytes += strlen(act(&t, (struct action){.kind = WAIT, .at_s = 160}));
+        for (size_t i = 0; i < ARRAY_COUNT(topics); i++)
+            cleared_count +=
+                strstr(act(&t, (struct action){.kind = SEND, .at_s = 170, .name = topics[i]}), "cleared") != NULL;
+    }
+    CHECK_INT(raised_bytes, ARRAY_COUNT(topics) * strlen("a:raised@160 "));
+    CHECK_INT(cleared_count, ARRAY_COUNT(topics));
+}
+
+TEST(new_replicas_import_their_active_alarms)
+{
+    OWNED(twins) old = {.csv = "id\na\nb\nc\nd\n"};
+    OWNED(bytes_buffer) state = {0};
+    OWNED(text_builder) reason = {0};
+    uint64_t active = 0;
+    twins_open(&old, KEYED ".alarm(absent: 60s, expect: T.id)");
+    for (uint64_t at_s = 100; at_s <= 200; at_s += 100) (void)act(&old, (struct action){.kind = WAIT, .at_s = at_s});
+    pipeline_write_state(old.pipelines[0], &state);
+    for (uint32_t replica = 0; replica < 2; replica++) {
+        OWNED(twins) t = {.csv = old.csv,
+                          .compile = {.replicas = 2, .partition_key = "topic(1)"},
+                          .options = {.replica = replica, .replicas = 2, .partition_key = "topic(1)"}};
+        twins_open(&t, KEYED ".alarm(absent: 60s, expect: T.id)");
+        for (uint32_t i = 0; i < 2; i++) {
+            CHECK_INT(pipeline_import_share(t.pipelines[i], bytes_buffer_view(&state),
+                                            (struct pipeline_share){.kind = SHARD_HASH}, &reason),
+                      0);
+            pipeline_finish_import(t.pipelines[i]);
+        }
+        EXPECT("", WAIT, 1000);
+        active += alarms_remove_all(t.pipelines[0], 1000000);
+    }
+    CHECK_INT(active, 4);
+    CHECK_STR(text_builder_cstr(&reason), "");
+}
+
+/* ---- The state budget ---- */
+TEST(an_active_alarm_loses_only_its_event_at_the_budget)
+{
+    OWNED(twins) t = {.options.state_budget_bytes = 2000};
+    OWNED(text_builder) large = {0};
+    text_append_format(&large, "{\"ids\":{\"dev\":7},\"t\":70,\"pad\":\"%04000d\"}", 0);
+    twins_open(&t, SOURCE("") ".partition_by([topic(1), ids.dev]).alarm(when: t > 80, clear_for: 10s)"
+                              ".to(M, topic: \"${topic(1)}/${ids.dev}\")");
+    EXPECT("a/7=[\"a\",7]:raised@100 ", SEND, 100, "d/a", "{\"ids\":{\"dev\":7},\"t\":90}");
+    EXPECT("", SEND, 110, "d/a", large.data);
+    CHECK(pipeline_memory_bytes(t.pipelines[0]) < 2000);
+    EXPECT("a/7=[\"a\",7]:cleared@120 ", WAIT, 120);
+}
+
+/* ---- The interface ---- */
+TEST(a_removed_key_starts_again)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, SOURCE("") ".partition_by(id).alarm(when: true)");
+    EXPECT("7:raised@100 ", SEND, 100, "d/a", "{\"id\":7}");
+    EXPECT("7:raised@100 ", SEND, 100, "d/a", "{\"id\":\"7\"}");
+    EXPECT("x:raised@100 ", SEND, 100, "d/a", "{\"id\":\"x\"}");
+    EXPECT("7:removed@110 ", REMOVE, 110, "\"7\"");
+    EXPECT("", SEND, 120, "d/a", "{\"id\":7}");
+    EXPECT("x:removed@130 ", REMOVE, 130, "x");
+    EXPECT("", REMOVE, 130, "x");
+    EXPECT("x:raised@140 ", SEND, 140, "d/a", "{\"id\":\"x\"}");
+    EXPECT("7:removed@150 x:removed@150 ", REMOVE_ALL, 150);
+}
+
+static void on_view(void *self, const struct alarm_view *view)
+{
+    text_append_format(self, "%.*s %.*s %s %" PRId64 " %" PRId64 " %.*s ", TEXT_ARGS(view->stream),
+                       TEXT_ARGS(view->key), view->is_clearing ? "clearing" : "active", view->since_ms, view->event_ms,
+                       TEXT_ARGS(alarm_view_topic(view)));
+    alarm_view_labels(view, self);
+    (void)alarm_view_event(view, 100, self);
+    text_append_char(self, '\n');
+}
+
+TEST(listing_and_rendering_change_nothing)
+{
+    OWNED(twins) t = {0};
+    OWNED(text_builder) listed = {0}, rendered = {0};
+    bool is_source[4] = {0};
+    uint64_t position = 0;
+    twins_open(&t, KEYED ".alarm(when: t > 80, for: 5s, clear_for: 1h, labels: {at: topic(0)})\n"
+                         "stream B = E.partition_by(topic(1)).alarm(absent: 1h)\n"
+                         "stream N = merge(A, B).to(M, topic: \"${alarm}/${key}\").where(active).to(M, topic: \"x\")");
+    EXPECT("", SEND, 100, "d/a", HOT);
+    EXPECT("A/a=a:raised@105 x=a:raised@105 ", SEND, 110, "d/a", COOL);
+    EXPECT("", SEND, 111, "d/b", HOT);
+    CHECK(alarms_list(t.pipelines[0], &position, on_view, &listed));
+    CHECK_STR(text_builder_cstr(&listed), "A \"a\" clearing 105000 110000 d/a {\"at\":\"d\"}" COOL "\n");
+    position = 0;
+    CHECK(alarms_render(t.pipelines[0], 2, 0, 112000, &position, on_output, &rendered));
+    CHECK_STR(text_builder_cstr(&rendered), "A/a=a:repeated@112 ");
+    CHECK_INT(pipeline_counters(t.pipelines[0])->outputs_published, 2);
+    EXPECT("", WAIT, 112);
+    CHECK(program_alarms_before(t.program, 2, 0, is_source) && is_source[0] && is_source[1] && !is_source[2]);
+    CHECK(!program_alarms_before(t.program, 2, 2, is_source));
+}
+
+static void count_view(void *self, const struct alarm_view *view UNUSED)
+{
+    (*(uint32_t *)self)++;
+}
+
+TEST(a_long_list_is_read_in_several_calls)
+{
+    OWNED(twins) t = {0};
+    OWNED(text_builder) topic = {0};
+    uint32_t count = 0, calls = 1;
+    uint64_t position = 0;
+    twins_open(&t, KEYED ".alarm(clear_for: 1h)");
+    for (uint32_t i = 0; i < 2000; i++) {
+        text_builder_clear(&topic);
+        text_append_format(&topic, "d/%u", i);
+        apply(t.pipelines[0], (struct action){.kind = SEND, .at_s = 100, .name = topic.data});
+    }
+    while (!alarms_list(t.pipelines[0], &position, count_view, &count)) calls++;
+    CHECK_INT(count, 2000);
+    CHECK(calls > 1);
+}
