@@ -805,6 +805,8 @@ schemas:
       late: integer
       mistyped: integer
       unknown: integer
+      counter_drops: integer
+      expired: integer
     optional: [condition]
   Operators:
     properties:

@@ -212,6 +212,7 @@ def suite_jobs(suite, build):
                     ("equivalent rules", "equivalent_rules.py"),
                     ("neutral operators", "neutral_operators.py"),
                     ("local time", "local_time.py"),
+                    ("meters", "meters.py"),
                     ("SQL pairs", "from_sql.py"),
                 )
                 if script not in ("equivalent_rules.py", "neutral_operators.py") or build == "release"  # Too slow.

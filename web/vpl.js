@@ -45,7 +45,7 @@ export function highlight(text) {
 
 export const OPERATORS =
   `from where to emit select window aggregate partition_by having distinct changed debounce throttle alarm
-  limit first lookup on within strict once not filter tap
+  delay limit first lookup on within strict once not filter tap
   print log process allowed_lateness unnest watermark context`.split(/\s+/);
 
 // Returns completions as [word, text to insert]. It suggests operators after a dot, and connectors after ".from(" or

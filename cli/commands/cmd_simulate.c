@@ -582,6 +582,19 @@ static void print_mistyped(const struct pipeline *pipeline)
     }
 }
 
+static void print_meter_counts(const struct pipeline *pipeline)
+{
+    for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
+        struct pipeline_operator op = pipeline_operator(pipeline, i);
+        if (op.counter_drops > 0)
+            fprintf(stderr, "counter drops: stream=%.*s line=%u readings=%" PRIu64 "\n", TEXT_ARGS(op.stream), op.line,
+                    op.counter_drops);
+        if (op.expired > 0)
+            fprintf(stderr, "expired values: stream=%.*s line=%u values=%" PRIu64 " (%s)\n", TEXT_ARGS(op.stream),
+                    op.line, op.expired, PIPELINE_EXPIRED_FIX);
+    }
+}
+
 static void print_rule_metrics(const struct simulation *s)
 {
     OWNED(text_builder) text = {0};
@@ -624,6 +637,7 @@ static void print_summary(const struct simulation *s, uint64_t start_ns)
     print_time_problems(s);
     print_mismatches(s);
     print_mistyped(s->file.pipeline);
+    print_meter_counts(s->file.pipeline);
     print_limits(s);
     if (s->events > 0) missing_fields_print(&s->missing);
     if (s->checkpoint != NULL && s->events + s->input->reader.bad_lines == 0)

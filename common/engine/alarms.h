@@ -49,7 +49,8 @@ bool alarms_render(struct pipeline *pipeline, uint32_t stream, uint32_t at, uint
 /* Removes one key of the alarm in `stream`. `key` is the JSON of alarm_view.key, or a string without its quotes. A key
  * that `expect` still lists is watched again from now on. */
 uint64_t alarms_remove_key(struct pipeline *pipeline, struct text stream, struct text key, uint64_t now_ms);
-/* Removes all keys. Call it before a pipeline is deleted or its state is reset. */
+/* Removes all keys. Call it before a pipeline is deleted or its state is reset. Then call
+ * pipeline_release_delayed(), or a `.delay` after an alarm would lose these outputs. */
 uint64_t alarms_remove_all(struct pipeline *pipeline, uint64_t now_ms);
 /* Removes the keys that `after` would not continue. Call it directly before pipeline_take_state(after, pipeline), which
  * then reports no reset for these alarms. The state of `after` is not changed. */

@@ -25,12 +25,14 @@ static struct effect window_effect(const struct program_window *window)
     case PROGRAM_WINDOW_ALL: return (struct effect){.length_ms = FOREVER_MS};
     case PROGRAM_WINDOW_TIME:
         if (!window->is_from_first) return (struct effect){.length_ms = window->length};
-        return (struct effect){.length_ms = window->length + window->slide + window->keep, .ends_when_idle = true};
+        return (struct effect){.length_ms = window->length + window->slide + clock_later(window->keep, window->hold),
+                               .ends_when_idle = true};
     case PROGRAM_WINDOW_TRAILING: return (struct effect){.length_ms = window->length - 1};
     case PROGRAM_WINDOW_COUNT:
         return (struct effect){.renewals = (uint32_t)window->length, .ends_with_cell = window->slide == 0};
     case PROGRAM_WINDOW_SESSION: return (struct effect){window->length, RENEWALS_NEVER, .ends_with_cell = true};
     case PROGRAM_WINDOW_WHILE: return (struct effect){.renewals = 1};
+    case PROGRAM_WINDOW_LATEST: return (struct effect){.length_ms = window->keep};
     }
     UNREACHABLE();
 }
@@ -73,6 +75,7 @@ static struct effect effect_of(const struct program_operator *op)
 {
     switch (op->kind) {
     case OPERATOR_WINDOW: return op->window->is_time_weighted ? weighted_effect(op->window) : window_effect(op->window);
+    case OPERATOR_DELAY: return (struct effect){.length_ms = op->number};
     case OPERATOR_PREV: return prev_effect(op->prev);
     case OPERATOR_CHANGED: return changed_effect(op->changed);
     case OPERATOR_DISTINCT:
@@ -112,7 +115,7 @@ static int64_t uncounted_until_ms(const struct stage *stage, int64_t event_ms)
 static bool is_keyed_by_partition(const struct program_operator *op)
 {
     switch (op->kind) {
-    case OPERATOR_WINDOW: return op->window->group.code.count == 0;
+    case OPERATOR_WINDOW: return op->window->group.code.count == 0 && op->window->kind != PROGRAM_WINDOW_LATEST;
     case OPERATOR_PREV:
     case OPERATOR_CHANGED:
     case OPERATOR_LIMIT:
@@ -138,12 +141,14 @@ static int64_t mark_stage(struct stage *stage, const struct key *key, int64_t lo
     int64_t until_ms = affected_until_ms(stage, lost_ms);
     if (key == NULL) {
         if (until_ms > losses->all_until_ms) losses->all_until_ms = until_ms;
-        return until_ms;
+    } else {
+        struct cell *cell = store_find(&stage->store, *key);
+        if (cell != NULL) mark_cell(stage, cell, until_ms);
+        losses_add(losses, *key, until_ms);
     }
-    struct cell *cell = store_find(&stage->store, *key);
-    if (cell != NULL) mark_cell(stage, cell, until_ms);
-    losses_add(losses, *key, until_ms);
-    return until_ms;
+    /* A missing value would have caused results for as long as it was held. */
+    if (!stage->timing.holds_values || lost_ms > CLOCK_MS_MAX) return until_ms;
+    return affected_until_ms(stage, lost_ms + stage->op->window->hold);
 }
 
 struct walk { /* A traversal of the operators downstream of a loss. */

@@ -198,7 +198,8 @@ static int convert_store(const struct conversion *c, struct bytes *in)
 }
 int conversion_read(struct pipeline *p, struct stage *stage, struct bytes *in)
 {
-    struct conversion c = {.p = p, .stage = stage, .now_ms = clock_earlier(p->scheduler.clock_ms, stage->paused_ms)};
+    struct conversion c = {
+        .p = p, .stage = stage, .now_ms = clock_earlier(p->scheduler.clock_ms, stage_timers_paused_ms(stage))};
     int rc = ERR_CORRUPT;
     if (read_schema(&c.old, in))
         rc = schema_equal(&c.old, &stage->schema) ? store_read(&stage->store, in) : convert_store(&c, in);

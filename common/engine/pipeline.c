@@ -34,7 +34,8 @@ static bool load_globals(struct pipeline *p, struct diag_list *why)
 static const struct operator_class *class_of(const struct program_operator *op)
 {
     switch (op->kind) {
-    case OPERATOR_WINDOW: return &window_class;
+    case OPERATOR_WINDOW: return op->window->kind == PROGRAM_WINDOW_LATEST ? &latest_class : &window_class;
+    case OPERATOR_DELAY: return &delay_class;
     case OPERATOR_DISTINCT: return &distinct_class;
     case OPERATOR_LIMIT: return &limit_class;
     case OPERATOR_PREV: return &prev_class;

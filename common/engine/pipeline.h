@@ -262,6 +262,9 @@ bool pipeline_fire_next_timer(struct pipeline *pipeline);
 void pipeline_drain_reorder_buffer(struct pipeline *pipeline);
 /* Emits all open windows and buffered events, in stream and operator order. For use after the last input. */
 void pipeline_flush(struct pipeline *pipeline);
+/* Passes on all events that wait in a `.delay`, in the order in which they are due. Open windows stay open. For use
+ * after the last outputs of a pipeline that ends. */
+void pipeline_release_delayed(struct pipeline *pipeline);
 
 /* ---- Outages and clock steps ----
  *
@@ -370,6 +373,7 @@ struct pipeline_counters {
     uint64_t last_late_by_ms; /* How far the most recent late event was behind the watermark. */
     uint64_t events_for_other_replicas; /* Events filtered because they belong to another replica. */
     uint64_t watermark_forced; /* Times that the watermark was moved forward to stay within the state budget. */
+    uint64_t values_expired; /* Held values other than zero that expired because their key was silent. */
     uint64_t timer_periods_skipped; /* Periods of timer() that did not fire. See LIMIT_TIMER_EVENTS_MAX. */
     uint64_t rejected_by_reason[PIPELINE_REJECT_REASONS]; /* Indexed like pipeline_reject_reasons. */
     uint64_t outputs_published;
@@ -384,6 +388,7 @@ struct pipeline_counters {
 };
 extern const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS];
 const struct pipeline_counters *pipeline_counters(const struct pipeline *pipeline);
+#define PIPELINE_EXPIRED_FIX "if the devices report only changes, set a longer `keep` on the window"
 /* Statistics of an operator that can filter or buffer events. The sources of a stream are reported together as one
  * operator. `bytes` includes the operator's reorder buffer. */
 struct pipeline_operator {
@@ -398,8 +403,9 @@ struct pipeline_operator {
         struct {
             uint64_t events_in, events_out, partitions, bytes, rejected, late, mistyped;
             uint64_t unknown; /* Events that did not change an alarm because its condition or key was unknown. */
+            uint64_t counter_drops, expired; /* Readings below the mark of increase(), and held values that expired. */
         };
-        uint64_t numbers[8];
+        uint64_t numbers[10];
     };
 };
 /* These two functions list the operators in program order and may be called from any thread. State sizes are those of

@@ -29,13 +29,14 @@ struct selector { /* The components of a stage's keys that determine their shard
     const struct topic_syntax *syntax;
     struct program_topic_position items[PROGRAM_TOPIC_POSITIONS_MAX];
     uint32_t count; /* 0 selects all keys. */
+    bool is_helper; /* The stage belongs to struct ordering, whose keys have no prefix. */
 };
 
 static void selector_init(struct selector *out, const struct pipeline *p, const struct stage *stage,
                           struct pipeline_share share)
 {
     const struct program_stream *stream = &p->program->streams[stage->stream];
-    *out = (struct selector){.share = share};
+    *out = (struct selector){.share = share, .is_helper = stage->owner != NULL};
     if (share.kind == SHARD_NONE || stage_is_replicated(stage)) return;
     if (share.kind == SHARD_HASH) {
         out->count = program_key_position(stream, stage->index, &out->items->position);
@@ -60,7 +61,9 @@ static int owns_key(const struct pipeline *p, const struct selector *selector, s
     *is_owned = true;
     for (uint32_t i = 0; i < selector->count && *is_owned; i++) {
         struct value value;
-        if (!key_read_at(key, selector->items[i].position, &value)) return ERR_CORRUPT;
+        struct program_key_position position = selector->items[i].position;
+        if (selector->is_helper) position.values_before = 0;
+        if (!key_read_at(key, position, &value)) return ERR_CORRUPT;
         *is_owned = owns_value(p, selector, selector->items[i].level, value);
     }
     return 0;

@@ -150,8 +150,9 @@ static bool is_due_time_valid(const struct pipeline *p, const struct stage *stag
 {
     if (due_ms == STORE_NEVER) return true;
     return stage->class->on_timer != NULL &&
-           due_ms >=
-               (stage->class->start != NULL ? CLOCK_MS_MIN : clock_earlier(p->scheduler.clock_ms, stage->paused_ms)) &&
+           due_ms >= (stage->class->start != NULL
+                          ? CLOCK_MS_MIN
+                          : clock_earlier(p->scheduler.clock_ms, stage_timers_paused_ms(stage))) &&
            due_ms <= DUE_MS_MAX;
 }
 static bool is_stage_valid(struct pipeline *p, const struct stage *stage)

@@ -595,11 +595,12 @@ static inline bool stage_prepare(struct pipeline *p, struct stage *stage, const 
     stage->now_ms = p->vm.now_ms;
     if (UNLIKELY(p->current.window_end_ms != STORE_NEVER) && stage->timing.takes_windows)
         stage->now_ms = p->current.window_end_ms - 1;
-    if (stage->timing.order != TIMING_ORDERED) return true;
+    if (stage->timing.order != TIMING_ORDERED)
+        return LIKELY(!stage->timing.waits_for_watermark) || !ordering_hold_back(p, stage, event);
     if (UNLIKELY(stage_is_paused(stage))) {
         /* A snapshot omits an empty stage, so the start of its pause must not matter. */
         if (store_is_empty(&stage->store)) stage->paused_ms = stage->now_ms;
-        stage->now_ms = stage->paused_ms;
+        if (!stage->timing.is_time_window) stage->now_ms = stage->paused_ms;
     }
     if (stage->ordering != NULL) {
         stage->selected = PROGRAM_NONE;
@@ -693,6 +694,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_DISTINCT:
         case OPERATOR_LIMIT:
         case OPERATOR_PREV:
+        case OPERATOR_DELAY:
         case OPERATOR_CHANGED:
         case OPERATOR_DEBOUNCE:
         case OPERATOR_THROTTLE:

@@ -33,6 +33,8 @@ struct operator_class {
     /* Handles an event, after the stage's due timers have fired. Returns true to forward the event itself. Other events
      * are emitted with stage_emit(). */
     bool (*on_event)(struct pipeline *p, struct stage *stage, const struct event *event);
+    /* Receives a late event that ordering.h has reported and dropped. May be NULL. */
+    void (*on_late_event)(struct pipeline *p, struct stage *stage, const struct event *event);
     /* Reads the key of the cell that an event affects. Returns false if the operator ignores the event. NULL if the key
      * is the partition key. */
     bool (*read_key)(struct pipeline *p, struct stage *stage, const struct event *event, struct key *key);
@@ -88,6 +90,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
     /* If a stream's first condition is tested during routing, events_in omits those events. See stats.c. */
     _Atomic uint64_t events_in, events_out, events_late;
     _Atomic uint64_t events_unknown; /* See pipeline_operator.unknown. */
+    _Atomic uint64_t counter_drops, values_expired; /* See struct weighted_counts. */
     _Atomic uint64_t partitions, bytes, rejected; /* Store statistics as of the last pipeline_measure(). */
 };
 
@@ -543,6 +546,12 @@ static inline bool stage_is_paused(const struct stage *stage)
 {
     return stage->paused_ms != STORE_NEVER;
 }
+/* Returns the time after which the stage's timers do not fire, or STORE_NEVER. A time window pauses only the expiry of
+ * its held values. */
+static inline int64_t stage_timers_paused_ms(const struct stage *stage)
+{
+    return stage->timing.is_time_window ? STORE_NEVER : stage->paused_ms;
+}
 /* Passes an event from the stage's reorder buffer to its operator, and on to the downstream operators. */
 void stage_resume(struct pipeline *p, struct stage *stage, struct key key, const struct event *event);
 
@@ -592,7 +601,11 @@ void event_time_reset(struct pipeline *p);
 
 /* ---- window.c ---- */
 struct key window_result_key(const struct stage *stage, const struct cell *cell); /* The key of the results. */
-int64_t window_start_of(const struct stage *stage, int64_t end_ms); /* For a tumbling or sliding time window. */
+/* Returns the start of the tumbling or sliding time window that has a timer at `due_ms`. */
+int64_t window_start_of(const struct stage *stage, int64_t due_ms);
+/* Postpones the expiry of the held values by `by_ms`, after an outage or a clock step that ends at `now_ms`. Call it
+ * before stage->paused_ms or the program clock changes. */
+void window_skip_time(struct pipeline *p, struct stage *stage, int64_t by_ms, int64_t now_ms);
 
 /* ---- streams.c ---- */
 void stream_publish(struct pipeline *p, const struct event *event, const struct program_sink *sink); /* Runs a `.to`. */
@@ -613,5 +626,6 @@ static inline struct value stage_read(struct pipeline *p, const struct event *ev
 extern const struct operator_class window_class, distinct_class, limit_class, prev_class, changed_class, debounce_class,
     throttle_class, match_class;
 extern const struct operator_class join_class, lookup_class, timer_class, alarm_class;
+extern const struct operator_class latest_class, delay_class; /* Defined in latest.c and delay.c. */
 /* VM callback for print(). */
 void stream_print_values(void *pipeline, const struct value *args, uint32_t args_count);

@@ -50,6 +50,7 @@ static void warn_of_mismatches(struct front *front, const struct ast *ast, const
 static bool can_time_out(const struct program_operator *op)
 {
     const struct program_alarm *alarm = op->alarm;
+    if (op->kind == OPERATOR_DELAY) return true;
     return alarm != NULL ? alarm->raise_ms + alarm->clear_ms + alarm->repeat_ms > 0 : program_measures_silence(op);
 }
 
@@ -68,10 +69,12 @@ static void warn_of_silence(struct front *front, const struct ast *ast, const st
         if (op == end) continue;
         report(front, W035, ast->streams.items[s]->name.at, "add `idle: 30s` to `.from`",
                "%s cannot time out while no events arrive, because with `time:` only events advance the watermark",
-               op->kind == OPERATOR_DEBOUNCE ? "`debounce`"
-               : op->kind == OPERATOR_ALARM  ? "the alarm"
-               : op->kind == OPERATOR_WINDOW ? "the session window"
-                                             : "the absence pattern");
+               op->kind == OPERATOR_DEBOUNCE                                              ? "`debounce`"
+               : op->kind == OPERATOR_ALARM                                               ? "the alarm"
+               : op->kind == OPERATOR_DELAY                                               ? "`delay`"
+               : op->kind == OPERATOR_WINDOW && op->window->kind == PROGRAM_WINDOW_LATEST ? "`latest_by`"
+               : op->kind == OPERATOR_WINDOW                                              ? "the session window"
+                                                                                          : "the absence pattern");
     }
 }
 

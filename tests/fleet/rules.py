@@ -19,6 +19,8 @@ class Rule:
     sql: str
     # A late message may still be in some results. The SQL must return one row per event and result.
     keeps_late_events: bool = False
+    # A late reading can change later results of its device, so only the other devices are compared.
+    carries_late_events: bool = False
     is_nested: bool = False
     streams: str = ""
 
@@ -65,16 +67,20 @@ RULES = {
         SELECT arg_min(id, ts) AS opener, sum(id) AS ids FROM numbered GROUP BY dev, number""",
     ),
     "energy": Rule(
-        f"{DEVICES}{LOCAL_DAY}.aggregate(dev, {START}, used: increase(wh)).where(used > 0)",
+        f"{DEVICES}{LOCAL_DAY}.aggregate(dev, {START}, used: increase(wh, strict: true)).where(used > 0)",
         f"""WITH rises AS (SELECT *, wh - lag(wh) {BY_DEVICE} AS rise FROM events WHERE wh IS NOT NULL)
         SELECT dev, day_of(ts) AS start, sum(if(rise < 0, wh, rise)) AS used FROM rises GROUP BY ALL HAVING used > 0""",
+        carries_late_events=True,
     ),
     "load": Rule(
         f"{DEVICES}.window(1h).aggregate(dev, {START}, area: round(integral(kw) * 4000)).where(area > 0)",
-        f"""WITH spans AS (SELECT *, lead(ts, 1, 1e15::BIGINT) {BY_DEVICE} AS stop FROM events WHERE kw IS NOT NULL),
-            hours AS (SELECT DISTINCT dev, hour_of(ts) AS start FROM events)
+        f"""WITH lives AS (SELECT dev, min(ts) AS birth, max(ts) + 86400000 AS expiry FROM events GROUP BY dev),
+            spans AS (SELECT *, coalesce(lead(ts) {BY_DEVICE}, expiry) AS stop FROM events JOIN lives USING (dev)
+                WHERE kw IS NOT NULL),
+            hours AS (SELECT dev, unnest(range(hour_of(birth), expiry, 3600000)) AS start FROM lives)
         SELECT dev, start, sum(4 * kw * greatest(0, least(stop, start + 3600000) - greatest(ts, start))) AS area
         FROM spans JOIN hours USING (dev) GROUP BY ALL HAVING area > 0""",
+        carries_late_events=True,
     ),
     "absence": Rule(
         "In as a -> not In\n    .partition_by(dev).within(50m).emit(id: a.id)",

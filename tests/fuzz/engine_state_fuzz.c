@@ -24,6 +24,9 @@ static const char *const programs[] = {
     "stream Ca = A.changed()\n"
     "stream H = A.partition_by(k).debounce(2s).window(3).aggregate(k, n: count())\n"
     "stream T = A.emit(k, v, list: [v, t]).partition_by(k).throttle(2s)\n"
+    "stream Dl = A.partition_by(k).delay(2s)\n"
+    "stream La = A.partition_by(t).window(latest_by: k, keep: 3s).aggregate(s: sum(v), m: max(v), n: count(v))\n"
+    "stream Ea = A.partition_by(k).window(4s, early: 1s, keep: 3s).aggregate(a: time_avg(v), i: increase(v))\n"
     "stream Beat = timer(5s)\n",
 
     "stream N = A.partition_by(k).window(4).aggregate(k, s: sum(v), d: stddev(v), a: avg(v), l: last(t), f: first(t), "

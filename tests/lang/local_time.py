@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 """Compares time zones with Python's zoneinfo, and time-weighted aggregates with a second-by-second replay.
+meters.py covers those aggregates in tumbling and sliding windows.
 
     tests/lang/local_time.py path/to/perun [--all-zones]
 """
@@ -159,12 +160,6 @@ def weighted(events, inside, start, end):
     return {"s": end, "r": [mean, float(sum(seconds)), 1000 * sum(v > 5 for v in seconds), sum(rises)]}
 
 
-def time_windows(events, length, slide, keep=0):
-    for end in range(events[0]["s"] // slide * slide + slide, events[-1]["s"] + length + keep + 1, slide):
-        if any(end - max(length, keep) <= e["s"] < end for e in events):
-            yield [e for e in events if end - length <= e["s"] < end], end - length, end
-
-
 def count_windows(events, length, slide):
     for i in range(0, len(events) - length + 1, slide):
         yield events[i : i + length], events[max(i - 1, 0)]["s"], events[i + length - 1]["s"]
@@ -177,10 +172,6 @@ def sessions(events, gap):
 
 
 WEIGHTED_WINDOWS = {
-    ".window(10s)": lambda events: time_windows(events, 10, 10),
-    ".window(10s, keep: 30s)": lambda events: time_windows(events, 10, 10, 30),
-    ".window(20s, sliding: 5s)": lambda events: time_windows(events, 20, 5),
-    ".window(10s, sliding: 5s, keep: 25s)": lambda events: time_windows(events, 10, 5, 25),
     ".window(3)": lambda events: count_windows(events, 3, 3),
     ".window(4, sliding: 2)": lambda events: count_windows(events, 4, 2),
     ".window(last: 9s)": lambda events: (
@@ -196,7 +187,8 @@ def check_weighted(seed):
     for _ in range(60):
         s, v = s + rng.choice([1, 1, 2, 3, 5, 40]), rng.choice([None, rng.randrange(10), rng.randrange(80) / 8])
         events.append({"s": s, "k": rng.randrange(2)} | ({} if v is None else {"v": v, "high": v > 5}))
-    items = "k, r: if increase(v) is null then null else [time_avg(v), integral(v), duration_where(high), increase(v)]"
+    calls = "time_avg(v), integral(v), duration_where(high), increase(v, strict: true)"
+    items = f"k, r: if time_avg(v) is null then null else [{calls}]"
     streams = [f"In.partition_by(k){window}.aggregate({items})" for window in WEIGHTED_WINDOWS]
     outputs = simulate(streams, events, seed % 2, "--standby", "--restart-every", "1")
     for (window, windows_of), found in zip(WEIGHTED_WINDOWS.items(), outputs):

@@ -131,6 +131,7 @@ NEUTRAL = {
 NEVER_NEUTRAL = {
     "aggregate": "replaces the events",
     "alarm": "replaces the events",
+    "delay": "delays events",
     "debounce": "delays events",
     "throttle": "delays events",
     "strict": "removes matches",

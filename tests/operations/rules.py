@@ -26,6 +26,11 @@ OPERATORS = {
     "Changed": "B.partition_by(k).changed(n % 2«, by: 1»).emit(k, r: n)",
     "Debounced": "A.partition_by(k).debounce(300ms).emit(k, r: n« + v»)",
     "Throttled": "A«.select(*, x: 1)».partition_by(k).throttle(400ms).emit(k, r: n)",
+    "Delayed": "A«.select(*, x: 1)».partition_by(k).delay(250ms).emit(k, r: n)",
+    "Held": "A.partition_by(k).window(500ms, keep: 400ms)"
+    ".aggregate(k, «x: increase(n), »r: [to_int(window_end()), to_int(duration_where(n >= 0))])",
+    "Latest": "B.partition_by(k).window(latest_by: n % 3, keep: 300ms)"
+    ".aggregate(k, «x: max(n), »r: [to_int(now()), sum(n)])",
     "Joined": "join(A, B).on(A.k == B.k).window(400ms).emit(k: A.k, r: [A.n« + A.v», B.n« * B.v»])",
     "Found": "B.lookup(A, k).emit(k, r: (A.n« + A.v») ?? 0)",
     "Followed": "A as a -> B as b .partition_by(k).within(400ms).emit(k: a.k, r: [a.n« + a.v», b.n])",
@@ -109,7 +114,7 @@ class OperatorsModel(TotalModel):
         super().__init__(key, oracle)
         self.row = self.session = self.run = 0
         self.batch, self.a, self.b, self.unmatched, self.distinct = [], [], [], [], set()
-        self.is_throttling = False
+        self.is_throttling, self.latest = False, {}
 
     def next_generation(self):
         model = super().next_generation()
@@ -138,6 +143,10 @@ class OperatorsModel(TotalModel):
             for end in range(n - n % slide + slide, n + length + 1, slide):
                 if not self.a or self.a[-1] < end - length:
                     self.at(end, self.close_window, stream, len(self.a))
+        for end in range(n - n % 500 + 500, n + 900, 500):
+            if not self.a or self.a[-1] + 900 <= end:
+                self.at(end, self.close_held, end)
+        self.at(n + 250, self.emit, "Delayed", n)
         self.a.append(n)
         self.row = n
         self.session += n
@@ -155,6 +164,9 @@ class OperatorsModel(TotalModel):
             self.run = 0
         self.run += n
         self.b.append(n)
+        self.latest[n % 3] = n
+        self.emit("Latest", [n, sum(self.latest.values())])
+        self.at(n + 300, self.depart, n)
         if len(self.b) >= 4 and len(self.b) % 2 == 0:
             self.emit("Recent", self.b[-4:])
         if len(self.b) <= 2:
@@ -170,6 +182,16 @@ class OperatorsModel(TotalModel):
 
     def close_window(self, stream, first):
         self.emit(stream, sum(self.a[first:]))
+
+    def close_held(self, end):
+        recent = [n for n in self.a[-900:] if n < end]
+        spans = zip(recent, recent[1:] + [end])
+        self.emit("Held", [end, sum(max(0, min(stop, n + 400) - max(n, end - 500)) for n, stop in spans)])
+
+    def depart(self, n):
+        if self.latest.get(n % 3) == n:
+            del self.latest[n % 3]
+            self.emit("Latest", [n + 300, sum(self.latest.values())])
 
     def close_session(self, n):
         if self.a[-1] == n:

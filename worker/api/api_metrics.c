@@ -119,6 +119,8 @@ static void put_operators(struct json_writer *w, const struct host_view *pipelin
         json_field_u64(w, "late", operator.late);
         json_field_u64(w, "mistyped", operator.mistyped);
         json_field_u64(w, "unknown", operator.unknown);
+        json_field_u64(w, "counter_drops", operator.counter_drops);
+        json_field_u64(w, "expired", operator.expired);
         json_end_object(w);
     }
     json_end_array(w);

@@ -322,6 +322,8 @@ static const struct {
     {"perun_operator_late_total", "Late events received from the source"},
     {"perun_operator_mistyped_total", "Values that the operator could not use because of their type"},
     {"perun_operator_unknown_total", "Events that did not change an alarm because its condition was unknown"},
+    {"perun_operator_counter_drops_total", "Counter readings that were below the highest accepted reading"},
+    {"perun_operator_expired_total", "Held values other than zero that expired because their key was silent"},
 };
 static void export_operator(struct host *host, const struct instance *instance,
                             const struct pipeline_operator *operator)

@@ -247,6 +247,21 @@ static void log_mistyped(struct instance *instance)
     }
 }
 
+static void log_expired(struct instance *instance)
+{
+    const struct pipeline *pipeline = instance->pipeline;
+    if (instance->replication->standby != NULL) return;
+    if (!should_log(instance, &instance->data->expired_log, pipeline_counters(pipeline)->values_expired)) return;
+    for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(pipeline) && lines < MISTYPED_LINES_MAX; i++) {
+        struct pipeline_operator op = pipeline_operator(pipeline, i);
+        if (op.expired == 0) continue;
+        log_event(EVENT_VALUES_EXPIRED, "pipeline=%s stream=%.*s line=%u values=%" PRIu64 " fix=%s",
+                  log_quote(instance->label), TEXT_ARGS(op.stream), op.line, op.expired,
+                  log_quote(PIPELINE_EXPIRED_FIX));
+        lines++;
+    }
+}
+
 static void log_tap_overflows(struct instance *instance)
 {
     const struct program *program = instance->program;
@@ -284,6 +299,7 @@ void instance_log_counts(struct instance *instance)
     log_time_problems(instance);
     log_mismatches(instance);
     log_mistyped(instance);
+    log_expired(instance);
     log_tap_overflows(instance);
     log_dropped(instance);
     log_discarded(instance);

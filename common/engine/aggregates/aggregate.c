@@ -24,7 +24,9 @@ enum part_kind {
     PART_PERCENTILE = 8,
     PART_DISTINCT = 9,
     PART_WEIGHTED = 10,
-    PART_TOP = 11
+    PART_TOP = 11,
+    PART_HOLD = 12, /* Follows each PART_WEIGHTED. */
+    PART_COUNTER = 13 /* Follows the PART_HOLD of an increase() that is not strict. */
 };
 struct part {
     enum part_kind kind;
@@ -32,9 +34,9 @@ struct part {
      * time, so they cover different events and cannot share parts. */
     uint64_t call_id;
     uint32_t argument;
-    enum aggregate weighted; /* The aggregate of a PART_WEIGHTED, otherwise 0. */
+    enum aggregate weighted; /* The aggregate of a time-weighted part, otherwise 0. */
     uint32_t output_argument; /* The argument that top() outputs, or PROGRAM_NONE. */
-    double number; /* The parameter n of ema() and top(). */
+    double number; /* See program_aggregate.number. */
     /* For first() and last() of unordered events, the index of the time among the values, otherwise 0. */
     uint32_t time_argument;
     /* Index of the part's first retained value in the record. A sum stores its wide form there, if it needs one.
@@ -45,6 +47,10 @@ struct part {
 struct weighted_part { /* The raw bytes of a PART_WEIGHTED. */
     struct weighted_sample latest;
     struct weighted_span span;
+};
+struct hold_part { /* The raw bytes of a PART_HOLD. */
+    struct weighted_hold hold;
+    struct weighted_gaps gaps;
 };
 
 struct aggregates {
@@ -89,17 +95,26 @@ static uint32_t part_bytes(enum part_kind kind)
     case PART_PERCENTILE:
     case PART_DISTINCT: return HOLISTIC_WORDS * 8;
     case PART_WEIGHTED: return sizeof(struct weighted_part);
+    case PART_HOLD: return sizeof(struct hold_part);
+    case PART_COUNTER: return sizeof(struct counter);
     case PART_MIN:
     case PART_MAX:
     case PART_TOP: return 0;
     }
     UNREACHABLE();
 }
+/* Returns the number of leading bytes that describe the key and outlive its windows. Only time-weighted parts have any.
+ */
+static uint32_t part_key_bytes(enum part_kind kind)
+{
+    if (kind == PART_WEIGHTED) return offsetof(struct weighted_part, span);
+    return kind == PART_HOLD ? offsetof(struct hold_part, gaps) : kind == PART_COUNTER ? sizeof(struct counter) : 0;
+}
 static uint32_t part_values(enum part_kind kind)
 {
     if (holistic_class_of(kind) != NULL) return HOLISTIC_VALUES;
     if (kind == PART_TOP) return sizeof(struct top) / sizeof(struct retained);
-    return kind != PART_COUNT && kind != PART_EMA && kind != PART_WEIGHTED;
+    return kind != PART_COUNT && kind != PART_EMA && part_key_bytes(kind) == 0;
 }
 static bool is_same_part(const struct part *a, const struct part *b)
 {
@@ -111,7 +126,7 @@ static uint32_t add_part(struct aggregates *a, enum part_kind kind, const struct
     struct part part = {.kind = kind,
                         .call_id = a->window->kind == PROGRAM_WINDOW_ALL ? aggregate->id : 0,
                         .argument = aggregate->argument,
-                        .weighted = kind == PART_WEIGHTED ? aggregate->kind : 0,
+                        .weighted = part_key_bytes(kind) > 0 ? aggregate->kind : 0,
                         .output_argument = aggregate->result_argument,
                         .number = kind == PART_PERCENTILE ? 0 : aggregate->number,
                         .time_argument = a->is_unordered ? a->window->arguments_count : 0,
@@ -132,13 +147,24 @@ static bool needs_values(const struct program_window *window, const struct progr
     if (aggregate->kind == AGGREGATE_TOP) return aggregate->number > TOP_INCREMENTAL_MAX && window->slide > 0;
     return aggregate->kind == AGGREGATE_COLLECT;
 }
+static bool has_counter(const struct part *part)
+{
+    return part->weighted == AGGREGATE_INCREASE && part->number <= 0;
+}
+static uint32_t add_weighted_parts(struct aggregates *a, const struct program_aggregate *aggregate)
+{
+    uint32_t index = add_part(a, PART_WEIGHTED, aggregate);
+    add_part(a, PART_HOLD, aggregate);
+    if (has_counter(&a->parts[index])) add_part(a, PART_COUNTER, aggregate);
+    return index;
+}
 static uint32_t add_parts(struct aggregates *a, const struct program_aggregate *aggregate)
 {
     /* Applies a part to the event's time, which follows the arguments and is never null. */
     struct program_aggregate of_time = {
         .id = aggregate->id, .argument = a->window->arguments_count, .result_argument = PROGRAM_NONE};
     if (needs_values(a->window, aggregate)) return PROGRAM_NONE;
-    if (aggregate_has(aggregate->kind, AGG_TIME_WEIGHTED)) return add_part(a, PART_WEIGHTED, aggregate);
+    if (aggregate_has(aggregate->kind, AGG_TIME_WEIGHTED)) return add_weighted_parts(a, aggregate);
     switch (aggregate->kind) {
     case AGGREGATE_COUNT:
         if (aggregate->argument != PROGRAM_NONE) return add_part(a, PART_COUNT, aggregate);
@@ -179,7 +205,7 @@ struct aggregates *aggregates_create(const struct program_window *window, bool i
     a->is_unordered = is_unordered;
     a->types = mem_zalloc_array(window->arguments_count + 1, sizeof *a->types);
     for (uint32_t i = 0; i < window->arguments_count; i++) a->types[i] = argument_types_of(window, i);
-    a->parts = mem_zalloc_array(2 * window->aggregates_count + 1, sizeof *a->parts);
+    a->parts = mem_zalloc_array(3 * window->aggregates_count + 1, sizeof *a->parts);
     a->part_of = mem_zalloc_array(window->aggregates_count + 1, sizeof *a->part_of);
     a->buffered = mem_zalloc_array(2 * window->aggregates_count + 1, sizeof *a->buffered);
     a->record.bytes = COUNT_BYTES + GAP_WORDS(a) * 8;
@@ -240,33 +266,66 @@ uint64_t aggregates_count(const struct aggregates *a, const struct retained *rec
 }
 
 /* ---- Time-weighted aggregates ---- */
-static struct weighted_part *weighted_of(const struct part *part, const struct retained *record)
+/* `part` is a PART_WEIGHTED. The result has the key's state from `head`, the span of `record`, and no expiry. */
+static struct weighted weighted_of(const struct part *part, const struct retained *head, const struct retained *record)
 {
-    return (void *)numbers_at(record, part->bytes);
+    return (struct weighted){.kind = part->weighted,
+                             .keep_ms = WEIGHTED_FOREVER,
+                             .paused_ms = INT64_MAX,
+                             .latest = &((struct weighted_part *)(void *)numbers_at(head, part->bytes))->latest,
+                             .hold = &((struct hold_part *)(void *)numbers_at(head, part[1].bytes))->hold,
+                             .counter = has_counter(part) ? (void *)numbers_at(head, part[2].bytes) : NULL,
+                             .span = &((struct weighted_part *)(void *)numbers_at(record, part->bytes))->span,
+                             .gaps = &((struct hold_part *)(void *)numbers_at(record, part[1].bytes))->gaps};
+}
+static void merge_weighted(const struct part *part, struct retained *record, const struct retained *later)
+{
+    struct weighted first = weighted_of(part, record, record), second = weighted_of(part, later, later);
+    weighted_merge(&first, &second);
+}
+static bool is_weighted_valid(const struct part *part, const struct retained *record)
+{
+    struct weighted w = weighted_of(part, record, record);
+    return weighted_is_valid(&w);
+}
+static struct weighted held_of(const struct part *part, struct weighted_key key, const struct retained *record)
+{
+    struct weighted w = weighted_of(part, key.head, record);
+    if (key.aggregates->window->hold > 0 && aggregate_has(w.kind, AGG_HOLDS)) w.keep_ms = key.aggregates->window->hold;
+    w.paused_ms = key.paused_ms;
+    return w;
 }
 
-static struct value weighted_operand(const struct part *part, struct value v)
+bool aggregates_next_weighted(struct weighted_key key, const struct retained *record, uint32_t *at,
+                              struct weighted *out)
 {
-    return part->weighted == AGGREGATE_DURATION_WHERE ? operand_bool(v) : operand_quantity(v);
+    const struct aggregates *a = key.aggregates;
+    while (*at < a->parts_count && a->parts[*at].kind != PART_WEIGHTED) (*at)++;
+    if (*at == a->parts_count) return false;
+    *out = held_of(&a->parts[(*at)++], key, record);
+    return true;
 }
 
-void aggregates_add_weighted(const struct aggregates *a, struct retained *head, struct retained *record,
-                             const struct value *values, int64_t at_ms)
+void aggregates_add_weighted(struct weighted_key key, struct retained *record, const struct value *values,
+                             struct weighted_time time, struct weighted_counts *counts)
 {
-    for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++)
-        if (part->kind == PART_WEIGHTED)
-            weighted_add(part->weighted, &weighted_of(part, head)->latest, &weighted_of(part, record)->span,
-                         weighted_operand(part, values[part->argument]), at_ms);
+    struct weighted w;
+    for (uint32_t at = 0; aggregates_next_weighted(key, record, &at, &w);)
+        weighted_add(&w, values[key.aggregates->parts[at - 1].argument], time, counts);
 }
 
-void aggregates_weighted_results(const struct aggregates *a, const struct retained *head, const struct retained *record,
+void aggregates_weighted_results(struct weighted_key key, const struct retained *record,
                                  struct weighted_interval window, struct value *results)
 {
+    const struct aggregates *a = key.aggregates;
+    /* A held value or a late sample causes such a result. A total of 0 would look like a measurement. */
+    bool is_quiet = aggregates_count(a, record) == 0 && (a->window->hold > 0 || a->window->keep == 0);
     for (uint32_t i = 0; i < a->window->aggregates_count; i++) {
-        if (!aggregate_has(a->window->aggregates[i].kind, AGG_TIME_WEIGHTED)) continue;
-        const struct part *part = &a->parts[a->part_of[i]];
-        results[i] =
-            weighted_result(part->weighted, &weighted_of(part, head)->latest, &weighted_of(part, record)->span, window);
+        enum aggregate kind = a->window->aggregates[i].kind;
+        if (is_quiet && kind == AGGREGATE_SUM) results[i] = value_null();
+        if (!aggregate_has(kind, AGG_TIME_WEIGHTED)) continue;
+        struct weighted w = held_of(&a->parts[a->part_of[i]], key, record);
+        results[i] = is_quiet && !weighted_has_input(&w, window) ? value_null() : weighted_result(&w, window);
     }
 }
 
@@ -446,7 +505,9 @@ __attribute__((noinline)) static void add_to_part(const struct part *part, struc
         return;
     case PART_PERCENTILE:
     case PART_DISTINCT: holistic_class_of(part->kind)->add(pool, holistic_of(part, record), work, v); return;
-    case PART_WEIGHTED: return; /* See aggregates_add_weighted(). */
+    case PART_WEIGHTED:
+    case PART_HOLD:
+    case PART_COUNTER: return; /* See aggregates_add_weighted(). */
     case PART_EMA: add_ema((double *)(void *)numbers, part->number, v); return;
     case PART_TOP:
         top_add(pool, (void *)&record[part->value], (uint32_t)part->number, work, v,
@@ -509,7 +570,9 @@ __attribute__((noinline)) static void merge_part(const struct part *part, struct
     case PART_DISTINCT:
         holistic_class_of(part->kind)->merge(pool, holistic_of(part, record), holistic_of(part, later));
         return;
-    case PART_WEIGHTED: weighted_merge(&weighted_of(part, record)->span, &weighted_of(part, later)->span); return;
+    case PART_WEIGHTED: merge_weighted(part, record, later); return;
+    case PART_HOLD:
+    case PART_COUNTER: return;
     case PART_EMA: /* Only tumbling windows have an EMA part, and all of its events are in one pane. */
         if (*numbers_at(later, part->bytes) != 0) memcpy(numbers, numbers_at(later, part->bytes), part_bytes(PART_EMA));
         return;
@@ -540,7 +603,7 @@ void aggregates_merge(const struct aggregates *a, struct pool *pool, struct reta
                       const struct retained *later)
 {
     uint64_t *count = numbers_at(record, a->count_offset), more = aggregates_count(a, later);
-    if (more == 0) return;
+    if (more == 0 && !a->window->is_time_weighted) return; /* A late sample is not counted as an event. */
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++)
         if (UNLIKELY(!merge_fast(part, record, later)) && !has_total(a, part))
             merge_part(part, pool, record, work, later);
@@ -589,10 +652,8 @@ void aggregates_clear_back(const struct aggregates *a, struct pool *pool, struct
     for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
         if (has_total(a, part)) continue;
         for (uint32_t i = 0; i < part_values(part->kind); i++) retained_clear(pool, &head[part->value + i]);
-        if (part->kind == PART_WEIGHTED)
-            weighted_of(part, head)->span = (struct weighted_span){0};
-        else
-            memset(numbers_at(head, part->bytes), 0, part_bytes(part->kind));
+        uint32_t kept = part_key_bytes(part->kind);
+        memset(numbers_at(head, part->bytes + kept), 0, part_bytes(part->kind) - kept);
     }
 }
 /* Lets the scratch record borrow the totals of `head`. Sharing them would take time proportional to their size. */
@@ -628,9 +689,9 @@ void aggregates_clear(const struct aggregates *a, struct pool *pool, struct reta
     retained_release_all(pool, record, a->record.values);
     uint32_t from = 0;
     for (uint32_t i = 0; UNLIKELY(a->window->is_time_weighted) && i < a->parts_count; i++) {
-        if (a->parts[i].kind != PART_WEIGHTED) continue;
+        if (part_key_bytes(a->parts[i].kind) == 0) continue;
         memset(numbers_at(record, from), 0, a->parts[i].bytes - from);
-        from = a->parts[i].bytes + (uint32_t)offsetof(struct weighted_part, span);
+        from = a->parts[i].bytes + part_key_bytes(a->parts[i].kind);
     }
     memset(numbers_at(record, from), 0, a->count_offset + a->record.bytes - from);
 }
@@ -658,7 +719,7 @@ bool aggregates_are_valid(const struct aggregates *a, const struct retained *rec
             is_valid =
                 holistic_class_of(part->kind)->is_valid(holistic_of(part, record), is_head && has_total(a, part));
         else if (part->kind == PART_WEIGHTED)
-            is_valid = weighted_is_valid(&weighted_of(part, record)->latest, &weighted_of(part, record)->span);
+            is_valid = is_weighted_valid(part, record);
         else if (part->kind == PART_TOP)
             is_valid =
                 top_is_valid((const void *)values, (uint32_t)part->number, part->output_argument != PROGRAM_NONE);
@@ -719,7 +780,9 @@ __attribute__((noinline)) static struct value part_result(const struct aggregate
     case PART_PERCENTILE:
         return percentile_result(holistic_of(part, record), call->kind == AGGREGATE_MEDIAN ? 50 : call->number);
     case PART_DISTINCT: return distinct_count_result(holistic_of(part, record));
-    case PART_WEIGHTED: return value_null(); /* See aggregates_weighted_results(). */
+    case PART_WEIGHTED:
+    case PART_HOLD:
+    case PART_COUNTER: return value_null(); /* See aggregates_weighted_results(). */
     case PART_EMA: return ema_result((const double *)(const void *)numbers);
     case PART_TOP: return top_result((const void *)&record[part->value], work);
     }
@@ -794,6 +857,12 @@ static uint64_t argument_id(const struct aggregates *a, uint32_t argument)
 {
     return argument < a->window->arguments_count ? a->window->arguments[argument].id : 0;
 }
+static uint64_t column_id(const struct aggregates *a, const struct part *part, double number)
+{
+    uint64_t id = SCHEMA_ID(part->kind, part->weighted, part->call_id, argument_id(a, part->argument),
+                            argument_id(a, part->output_argument));
+    return bytes_hash(id, &number, sizeof number);
+}
 void aggregates_describe(const struct aggregates *a, uint32_t area, uint32_t first_value, struct schema *schema)
 {
     schema_add(schema, (struct column){COLUMN_COUNT, area, .size.bytes = COUNT_BYTES});
@@ -801,9 +870,7 @@ void aggregates_describe(const struct aggregates *a, uint32_t area, uint32_t fir
     for (uint32_t i = 0; i < a->window->aggregates_count; i++)
         schema_add(schema, (struct column){a->window->aggregates[i].id, area, .number = i});
     for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
-        uint64_t id = SCHEMA_ID(part->kind, part->weighted, part->call_id, argument_id(a, part->argument),
-                                argument_id(a, part->output_argument));
-        schema_add(schema, (struct column){bytes_hash(id, &part->number, sizeof part->number), area,
+        schema_add(schema, (struct column){column_id(a, part, part->number), area,
                                            .at = {first_value + part->value, part->bytes - a->count_offset},
                                            .size = {part_values(part->kind), part_bytes(part->kind)}});
     }
@@ -812,11 +879,24 @@ static bool has_gap(const uint64_t *gaps, uint64_t call)
 {
     return (gaps[(call + 1) / 64] >> (call + 1) % 64 & 1) != 0;
 }
+/* An increase() whose `strict` has changed continues with the total and the mark that it had. */
+static void convert_counters(const struct aggregates *a, const struct conversion *c, uint32_t area,
+                             struct record_view old, struct retained *record)
+{
+    for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
+        if (part->weighted != AGGREGATE_INCREASE || conversion_find(c, area, column_id(a, part, part->number)) != NULL)
+            continue;
+        struct record_view from = conversion_get(c, area, column_id(a, part, 1 - part->number), old);
+        if (from.size.bytes == part_bytes(part->kind))
+            memcpy(numbers_at(record, part->bytes), from.bytes, from.size.bytes);
+    }
+}
 void aggregates_convert(const struct aggregates *a, const struct conversion *c, uint32_t area, struct record_view old,
                         struct retained *record)
 {
     struct record_view old_gaps = conversion_get(c, area, COLUMN_GAPS, old);
     uint64_t *gaps = memset(gaps_of(a, record), 0, GAP_WORDS(a) * sizeof *gaps);
+    convert_counters(a, c, area, old, record);
     if (a->window->kind == PROGRAM_WINDOW_ALL || aggregates_count(a, record) == 0) return;
     for (uint32_t i = 0; i < a->window->aggregates_count; i++) {
         const struct program_aggregate *call = &a->window->aggregates[i];

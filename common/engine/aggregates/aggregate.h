@@ -73,12 +73,21 @@ struct aggregate_rows { /* Buffered argument values, one row per event. There ma
 void aggregates_results(const struct aggregates *aggregates, const struct retained *record, struct work *work,
                         struct aggregate_rows rows, struct value *results);
 
-/* A window with time-weighted aggregates also calls these functions after aggregates_add() and aggregates_results().
- * `head` is the one record of the key that holds its latest samples. It may be the same as `record`. */
-void aggregates_add_weighted(const struct aggregates *aggregates, struct retained *head, struct retained *record,
-                             const struct value *values, int64_t at_ms);
-void aggregates_weighted_results(const struct aggregates *aggregates, const struct retained *head,
-                                 const struct retained *record, struct weighted_interval window, struct value *results);
+/* ---- Time-weighted aggregates ---- */
+struct weighted_key { /* The time-weighted calls of one key. */
+    const struct aggregates *aggregates;
+    struct retained *head; /* The one record of the key that holds its latest samples. */
+    int64_t paused_ms; /* See weighted.paused_ms. */
+};
+/* A window with time-weighted aggregates also calls these two after aggregates_add() and aggregates_results(). For a
+ * late event, it omits aggregates_add(). `record` may be the head. */
+void aggregates_add_weighted(struct weighted_key key, struct retained *record, const struct value *values,
+                             struct weighted_time time, struct weighted_counts *counts);
+void aggregates_weighted_results(struct weighted_key key, const struct retained *record,
+                                 struct weighted_interval window, struct value *results);
+/* Iterates over the calls, with their spans in `record`. *at starts at 0. Returns false after the last call. */
+bool aggregates_next_weighted(struct weighted_key key, const struct retained *record, uint32_t *at,
+                              struct weighted *out);
 
 /* ---- Updates ---- */
 /* Describes a record whose values start at index `first_value` of `area`, and whose raw bytes come first. Column

@@ -37,13 +37,6 @@ static struct value read_components(struct work *work, struct key key, uint32_t 
     return count == 0 ? value_null() : count == 1 ? items[0] : value_array(items, count);
 }
 
-static struct key skip_component(struct key key)
-{
-    struct bytes in = bytes_of(key.data, key.length);
-    if (!key_read_component(&in, &(struct value){0})) return (struct key){0};
-    return (struct key){.data = (const char *)in.data, .length = (uint32_t)in.length};
-}
-
 static struct value decode_key(struct pipeline *p, const struct stage *stage, const struct cell *cell)
 {
     const struct program_operator *op = stage->op;
@@ -53,11 +46,12 @@ static struct value decode_key(struct pipeline *p, const struct stage *stage, co
     if (op->kind == OPERATOR_LOOKUP) return read_components(work, key, op->lookup->fields_count);
     if (op->kind == OPERATOR_JOIN) return read_components(work, key, op->join->keys_count);
     if (op->kind == OPERATOR_MATCH && op->match->has_step_keys)
-        return read_components(work, skip_component(key), key.length < COMPONENTS_MAX ? key.length : COMPONENTS_MAX);
+        return read_components(work, key_without_prefix(key),
+                               key.length < COMPONENTS_MAX ? key.length : COMPONENTS_MAX);
     if (op->kind == OPERATOR_MATCH && op->code.count == 0 && op->match->key_count > 1)
         return read_components(work, key, op->match->key_count);
-    if (op->kind == OPERATOR_DISTINCT && !is_waiting) key = skip_component(key);
-    if (op->kind == OPERATOR_WINDOW && !is_waiting) key = window_result_key(stage, cell);
+    if (program_has_key_prefix(op) && !is_waiting) key = key_without_prefix(key);
+    if (stage->class == &window_class) key = window_result_key(stage, cell);
     return key_value(work, key);
 }
 

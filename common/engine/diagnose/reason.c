@@ -128,7 +128,11 @@ void reason_report_branch(struct pipeline *p, uint32_t stream, const struct prog
 static void append_buffered(const struct pipeline *p, struct stage *stage, struct text_builder *out)
 {
     char until[CLOCK_RFC3339_BYTES];
-    const struct cell *cell = stage->op->kind == OPERATOR_WINDOW ? store_find(&stage->store, p->current.key) : NULL;
+    const struct cell *cell = stage->class == &window_class ? store_find(&stage->store, p->current.key) : NULL;
+    if (stage->class == &delay_class) {
+        text_append_cstr(out, "delay is holding the event");
+        return;
+    }
     if (cell == NULL || cell->due_ms > CLOCK_MS_MAX || cell->due_ms < 0) {
         text_append_format(out, "%s is waiting for more events", stage->op->display_name);
         return;

@@ -161,6 +161,8 @@ static void add_stage(const struct pipeline *p, const struct stage *stage, struc
         out->bytes += counter_load(&stage->ordering->buffer.bytes) + counter_load(&stage->ordering->clocks.bytes);
     out->unknown = counter_load(&stage->events_unknown);
     out->late = counter_load(&stage->events_late);
+    out->counter_drops = counter_load(&stage->counter_drops);
+    out->expired = counter_load(&stage->values_expired);
     out->rejected = counter_load(&stage->rejected);
     for (uint32_t i = 0; stage->index == 0 && i < stream->inputs_count; i++) {
         const struct source *source = source_of(p, stage->stream, i);

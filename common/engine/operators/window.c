@@ -12,60 +12,21 @@
  * are followed by any number of open ones, sorted by time. Each pane then buffers its own values. A tumbling window
  * uses such panes for the events that are ahead of its current period.
  *
+ * A time window whose key holds a value (time_weighted.h) keeps its timer until that value expires. With `early`, the
+ * timer also fires within the window, and the cell's state stays in place.
+ *
  * A trailing window slides by one event or millisecond, and closes its newest pane after each event.
  *
  * If partition_by follows the window, each group has its own cell. The window's cell then holds the timer and one row
  * per group. */
 
 #include "common/base/mem.h"
-#include "common/engine/aggregates/aggregate.h"
 #include "common/engine/operators/retained_event.h"
+#include "common/engine/operators/window_layout.h"
 #include "common/engine/value/sort.h"
 #include "common/engine/diagnose/cell_view.h"
 
-#define GROUP_TAG '\xff' /* First byte of a group's key. No encoded value starts with this byte. */
 #define COMPACT_EXPIRED_MIN 64u
-#define EVENTS_SEEN_MAX (INT64_C(1) << 53) /* Limit for the event count in a snapshot. Unreachable in practice. */
-
-struct window { /* Record layout and scratch buffers of a window operator, created at load time. */
-    const struct program_window *program;
-    struct aggregates *aggregates; /* NULL if the window stores events instead of aggregates. */
-    /* Size of a pane, in milliseconds or events. For a sliding count window, this is the greatest common divisor of the
-     * length and the slide. */
-    int64_t step;
-    bool is_sliding, is_unordered, has_panes, has_head;
-    bool grows_per_event; /* The window stores events or their values. */
-    const struct event *current; /* In a trailing window, the event whose result is being built. */
-    bool adds_to_head; /* The head's aggregate record is all the state that the current window needs. */
-    struct span {
-        int64_t start, end;
-    } last_pane, last_window; /* Cache the most recent boundary calculations. */
-    uint32_t buffered_per_event; /* Number of values buffered per event. */
-    uint32_t buffer_index, record_index; /* Indexes of the value buffer and the aggregate record in the cell head. */
-    uint32_t pane_index; /* Index of the aggregate record in a row. */
-    uint32_t head_offset; /* Offset of struct window_head in the head's raw bytes. */
-    uint32_t row_end_offset; /* Offset of struct row_end in a row's raw bytes. */
-    struct value *values; /* The current event's aggregate arguments, followed by its time and its group value. */
-    struct value *given;
-    struct bytes_buffer group, group_key;
-};
-/* A cell head contains, as needed, the `while` value, the value buffer, the aggregate record and this struct. The
- * struct is present if the window has panes, emits empty results, has groups or buffers values. */
-struct window_head {
-    int64_t last_ms; /* Time of the last event. */
-    int64_t seen; /* Number of events received. */
-    uint64_t listed_tick; /* For a group, the store tick at which it was added to the window's rows. */
-    uint32_t front, back; /* Number of front panes, and of back panes that have been merged into the head. */
-    /* Number of live events in the value buffer, and of expired events not yet removed from it. */
-    uint32_t buffered, expired;
-};
-struct row_end { /* Trailer of a row that holds a pane or an event. */
-    int64_t at; /* The end of the pane (see pane_end()), or the time of the event. */
-    int64_t last_ms[]; /* Present in an unordered window with `keep`. The time of the newest event in the pane. */
-};
-struct group_row { /* Trailer of a row that refers to a group. The row's first value is the group value. */
-    uint64_t listed_tick; /* Must equal listed_tick in the group's head. 0 marks the row for removal. */
-};
 
 /* ---- Creation and record layout ---- */
 static int64_t common_divisor(int64_t a, int64_t b)
@@ -77,17 +38,9 @@ static int64_t common_divisor(int64_t a, int64_t b)
     }
     return a;
 }
-static bool has_group(const struct window *w)
-{
-    return UNLIKELY(w->program->group.code.count > 0);
-}
 static bool has_time_bounds(const struct stage *stage)
 {
     return stage->timing.is_time_window || stage->op->window->kind == PROGRAM_WINDOW_TRAILING;
-}
-static bool has_pane_times(const struct window *w)
-{
-    return UNLIKELY(w->program->keep > 0) && w->is_unordered;
 }
 
 static void window_layout(struct window *w, struct store_layout *layout)
@@ -144,20 +97,6 @@ static void window_close(struct stage *stage)
     bytes_buffer_free(&w->group_key);
     free(w);
 }
-static struct window_head *head_of(const struct stage *stage, struct cell *cell)
-{
-    const struct window *w = stage->context;
-    return (struct window_head *)(void *)((char *)cell_bytes(&stage->store, cell) + w->head_offset);
-}
-static struct retained *record_of(const struct window *w, struct cell *cell)
-{
-    return cell->head + w->record_index;
-}
-static struct row_end *end_of(const struct stage *stage, struct retained *row)
-{
-    const struct window *w = stage->context;
-    return (struct row_end *)(void *)((char *)row_bytes(&stage->store, row) + w->row_end_offset);
-}
 static struct retained *pane(const struct stage *stage, const struct cell *cell, uint32_t index)
 {
     const struct window *w = stage->context;
@@ -189,13 +128,33 @@ static uint32_t closed_panes(const struct stage *stage, struct cell *cell)
 {
     return head_of(stage, cell)->front + head_of(stage, cell)->back;
 }
+static struct weighted_key weighted_key_of(const struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    return (struct weighted_key){w->aggregates, record_of(w, cell), stage->paused_ms};
+}
+static void count_weighted(struct pipeline *p, struct stage *stage, struct weighted_counts counts)
+{
+    counter_add(&stage->counter_drops, counts.drops);
+    counter_add(&stage->values_expired, counts.expiries);
+    p->counters.values_expired += counts.expiries;
+}
+/* Adds the current event to the time-weighted aggregates of one of the cell's records. */
+__attribute__((noinline)) static void add_sample(struct pipeline *p, struct stage *stage, struct cell *cell,
+                                                 struct retained *record, struct weighted_time time)
+{
+    const struct window *w = stage->context;
+    struct weighted_counts counts = {0};
+    aggregates_add_weighted(weighted_key_of(stage, cell), record, w->values, time, &counts);
+    count_weighted(p, stage, counts);
+}
 /* Adds the current event to one of the cell's aggregate records. */
 static inline void add_to_record(struct pipeline *p, struct stage *stage, struct cell *cell, struct retained *record)
 {
     const struct window *w = stage->context;
     aggregates_add(w->aggregates, &stage->store.pool, record, &p->vm.work, w->values);
     if (UNLIKELY(w->program->is_time_weighted))
-        aggregates_add_weighted(w->aggregates, record_of(w, cell), record, w->values, p->vm.now_ms);
+        add_sample(p, stage, cell, record, (struct weighted_time){.event_ms = p->vm.now_ms});
     if (UNLIKELY(cell->renewals_left > 0) && has_time_bounds(stage)) stage_renew_sample(p, stage, cell);
 }
 
@@ -297,9 +256,23 @@ static inline int64_t window_start(struct window *w, int64_t end)
         w->last_window = (struct span){period_start(&w->program->period, end, w->program->length / w->step), end};
     return w->last_window.start;
 }
-int64_t window_start_of(const struct stage *stage, int64_t end_ms)
+/* Returns the end of the window to which a timer belongs. */
+static inline int64_t window_end(const struct window *w, int64_t due_ms)
 {
-    return window_start(stage->context, end_ms);
+    return LIKELY(w->program->early == 0) || due_ms == STORE_NEVER ? due_ms
+                                                                   : period_end(&w->program->period, due_ms - 1);
+}
+int64_t window_start_of(const struct stage *stage, int64_t due_ms)
+{
+    return window_start(stage->context, window_end(stage->context, due_ms));
+}
+/* Returns the time of the first result after `after_ms` of the time window that ends at `end`. */
+static inline int64_t result_after(struct window *w, int64_t end, int64_t after_ms)
+{
+    int64_t early = w->program->early;
+    if (LIKELY(early == 0)) return end;
+    int64_t start = window_start(w, end);
+    return clock_earlier(end, start + (clock_later(after_ms - start, 0) / early + 1) * early);
 }
 
 /* Returns the end of the current event's pane, as a time in milliseconds or as an event count. */
@@ -418,6 +391,9 @@ __attribute__((noinline)) static void amend_stacks(struct pipeline *p, struct st
         aggregates_amend(w->aggregates, &stage->store.pool, pane(stage, cell, i), &p->vm.work, w->values);
     struct closed_pane closed = closed_pane_of(stage, cell_row(&stage->store, cell, index));
     aggregates_amend_totals(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, closed, w->values);
+    /* Time-weighted aggregates get here only after an early result has merged the window's pane into the head. */
+    if (w->program->is_time_weighted)
+        add_sample(p, stage, cell, record_of(w, cell), (struct weighted_time){.event_ms = p->vm.now_ms});
 }
 static inline void add_to_pane(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
 {
@@ -507,8 +483,8 @@ static inline bool compute_aggregates(struct pipeline *p, struct stage *stage, s
         record = aggregates_merged(w->aggregates, &stage->store.pool, pane(stage, cell, 0), &p->vm.work, record);
     aggregates_results(w->aggregates, record, &p->vm.work, rows, w->given + 1);
     if (UNLIKELY(w->program->is_time_weighted))
-        aggregates_weighted_results(w->aggregates, record_of(w, cell), record,
-                                    weighted_interval_of(p, stage->context, end), w->given + 1);
+        aggregates_weighted_results(weighted_key_of(stage, cell), record, weighted_interval_of(p, stage->context, end),
+                                    w->given + 1);
     aggregates_hide_partial(w->aggregates, record, w->given + 1);
     return has_front;
 }
@@ -548,20 +524,6 @@ static struct key key_of_group(struct pipeline *p, struct window *w, struct key 
     return (struct key){.data = (const char *)memory->data,
                         .length = (uint32_t)memory->length - key.extra_length,
                         .extra_length = key.extra_length};
-}
-static bool is_group(const struct stage *stage, const struct cell *cell)
-{
-    struct key key = cell_key(&stage->store, cell);
-    return key.length > 0 && key.data[0] == GROUP_TAG;
-}
-/* Returns the key of the group value, without the window's key prefix. */
-static struct key group_of(const struct stage *stage, const struct cell *cell)
-{
-    struct key key = cell_key(&stage->store, cell);
-    uint32_t before;
-    memcpy(&before, key.data + 1, sizeof before);
-    before += 1 + sizeof before;
-    return (struct key){.data = key.data + before, .length = key.length - before, .extra_length = key.extra_length};
 }
 static struct group_row *group_row_of(const struct stage *stage, struct retained *row)
 {
@@ -624,6 +586,69 @@ static int64_t emit_groups(struct pipeline *p, struct stage *stage, struct cell 
     return next_end;
 }
 
+/* ---- Held values ---- */
+/* Returns true if the time window that ends at `end` contains held time or a late sample. */
+static bool has_weighted_input(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
+{
+    struct window *w = stage->context;
+    const struct retained *record = record_of(w, cell);
+    bool has_front = w->is_sliding && head_of(stage, cell)->front > 0, has_input = false;
+    struct weighted call;
+    if (has_front)
+        record = aggregates_merged(w->aggregates, &stage->store.pool, pane(stage, cell, 0), &p->vm.work, record);
+    for (uint32_t at = 0; !has_input && aggregates_next_weighted(weighted_key_of(stage, cell), record, &at, &call);)
+        has_input = weighted_has_input(&call, weighted_interval_of(p, w, end));
+    if (has_front) aggregates_release_merged(w->aggregates, &stage->store.pool);
+    return has_input;
+}
+static bool next_held(const struct stage *stage, struct cell *cell, uint32_t *at, struct weighted *call)
+{
+    const struct window *w = stage->context;
+    return w->program->hold > 0 && aggregates_next_weighted(weighted_key_of(stage, cell), record_of(w, cell), at, call);
+}
+/* Returns the time until which one of the key's values applies, or INT64_MIN. */
+static int64_t held_until(const struct stage *stage, struct cell *cell)
+{
+    int64_t until_ms = INT64_MIN;
+    struct weighted call;
+    for (uint32_t at = 0; next_held(stage, cell, &at, &call);)
+        until_ms = clock_later(until_ms, weighted_held_until(&call));
+    return until_ms;
+}
+/* Ends the values that have expired. Returns true if a value reaches the window after the one that ends at `end`. */
+static bool expire_held(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
+{
+    struct window *w = stage->context;
+    struct weighted_counts counts = {0};
+    struct weighted call;
+    for (uint32_t at = 0; next_held(stage, cell, &at, &call);) weighted_expire(&call, p->vm.now_ms, &counts);
+    count_weighted(p, stage, counts);
+    /* After a clock step, window_skip_time() continues at the new time. */
+    return end <= p->scheduler.clock_ms && held_until(stage, cell) >= window_start(w, boundary_after(w, end));
+}
+/* Opens the window that contains `now_ms`, if the key has no open window but still holds a value. */
+static bool reopen_held(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t now_ms)
+{
+    struct window *w = stage->context;
+    if (cell->due_ms != STORE_NEVER || held_until(stage, cell) < now_ms) return false;
+    stage_set_due(p, stage, cell, result_after(w, boundary_after(w, now_ms), now_ms));
+    return true;
+}
+void window_skip_time(struct pipeline *p, struct stage *stage, int64_t by_ms, int64_t now_ms)
+{
+    int64_t from_ms = clock_earlier(p->scheduler.clock_ms, stage->paused_ms);
+    struct weighted call;
+    for (uint32_t i = 0; i < stage->store.cells_used; i++) {
+        struct cell *cell = stage->store.cells[i];
+        if (cell == NULL || held_until(stage, cell) < from_ms) continue;
+        for (uint32_t at = 0; next_held(stage, cell, &at, &call);) weighted_postpone(&call, from_ms, by_ms);
+        if (!reopen_held(p, stage, cell, now_ms)) continue;
+        if (stage->op->window->keep > 0)
+            head_of(stage, cell)->last_ms = clock_earlier(head_of(stage, cell)->last_ms, now_ms);
+        for (uint32_t at = 0; next_held(stage, cell, &at, &call);) weighted_restart(&call, now_ms);
+    }
+}
+
 /* ---- Timers ---- */
 /* Emits the current contents of the cell as the window that ends at `end`. */
 static void emit_window(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end, bool is_flush)
@@ -643,6 +668,15 @@ static bool is_empty(const struct stage *stage, struct cell *cell)
     if (has_group(w) || w->aggregates == NULL) return cell->rows_count == 0;
     return w->is_sliding ? closed_panes(stage, cell) == 0 : aggregates_count(w->aggregates, record_of(w, cell)) == 0;
 }
+/* Returns true if the window that ends at `end` has anything to report. Its panes must be closed. */
+static inline bool has_input(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct window *w = stage->context;
+    if (LIKELY(!w->program->is_time_weighted) || !stage->timing.is_time_window) return !is_empty(stage, cell);
+    uint64_t events =
+        w->is_sliding ? events_in_panes(stage, cell) : aggregates_count(w->aggregates, record_of(w, cell));
+    return events > 0 || has_weighted_input(p, stage, cell, end);
+}
 /* A window that a backward clock step closes early lies in the future, so it is not reported as empty. */
 static bool emits_empty(const struct pipeline *p, const struct stage *stage, struct cell *cell, int64_t end)
 {
@@ -656,7 +690,8 @@ static int64_t close_window(struct pipeline *p, struct stage *stage, struct cell
     const struct window *w = stage->context;
     if (w->has_panes && cell->rows_count > 0) slide_to(p, stage, cell, end);
     bool is_kept = emits_empty(p, stage, cell, end), has_events = !is_empty(stage, cell);
-    if (is_kept || has_events) emit_window(p, stage, cell, end, false);
+    if (is_kept || has_input(p, stage, cell, end)) emit_window(p, stage, cell, end, false);
+    if (UNLIKELY(w->program->hold > 0)) is_kept |= expire_held(p, stage, cell, end);
     if (w->is_sliding) return is_kept || (has_events && w->aggregates != NULL) ? end : first_end(stage, cell);
     if (!is_kept && (!w->is_unordered || cell->rows_count == 0)) return STORE_NEVER;
     if (w->is_unordered)
@@ -678,9 +713,30 @@ static void discard_window(const struct pipeline *p, struct stage *stage, struct
     if (w->has_head) head_of(stage, cell)->seen = 0;
 }
 
+/* Handles a timer within the window that ends at `end`. Returns false if a clock step has left that window. */
+static bool emit_early(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms, int64_t end)
+{
+    struct window *w = stage->context;
+    int64_t keep = w->program->keep;
+    if (due_ms > p->scheduler.clock_ms) {
+        due_ms = p->scheduler.target_ms;
+        if (due_ms >= end || due_ms < window_start(w, end)) return false;
+    } else {
+        if (w->has_panes) close_panes(p, stage, cell, end);
+        if (has_input(p, stage, cell, end) || (keep > 0 && end - head_of(stage, cell)->last_ms <= keep))
+            emit_window(p, stage, cell, end, false);
+    }
+    stage_set_due(p, stage, cell, result_after(w, end, due_ms));
+    return true;
+}
 static void window_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     struct window *w = stage->context;
+    int64_t end = window_end(w, due_ms);
+    if (UNLIKELY(end != due_ms)) {
+        if (emit_early(p, stage, cell, due_ms, end)) return;
+        due_ms = stage->now_ms = p->current.window_end_ms = end;
+    }
     bool is_expired = w->program->is_trailing; /* A trailing window emits nothing when its last event leaves. */
     int64_t next_end = is_expired     ? STORE_NEVER
                        : has_group(w) ? emit_groups(p, stage, cell, due_ms, false)
@@ -688,7 +744,7 @@ static void window_on_timer(struct pipeline *p, struct stage *stage, struct cell
     if (next_end == STORE_NEVER)
         discard_window(p, stage, cell);
     else
-        stage_set_due(p, stage, cell, clock_later(next_end, boundary_after(w, due_ms)));
+        stage_set_due(p, stage, cell, result_after(w, clock_later(next_end, boundary_after(w, due_ms)), due_ms));
 }
 /* Only a trailing window or a window with `align: "first"` stores times that a clock step must move. */
 static void window_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
@@ -804,6 +860,30 @@ __attribute__((noinline)) static int64_t report_late(struct pipeline *p, struct 
     event_time_report_late(p, stage);
     return window_start(stage->context, end) <= stage->now_ms ? end : STORE_NEVER;
 }
+/* The time-weighted aggregates take a late event in the key's open pane. A window with `align: "first"` has no
+ * boundaries while it is closed. */
+static void window_on_late_event(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    struct window *w = stage->context;
+    if (!w->program->is_time_weighted || !stage->timing.is_time_window) return;
+    struct cell *cell = w->is_unordered ? stage_admit(p, stage, p->current.key) : stage_find(p, stage, p->current.key);
+    if (cell == NULL || (!w->is_unordered && cell->due_ms == STORE_NEVER)) return;
+    if (w->is_sliding && !stage_may_grow(p, stage, cell)) return;
+    int64_t now_ms = p->scheduler.clock_ms, end = clock_earlier(window_end(w, cell->due_ms), boundary_after(w, now_ms));
+    struct retained *record = record_of(w, cell);
+    if (w->is_unordered) {
+        stage_set_due(p, stage, cell, clock_earlier(cell->due_ms, result_after(w, end, now_ms)));
+        uint32_t index = rows_up_to(stage, cell, end - 1);
+        bool has_pane = index < cell->rows_count && row_at(stage, cell, index) == end;
+        if (!has_pane && w->is_sliding) insert_pane(p, stage, cell, index, end);
+        if ((has_pane || w->is_sliding) && index >= closed_panes(stage, cell)) record = pane(stage, cell, index);
+    } else if (w->is_sliding) {
+        record = get_or_create_pane(p, stage, cell, end);
+    }
+    read_values(p, w, event);
+    int64_t start = w->is_unordered ? period_start(&w->program->period, end, 1) : end - w->step;
+    add_sample(p, stage, cell, record, (struct weighted_time){p->vm.now_ms, .is_late = true, .boundary_ms = start});
+}
 static void add_unordered(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     struct window *w = stage->context;
@@ -814,6 +894,8 @@ static void add_unordered(struct pipeline *p, struct stage *stage, const struct 
     struct cell *cell = UNLIKELY(due_ms == STORE_NEVER) ? NULL : stage_admit(p, stage, p->current.key);
     if (cell == NULL) return;
     p->outcome.is_buffered = true;
+    if (UNLIKELY(w->program->early > 0))
+        due_ms = result_after(w, due_ms, p->scheduler.clock_ms - (p->current.window_end_ms != STORE_NEVER));
     if (due_ms < cell->due_ms) stage_set_due(p, stage, cell, due_ms);
     if (UNLIKELY(stage->now_ms > p->scheduler.clock_ms)) event_time_note_pending(p, stage->now_ms);
     if (UNLIKELY(w->aggregates == NULL)) {
@@ -848,7 +930,7 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
     }
     if (program->kind == PROGRAM_WINDOW_WHILE) advance_while_window(p, stage, cell, event);
     if (program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER)
-        stage_set_due(p, stage, cell, boundary_after(stage->context, now_ms));
+        stage_set_due(p, stage, cell, result_after(w, boundary_after(w, now_ms), now_ms));
     if (program->kind == PROGRAM_WINDOW_SESSION || program->kind == PROGRAM_WINDOW_TRAILING)
         stage_set_due(p, stage, cell, now_ms + program->length);
     if (w->aggregates == NULL)
@@ -867,127 +949,23 @@ static void window_flush(struct pipeline *p, struct stage *stage, struct cell *c
     const struct window *w = stage->context;
     if (has_group(w) && is_group(stage, cell)) return; /* Groups are flushed through their window's cell. */
     if (w->program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER) return; /* No window is open. */
-    if (w->has_panes && !has_group(w)) slide_to(p, stage, cell, cell->due_ms);
-    if (!is_empty(stage, cell)) emit_window(p, stage, cell, cell->due_ms, true);
-}
-
-/* ---- Validating snapshot data ---- */
-static bool is_key_valid(const struct stage *stage, const struct cell *cell, bool is_group_cell)
-{
-    struct key key = cell_key(&stage->store, cell);
-    uint32_t before;
-    if (!is_group_cell) return key_is_valid(key);
-    if (key.length <= 1 + sizeof before) return false;
-    memcpy(&before, key.data + 1, sizeof before);
-    return before < key.length - 1 - sizeof before && key_is_valid(group_of(stage, cell));
-}
-static bool is_buffer_valid(const struct retained *buffer)
-{
-    return buffer->kind == VALUE_NULL ||
-           (buffer->kind == VALUE_ARRAY && !buffer->is_source && retained_is_value(buffer));
-}
-static bool is_head_valid(const struct stage *stage, struct cell *cell, bool has_panes)
-{
-    const struct window *w = stage->context;
-    const struct window_head *head = head_of(stage, cell);
-    const struct retained *buffer = &cell->head[w->buffer_index];
-    uint64_t panes = (uint64_t)head->front + head->back;
-    if (!clock_is_valid(head->last_ms) || head->seen < 0 || head->seen > EVENTS_SEEN_MAX) return false;
-    if (has_panes ? panes > cell->rows_count || (!w->is_unordered && panes + 1 < cell->rows_count) : panes > 0)
-        return false;
-    if (w->buffered_per_event == 0) return head->buffered == 0 && head->expired == 0;
-    return is_buffer_valid(buffer);
-}
-static bool is_row_valid(struct pipeline *p, const struct stage *stage, struct retained *row, bool is_pane)
-{
-    const struct window *w = stage->context;
-    if (w->aggregates == NULL)
-        return row[RETAINED_EVENT_TYPE].kind != VALUE_NULL && retained_event_is_valid(p, row) &&
-               clock_is_valid(end_of(stage, row)->at);
-    if (!is_pane) return retained_are_values(row, stage->store.layout.row.values);
-    if (w->is_unordered && w->buffered_per_event > 0 && !is_buffer_valid(row + w->pane_index - 1)) return false;
-    if (has_pane_times(w) && !clock_is_valid(*end_of(stage, row)->last_ms)) return false;
-    int64_t end_max =
-        w->program->kind == PROGRAM_WINDOW_TIME ? CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX : EVENTS_SEEN_MAX + w->step;
-    return aggregates_are_valid(w->aggregates, row + w->pane_index, false) && end_of(stage, row)->at <= end_max &&
-           end_of(stage, row)->at >= CLOCK_MS_MIN;
-}
-static bool window_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
-{
-    const struct window *w = stage->context;
-    bool is_group_cell = has_group(w) && is_group(stage, cell),
-         has_panes = w->aggregates != NULL && w->has_panes && is_group_cell == has_group(w);
-    if (!is_key_valid(stage, cell, is_group_cell) || (is_group_cell && cell->due_ms != STORE_NEVER)) return false;
-    bool may_be_idle = is_group_cell || (w->program->is_time_weighted && cell->rows_count == 0);
-    if (stage->timing.is_time_window && !may_be_idle && cell->due_ms == STORE_NEVER) return false;
-    if (!retained_are_values(cell->head, w->aggregates == NULL ? stage->store.layout.head.values : w->record_index))
-        return false;
-    if (w->aggregates != NULL && !aggregates_are_valid(w->aggregates, record_of(w, cell), true)) return false;
-    if (w->has_head && !is_head_valid(stage, cell, has_panes)) return false;
-    for (uint32_t i = 0; i < cell->rows_count; i++) {
-        if (!is_row_valid(p, stage, cell_row(&stage->store, cell, i), has_panes)) return false;
-        if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
-    }
-    return true;
+    int64_t end = window_end(w, cell->due_ms);
+    if (w->has_panes && !has_group(w)) slide_to(p, stage, cell, end);
+    if (has_input(p, stage, cell, end)) emit_window(p, stage, cell, end, true);
 }
 
 /* ---- Updates ---- */
-enum { COLUMN_HEAD = 0, COLUMN_BUFFER = 1, COLUMN_PANE_TIME = 2 };
-
-static uint64_t buffered_id(const struct window *w, uint32_t index)
+/* Adapts the timer of a time window to a new `early`, and to values that the old program did not hold. */
+static void convert_timer(const struct conversion *c, struct cell *cell)
 {
-    return SCHEMA_ID(w->program->arguments[aggregates_buffered_argument(w->aggregates, index)].id);
-}
-static void window_describe(const struct program *program UNUSED, const struct stage *stage, struct schema *schema)
-{
-    const struct window *w = stage->context;
-    uint32_t width = w->buffered_per_event;
-    if (w->has_head)
-        schema_add(schema,
-                   (struct column){COLUMN_HEAD, .at.bytes = w->head_offset, .size.bytes = sizeof(struct window_head)});
-    if (has_pane_times(w))
-        schema_add(schema,
-                   (struct column){COLUMN_PANE_TIME, AREA_ROW, .at.bytes = w->row_end_offset + 8, .size.bytes = 8});
-    if (w->aggregates == NULL) return;
-    aggregates_describe(w->aggregates, AREA_HEAD, w->record_index, schema);
-    if (w->has_panes) aggregates_describe(w->aggregates, AREA_ROW, w->pane_index, schema);
-    if (width == 0) return;
-    schema_add(schema,
-               (struct column){COLUMN_BUFFER, AREA_HEAD, width, .at.values = w->buffer_index, .size.values = 1});
-    if (w->is_unordered)
-        schema_add(schema,
-                   (struct column){COLUMN_BUFFER, AREA_ROW, width, .at.values = w->pane_index - 1, .size.values = 1});
-    for (uint32_t i = 0; i < width; i++) schema_add(schema, (struct column){buffered_id(w, i), .number = i});
-}
-/* Rewrites a value buffer with the new arguments. In a pane, each event's values follow its time. */
-static void convert_buffer(const struct conversion *c, uint32_t area, struct record_view old, struct retained *buffer)
-{
-    const struct window *w = c->stage->context;
-    struct pool *pool = &c->stage->store.pool;
-    struct work *work = &c->p->vm.work;
-    struct record_view from = conversion_get(c, area, COLUMN_BUFFER, old);
-    if (from.size.values != 1 || !is_buffer_valid(from.values)) return;
-    uint32_t count = 0, first = area == AREA_ROW;
-    uint64_t width = conversion_find(c, area, COLUMN_BUFFER)->number;
-    const struct value *values = retained_items(from.values, work, &count);
-    retained_clear(pool, buffer);
-    for (uint64_t at = first; values != NULL && width > 0 && at + width <= count; at += first + width) {
-        if (first > 0) retained_push(pool, buffer, work, values[at - 1]);
-        for (uint32_t i = 0; i < w->buffered_per_event; i++) {
-            const struct column *column = conversion_find(c, AREA_HEAD, buffered_id(w, i));
-            retained_push(pool, buffer, work,
-                          column != NULL && column->number < width ? values[at + column->number] : value_null());
-        }
+    struct window *w = c->stage->context;
+    bool has_early = w->program->early > 0 || conversion_find(c, AREA_HEAD, COLUMN_EARLY) != NULL;
+    if (has_early && cell->due_ms > CLOCK_MS_MIN && cell->due_ms <= CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX) {
+        int64_t end = period_end(&w->program->period, cell->due_ms - 1);
+        cell_set_due(&c->stage->store, cell, result_after(w, end, clock_earlier(c->now_ms, cell->due_ms - 1)));
     }
-}
-static void window_convert_record(const struct conversion *c, uint32_t area, struct record_view old,
-                                  struct record_view new)
-{
-    const struct window *w = c->stage->context;
-    if (w->aggregates == NULL || (area == AREA_ROW && !w->has_panes)) return;
-    struct retained *record = new.values + (area == AREA_ROW ? w->pane_index : w->record_index);
-    aggregates_convert(w->aggregates, c, area, old, record);
-    if (w->buffered_per_event > 0 && (area == AREA_HEAD || w->is_unordered)) convert_buffer(c, area, old, record - 1);
+    if (w->program->hold > 0 && aggregates_are_valid(w->aggregates, record_of(w, cell), true))
+        (void)reopen_held(c->p, c->stage, cell, c->now_ms);
 }
 /* If the old program did not store the time of the last event, a new `keep` counts from the update. */
 static void window_convert_cell(const struct conversion *c, struct cell *cell)
@@ -995,6 +973,7 @@ static void window_convert_cell(const struct conversion *c, struct cell *cell)
     struct stage *stage = c->stage;
     const struct window *w = stage->context;
     if (w->program->kind == PROGRAM_WINDOW_SESSION) conversion_retime_cell(c, cell);
+    if (stage->timing.period != NULL || w->program->hold > 0) convert_timer(c, cell);
     /* Only time-weighted calls keep a cell between windows. */
     if (!w->program->is_time_weighted && cell->due_ms == STORE_NEVER && cell->rows_count == 0 &&
         is_empty(stage, cell) && !(has_group(w) && is_group(stage, cell))) {
@@ -1028,7 +1007,7 @@ static int64_t open_end(const struct cell_view *view)
             store_find(&store, (struct key){.data = prefix, .length = (uint32_t)(group_of(stage, cell).data - prefix)});
     }
     if (cell == NULL) return STORE_NEVER;
-    if (w->program->kind == PROGRAM_WINDOW_TIME) return cell->due_ms;
+    if (w->program->kind == PROGRAM_WINDOW_TIME) return window_end(w, cell->due_ms);
     return w->program->kind == PROGRAM_WINDOW_COUNT && w->is_sliding ? pane_end(stage, cell) : view->p->vm.now_ms;
 }
 static void inspect_result(struct cell_view *view, struct stage *copy, struct cell *cell, int64_t end)
@@ -1058,6 +1037,7 @@ static void inspect_aggregates(struct cell_view *view, struct stage *copy, struc
         if (w->has_panes) slide_to(view->p, copy, cell, end);
         bool has_events =
             w->is_sliding ? closed_panes(copy, cell) > 0 : aggregates_count(w->aggregates, record_of(w, cell)) > 0;
+        if (w->program->is_time_weighted) has_events = has_input(view->p, copy, cell, end);
         if (has_events) inspect_result(view, copy, cell, end);
         if (!w->is_unordered || (w->is_sliding && has_events)) return;
         if (!w->is_sliding) drop_window(copy, cell, end);
@@ -1086,6 +1066,7 @@ static void window_inspect(struct cell_view *view)
 const struct operator_class window_class = {.open = window_open,
                                             .close = window_close,
                                             .on_event = window_on_event,
+                                            .on_late_event = window_on_late_event,
                                             .on_timer = window_on_timer,
                                             .shift = window_shift,
                                             .flush = window_flush,

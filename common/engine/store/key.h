@@ -33,6 +33,11 @@ struct value key_value(struct work *work, struct key key);
 /* Decodes one component written by key_append() and advances *in past it. Arrays and maps are returned as null. Returns
  * false if the data is malformed. */
 bool key_read_component(struct bytes *in, struct value *out);
+/* Encodes `prefix` as a component, followed by `key` and its extra bytes. Overwrites `memory`, which the result
+ * borrows.
+ */
+struct key key_with_prefix(struct work *work, struct bytes_buffer *memory, struct value prefix, struct key key);
+struct key key_without_prefix(struct key key); /* Skips one component. Returns an empty key if it is malformed. */
 bool key_is_valid(struct key key); /* Returns true if a key from a snapshot can safely be passed to key_value(). */
 
 /* An out-of-line fold_hash(), which keeps key_hash() small. */

@@ -39,6 +39,8 @@ void ordering_on_timer(struct pipeline *p, struct stage *stage, const struct cel
 {
     /* With step keys, all events are ordered under the empty key, and a timer cannot make any of them late. */
     if (stage->op->kind == OPERATOR_MATCH && stage->op->match->has_step_keys) return;
+    /* An early result closes no window, so it makes no event late. */
+    if (stage->timing.waits_for_watermark && period_end(stage->timing.period, due_ms - 1) != due_ms) return;
     struct store *store = &stage->ordering->clocks.store;
     struct key key = cell_key(&stage->store, cell);
     struct cell *clock_cell = store_find(store, key);
@@ -163,7 +165,7 @@ static bool is_behind_wildcard(struct stage *stage, struct key key, int64_t time
 
 /* Checks an event that is behind the watermark. `clock` is NULL if the key has none. */
 __attribute__((noinline)) static bool admit_past_event(struct pipeline *p, struct stage *stage, struct key key,
-                                                       const struct key_clock *clock)
+                                                       const struct key_clock *clock, const struct event *event)
 {
     int64_t time_ms = p->vm.now_ms;
     bool is_in_order = (clock == NULL || time_ms >= clock->reached_ms) && !is_behind_wildcard(stage, key, time_ms);
@@ -171,9 +173,22 @@ __attribute__((noinline)) static bool admit_past_event(struct pipeline *p, struc
     event_time_report_late(p, stage);
     if (!stage->timing.accepts_late || (clock != NULL && time_ms < clock->newest_ms)) {
         counter_add(&stage->events_in, 1);
+        if (stage->class->on_late_event != NULL) stage->class->on_late_event(p, stage, event);
         return false;
     }
     stage->now_ms = p->scheduler.clock_ms;
+    return true;
+}
+
+static inline bool must_wait(const struct pipeline *p)
+{
+    return p->vm.now_ms > p->scheduler.clock_ms || p->event_time->must_wait;
+}
+
+bool ordering_hold_back(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    if (!must_wait(p)) return false;
+    buffer_event(p, &stage->ordering->buffer, p->current.key, event);
     return true;
 }
 
@@ -188,13 +203,13 @@ bool ordering_admit(struct pipeline *p, struct stage *stage, const struct event 
         return false;
     }
     struct key key = stage->ordered_key;
-    if (UNLIKELY(time_ms > p->scheduler.clock_ms || p->event_time->must_wait)) {
+    if (UNLIKELY(must_wait(p))) {
         buffer_event(p, &stage->ordering->buffer, key, event);
         return false;
     }
     struct cell *cell = store_find(store, key);
     if (UNLIKELY(time_ms < p->scheduler.clock_ms) &&
-        !admit_past_event(p, stage, key, cell == NULL ? NULL : cell_bytes(store, cell)))
+        !admit_past_event(p, stage, key, cell == NULL ? NULL : cell_bytes(store, cell), event))
         return false;
     if (UNLIKELY(cell == NULL) && (cell = create_clock(p, store, key)) == NULL) return true;
     struct key_clock *clock = cell_bytes(store, cell);

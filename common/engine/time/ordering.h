@@ -20,6 +20,8 @@ void ordering_create(struct stage *stage);
 /* Returns true if the operator must process the event now, and false if the event waits or is dropped as late. For a
  * late event that the operator still accepts, sets stage->now_ms to the watermark. */
 MUST_CHECK bool ordering_admit(struct pipeline *p, struct stage *stage, const struct event *event);
+/* For an operator with timing.waits_for_watermark. Returns true if the event has entered the reorder buffer. */
+MUST_CHECK bool ordering_hold_back(struct pipeline *p, struct stage *stage, const struct event *event);
 /* Records that the timer of one of the operator's cells fires. */
 void ordering_on_timer(struct pipeline *p, struct stage *stage, const struct cell *cell, int64_t due_ms);
 

@@ -58,7 +58,8 @@ static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
         if (stage->store.count == 0 && !needs_start(stage)) continue;
         if (stage->store.count > 0 && !store_may_be_due(&stage->store, next_ms)) continue;
         int64_t due = stage->store.count == 0 ? 0 : store_due_ms(&stage->store);
-        if (due > next_ms || (due > stage->paused_ms && stage->class->resume == NULL) || due == STORE_NEVER) continue;
+        bool is_paused = due > stage_timers_paused_ms(stage) && stage->class->resume == NULL;
+        if (due > next_ms || is_paused || due == STORE_NEVER) continue;
         if (due == next_ms &&
             (!ordering_is_buffer(next) || ordering_next_arrival(next) <= ordering_next_arrival(stage)))
             continue;
@@ -317,14 +318,23 @@ static void flush_stages(struct pipeline *p, uint32_t count)
     }
 }
 
+void pipeline_release_delayed(struct pipeline *p)
+{
+    for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
+        struct stage *stage = p->scheduler.stages[i];
+        while (stage->class == &delay_class && store_due_ms(&stage->store) != STORE_NEVER)
+            clock_fire(p, stage, store_due_ms(&stage->store));
+    }
+}
+
 void pipeline_flush(struct pipeline *p)
 {
     pipeline_drain_reorder_buffer(p);
     flush_stages(p, p->stages.stateful_count);
-    /* Sliding count windows and trailing windows end last. */
+    /* Sliding count windows, trailing windows and `latest_by` end last. */
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
         struct stage *stage = p->stages.stateful[i];
-        if (stage->class != &window_class || stage->op->window->slide == 0) continue;
+        if (stage->class != &latest_class && (stage->class != &window_class || stage->op->window->slide == 0)) continue;
         for (uint32_t k = 0; k < stage->store.cells_used; k++)
             if (stage->store.cells[k] != NULL) store_remove(&stage->store, stage->store.cells[k]);
     }

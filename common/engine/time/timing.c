@@ -16,7 +16,14 @@ static void describe_window(const struct program_window *window, bool is_event_t
     if (window->kind == PROGRAM_WINDOW_ALL && !has_ordered_aggregate(window)) timing->order = TIMING_ARRIVAL;
     if (window->kind == PROGRAM_WINDOW_SESSION || window->kind == PROGRAM_WINDOW_TRAILING)
         timing->timeout_ms = window->length;
+    if (window->kind == PROGRAM_WINDOW_LATEST) {
+        timing->timeout_ms = window->keep;
+        timing->waits_for_watermark = is_event_time;
+        if (is_event_time) timing->order = TIMING_ARRIVAL;
+    }
     if (window->kind != PROGRAM_WINDOW_TIME) return;
+    timing->holds_values = window->hold > 0;
+    timing->waits_for_watermark = is_event_time && window->early > 0;
     timing->is_time_window = timing->emits_windows = true;
     timing->timeout_ms = window->slide > 0 ? window->slide : window->length;
     if (window->is_from_first) return;
@@ -65,6 +72,10 @@ struct timing timing_of(const struct program_operator *op, bool is_event_time)
         timing.accepts_late = true;
         break;
     case OPERATOR_ALARM: describe_alarm(op->alarm, &timing); break;
+    case OPERATOR_DELAY:
+        timing.order = TIMING_ARRIVAL;
+        timing.timeout_ms = op->number;
+        break;
     case OPERATOR_WINDOW: describe_window(op->window, is_event_time, &timing); break;
     case OPERATOR_MATCH:
         timing.timeout_ms = sequence_timeout(op->match);

@@ -23,6 +23,9 @@ struct timing {
     bool takes_windows; /* The result of an upstream window counts at the last millisecond of that window. */
     bool has_wildcard_key; /* An event with the empty key affects all keys. */
     bool measures_silence; /* With processing time, the timers pause while a source is not listening. */
+    bool holds_values; /* A time window whose values expire. Only that expiry pauses while a source is not listening. */
+    /* The operator is not TIMING_ORDERED, but must not see an event before the watermark has reached it. */
+    bool waits_for_watermark;
     bool accepts_late; /* A late event is reported but still processed, unless its key has seen a newer event. */
     bool keeps_key_clocks; /* An event that is older than the newest one of its key is dropped, however old it is. */
     bool yields_to_results; /* The result of an upstream timer comes before the operator's own timers of that time. */

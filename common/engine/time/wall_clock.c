@@ -47,7 +47,9 @@ static void shift_stage(struct pipeline *p, struct stage *stage, int64_t by_ms)
 void wall_clock_resume_stage(struct pipeline *p, struct stage *stage, int64_t now_ms)
 {
     int64_t by_ms = now_ms - stage->paused_ms;
+    if (stage->timing.holds_values) window_skip_time(p, stage, by_ms, now_ms);
     stage->paused_ms = STORE_NEVER;
+    if (stage->timing.holds_values) return;
     if (stage->class->resume == NULL) {
         shift_stage(p, stage, by_ms);
         return;
@@ -55,6 +57,11 @@ void wall_clock_resume_stage(struct pipeline *p, struct stage *stage, int64_t no
     for (uint32_t i = 0; i < stage->store.cells_used; i++)
         if (stage->store.cells[i] != NULL) stage->class->resume(p, stage, stage->store.cells[i], by_ms);
     stage_shift_marks(stage, p->scheduler.clock_ms, by_ms);
+}
+
+static bool can_pause(const struct stage *stage)
+{
+    return stage->timing.measures_silence || stage->timing.holds_values;
 }
 
 /* An event type without a source of its own can arrive on any connection. */
@@ -91,7 +98,7 @@ void wall_clock_update_pauses(struct pipeline *p)
         is_down[p->scheduler.stream_order[i]] = is_stream_down(p, p->scheduler.stream_order[i], is_down);
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
         struct stage *stage = p->stages.stateful[i];
-        if (!stage->timing.measures_silence || is_down[stage->stream] == stage_is_paused(stage)) continue;
+        if (!can_pause(stage) || is_down[stage->stream] == stage_is_paused(stage)) continue;
         if (stage_is_paused(stage)) {
             wall_clock_resume_stage(p, stage, last_reading(p));
             stage_propagate_marks(p, stage);
@@ -104,7 +111,7 @@ void wall_clock_update_pauses(struct pipeline *p)
 bool pipeline_needs_listening(const struct pipeline *p)
 {
     for (uint32_t i = 0; i < p->stages.stateful_count; i++)
-        if (p->stages.stateful[i]->timing.measures_silence) return true;
+        if (can_pause(p->stages.stateful[i])) return true;
     return p->event_time != NULL && p->stages.stateful_count > 0;
 }
 
@@ -158,6 +165,7 @@ static void step_processing_time(struct pipeline *p, int64_t to_ms)
             shift_stage(p, stage, by_ms);
         else
             stage_shift_marks(stage, p->scheduler.clock_ms, by_ms);
+        if (stage->timing.holds_values) window_skip_time(p, stage, by_ms, to_ms);
         if (stage_is_paused(stage)) stage->paused_ms = clock_shifted(stage->paused_ms, by_ms);
     }
     p->scheduler.clock_ms = to_ms;
@@ -259,8 +267,10 @@ void wall_clock_restore(struct pipeline *p, const struct saved_clocks *saved)
 
 bool wall_clock_restore_pause(const struct pipeline *p, struct stage *stage, int64_t paused_ms)
 {
-    bool can_pause = p->event_time == NULL && stage->timing.measures_silence;
-    if (paused_ms != STORE_NEVER && (!can_pause || paused_ms < CLOCK_MS_MIN || paused_ms > p->scheduler.clock_ms))
+    bool is_pausable = p->event_time == NULL && can_pause(stage);
+    /* An update can remove the reason for which a window was paused. */
+    if (!is_pausable && stage->op->kind == OPERATOR_WINDOW) paused_ms = STORE_NEVER;
+    if (paused_ms != STORE_NEVER && (!is_pausable || paused_ms < CLOCK_MS_MIN || paused_ms > p->scheduler.clock_ms))
         return false;
     stage->paused_ms = paused_ms;
     return true;

@@ -74,6 +74,14 @@ struct part_list {
     uint32_t count;
 };
 
+struct result_flow { /* The window results that a stream's events can be. See check_results.c. */
+    const struct op *windows[4]; /* The tumbling windows that a rollup would combine. Further ones are not checked. */
+    uint32_t windows_count;
+    const struct op *early; /* A window whose early results the events can be, or NULL. */
+    bool is_mixed; /* Some events are not early results with the boundaries of that window. */
+    bool is_sparkplug; /* The events can come from a Sparkplug source. */
+};
+
 struct stream_info { /* Describes the output of a checked stream. Indexed like ast.streams. */
     const struct shape *shape; /* The fields of the output events, or NULL if unknown. */
     /* Bit set of the root types, which are the input event types that pass through unchanged. NULL if the stream builds
@@ -81,6 +89,7 @@ struct stream_info { /* Describes the output of a checked stream. Indexed like a
     uint64_t *roots;
     const struct result_key *result_key; /* See scope.result_key. */
     struct part_list parts; /* The .lookup rows, which downstream streams can also read. */
+    struct result_flow results;
     uint32_t chain_operators; /* Operators on the longest path from a source to the end of this stream. */
 };
 
@@ -115,6 +124,8 @@ struct scope {
     bool is_trailing; /* True if the .aggregate follows window(last:), where it can read the current event. */
     bool has_group; /* True if a .partition_by is between the window and its .aggregate. */
     bool has_window; /* True if the .aggregate follows a window. */
+    bool is_latest; /* True if that window has `latest_by`. */
+    bool has_held_value; /* True once the .aggregate has a call with AGG_HOLDS. */
     const struct stream_decl *merged; /* The stream if it merges several sources, otherwise NULL. */
     const struct expr *process; /* The call in .process, which is allowed to emit events, or NULL. */
     struct item_scope *items; /* The item list that contains the expression, or NULL. */
@@ -246,6 +257,7 @@ struct stream_state { /* The checker's state while it walks the operators of one
     struct op *window; /* The preceding .window, or NULL. */
     const struct op *alarm; /* The preceding .alarm, or NULL. */
     const struct expr *keep; /* The window's `keep` argument, or NULL. */
+    int64_t keep_ms; /* The value of `keep`, or 0. */
     uint32_t aggregates;
     struct expr *key; /* The key of the latest .partition_by, or NULL. */
     struct expr *group; /* The key of a .partition_by between the window and its .aggregate, or NULL. */
@@ -308,7 +320,7 @@ void check_prev(struct checker *c, const struct scope *scope, struct expr *call)
 /* Resolves prev() arguments that refer to items of the same select or emit list. */
 void check_prev_items(struct checker *c, const struct op *op);
 void check_changed(struct checker *c, struct stream_state *state, struct op *op);
-void check_interval(struct checker *c, struct op *op); /* Checks the interval of .debounce or .throttle. */
+void check_interval(struct checker *c, struct op *op); /* Checks the interval of .debounce, .throttle or .delay. */
 
 /* Warns about uses of an operator that are valid but probably unintended (W035). */
 void check_pitfalls(struct checker *c, struct stream_state *state, const struct op *op, bool has_prev);
@@ -335,6 +347,9 @@ void check_alarm(struct checker *c, struct stream_state *state, struct op *op);
 void check_alarm_pitfalls(struct checker *c, const struct stream_decl *stream, const struct op *op);
 /* Warns if the topic of a checked .to reads a field that some outputs of the stream's alarm lack. */
 void check_alarm_sink(struct checker *c, const struct op *alarm, const struct op *to);
+
+/* Checks rollups and the consumers of early results, after the stream's operators. Defined in check_results.c. */
+void check_results(struct checker *c, struct stream_decl *stream, struct result_flow *out);
 
 /* ---- Batches (check_unnest.c) ---- */
 void check_unnest(struct checker *c, struct stream_state *state, struct op *op);

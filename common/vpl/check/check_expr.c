@@ -40,7 +40,8 @@ static void check_keys(struct checker *c, const struct op *op)
                     is_op(op, OP_ID_LOOKUP);
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];
-        if (has_keys || (is_op(op, OP_ID_WINDOW) && text_is(arg->name.text, "while"))) check_key(c, arg->value);
+        bool is_window_key = text_is(arg->name.text, "while") || text_is(arg->name.text, "latest_by");
+        if (has_keys || (is_op(op, OP_ID_WINDOW) && is_window_key)) check_key(c, arg->value);
     }
 }
 
@@ -121,6 +122,8 @@ static void check_topic_after_window(struct checker *c, const struct stream_stat
     if (window != NULL && !window->is_trailing &&
         (window->kind == PROGRAM_WINDOW_TIME || window->kind == PROGRAM_WINDOW_SESSION))
         result = (struct timer_result){c, state->group == NULL ? state->scope.key : NULL, "a time or session window"};
+    else if (window != NULL && window->kind == PROGRAM_WINDOW_LATEST)
+        result = (struct timer_result){c, state->scope.key, "a departure from `latest_by`"};
     else if (op->configures_source || stream->matches.count != 1 || stream->matches.items[0]->absence == NULL)
         return;
     for (uint32_t i = 0; i < op->args.count; i++) expr_visit(op->args.items[i].value, warn_of_null_topic, &result);
@@ -259,6 +262,7 @@ void check_named_arguments(struct checker *c)
         const struct fn_decl *function = map_get(&c->functions, arg->call->name);
         bool matches_param = function != NULL && arg->index < function->params.count &&
                              text_equal(function->params.items[arg->index].name.text, arg->name.text);
+        matches_param |= arg->call->is_given && text_is(arg->call->name, "increase") && arg->index == 1;
         if (!matches_param)
             report(c->front, W020, arg->name.at, "function arguments are matched by position",
                    "argument name `%.*s` is ignored", TEXT_ARGS(arg->name.text));

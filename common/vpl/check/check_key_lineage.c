@@ -373,9 +373,11 @@ static void follow_aggregate(struct tracer *t, struct flow *flow, const struct o
 {
     struct flow inputs = *flow;
     enum program_window_kind kind = window == NULL ? PROGRAM_WINDOW_ALL : window->window.kind;
-    if (kind == PROGRAM_WINDOW_TIME || kind == PROGRAM_WINDOW_SESSION) /* A timer produces the result. */
+    /* A timer can produce the result. */
+    if (kind == PROGRAM_WINDOW_TIME || kind == PROGRAM_WINDOW_SESSION || kind == PROGRAM_WINDOW_LATEST)
         flow->has_message = flow->restores_message && op->group == NULL;
-    struct context in = {.event = flow, .aggregated = window != NULL && window->window.keep > 0 ? NULL : &inputs};
+    bool can_be_empty = window != NULL && (window->window.keep > 0 || window->window.hold > 0);
+    struct context in = {.event = flow, .aggregated = can_be_empty ? NULL : &inputs};
     struct paths fields = {0};
     if (op->has_partition) fields = with_member(t, fields, TEXT("_partition"), flow->key);
     flow->fields = with_items(t, &in, fields, &op->args);

@@ -44,6 +44,7 @@ void check_partitioning_op(struct checker *c, const struct stream_state *stream,
     case OP_ID_WINDOW:
     case OP_ID_LIMIT:
     case OP_ID_FIRST:
+    case OP_ID_DELAY:
     case OP_ID_CHANGED:
     case OP_ID_ALARM:
     case OP_ID_DEBOUNCE:

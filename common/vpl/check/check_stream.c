@@ -233,6 +233,8 @@ void check_duration(struct checker *c, const struct expr *expr, int64_t *out)
 
 /* ---- Windows ---- */
 
+#define KEEP_MS_DEFAULT CLOCK_DAY_MS /* For held values and for the ids of `latest_by`. */
+
 static void read_align(struct checker *c, const struct expr *expr, struct program_window *window)
 {
     struct constant value;
@@ -248,9 +250,10 @@ static void read_align(struct checker *c, const struct expr *expr, struct progra
 }
 
 struct window_args {
-    const struct expr *size, *sliding, *session, *keep, *align, *months, *zone;
+    const struct expr *size, *sliding, *session, *keep, *align, *months, *zone, *early;
     bool is_trailing; /* The size was given as `last:`. */
-    struct expr *value; /* The `while:` argument. */
+    bool is_latest; /* The value was given as `latest_by:`. */
+    struct expr *value; /* The `while:` or `latest_by:` argument. */
 };
 
 static bool classify_window_args(struct checker *c, const struct op *op, struct window_args *out)
@@ -273,14 +276,18 @@ static bool classify_window_args(struct checker *c, const struct op *op, struct 
             place = &out->months;
         else if (text_is(arg->name.text, "zone"))
             place = &out->zone;
-        if (text_is(arg->name.text, "while") && out->value == NULL) {
+        else if (text_is(arg->name.text, "early"))
+            place = &out->early;
+        out->is_latest |= text_is(arg->name.text, "latest_by");
+        bool is_value = text_is(arg->name.text, "while") || text_is(arg->name.text, "latest_by");
+        if (is_value && out->value == NULL) {
             out->value = arg->value;
         } else if (place != NULL && *place == NULL) {
             *place = arg->value;
-        } else if (place == NULL && !text_is(arg->name.text, "while")) {
+        } else if (place == NULL && !is_value) {
             struct suggest suggest = suggest_start(c->front, arg->name.text);
-            static const char *const names[] = {"sliding", "session", "while", "align",
-                                                "keep",    "months",  "zone",  "last"};
+            static const char *const names[] = {"sliding", "session", "while", "align", "keep",
+                                                "months",  "zone",    "last",  "early", "latest_by"};
             for (uint32_t j = 0; j < ARRAY_COUNT(names); j++) suggest_offer(&suggest, text_of(names[j]));
             check_unknown_param(c, TEXT("window"), arg->name, &suggest);
             return false;
@@ -350,6 +357,21 @@ static void read_boundaries(struct checker *c, const struct window_args *args, s
                "`align: \"first\"` cannot be combined with `zone` or `months`");
 }
 
+static void read_early(struct checker *c, const struct expr *expr, struct program_window *window)
+{
+    if (window->kind != PROGRAM_WINDOW_TIME || window->slide > 0 || window->is_from_first) {
+        report(c->front, E062, expr->at, "for example, `.window(1d, early: 1m)`",
+               "`early` requires a tumbling time window without `align: \"first\"`");
+        return;
+    }
+    check_duration(c, expr, &window->early);
+    if (window->early >= window->length)
+        report(c->front, E062, expr->at, "for example, `.window(1d, early: 1m)`",
+               "`early` must be shorter than the window");
+    else if (window->early > 0)
+        limit_results(c, expr->at, window->length, window->early, "a longer `early` interval");
+}
+
 static void check_window(struct checker *c, struct stream_state *state, struct op *op)
 {
     struct window_args args = {0};
@@ -359,7 +381,7 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
     state->window = op;
     if (!classify_window_args(c, op, &args)) return;
     if (args.value != NULL) {
-        window->kind = PROGRAM_WINDOW_WHILE;
+        window->kind = args.is_latest ? PROGRAM_WINDOW_LATEST : PROGRAM_WINDOW_WHILE;
         check_expr(c, &state->scope, args.value);
     } else if (args.months != NULL) {
         is_time = read_months(c, args.months, window);
@@ -378,22 +400,19 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
         window->is_trailing = true;
         window->slide = 1;
     }
-    if (!is_time || args.is_trailing) {
+    if (is_time && !args.is_trailing) {
+        read_boundaries(c, &args, window);
+    } else {
         warn_ignored_param(c, args.zone, "zone", "it only applies to tumbling and sliding time windows");
         warn_ignored_param(c, args.align, "align", "it only applies to tumbling and sliding time windows");
+    }
+    if (args.early != NULL) read_early(c, args.early, window);
+    if (window->kind != PROGRAM_WINDOW_TIME && !args.is_latest) {
         warn_ignored_param(c, args.keep, "keep", "it only applies to tumbling and sliding time windows");
         return;
     }
-    read_boundaries(c, &args, window);
-    if (args.keep != NULL) check_duration(c, args.keep, &window->keep);
-    if (args.keep != NULL && window->keep < window->length) {
-        warn_ignored_param(c, args.keep, "keep", "`keep` must be at least as long as the window");
-        window->keep = 0;
-    }
-    if (window->keep > 0)
-        limit_results(c, args.keep->at, window->keep, window->slide > 0 ? window->slide : window->length,
-                      "a shorter `keep` duration");
     state->keep = args.keep;
+    if (args.keep != NULL) check_duration(c, args.keep, &state->keep_ms);
 }
 
 /* ---- Aggregates ---- */
@@ -413,6 +432,22 @@ static void check_constant_arg(struct checker *c, struct expr *arg, uint32_t ind
     if (is_valid) return;
     const char *range = is_percentile ? "0 to 100" : front_format(c->front, "1 to %u", LIMIT_EXPRESSION_ELEMENTS_MAX);
     report(c->front, E072, arg->at, aggregate_infos[index].usage, "argument must be a constant from %s", range);
+}
+
+/* Only a strict increase() keeps its second operand. */
+static void check_strict(struct checker *c, struct expr *call)
+{
+    struct constant strict;
+    bool is_named = false;
+    for (uint32_t i = 0; i < c->ast->named_args.count; i++) {
+        const struct named_arg *arg = &c->ast->named_args.items[i];
+        is_named |= arg->call == call && arg->index == 1 && text_is(arg->name.text, "strict");
+    }
+    if (!is_named || !check_fold(c, call->operands.items[1], &strict) || strict.kind != CONSTANT_BOOL)
+        report(c->front, E072, call->operands.items[1]->at, aggregate_infos[AGGREGATE_INCREASE].usage,
+               "the second argument of `increase` must be `strict: true` or `strict: false`");
+    else if (!strict.boolean)
+        call->operands.count = 1;
 }
 
 static void check_arguments(struct checker *c, struct scope *scope, struct expr *call, uint32_t index)
@@ -435,6 +470,14 @@ static void check_arguments(struct checker *c, struct scope *scope, struct expr 
     if (aggregate_has(index, AGG_TIME_WEIGHTED) && scope->has_group)
         report(c->front, E023, call->at, "move `.partition_by` before `.window`",
                "`%.*s` requires a separate window for each key", TEXT_ARGS(call->name));
+    if (scope->is_latest && !aggregate_has(index, AGG_LATEST))
+        report(c->front, E023, call->at, "use `count`, `sum`, `avg`, `min` or `max`",
+               "`%.*s` cannot be used with `latest_by`", TEXT_ARGS(call->name));
+    scope->has_held_value |= aggregate_has(index, AGG_HOLDS);
+    if (index == AGGREGATE_INCREASE && count == 2) {
+        check_strict(c, call);
+        count = 1;
+    }
     scope->is_aggregate = false;
     for (uint32_t i = 0; i < count; i++)
         if (!has_constant || i != constant) check_expr(c, scope, call->operands.items[i]);
@@ -491,13 +534,18 @@ bool check_aggregate_field(struct checker *c, const struct scope *scope, struct 
     return true;
 }
 
+static bool allows_groups(const struct program_window *window)
+{
+    return !window->is_trailing && window->kind != PROGRAM_WINDOW_LATEST && window->early == 0;
+}
+
 /* Allows only .partition_by between a window and its .aggregate. The window does not release individual events for
  * other operators to process. */
 static void check_ops_before_aggregate(struct checker *c, const struct stream_state *state, const struct op *aggregate)
 {
     if (state->window == NULL) return;
     for (const struct op *op = state->window + 1; op < aggregate; op++)
-        if (op->info != NULL && (op->info->id != OP_ID_PARTITION_BY || state->window->window.is_trailing))
+        if (op->info != NULL && (op->info->id != OP_ID_PARTITION_BY || !allows_groups(&state->window->window)))
             report(c->front, E023, op->name.at, "move it before `.window`",
                    "`%.*s` cannot be used between `.window` and `.aggregate`", TEXT_ARGS(op->name.text));
 }
@@ -516,6 +564,7 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     state->scope.is_aggregate = true;
     state->scope.has_group = state->group != NULL;
     state->scope.has_window = state->window != NULL;
+    state->scope.is_latest = state->window != NULL && state->window->window.kind == PROGRAM_WINDOW_LATEST;
     state->scope.is_trailing = state->window != NULL && state->window->window.is_trailing;
     struct shape *shape = check_items(c, state, op);
     state->scope.is_aggregate = false;
@@ -537,7 +586,7 @@ static void check_partition_by(struct checker *c, struct stream_state *state, st
     }
     state->key = op->args.items[0].value;
     check_expr(c, &state->scope, state->key);
-    if (state->window == NULL || state->aggregates > 0 || state->window->window.is_trailing) return;
+    if (state->window == NULL || state->aggregates > 0 || !allows_groups(&state->window->window)) return;
     report(c->front, W002, op->name.at, NULL,
            "`partition_by` after `.window` only groups the events within each window");
     state->group = state->key;
@@ -570,14 +619,38 @@ static void check_having(struct checker *c, struct stream_state *state, struct o
     check_where(c, state, op);
 }
 
-/* `keep` produces results for empty windows, so it has no effect without .aggregate. */
+/* The meaning of `keep` depends on the aggregates. The default never exceeds the limit on results. */
+static void apply_keep(struct checker *c, const struct stream_state *state, struct program_window *window)
+{
+    int64_t keep_ms = state->keep_ms, step_ms = window->early > 0 ? window->early : window->period.length_ms;
+    if (window->kind == PROGRAM_WINDOW_LATEST) window->keep = keep_ms > 0 ? keep_ms : KEEP_MS_DEFAULT;
+    if (window->kind != PROGRAM_WINDOW_TIME) return;
+    if (state->scope.has_held_value && keep_ms > 0)
+        window->hold = keep_ms;
+    else if (state->scope.has_held_value)
+        window->hold =
+            clock_earlier(KEEP_MS_DEFAULT, clock_earlier(step_ms, KEEP_MS_DEFAULT) * LIMIT_WINDOW_RESULTS_MAX);
+    if (keep_ms >= window->length)
+        window->keep = keep_ms;
+    else if (window->hold == 0)
+        warn_ignored_param(c, state->keep, "keep", "`keep` must be at least as long as the window");
+    if (keep_ms > 0) limit_results(c, state->keep->at, keep_ms, step_ms, "a shorter `keep` duration");
+}
+
 static void check_window_end(struct checker *c, struct stream_state *state)
 {
-    if (state->window == NULL || state->aggregates > 0) return;
-    if (state->window->window.is_trailing)
+    if (state->window == NULL) return;
+    struct program_window *window = &state->window->window;
+    if (state->aggregates > 0)
+        apply_keep(c, state, window);
+    else if (!allows_groups(window))
         report(c->front, E023, state->window->name.at, "add `.aggregate(...)`",
-               "`window(last: ...)` requires an `aggregate`");
-    warn_ignored_param(c, state->keep, "keep", "add `.aggregate(...)`");
+               "`window(%s: ...)` requires an `aggregate`",
+               window->is_trailing ? "last"
+               : window->early > 0 ? "early"
+                                   : "latest_by");
+    else /* `keep` produces results for empty windows, so it has no effect without .aggregate. */
+        warn_ignored_param(c, state->keep, "keep", "add `.aggregate(...)`");
 }
 
 /* ==== operators and streams =========================================================================================
@@ -756,6 +829,7 @@ static void check_op(struct checker *c, struct stream_state *state, struct op *o
     case OP_ID_ALLOWED_LATENESS: check_lateness(c, state, op); return;
     case OP_ID_ALARM: check_alarm(c, state, op); return;
     case OP_ID_CHANGED: check_changed(c, state, op); return;
+    case OP_ID_DELAY:
     case OP_ID_DEBOUNCE:
     case OP_ID_THROTTLE: check_interval(c, op); return;
     case OP_ID_WITHIN:
@@ -886,6 +960,7 @@ static void check_stream(struct checker *c, uint32_t index)
     c->infos[index] = (struct stream_info){.shape = state.scope.shape,
                                            .result_key = state.scope.result_key,
                                            .roots = state.is_built ? NULL : state.scope.roots};
+    check_results(c, stream, &c->infos[index].results);
     check_chain_length(c, stream, &c->infos[index]);
     for (uint32_t i = 0; i < state.scope.parts.count; i++)
         if (state.scope.parts.items[i].is_looked_up) PUSH(c->front, &c->infos[index].parts, state.scope.parts.items[i]);

@@ -26,12 +26,19 @@ static struct program_aggregate aggregate_of(struct emitter *e, struct program_w
         .kind = (enum aggregate)call->index, .id = call->id, .argument = PROGRAM_NONE, .result_argument = PROGRAM_NONE};
     struct expr *const *args = call->operands.items;
     uint32_t value = aggregate_has(aggregate.kind, AGG_CONSTANT_FIRST) ? 1 : 0; /* The position of the value. */
-    if (call->operands.count > value) aggregate.argument = add_argument(e, window, arguments, args[value]);
+    if (aggregate.kind == AGGREGATE_DURATION_WHERE && emit_path_of(e, args[0]) == PROGRAM_NONE) {
+        arguments[window->arguments_count] =
+            (struct program_argument){.id = args[0]->id, .code = emit_three_valued(e, args[0]), .path = PROGRAM_NONE};
+        aggregate.argument = window->arguments_count++;
+    } else if (call->operands.count > value) {
+        aggregate.argument = add_argument(e, window, arguments, args[value]);
+    }
     if (call->operands.count == 3) aggregate.result_argument = add_argument(e, window, arguments, args[2]);
     if (aggregate_has(aggregate.kind, AGG_CONSTANT_FIRST | AGG_CONSTANT_SECOND)) {
         const struct constant *number = &args[1 - value]->literal;
         aggregate.number = number->kind == CONSTANT_INT ? (double)number->integer : number->number;
     }
+    if (aggregate.kind == AGGREGATE_INCREASE) aggregate.number = call->operands.count == 2;
     return aggregate;
 }
 
@@ -93,8 +100,9 @@ static struct program_operator emit_window(struct emitter *e, const struct strea
     *window = op->window; /* For an .aggregate without a window, this is zeroed, which means PROGRAM_WINDOW_ALL. */
     window->period = emit_period(e, window->period);
     window->has_aggregate = aggregate != NULL;
-    for (uint32_t i = 0; window->kind == PROGRAM_WINDOW_WHILE && i < op->args.count; i++)
-        if (text_is(op->args.items[i].name.text, "while")) window->value = emit_argument(e, op->args.items[i].value);
+    for (uint32_t i = 0; op != aggregate && i < op->args.count; i++)
+        if (text_is(op->args.items[i].name.text, "while") || text_is(op->args.items[i].name.text, "latest_by"))
+            window->value = emit_argument(e, op->args.items[i].value);
     if (aggregate != NULL) {
         emit_aggregates(e, aggregate, window);
         if (aggregate->group != NULL) window->group = emit_argument(e, aggregate->group);
@@ -479,6 +487,7 @@ static struct program_operator emit_operator(struct emitter *e, const struct str
     case OP_ID_UNNEST: return emit_unnest(e, stream, op);
     case OP_ID_TAP: return emit_tap(e, op);
     case OP_ID_ALARM: return emit_alarm(e, stream, op);
+    case OP_ID_DELAY: return emit_counted(OPERATOR_DELAY, op);
     case OP_ID_CHANGED: return emit_changed(e, op);
     case OP_ID_DEBOUNCE: return emit_counted(OPERATOR_DEBOUNCE, op);
     case OP_ID_THROTTLE: return emit_counted(OPERATOR_THROTTLE, op);
@@ -655,7 +664,7 @@ static bool is_rebuilding(const struct program_operator *op)
 static bool needs_whole_event(const struct program_operator *op)
 {
     return op->kind == OPERATOR_TO || op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE ||
-           op->kind == OPERATOR_ALARM;
+           op->kind == OPERATOR_DELAY || op->kind == OPERATOR_ALARM;
 }
 
 static bool configures_from(const struct op *op)

@@ -81,8 +81,9 @@ static void add_stored_fields(struct builder *b, struct lineage_fields *members,
 static bool is_adjustable(const struct op *op, struct text name)
 {
     switch (op->info->id) {
-    case OP_ID_WINDOW: return text_is(name, "session") || text_is(name, "keep");
+    case OP_ID_WINDOW: return text_is(name, "session") || text_is(name, "keep") || text_is(name, "early");
     case OP_ID_CHANGED: return text_is(name, "by") || text_is(name, "every");
+    case OP_ID_DELAY:
     case OP_ID_LIMIT:
     case OP_ID_DEBOUNCE:
     case OP_ID_THROTTLE: return name.length == 0;
@@ -202,7 +203,7 @@ static void identify_aggregate(struct builder *b, struct flow *flow, struct op *
     op->identity = add_identity(b, flow, op->info->name, op->name.at, scope.state,
                                 find_calls(b, aggregate, program_window_has_bounds(&op->window)).members);
     op->identity->events_id = events_id;
-    op->identity->is_windowed = op != aggregate;
+    op->identity->is_windowed = op != aggregate && op->window.kind != PROGRAM_WINDOW_LATEST;
     op->identity->holds_times =
         op != aggregate && op->window.kind != PROGRAM_WINDOW_COUNT && op->window.kind != PROGRAM_WINDOW_WHILE;
     flow->scope.fields = built_fields(b, flow, aggregate);

@@ -283,7 +283,10 @@ static uint64_t hash_call(const struct walk *walk, const struct expr *call, uint
 static uint64_t hash_node(const struct walk *walk, const struct expr *expr)
 {
     uint64_t id = lineage_mix(expr->kind, expr->is_inclusive);
-    for (uint32_t i = 0; i < expr->operands.count; i++) id = lineage_mix(id, hash_expr(walk, expr->operands.items[i]));
+    /* The `strict` of increase() applies to the existing state. */
+    bool is_increase = expr->kind == EXPR_CALL && expr->is_given && text_is(expr->name, "increase");
+    for (uint32_t i = 0; i < (is_increase ? 1 : expr->operands.count); i++)
+        id = lineage_mix(id, hash_expr(walk, expr->operands.items[i]));
     switch (expr->kind) {
     case EXPR_LITERAL: return lineage_mix(id, hash_literal(&expr->literal));
     case EXPR_NAME: return hash_name(walk, expr);

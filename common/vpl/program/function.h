@@ -86,6 +86,8 @@ enum aggregate_flag {
     AGG_STEPS = 1 << 6, /* Can also aggregate the events of a repeated step. */
     AGG_STEP_ARRAYS = 1 << 7, /* Over a repeated step, it is useful for values that are arrays. */
     AGG_ZERO_IF_EMPTY = 1 << 8, /* Over a repeated step without events, the result is 0 instead of null. */
+    AGG_HOLDS = 1 << 9, /* In a time window, each value applies until the next one or until `keep` has passed. */
+    AGG_LATEST = 1 << 10, /* Can follow `window(latest_by:)`. */
 };
 
 struct aggregate_info {

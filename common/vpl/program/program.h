@@ -262,7 +262,7 @@ struct program_aggregate {
     uint64_t id; /* Identifies the call across program versions. */
     uint32_t argument; /* Index into program_window.arguments, or PROGRAM_NONE for count(). */
     uint32_t result_argument; /* The argument whose values top() returns, or PROGRAM_NONE. */
-    double number; /* The constant argument of percentile(), ema() or top(). */
+    double number; /* The constant argument of percentile(), ema() or top(). 1 for a strict increase(). */
 };
 enum program_window_kind {
     /* An .aggregate without a window. Each event produces a running result over all events so far. */
@@ -272,6 +272,7 @@ enum program_window_kind {
     PROGRAM_WINDOW_SESSION,
     PROGRAM_WINDOW_WHILE,
     PROGRAM_WINDOW_TRAILING, /* `last:` with a duration. With a count, the kind is PROGRAM_WINDOW_COUNT. */
+    PROGRAM_WINDOW_LATEST, /* `latest_by:`. Each event and each departure of an id produces a result. */
 };
 struct program_window {
     enum program_window_kind kind;
@@ -281,8 +282,15 @@ struct program_window {
     struct period period;
     bool is_trailing; /* Set for `last:`. The slide is 1, and each event produces a result that can read its fields. */
     bool is_from_first; /* If true, boundaries are aligned to the partition's first event instead of 1970. */
-    int64_t keep; /* How long a partition reports empty time windows after its last event, in ms. 0 disables this. */
-    struct program_argument value; /* The `while:` expression. Consecutive events with equal values form one window. */
+    /* How long a partition reports empty time windows after its last event, in ms. 0 disables this. For `latest_by`,
+     * how long an id stays after its last event. */
+    int64_t keep;
+    int64_t hold; /* How long a partition holds its values after its last event, in ms. 0 if they do not expire. */
+    /* The interval in ms of the results within a tumbling window, or 0. If `latest_by` reads such results, it has the
+     * `early` and the `period` of their window. */
+    int64_t early;
+    /* The `while:` expression, whose consecutive equal values form one window, or the id of `latest_by`. */
+    struct program_argument value;
     bool is_time_weighted; /* At least one aggregate is time-weighted, so events must arrive in time order. */
     bool has_aggregate; /* If false, the window releases its events one at a time. */
     const struct program_argument *arguments;

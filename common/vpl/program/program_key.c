@@ -20,14 +20,21 @@ const struct program_key_names *program_key_names(const struct program_stream *s
     return &unknown;
 }
 
+bool program_has_key_prefix(const struct program_operator *op)
+{
+    return op->kind == OPERATOR_DISTINCT || op->kind == OPERATOR_DELAY ||
+           (op->kind == OPERATOR_WINDOW && op->window->kind == PROGRAM_WINDOW_LATEST);
+}
+
 struct program_key_position program_key_component(const struct program_stream *stream, uint32_t at, uint32_t index)
 {
     enum operator_kind kind = stream->operators[at].kind;
     if (kind == OPERATOR_JOIN) return (struct program_key_position){.index = index};
     bool is_array = program_key_names(stream, at)->is_array;
-    /* The state key of .distinct is the distinct value followed by the key of .partition_by. */
-    return (struct program_key_position){
-        .values_before = kind == OPERATOR_DISTINCT, .is_array = is_array, .index = index, .is_last = !is_array};
+    return (struct program_key_position){.values_before = program_has_key_prefix(&stream->operators[at]),
+                                         .is_array = is_array,
+                                         .index = index,
+                                         .is_last = !is_array};
 }
 
 bool program_key_position(const struct program_stream *stream, uint32_t at, struct program_key_position *out)

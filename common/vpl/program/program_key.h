@@ -32,3 +32,5 @@ struct program_key_position program_key_component(const struct program_stream *s
 const struct program_key_names *program_key_names(const struct program_stream *stream, uint32_t at);
 /* Returns the first .from that does more than fill lookup tables, or NULL. Shards divide such sources. */
 const struct program_from *program_first_event_source(const struct program *program);
+/* True if the operator's state key is a value of its own, such as that of .distinct, followed by the partition key. */
+bool program_has_key_prefix(const struct program_operator *op);

@@ -28,6 +28,8 @@ uint32_t *program_stream_order(const struct program *program)
 /* ---- Operators ---- */
 bool program_measures_silence(const struct program_operator *op)
 {
+    /* Early results continue during an outage. */
+    if (op->kind == OPERATOR_WINDOW && op->window->kind == PROGRAM_WINDOW_LATEST) return op->window->early == 0;
     return op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_ALARM ||
            (op->kind == OPERATOR_MATCH && op->match->is_absence) ||
            (op->kind == OPERATOR_JOIN && op->join->is_outer && !op->join->pairs_windows) ||
@@ -43,8 +45,8 @@ bool program_forwards_window(const struct program_operator *op)
 static bool may_delay(const struct program_operator *op)
 {
     if (op->kind == OPERATOR_WINDOW) return op->window->kind != PROGRAM_WINDOW_ALL && !op->window->is_trailing;
-    return op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE || op->kind == OPERATOR_MATCH ||
-           op->kind == OPERATOR_ALARM;
+    return op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE || op->kind == OPERATOR_DELAY ||
+           op->kind == OPERATOR_MATCH || op->kind == OPERATOR_ALARM;
 }
 
 /* ---- Joins of windows ---- */

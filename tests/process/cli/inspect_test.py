@@ -92,6 +92,9 @@ stream Seq = In as a -> Other as b .partition_by(k).within(1h).emit(v: a.v)
 stream Joined = join(In, Other).on(In.k == Other.k).window(1h).emit(v: In.v)
 stream Prev = In.partition_by(k).where(v > prev(v, 2))
 stream Quiet = In.partition_by(k).debounce(1h)
+stream Later = In.partition_by(k).delay(1h)
+stream Fleet = In.partition_by(k).window(latest_by: v % 4).aggregate(total: sum(v))
+stream SoFar = In.partition_by(k).window(36500d, early: 3650d).aggregate(up: increase(v))
 stream Once = In.partition_by(k).distinct(k)
 stream First = In.partition_by(k).limit(2)
 stream Change = In.partition_by(k).changed(v)
@@ -100,7 +103,9 @@ stream Change = In.partition_by(k).changed(v)
     events = [{"k": "a", "v": v} for v in (1, 5, 3)]
     publish(cluster, [*events, {"k": "b", "v": 7}])
     wait_until(lambda: state(cluster, "--key", "b"))
-    rows = {entry["stream"]: entry["rows"] for entry in state(cluster, "--key", "a")}
+    rows = {}
+    for entry in state(cluster, "--key", "a"):
+        rows.setdefault(entry["stream"], []).extend(entry["rows"])
     values = {stream: [row.get("values", row) for row in found] for stream, found in rows.items()}
     assert [row["matched"] for row in values.pop("Seq")] == [[{"step": 1, "name": "a", "values": e}] for e in events]
     assert values == {
@@ -112,6 +117,9 @@ stream Change = In.partition_by(k).changed(v)
         "Joined": events[-1:],
         "Prev": [{"previous": [3, 5]}],
         "Quiet": events[-1:],
+        "Later": events,
+        "Fleet": [{"_partition": "a", "total": 8}, {"id": 1}, {"id": 3}],
+        "SoFar": [{"_partition": "a", "up": 7}],
         "Once": [{"value": "a"}],
         "First": [{"forwarded": 2}],
         "Change": [{"value": 3}],

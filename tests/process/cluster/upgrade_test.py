@@ -1,4 +1,5 @@
 """Tests that this version continues from the files of every release. See tests/upgrade/README.md."""
+import collections
 import json
 import re
 import shutil
@@ -7,13 +8,13 @@ import pytest
 
 from tests.harness.process import ROOT, wait_until
 from tests.upgrade import stopped_cluster
-from tests.upgrade.checkpoints import results_by_stream, simulate
+from tests.upgrade.checkpoints import simulate
 from tests.upgrade.stopped_cluster import FixedCluster, fixed_ports, perun, unpack
 
 RELEASES = sorted(path.parent for path in ROOT.glob("tests/upgrade/*/cluster.json"))
 CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
 # The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
-UNRELEASED = set()
+UNRELEASED = {"alarm", ".alarm", "delay", ".delay", "PROGRAM_WINDOW_LATEST"}
 # How a program spells the constructs that have no name of their own.
 SPELLINGS = {
     "match": r" -> ",
@@ -28,11 +29,34 @@ SPELLINGS = {
 }
 
 
+def by_stream(lines):
+    streams = collections.defaultdict(list)
+    for output in map(json.loads, lines):
+        streams[output["event_type"]].append(output)
+    return streams
+
+
+@pytest.mark.parametrize("is_strict", [False, True], ids=["unchanged", "strict"])
 @pytest.mark.parametrize("program", CHECKPOINTS, ids=lambda path: f"{path.parts[-3]}-{path.stem}")
-def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
+def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(tmp_path, program, is_strict):
+    """Two results have changed since 0.2.0. Only a strict `increase` treats each drop as a reset. A held value causes
+    further results without events, in which totals are null."""
     start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
-    outputs = simulate(program, events, start, "--state", program.with_suffix(".checkpoint.json"))
-    assert results_by_stream(outputs) == results_by_stream(program.with_suffix(".out").read_text().splitlines())
+    edited = shutil.copytree(program.parent, tmp_path / "copy") / program.name
+    if is_strict:
+        edited.write_text(program.read_text().replace("increase(v)", "increase(v, strict: true)"))
+    found = by_stream(simulate(edited, events, start, "--state", program.with_suffix(".checkpoint.json")))
+    expected = by_stream(program.with_suffix(".out").read_text().splitlines())
+    for stream, outputs in expected.items():
+        if "time_avg" in outputs[0]:
+            assert all(output["n"] == 0 for output in found[stream][len(outputs) :])
+            del found[stream][len(outputs) :]
+        for old, new in zip(outputs, found[stream]):
+            if "time_avg" in old and old["n"] == 0:
+                del old["sum"], old["increase"]
+            elif "increase" in old and not is_strict:
+                del old["increase"], new["increase"]
+    assert found == expected
 
 
 def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():

@@ -25,6 +25,8 @@ PROGRAMS = {
     "groups": "stream S = In.window(10s).partition_by(dev)" + SUMS,
     "running": KEYED + SUMS,
     "weighted": KEYED + ".window(10s).aggregate(dev, up: increase(v))",
+    "held": KEYED + ".window(10s, keep: 15s, early: 5s).aggregate(dev, a: integral(v))",
+    "latest": KEYED + ".window(latest_by: dev, keep: 5s)" + SUMS,
     "prev": KEYED + ".emit(dev, d: v - prev(v, 2), odd: latest(if v % 2 == 1 then v else null))",
     "emit": KEYED + ".window(10s)" + SUMS + "\nstream T = S.where(n > 0).emit(dev, mean: s / n)",
     "rollup": KEYED + ".window(2s)" + SUMS + "\nstream T = S.window(10s).aggregate(total: sum(s))",

@@ -607,6 +607,8 @@ def test_operator_statistics_include_state_size():
             "late": 0,
             "mistyped": 0,
             "unknown": 0,
+            "counter_drops": 0,
+            "expired": 0,
         }
         metrics = cluster.workers[0].api.get("/metrics").body.decode()
         assert (

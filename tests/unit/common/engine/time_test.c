@@ -6,6 +6,7 @@
 
 #include "common/vpl/program/program.h"
 #include "tests/unit/test.h"
+#include "common/engine/alarms.h"
 #include "common/engine/pipeline.h"
 
 struct twins {
@@ -197,6 +198,67 @@ TEST(silence_timers_pause_while_their_connection_is_not_listening)
     EXPECT("", LISTEN, 500, 0, PIPELINE_LISTENING);
     EXPECT("", WAIT, 514);
     EXPECT("D@100 S@515{\"n\":1} N@515{\"k\":0} ", WAIT, 516);
+}
+
+#define HELD "stream H = In.window(10s, keep: 15s).aggregate(a: integral(k), s: sum(k), i: increase(k), n: count())\n"
+
+TEST(an_outage_neither_expires_a_held_value_nor_reports_totals_of_zero)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED HELD "stream L = In.window(latest_by: k, keep: 15s).aggregate(n: count())");
+    EXPECT("L@100{\"n\":1} ", SEND, 100, 0, 0, 2);
+    EXPECT("", LISTEN, 105, 0, PIPELINE_NOT_LISTENING);
+    EXPECT("H@110{\"a\":20.0,\"s\":2,\"i\":0,\"n\":1} H@120{\"a\":20.0,\"n\":0} H@130{\"a\":20.0,\"n\":0} ", WAIT, 131);
+    EXPECT("", LISTEN, 133, 0, PIPELINE_LISTENING);
+    EXPECT("H@140{\"a\":20.0,\"n\":0} L@143{\"n\":0} H@150{\"a\":6.0,\"n\":0} ", WAIT, 500);
+    CHECK_INT(pipeline_operator(t.pipelines[0], 1).expired, 1);
+}
+
+TEST(a_held_value_keeps_its_remaining_time_across_clock_steps)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream H = In.window(10s, keep: 15s).aggregate(a: integral(k))");
+    EXPECT("", SEND, 100, 0, 0, 2);
+    EXPECT("", LISTEN, 103, 0, PIPELINE_NOT_LISTENING);
+    EXPECT("H@110{\"a\":6.0} ", STEP, 103, 0, 2000000005);
+    EXPECT("H@2000000010{\"a\":2.0} ", STEP, 2000000006, 0, 52);
+    EXPECT("", LISTEN, 52, 0, PIPELINE_LISTENING);
+    EXPECT("H@60{\"a\":16.0} H@70{\"a\":8.0} ", WAIT, 500);
+}
+
+TEST(early_results_realign_after_a_clock_step)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream E = In.window(100s, early: 10s).aggregate(n: count())");
+    EXPECT("", SEND, 100, 0);
+    EXPECT("", STEP, 105, 0, 155);
+    EXPECT("E@160{\"n\":1} ", WAIT, 161);
+    EXPECT("E@200{\"n\":1} ", STEP, 162, 0, 30);
+    EXPECT("", WAIT, 500);
+}
+
+TEST(delayed_events_ignore_outages_and_can_be_released_at_the_end)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream D = In.delay(10s).delay(10s)\nstream W = In.window(1h).aggregate(n: count())");
+    EXPECT("", SEND, 100, 0);
+    EXPECT("", SEND, 105, 0);
+    EXPECT("", SEND, 115, 0);
+    EXPECT("", LISTEN, 116, 0, PIPELINE_NOT_LISTENING);
+    EXPECT("D@100 ", WAIT, 121);
+    text_builder_clear(&t.outputs[0]);
+    pipeline_release_delayed(t.pipelines[0]);
+    CHECK_STR(text_builder_cstr(&t.outputs[0]), "D@105 D@115 ");
+}
+
+TEST(a_delayed_removal_of_an_alarm_is_released_at_the_end)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream A = In.alarm(when: k > 0).delay(10s).emit(transition)");
+    EXPECT("", SEND, 100, 0, 0, 1);
+    CHECK_INT(alarms_remove_all(t.pipelines[0], 101000), 1);
+    pipeline_release_delayed(t.pipelines[0]);
+    CHECK_STR(text_builder_cstr(&t.outputs[0]), "A@100{\"transition\":\"raised\"} A@101{\"transition\":\"removed\"} ");
 }
 
 TEST(an_outer_join_waits_for_partners_that_an_outage_delays)

@@ -1,0 +1,321 @@
+#!/usr/bin/env python3
+"""Compares counters, held values, early results, `latest_by` and `delay` with oracles on generated histories.
+
+    tests/lang/meters.py path/to/perun [--count N] [--seed N]
+
+The histories have gaps, disorder, late events, glitches and unusable values. Each runs with arrival time and with event
+time, both without interruption and with a restart after every event. Times are whole seconds. The oracles keep the whole
+history and compute every result from scratch.
+"""
+import argparse
+import collections
+import json
+import random
+import subprocess
+import sys
+import tempfile
+from datetime import datetime
+from fractions import Fraction
+
+START_S = 1772359200
+LATENESS_S = 4
+DAY_S = 86400
+KEYS = 3
+
+# `known` is the watermark at which an operator takes the event. An event ahead of the watermark waits for it.
+Event = collections.namedtuple("Event", "fields time known")
+
+
+# ---- Histories ----
+def generate(rng):
+    """Returns messages in arrival order. `s` is the time of the reading, and `at` that of its arrival."""
+    at, totals, messages = START_S, [rng.choice([0, 20000, 2**63 - 500]) for _ in range(KEYS)], []
+    for number in range(90):
+        at, key = at + rng.choice([0, 1, 1, 2, 3, 5, 33]), rng.randrange(KEYS)
+        if rng.random() < 0.06:
+            totals[key] = rng.choice([0, 0, totals[key] // 3])
+        totals[key] += rng.choice([0, 1, 3, 40])
+        total = totals[key]
+        glitches = [0, -1, -0.5, total - 1, total // 4, None, "n/a", str(total)]
+        message = {
+            "id": number,
+            "at": at,
+            "s": at - rng.choice([0, 0, 0, 0, 1, 3, 6, 14, 45]) * (number > 0),
+            "k": key,
+            "v": rng.choice([None, "n/a", "2.5", 0, rng.randrange(10), rng.randrange(80) / 8]),
+            "on": rng.choice([None, True, False]),
+            "n": rng.choice(glitches) if rng.random() < 0.25 else total,
+        }
+        messages.append({name: value for name, value in message.items() if value is not None})
+    return messages
+
+
+def in_processing_order(messages, is_event_time):
+    events, watermark = [], 0
+    for message in messages:
+        time = message["s" if is_event_time else "at"]
+        watermark = max(watermark, time - LATENESS_S * is_event_time)
+        events.append(Event(message, time, max(time, watermark)))
+    return sorted(events, key=lambda event: event.known)
+
+
+def number(value):
+    try:
+        return None if value is None else Fraction(value)
+    except ValueError:
+        return None
+
+
+# ---- Counters ----
+def growths(readings):
+    """Yields the growth of each reading, by the rules of the VPL reference."""
+    mark = low = old_mark = None
+    since_restart = step = 0
+    for v in readings:
+        mark, growth = v if mark is None else mark, 0
+        if old_mark is not None and 10 * v >= 9 * old_mark:
+            mark, old_mark = old_mark + since_restart if v - mark > 100 * since_restart else mark, None
+        if 10 * v >= 9 * mark:
+            growth, mark, low = max(v - mark, 0), max(v, mark), None
+        elif mark <= 10 * step:
+            growth = mark = v
+        elif low is None or v <= low:
+            low = v
+        else:
+            growth = v if low <= 100 * (v - low) else v - low
+            old_mark, since_restart, mark, low = mark, 0, v, None
+        since_restart, step = since_restart + growth, growth or step
+        yield growth
+
+
+# ---- Held values ----
+def place(events, slide):
+    """Yields each event of one key, the time from which it applies, and whether it is late."""
+    newest = 0
+    for event in events:
+        boundary = event.known // slide * slide
+        is_late = event.time < max(newest, boundary)
+        newest = newest if is_late else event.time
+        yield event, max(newest, boundary), is_late
+
+
+def newer_readings(placed, read):
+    """Returns the value that each event supplies, or None if it has none or an earlier event had a newer one."""
+    values, newest = [], 0
+    for event, _, _ in placed:
+        values.append(read(event.fields) if event.time >= newest else None)
+        newest = newest if values[-1] is None else event.time
+    return values
+
+
+def held_seconds(placed, read, keep, start, end):
+    """Returns the value of each second of the window in which one applies."""
+    changes, value, expiry = [], None, 0
+    for (event, position, _), new in zip(placed, newer_readings(placed, read)):
+        value = new if new is not None else None if position > expiry else value
+        expiry = max(expiry, event.time + keep)
+        changes.append((position, value, expiry))
+    seconds = []
+    for second in range(start, end):
+        _, value, expiry = next((change for change in reversed(changes) if change[0] <= second), (0, None, 0))
+        seconds += [value] * (value is not None and second < expiry)
+    return seconds
+
+
+def is_high(fields):
+    value = number(fields.get("v"))
+    return None if value is None else value > 4
+
+
+def counter_reading(fields):
+    reading = number(fields.get("n"))
+    return None if reading is None or reading < 0 else reading
+
+
+def window_result(placed, keep, start, now):
+    """Returns the fields of a result, or None if the window has no input up to `now`."""
+    inside = [event for event, position, is_late in placed if position >= start and not is_late]
+    values = held_seconds(placed, lambda fields: number(fields.get("v")), keep, start, now)
+    flags = held_seconds(placed, lambda fields: fields.get("on"), keep, start, now)
+    highs = held_seconds(placed, is_high, keep, start, now)
+    readings = [(item[1], v) for item, v in zip(placed, newer_readings(placed, counter_reading)) if v is not None]
+    grown = [growth for (at, _), growth in zip(readings, growths(v for _, v in readings)) if at >= start]
+    if not (inside or values or flags or grown):
+        return None
+    result = {"n": len(inside)}
+    if inside:
+        result["ids"] = sum(event.fields["id"] for event in inside)
+    if values:
+        result |= {"mean": float(sum(values) / len(values)), "area": float(sum(values))}
+    if highs:
+        result["high"] = 1000 * sum(highs)
+    if flags:
+        result |= {"ms": 1000 * sum(flags), "duty": sum(flags) / len(flags)}
+    if grown or (inside and readings):
+        result["used"] = int(sum(grown)) if sum(grown) <= 2**53 else float(sum(grown))
+    return result
+
+
+def held_results(events, length, keep, slide=None, early=None):
+    slide, results = slide or length, []
+    for key in range(KEYS):
+        placed = list(place([event for event in events if event.fields["k"] == key], slide))
+        for end in range(START_S - 60, events[-1].known + keep + 2 * length, slide):
+            for now in [*range(end - length, end, early or length)[1:], end]:
+                known = [item for item in placed if item[0].known < now]
+                result = window_result(known, keep, end - length, now)
+                is_kept = keep >= length and any(end - e.time <= keep for e, _, is_late in known if not is_late)
+                if result or is_kept:
+                    results.append({"s": now, "k": key} | (result or {"n": 0}))
+    return results
+
+
+def held_rule(length, keep, slide=None, early=None, more=""):
+    args = f"{length}s, keep: {keep}s" + f", sliding: {slide}s" * bool(slide) + f", early: {early}s" * bool(early)
+    items = (
+        "k, n: count(), ids: sum(id), mean: time_avg(v), area: integral(v), ms: duration_where(on), duty: time_avg(on),"
+        f" high: duration_where(v > 4), used: increase(n){more}"
+    )
+    text = f"In.partition_by(k).window({args}).aggregate({items}).emit(*, extra: null)"
+    return text, lambda events: held_results(events, length, keep, slide, early)
+
+
+# ---- latest_by ----
+def latest_results(events, keep):
+    ids, results = {}, []
+
+    def report(now):
+        values = [value for _, value in ids.values() if value is not None]
+        results.append({"s": now, "n": len(ids), "known": len(values), "total": float(sum(values))})
+        if values:
+            results[-1] |= {"mean": float(sum(values) / len(values)), "lo": min(values), "hi": max(values)}
+
+    def depart(until):
+        for key in sorted(ids, key=lambda key: ids[key][0]):
+            if ids[key][0] + keep <= until:
+                report(ids.pop(key)[0] + keep)
+
+    for event in events:
+        depart(event.known)
+        key, value = event.fields["id"] % 11, number(event.fields.get("v"))
+        newest, old_value = ids.get(key, (0, None))
+        if event.time >= newest and event.time + keep > event.known:
+            ids[key] = event.time, old_value if value is None else value
+            report(event.known)
+    depart(float("inf"))
+    return results
+
+
+def latest_rule(keep):
+    """`changed` is an ordered operator, so it would drop a result whose time went backwards."""
+    items = "n: count(), known: count(v), total: sum(v), mean: avg(v), lo: min(v), hi: max(v)"
+    text = f"In.window(latest_by: id % 11, keep: {keep}s).aggregate({items})"
+    return f"{text}.emit(*, i: (prev(i) ?? 0) + 1).changed(i).emit(*, i: null)", lambda e: latest_results(e, keep)
+
+
+# ---- delay ----
+def delay_rule(delay):
+    def results(events):
+        by_arrival = sorted(events, key=lambda event: event.fields["id"])
+        rows = [{"s": e.time, "id": e.fields["id"], "due": max(e.time + delay, e.known) * 1000} for e in by_arrival]
+        return sorted(rows, key=lambda row: row["due"])
+
+    return f"In.partition_by(k).delay({delay}s).emit(id, due: to_int(now()))", results
+
+
+RULES = dict(
+    [
+        held_rule(10, 4),
+        held_rule(10, 10),
+        held_rule(10, 27, more=", extra: collect(v)"),
+        held_rule(20, 7, slide=5),
+        held_rule(10, 26, slide=5, more=", extra: median(v)"),
+        held_rule(20, 13, early=3),
+        held_rule(20, 45, early=5, more=", extra: collect(v)"),
+        latest_rule(12),
+        latest_rule(DAY_S),
+        delay_rule(7),
+    ]
+)
+# The last result of each window must not depend on `early`. The first list needs no order, and the second one does.
+FINAL_ITEMS = [
+    "k, n: count(), a: first(v), z: last(v), sum: sum(v), m: median(v), all: collect(id)",
+    "k, n: count(), e: ema(v, 3), up: increase(n, strict: true)",
+    "k, n: count(), a: first(v), hi: max(id)",
+]
+FINAL_PAIRS = [
+    [
+        f"In.partition_by(k).window(20s{early}).aggregate({items}, end: window_end()).where(now() == end)"
+        for early in pair
+    ]
+    for items in FINAL_ITEMS
+    for pair in [("", ", early: 3s")]
+]
+
+
+# ---- Comparison ----
+def simulate(binary, streams, messages, is_event_time, flags):
+    """Returns the outputs of each stream."""
+    time = f", time: s * 1000, allowed_lateness: {LATENESS_S}s" if is_event_time else ""
+    with tempfile.NamedTemporaryFile("w", suffix=".vpl") as program:
+        program.write(f'stream In = E.from(mq, topic: "t"{time})\n')
+        program.writelines(f"stream S{i} = {text}\n" for i, text in enumerate(streams))
+        program.flush()
+        start = datetime.utcfromtimestamp(START_S).isoformat() + "Z"
+        done = subprocess.run(
+            [binary, "simulate", "-p", program.name, "-e", "-", "--start", start, *flags],
+            input="".join(f"@{m['at'] - START_S}s >t {json.dumps(m)}\n" for m in messages),
+            capture_output=True,
+            text=True,
+            timeout=600,
+        )
+    assert done.returncode == 0, done.stderr
+    outputs = {text: [] for text in streams}
+    for output in map(json.loads, done.stdout.splitlines()):
+        output["s"] = int(datetime.fromisoformat(output.pop("timestamp")).timestamp())
+        outputs[streams[int(output.pop("event_type")[1:])]].append(output)
+    return outputs
+
+
+def by_key(results):
+    """The order of simultaneous results of different keys is not compared. An int `used` must stay an int."""
+    return [r | {"type": type(r.get("used"))} for r in sorted(results, key=lambda result: result.get("k", 0))]
+
+
+def check(binary, seed):
+    messages = generate(random.Random(seed))
+    streams = [*RULES, *(text for pair in FINAL_PAIRS for text in pair)]
+    for is_event_time in (False, True):
+        title = f"seed {seed}, {'event' if is_event_time else 'arrival'} time"
+        found = simulate(binary, streams, messages, is_event_time, [])
+        events = in_processing_order(messages, is_event_time)
+        for text, oracle in RULES.items():
+            yield f"{title}: {text}", by_key(oracle(events)), by_key(found[text])
+        for without, with_early in FINAL_PAIRS:
+            yield f"{title}: {with_early}", by_key(found[without]), by_key(found[with_early])
+        restarted = simulate(binary, streams, messages, is_event_time, ["--standby", "--restart-every", "1"])
+        for text in streams:
+            yield f"{title}, with restarts: {text}", found[text], restarted[text]
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary")
+    parser.add_argument("--count", type=int, default=4, help="the number of histories")
+    parser.add_argument("--seed", type=int, default=1, help="the seed of the first history")
+    arguments = parser.parse_args()
+    passed = failed = 0
+    for seed in range(arguments.seed, arguments.seed + arguments.count):
+        for title, expected, found in check(arguments.binary, seed):
+            is_right = bool(expected) and expected == found
+            passed, failed = passed + is_right, failed + (not is_right)
+            if not is_right:
+                pairs = zip(expected + [None], found + [None])
+                first = next((pair for pair in pairs if pair[0] != pair[1]), ("results", "none"))
+                print("FAILED %s\n  expected %s\n  got      %s" % (title, *first))
+    print(f"{passed} passed, {failed} failed")
+    sys.exit(1 if failed else 0)
+
+
+if __name__ == "__main__":
+    main()
