@@ -39,6 +39,7 @@ nav:
       - how-to/sparkplug.md
       - how-to/lorawan.md
       - how-to/webhook.md
+      - how-to/alertmanager.md
       - how-to/influxdb.md
       - how-to/test-rules.md
       - how-to/backtest.md
@@ -85,6 +86,7 @@ nav:
           - reference/api/pipeline-groups.md
           - reference/api/placement.md
           - reference/api/connectors.md
+          - reference/api/alarms.md
           - reference/api/inspection.md
           - reference/api/cluster.md
           - reference/api/worker-api.md
@@ -99,6 +101,7 @@ nav:
       - reference/nats.md
       - reference/dead-letters.md
       - reference/http.md
+      - reference/alertmanager.md
       - reference/routes.md
       - reference/errors.md
   - Internals:

@@ -150,17 +150,21 @@ def request_schema(expanded):
 
 
 def parameters(location, names, shared, is_worker):
+    references = []
     for name in names:
         definition = DEFINITIONS["parameters"][name]
         worker_description = definition.get("worker_description") if is_worker else None
-        shared[name] = {
+        # A name can be both a path parameter and an optional query parameter.
+        key = name if shared.get(name, {"in": location})["in"] == location else f"{name}.{location}"
+        references.append({"$ref": f"#/components/parameters/{key}"})
+        shared[key] = {
             "name": name,
             "in": location,
             "required": location == "path",
             "schema": schema(definition["schema"]),
             "description": worker_description or definition["description"],
         }
-    return [{"$ref": f"#/components/parameters/{name}"} for name in names]
+    return references
 
 
 def traits(route, is_coordinator):

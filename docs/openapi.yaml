@@ -47,6 +47,9 @@ parameters:
   after:
     schema: Count
     description: The `count` from the previous response. Only newer inputs are returned.
+  alarm:
+    schema: string
+    description: Return only the alarms of the stream with this name.
   consistency:
     schema: {const: strong}
     description: Request a strongly consistent read from the leader.
@@ -101,7 +104,7 @@ parameters:
     description: Return this many of the newest events instead of starting with the oldest.
   limit:
     schema: {type: integer, minimum: 1, maximum: LIMIT_PAGE_MAX}
-    description: Page size. The default is 100 for events and state, and 50 for other lists.
+    description: Page size. The default is 100 for alarms, events and state, and 50 for other lists.
   name:
     schema: string
     description: Name of a connector.
@@ -126,6 +129,9 @@ parameters:
   rate:
     schema: Count
     description: Maximum number of inputs or outputs to show per second.
+  search:
+    schema: string
+    description: Return only the alarms whose name, key or labels contain this text, ignoring ASCII case.
   since:
     schema: Count
     description: Return only events after this index.
@@ -139,7 +145,7 @@ parameters:
     schema: string
     description: Show only this partition key, or the composite keys with this component.
   cursor:
-    schema: {pattern: "^[0-9]+-[0-9]+-[0-9]+$"}
+    schema: {pattern: "^[0-9a-f]+(-[0-9a-f]+){1,2}$"}
     description: The value of `next` in the previous page.
   subject:
     schema: string
@@ -307,6 +313,12 @@ coordinator:
           conditions: {items: Condition}
           health: PipelineHealth
           pipelines: {properties: {healthy: integer, degraded: integer, failing: integer}}
+  alarms_list:
+    summary: List the active alarms (newest first)
+    responses: {200: AlarmPage}
+    errors: [group_not_found, pipeline_not_found]
+  alarm_get: {summary: Get an active alarm, responses: {200: Alarm}, errors: [alarm_not_found, routing_failed]}
+  alarm_delete: {summary: Remove an active alarm, responses: {200: Alarm}, errors: [alarm_not_found, routing_failed]}
   group_acknowledge:
     summary: Acknowledge the past losses of a pipeline group
     responses: {200: Group}
@@ -594,6 +606,19 @@ worker:
           entries: {items: StateEntry}
           next: integer
         optional: [next]
+    errors: [pipeline_not_found, not_ready]
+  worker_api_alarms:
+    summary: List the active alarms of pipelines on this worker
+    request:
+      properties:
+        {pipelines: {additionalProperties: string}, id: string, alarm: string, key: string, search: string, limit: Count,
+         cursor: string, omits_events: boolean}
+      optional: [pipelines, id, alarm, key, search, limit, cursor, omits_events]
+    responses: {200: AlarmPage}
+  worker_api_pipeline_remove_alarm:
+    summary: Remove an active alarm
+    request: {properties: {id: AlarmId}}
+    responses: {200: {properties: {removed: boolean}}}
     errors: [pipeline_not_found, not_ready]
   worker_api_connector_try:
     summary: Test a connector or sample its messages
@@ -983,7 +1008,7 @@ schemas:
   ConnectorSpec:
     properties: &connector_spec
       name: {pattern: "^[A-Za-z_][A-Za-z0-9_]{0,63}$"}
-      connector_type: {enum: [mqtt, http, postgres, nats, kafka, file, console]}
+      connector_type: {enum: [mqtt, http, alertmanager, postgres, nats, kafka, file, console]}
       params: [{additionalProperties: [string, number, boolean, "null"]}, "null"]
       description: [string, "null"]
     optional: [params, description]
@@ -1022,6 +1047,31 @@ schemas:
       entries: {items: StateEntry}
       next: [string, "null"]
       unavailable: {items: {properties: {replica: integer, error: string}}}
+
+  # Alarms
+  AlarmId: {pattern: "^[0-9a-f]{16}$"}
+  Alarm:
+    properties:
+      id: AlarmId
+      group: string
+      pipeline: string
+      alarm: string
+      line: integer
+      key: [string, number, boolean, array, object, "null"]
+      state: {enum: [active, clearing]}
+      since: Time
+      labels: [object, string]
+      event_age_ms: [integer, "null"]
+      topic: [string, "null"]
+      event: [object, string, "null"]
+    optional: [topic, event]
+  AlarmPage:
+    properties:
+      alarms: {items: Alarm}
+      total: integer
+      next: [string, "null"]
+      counts: {items: {properties: {group: string, pipeline: string, alarm: string, active: integer}}}
+      unavailable: {items: {properties: {group: string, pipeline: string, error: string}}}
 
   # Coordinators
   MemberAddress: {properties: *member_address}

@@ -1,6 +1,7 @@
-/* Implements `perun delete`, which deletes a group, pipeline, connector or worker. */
+/* Implements `perun delete`, which deletes a group, pipeline, connector, worker or alarm. */
 
 #include "cli/client/confirm.h"
+#include "cli/monitor/alarms.h"
 
 struct delete_options {
     struct client_options client;
@@ -45,10 +46,11 @@ static int delete_object(struct client *client, char *const *arguments)
         {"group", "/pipeline-groups/"}, {"connector", "/connectors/"}, {"worker", "/workers/"}};
     const char *kind = arguments[0], *name = arguments[1], *prefix = NULL;
     if (strcmp(kind, "pipeline") == 0) return delete_pipeline(client, arguments[1], options->discards_backlog);
+    if (strcmp(kind, "alarm") == 0) return alarms_delete(client, name);
     for (size_t i = 0; i < ARRAY_COUNT(paths); i++)
         if (strcmp(paths[i][0], kind) == 0) prefix = paths[i][1];
     if (prefix == NULL)
-        return command_usage("delete", "unknown kind '%s'; expected group, pipeline, connector or worker", kind);
+        return command_usage("delete", "unknown kind '%s'; expected group, pipeline, connector, worker or alarm", kind);
     OWNED(text_builder) path = {0};
     OWNED(client_response) response = {0};
     text_append_cstr(&path, prefix);

@@ -2,7 +2,23 @@
  * for each kind. */
 
 #include "cli/client/history.h"
+#include "cli/monitor/alarms.h"
 #include "cli/ui/table.h"
+
+struct get_options {
+    struct client_options client;
+    struct alarm_filters alarms;
+};
+/* These flags have their own environment variables, so that PERUN_GROUP for `apply` does not hide alarms. */
+#define FILTER(name, variable, help) \
+    OPTION_ROW(struct get_options, alarms.name, #name "|$PERUN_ALARMS_" variable, TEXT, NULL, \
+               "list only the alarms " help)
+static const struct option option_rows[] = {
+    FILTER(group, "GROUP", "of this group") FILTER(pipeline, "PIPELINE", "of this pipeline")
+        FILTER(alarm, "ALARM", "of this stream") FILTER(key, "KEY", "with this key or key component")
+            FILTER(search, "SEARCH", "whose name, key or labels contain this text")
+                OPTION_ROW(struct get_options, alarms.limit, "limit|$PERUN_ALARMS_LIMIT", U64, "0",
+                           "list only this many of the newest alarms; 0 lists all")};
 
 struct kind {
     const char *name;
@@ -234,14 +250,18 @@ static bool is_kind(const char *kind, const char *name)
 
 static int get_kind(struct client *client, char *const *arguments)
 {
+    const struct alarm_filters *filters = &container_of(client->options, struct get_options, client)->alarms;
     const char *name = arguments[0];
+    if (is_kind("alarms", name)) return alarms_get(client, filters);
+    if (memcmp(filters, &(struct alarm_filters){0}, sizeof *filters) != 0)
+        return command_usage("get", "filters and --limit apply only to alarms");
     if (is_kind("pipelines", name) || is_kind("shards", name)) return get_pipelines(client, is_kind("shards", name));
     if (is_kind("backlogs", name)) return get_backlogs(client);
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++)
         if (is_kind(kinds[i].name, name)) return get_list(client, &kinds[i]);
     return command_usage(
         "get",
-        "unknown kind '%s'; expected workers, groups, pipelines, shards, conditions, backlogs, connectors, "
+        "unknown kind '%s'; expected alarms, workers, groups, pipelines, shards, conditions, backlogs, connectors, "
         "migrations, members, events or scaling",
         name);
 }
@@ -250,9 +270,11 @@ int cmd_get(int argc, char **argv)
 {
     static const struct client_command command = {
         .name = "get",
+        .rows = option_rows,
+        .rows_count = ARRAY_COUNT(option_rows),
         .arguments_count = 1,
-        .usage = "expected one of: workers, groups, pipelines, shards, conditions, backlogs, "
+        .usage = "expected one of: alarms, workers, groups, pipelines, shards, conditions, backlogs, "
                  "connectors, migrations, members, events or scaling",
         .execute = get_kind};
-    return client_run(&command, &(struct client_options){0}, argc, argv);
+    return client_run(&command, &(struct get_options){0}, argc, argv);
 }

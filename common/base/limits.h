@@ -130,6 +130,7 @@
 /* Total size of the outputs that a pipeline stores for retried injections. They are part of every snapshot. */
 #define LIMIT_INJECTION_OUTPUTS_BYTES_MAX (1u << 20)
 #define LIMIT_PAGE_DEFAULT 50u
+#define LIMIT_ALARMS_PAGE_DEFAULT 100u
 #define LIMIT_PAGE_MAX 1000u
 #define LIMIT_PAGE_BYTES_MAX (8u << 20) /* A page ends after the item that reaches this size. */
 #define LIMIT_EVENTS_PAGE_DEFAULT 100u

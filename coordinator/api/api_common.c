@@ -30,6 +30,13 @@ bool api_query_u64(struct request *req, const char *name, uint64_t max, uint64_t
     return false;
 }
 
+const char *api_query_text(struct request *req, const char *name)
+{
+    struct text value;
+    return http_request_query(req->received, name, &value) ? arena_strndup(&req->arena, value.data, value.length)
+                                                           : NULL;
+}
+
 bool api_query_bool(struct request *req, const char *name, bool *out)
 {
     struct text value;

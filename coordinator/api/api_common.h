@@ -10,6 +10,8 @@
 
 struct plan_input api_plan_input(const struct request *req, const struct plan_policy *policy);
 
+/* Returns a query parameter, or NULL if it is absent. The request owns the string. Sends no response. */
+const char *api_query_text(struct request *req, const char *name);
 /* Parsers for query parameters. On an invalid value they respond with 400 and return false. */
 /* Leaves *out unchanged if the parameter is absent. */
 bool api_query_u64(struct request *req, const char *name, uint64_t max, uint64_t *out);
@@ -59,6 +61,7 @@ struct api_compiled { /* Owned by the request. */
     const char **zones; /* One list per pipeline (zone_rules.h). */
     const char **outlines; /* One per pipeline (outline.h). */
     const uint8_t *shard_changes; /* An enum shard_change for each pipeline. */
+    const bool *has_alarms; /* For each pipeline. */
     const char *diagnostics; /* A JSON array. */
 };
 /* Compiles the spec of a write. On NULL the handler must return without touching req. The request then either fails, or

@@ -49,9 +49,9 @@ static uint64_t hash_inputs(const struct control *control, const struct spec *sp
     return group == NULL ? hash : bytes_hash(hash, &group->version, sizeof group->version);
 }
 
-/* The job's result is this header followed by compiled.shard_changes and NUL-terminated strings: the diagnostics, the
- * reads, and for each pipeline the names of its connectors, an empty string, its outline, its time zones and its probe.
- */
+/* The job's result is this header followed by compiled.shard_changes, compiled.has_alarms and NUL-terminated strings:
+ * the diagnostics, the reads, and for each pipeline the names of its connectors, an empty string, its outline, its time
+ * zones and its probe. */
 struct result_header {
     uint64_t inputs_hash, pipelines_count;
 };
@@ -75,6 +75,7 @@ static void respond_compiled(struct request *req, const struct compiled *compile
     OWNED(text_builder) out = {0};
     text_append(&out, text_slice((const char *)&header, sizeof header));
     text_append(&out, text_slice((const char *)compiled->shard_changes, header.pipelines_count));
+    text_append(&out, text_slice((const char *)compiled->has_alarms, header.pipelines_count));
     put_string(&out, compiled->diagnostics);
     spec_write_reads(&out, spec);
     put_string(&out, "");
@@ -116,7 +117,7 @@ static void on_compiled(struct request *req, struct text body)
     struct result_header header;
     char *copy = memcpy(arena_alloc(&req->arena, body.length), body.data, body.length);
     memcpy(&header, copy, sizeof header);
-    const char *at = copy + sizeof header + header.pipelines_count;
+    const char *has_alarms = copy + sizeof header + header.pipelines_count, *at = has_alarms + header.pipelines_count;
     struct plan_use *uses = arena_zalloc(&req->arena, (header.pipelines_count + 1) * sizeof *uses);
     const char **outlines = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *outlines);
     const char **zones = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *zones);
@@ -128,6 +129,7 @@ static void on_compiled(struct request *req, struct text body)
                                                 .outlines = outlines,
                                                 .zones = zones,
                                                 .shard_changes = (const uint8_t *)copy + sizeof header,
+                                                .has_alarms = (const bool *)has_alarms,
                                                 .diagnostics = take_string(&at)};
     compilation->reads = take_string(&at);
     for (uint32_t i = 0; i < header.pipelines_count; i++) {

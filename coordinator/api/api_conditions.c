@@ -44,19 +44,11 @@ static void on_acknowledged(struct request *req, uint64_t index, int result)
     if (group != NULL) api_respond_group(req, 200, group);
 }
 
-/* Returns a query parameter, or NULL if it is absent. The request owns the string. */
-static const char *query_text(struct request *req, const char *name)
-{
-    struct text value;
-    return http_request_query(req->received, name, &value) ? arena_strndup(&req->arena, value.data, value.length)
-                                                           : NULL;
-}
-
 void api_group_acknowledge(struct request *req)
 {
     const struct group *group = api_group(req);
     if (group == NULL) return;
-    const char *pipeline = query_text(req, "pipeline"), *name = query_text(req, "type");
+    const char *pipeline = api_query_text(req, "pipeline"), *name = api_query_text(req, "type");
     enum condition_type type = condition_find(name);
     bool is_found = pipeline == NULL;
     for (uint32_t i = 0; i < group->instances.count; i++)

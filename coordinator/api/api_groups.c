@@ -293,6 +293,14 @@ static void add_outlines(struct command *command, const char *const *outlines, u
     command->group_put.outlines = (struct text_list){items, count};
 }
 
+static void add_alarm_pipelines(struct command *command, const struct spec *spec, const bool *has_alarms)
+{
+    struct text_list *names = &command->group_put.alarm_pipelines;
+    names->items = command_items(command, spec->pipelines.count, sizeof *names->items);
+    for (uint32_t i = 0; i < spec->pipelines.count; i++)
+        if (has_alarms[i]) names->items[names->count++] = command_text(command, text_of(spec->pipelines.items[i].name));
+}
+
 /* Returns why the instances of a pipeline could not finish their inputs and outputs now, or NULL. */
 static const char *drain_obstacle(const struct control *control, const struct group *group,
                                   const struct spec_pipeline *pipeline)
@@ -400,6 +408,7 @@ static void propose_put(struct request *req, const struct put *put)
         return;
     }
     add_outlines(command, compiled->outlines, put->spec->pipelines.count);
+    add_alarm_pipelines(command, put->spec, compiled->has_alarms);
     request_claim(req, command, command->group_put.id);
     begin_deploy(req, command->group_put.id, command->group_put.version, wait_ms, put->status);
     record_changes(req, put->group, put->spec);

@@ -580,6 +580,7 @@ static int compile_pipeline(struct compiled *out, uint32_t at, struct spec *spec
         text_append_format(&why->message, "%s. Remove `feed: %s`", unshared, pipeline->feed_name);
     } else {
         collect_connectors(out, &out->uses[at], program);
+        out->has_alarms[at] = program->has_alarms;
         out->zones[at] = zone_rules_list(&out->arena, program);
         put_diags(warnings, &list, pipeline->name);
         *out_program = program;
@@ -675,6 +676,7 @@ int compile_group(struct compiled *out, const struct control *control, struct sp
     out->probes = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->probes);
     out->uses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->uses);
     out->state_losses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->state_losses);
+    out->has_alarms = arena_zalloc(&out->arena, spec->pipelines.count + 1);
     out->shard_changes = arena_zalloc(&out->arena, spec->pipelines.count + 1);
     struct program **programs = mem_zalloc_array(spec->pipelines.count + 1, sizeof *programs);
     int rc = check_dead_letter(control, spec, why);

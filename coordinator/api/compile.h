@@ -25,6 +25,7 @@ struct compiled { /* Free with compiled_free. */
     const char **probes; /* For each pipeline, the result of default_shards_probe. */
     const char **state_losses; /* For each pipeline, a JSON array that describes the state that the update discards. */
     uint8_t *shard_changes; /* An enum shard_change for each pipeline. */
+    bool *has_alarms; /* For each pipeline. */
     uint32_t pipelines_count;
     char *diagnostics; /* Warnings and notes as a JSON array, or NULL. */
 };

@@ -1,5 +1,6 @@
-/* The routes through which coordinators read outputs and state, and try out connectors. */
+/* The routes through which coordinators read outputs, state and alarms, and try out connectors. */
 #include "common/json/known_fields.h"
+#include "common/json/alarm_page.h"
 #include "worker/api/call.h"
 #include "worker/host/host_inspect.h"
 
@@ -34,6 +35,35 @@ void worker_api_pipeline_inspect(struct call *call)
     struct host_view pipeline;
     if (!check_fields(call, "stream key skips_replicated limit position") || !call_pipeline(call, &pipeline)) return;
     call_wait(call, &pipeline, host_inspect(call->api->backend.host, call->id, call->body, on_reply, call));
+}
+
+void worker_api_alarms(struct call *call)
+{
+    if (!check_fields(call, "pipelines id alarm key search limit cursor omits_events")) return;
+    if (host_list_alarms(call->api->backend.host, call->body, on_reply, call) == 0)
+        call_wait(call, NULL, 0);
+    else
+        call_fail(call, 400, "invalid_request", "pipelines, id, limit or cursor is malformed");
+}
+
+static void on_alarm_removed(void *arg, const struct host_injection *removal)
+{
+    if (!call_resume(arg)) return;
+    if (removal->result != 0)
+        call_fail(arg, 503, "not_ready", "the pipeline is stopping on this worker; repeat the request");
+    else
+        call_respond(arg, 200, API_JSON, text_of(removal->accepted > 0 ? "{\"removed\":true}" : "{\"removed\":false}"));
+}
+
+void worker_api_pipeline_remove_alarm(struct call *call)
+{
+    struct host_view pipeline;
+    uint64_t id;
+    if (!check_fields(call, "id") || !call_pipeline(call, &pipeline)) return;
+    if (alarm_id_parse(text_of(json_text_or(call->body, "id", "")), &id))
+        call_wait(call, &pipeline, host_remove_alarm(call->api->backend.host, call->id, id, on_alarm_removed, call));
+    else
+        call_fail(call, 400, "invalid_request", "id must be 16 hexadecimal digits");
 }
 
 /* Without an API key, any client could make the worker send its secrets to a server of the client's choice. */

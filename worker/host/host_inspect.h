@@ -3,8 +3,7 @@
 #pragma once
 
 #include "common/json/value.h"
-
-struct host;
+#include "worker/host/host.h"
 
 /* Receives a reply, which is valid during the call. Called once if the operation
  * returned 0, and never inside that call. */
@@ -26,6 +25,11 @@ void host_end_outputs(struct host *host, const char *pipeline_id, const char *re
  * instance. */
 MUST_CHECK int host_inspect(struct host *host, const char *pipeline_id, const struct json *request, host_reply_fn done,
                             void *arg);
+/* Reads one page of the active alarms. Returns ERR_INVALID if a field of the request is malformed. */
+MUST_CHECK int host_list_alarms(struct host *host, const struct json *request, host_reply_fn done, void *arg);
+/* Removes an alarm, with the order, durability and errors of host_inject. `accepted` is 0 if it was not active. */
+MUST_CHECK int host_remove_alarm(struct host *host, const char *pipeline_id, uint64_t id, host_injected_fn done,
+                                 void *arg);
 /* Tests a connector, or samples its messages if the request has a topic. Secret references fail unless
  * `may_use_secrets` is set. Returns ERR_FULL if too many tests are in progress or the worker is shutting down. */
 MUST_CHECK int host_try_connector(struct host *host, const struct json *request, bool may_use_secrets,

@@ -48,7 +48,9 @@ enum input_kind {
     INPUT_RETIRED_17 = 17, /* Occurs only in journals of release 0.2, and has no effect. */
     INPUT_ROWS_END = 18, /* Follows the INPUT_ROWS records of a complete load, with the same time and offset. */
     INPUT_TABLES_STALE = 19, /* The channel's lookup tables may have missed updates. */
-    INPUT_LETTER = 20, /* `payload` is the dead letter of a refused output. It becomes the channel's next output. */
+    /* `payload` becomes the channel's next output. It is the dead letter of a refused output, or an alarm that is
+     * resent at the time `number`. */
+    INPUT_LETTER = 20,
     INPUT_PROGRESS = 21, /* `payload` replaces the progress of the channel's source. */
     /* `payload` replaces the channel's staged query result from byte `position.offset` on. `number` is the runtime's
      * enum staging. */
@@ -72,6 +74,8 @@ enum input_kind {
     INPUT_NEXT = 29,
     INPUT_MEMBER = 30, /* `subscription` is an enum member_change. */
     INPUT_RETAINED = 31, /* The member processes the oldest of its retained messages. See MEMBER_RETAINED. */
+    /* Removes an alarm at the time `number`. `topic` is the name of its stream, and `payload` is its key as JSON. */
+    INPUT_ALARM_REMOVED = 32,
 };
 enum member_change {
     MEMBER_ADDED = 0, /* `topic` is its pipeline id. It is behind from the time `number` on. */
@@ -89,7 +93,8 @@ static inline bool input_kind_has_time(enum input_kind kind) /* True for the rec
 {
     return kind == INPUT_MESSAGE || kind == INPUT_CLOCK || kind == INPUT_EVENT || kind == INPUT_LISTENING ||
            kind == INPUT_RESTART || kind == INPUT_CLOCK_STEP || kind == INPUT_ROWS || kind == INPUT_TABLE_LOADED ||
-           kind == INPUT_ROWS_END || kind == INPUT_TABLES_STALE || kind == INPUT_GAP || kind == INPUT_RETAINED;
+           kind == INPUT_ROWS_END || kind == INPUT_TABLES_STALE || kind == INPUT_GAP || kind == INPUT_RETAINED ||
+           kind == INPUT_ALARM_REMOVED;
 }
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */

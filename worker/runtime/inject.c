@@ -62,6 +62,10 @@ static uint64_t event_time_ms(struct instance *instance)
 bool instance_inject_slice(struct instance *instance, struct injection *injection)
 {
     uint64_t start_ns = clock_monotonic_ns(), first_step = pipeline_steps(instance->pipeline);
+    if (injection->removes_alarm) {
+        injection->counts.accepted = instance_remove_alarm(instance, injection->alarm_id, event_time_ms(instance));
+        return true;
+    }
     struct text tag = instance->is_stateful ? text_builder_view(&injection->tag) : TEXT("");
     if (injection_processed(injection->counts) == 0) injection->result = resume(instance, injection, tag);
     uint64_t i = injection_processed(injection->counts);

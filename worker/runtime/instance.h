@@ -86,6 +86,8 @@ struct injection {
     struct text_builder input; /* Owns the strings of `events`. */
     struct host_event *events; /* Owned. */
     size_t events_count;
+    bool removes_alarm; /* Instead of events. counts.accepted becomes 1 if the alarm was active. */
+    uint64_t alarm_id;
     struct text_builder tag; /* From injection_tag_write. */
     struct text_builder outputs; /* Each is a struct captured_output, followed by its type and its fields. */
     struct injection_counts counts;

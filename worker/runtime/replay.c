@@ -30,6 +30,7 @@ static int apply_output(const struct channel *channel, const struct input_record
     struct bytes output = record->payload;
     struct connection_publication publication;
     if (!pending_output_read(&output, NULL, &publication)) return ERR_PROTOCOL;
+    if (record->kind == INPUT_LETTER && record->number != 0) channel->instance->data->logged_ms = record->number;
     if (record->kind == INPUT_LETTER)
         instance_publish(channel->instance, channel->index, &publication);
     else
@@ -133,6 +134,7 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     case INPUT_TABLES_STALE:
     case INPUT_TABLE_LOADED: return tables_replay(instance, record);
     case INPUT_EVENT: instance_replay_event(instance, record); return 0;
+    case INPUT_ALARM_REMOVED: instance_apply_alarm_removal(instance, record); return 0;
     }
     UNREACHABLE();
 }

@@ -264,6 +264,15 @@ struct retained_fetch { /* The retained messages that a member requests for itse
     uv_close_cb on_closed; /* Set by retained_stop. */
 };
 
+struct alarm_resend { /* The progress of a round that resends all active alarms to one channel. */
+    uint64_t next_round_ms; /* Loop time. */
+    uint64_t connections; /* The value of channel_data.connections at the start of the round. */
+    uint64_t last_number; /* The number of the last resent output. */
+    uint32_t stream, at; /* The `.to` that is being resent. */
+    uint64_t position; /* See alarms_render. */
+    bool is_active;
+};
+
 struct channel_data {
     struct channel *channel; /* Set by channel_open. */
     struct connection *connection; /* NULL before opening and after closing. */
@@ -317,6 +326,7 @@ struct channel_data {
     struct channel_health health;
     struct progress *progress; /* NULL unless the class is a source. */
     struct table_load load;
+    struct alarm_resend resend;
     struct bytes_buffer sink_positions; /* See connection_events.on_positions. */
     uint64_t sink_state; /* The stored value of connection.sink_state. */
     struct bytes_buffer waiting_acks; /* Inputs with unsettled outputs on other channels. See acks.c. */
@@ -702,6 +712,12 @@ void member_on_closed(struct member *member, uint64_t time_ms); /* Call when its
 /* Passes a broadcast input to the pipelines that are not behind, and queues it for the others. */
 void feed_apply_input(struct feed *feed, const struct input_record *record);
 void feed_broadcast(struct feed *feed, struct input_record record); /* Logs and applies an input. Primary only. */
+
+/* ---- alarms.c and resend.c ---- */
+
+bool instance_remove_alarm(struct instance *instance, uint64_t id, uint64_t now_ms); /* False if it is not active. */
+void instance_apply_alarm_removal(struct instance *instance, const struct input_record *record);
+void instance_resend_alarms(struct instance *instance); /* Call about once per second. */
 
 /* ---- inject.c ---- */
 

@@ -211,6 +211,8 @@ static void add_version(struct put *put)
     mem_replace(&version->request_id, cmd->request_id);
     version->spec = mem_strdup(put->cmd->spec); /* Already in normal form. */
     store_outlines(group, &version->outlines, &put->cmd->outlines);
+    for (uint32_t i = 0; i < put->cmd->alarm_pipelines.count; i++)
+        text_list_add(&version->alarm_pipelines, put->cmd->alarm_pipelines.items[i]);
 }
 
 static bool belongs_to(const struct instance *instance, const char *pipeline) /* NULL means any pipeline. */

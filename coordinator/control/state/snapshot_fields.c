@@ -168,6 +168,7 @@ const struct fields *group_version_fields(void)
         U64_FIELD(at_ms),
         JSON_FIELD(spec),
         {"outlines", FIELD_TEXTS, offsetof(self, outlines), NULL, NULL},
+        {"alarm_pipelines", FIELD_TEXTS, offsetof(self, alarm_pipelines), NULL, NULL},
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;

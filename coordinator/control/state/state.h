@@ -358,6 +358,7 @@ struct group_version {
     uint64_t at_ms;
     char *spec; /* The spec in normal form. Also stored for the active version. */
     struct text_list outlines; /* One per pipeline (coordinator/api/outline.h). Empty for old versions. */
+    struct text_list alarm_pipelines; /* The names of the pipelines that have an alarm. */
 };
 
 struct rollout {

@@ -144,6 +144,16 @@ int host_inspect(struct host *host UNUSED, const char *pipeline_id UNUSED, const
 {
     return ERR_BUSY;
 }
+int host_list_alarms(struct host *host UNUSED, const struct json *request UNUSED, host_reply_fn done UNUSED,
+                     void *arg UNUSED)
+{
+    return ERR_INVALID;
+}
+int host_remove_alarm(struct host *host UNUSED, const char *pipeline_id UNUSED, uint64_t id UNUSED,
+                      host_injected_fn done UNUSED, void *arg UNUSED)
+{
+    return ERR_BUSY;
+}
 int host_try_connector(struct host *host UNUSED, const struct json *request UNUSED, bool may_use_secrets UNUSED,
                        host_reply_fn done UNUSED, void *arg UNUSED)
 {
