@@ -45,9 +45,10 @@ async function request(path, options = {}) {
   throw lastError;
 }
 
-export async function get(path, timeoutMs) {
+// `reviver` is passed to JSON.parse.
+export async function get(path, timeoutMs, reviver) {
   const response = await request(path.startsWith('/health') ? path : PREFIX + path, { wait: timeoutMs });
-  const body = await response.json();
+  const body = JSON.parse(await response.text(), reviver);
   if (!response.ok) throw new ApiError(response.status, body);
   return body;
 }

@@ -4,12 +4,14 @@ import { refresh, start, state, watch, STATE_LABELS } from './store.js';
 import { currentCoordinator } from './api.js';
 import { dismiss, operate } from './actions.js';
 import { acknowledge } from './conditions.js';
+import * as alarms from './alarms.js';
 import * as overview from './overview.js';
 import * as pipelines from './pipelines.js';
 
-// The overview and pipeline list load with the page. The other screens load on demand.
+// The overview and the lists of alarms and pipelines load with the page. The other screens load on demand.
 const SCREENS = [
   ['', 'Overview', async () => overview],
+  ['alarms', 'Alarms', async () => alarms],
   ['pipelines', 'Pipelines', async () => pipelines],
   ['graph', 'Graph', () => import('./graph.js')],
   ['topics', 'Topics', () => import('./topics.js')],

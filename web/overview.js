@@ -1,7 +1,8 @@
-// Overview screen. Shows cluster health, throughput, worker load and recent activity.
+// Overview screen. Shows active alarms and pipeline health, followed by throughput, workers and recent activity.
 import { html, icon, render, count, rate, clock, ago, plural, $ } from './dom.js';
 import { state, watch } from './store.js';
 import { describeFailover, activities, describeActivity } from './activity.js';
+import { mountNewestAlarms } from './alarms.js';
 import { board } from './board.js';
 import { conditionList } from './conditions.js';
 import { mountRates } from './rates.js';
@@ -15,9 +16,10 @@ export const faultTolerance = s =>
   s.tolerated
     ? `The cluster can tolerate ${plural(s.tolerated, 'coordinator failure')}.`
     : 'The cluster cannot tolerate a coordinator failure.';
-const nodeSummary = (s, unreachable) =>
+const countUnreachable = s => s.members.filter(m => m.status === 'UNREACHABLE').length;
+const nodeSummary = s =>
   `${plural(s.workers.filter(w => w.status === 'ready').length, 'worker')} and ` +
-  `${plural(s.members.length - unreachable, 'coordinator')} are up. ${faultTolerance(s)}`;
+  `${plural(s.members.length - countUnreachable(s), 'coordinator')} are up. ${faultTolerance(s)}`;
 
 // Returns a reminder of an unfinished upgrade, or "" if all nodes run the same version.
 export function versions(s) {
@@ -38,7 +40,7 @@ export function versions(s) {
 
 function healthSummary(s) {
   const healthy = countState(s, 'run'),
-    unreachable = s.members.filter(m => m.status === 'UNREACHABLE').length,
+    unreachable = countUnreachable(s),
     all = plural(s.pipelines.length, 'pipeline');
   if (s.staleSince)
     return [
@@ -62,8 +64,7 @@ function healthSummary(s) {
   const loss = activities(s.events).find(
     x => x.kind === 'loss' && x.moves.length && Date.now() - new Date(x.at) < RECENT_FAILOVER_MS,
   );
-  const failoverNote = loss ? `${loss.worker} was lost ${ago(loss.at)} ago. ${describeFailover(loss)}. ` : '',
-    explanation = failoverNote + nodeSummary(s, unreachable);
+  const explanation = loss ? `${loss.worker} was lost ${ago(loss.at)} ago. ${describeFailover(loss)}.` : '';
   const [failing, degraded, paused] = ['failing', 'degraded', 'held'].map(name => countState(s, name)),
     also = (n, label) => (n ? `, ${count(n)} ${label}` : '');
   if (failing) return ['bad', `${count(failing)} of ${all} failing${also(degraded, 'degraded')}`, explanation];
@@ -202,7 +203,8 @@ function sidebar(s, list) {
       ? html`<p class="before">Earlier failovers: ${losses.slice(1, 4).map(slowest).join(', ')}</p>`
       : '';
   return html`<section><h2>Coordinators</h2>
-    <ul class="members">${s.members.map(m => member(m, s.term))}</ul>${
+    <ul class="members">${s.members.map(m => member(m, s.term))}</ul>
+    <p class="before">${nodeSummary(s)}</p>${
       versions(s) ? html`<p class="before">${versions(s)}</p>` : ''
     }</section>
     <section><h2>Last failover</h2>${
@@ -219,11 +221,14 @@ function activityRow(activity) {
     class="${activity.tone}"><time>${ago(activity.at)}</time><span><b>${head}</b> ${rest}</span></li>`;
 }
 
-function top(s) {
+// `alarms` is [icon, text], or null if no rule has an alarm.
+function top(s, alarms) {
   const [tone, head, sub] = healthSummary(s),
     first = s.members[0]?.address || location.origin;
   return html`<section class="verdict ${tone}">
-    <h1>${icon({ ok: 'run', warn: 'degraded', bad: 'failing', plain: 'skip' }[tone])}${head}</h1><p>${sub}</p></section>
+    <h1>${alarms ? html`<a href="#/alarms">${icon(alarms[0])}${alarms[1]}</a>` : ''}
+    <span>${icon({ ok: 'run', warn: 'degraded', bad: 'failing', plain: 'skip' }[tone])}${head}</span></h1>
+    ${sub ? html`<p>${sub}</p>` : ''}</section>
     ${problemList(s)}
     ${s.workers.length ? '' : html`<pre class="hint">perun worker --worker-id w1 --coordinator ${first}</pre>`}
     ${s.workers.length && !s.pipelines.length ? firstSteps(s) : ''}`;
@@ -232,7 +237,7 @@ function top(s) {
 export function mount(root) {
   render(
     root,
-    html`<div id="top"></div>
+    html`<div id="top"></div><section class="panel" id="newest" hidden></section>
     <div class="cols" id="traffic"><section class="panel" id="rates"></section><dl class="figures"></dl></div>
     <div class="cols">
     <div><section id="workers" aria-labelledby="hw"><h2 id="hw">Workers <span class="legend" id="legend"></span></h2>
@@ -240,9 +245,10 @@ export function mount(root) {
       <section id="now"></section></div><aside id="side"></aside></div>`,
   );
   const drawBoard = board($('#board'));
+  let alarms = null;
   const write = () => {
     const list = activities(state.events);
-    render($('#top'), top(state));
+    render($('#top'), top(state, alarms));
     render($('.figures'), figures(state));
     $('#traffic').hidden = !state.pipelines.length;
     $('#workers').hidden = !state.workers.length;
@@ -293,7 +299,12 @@ export function mount(root) {
   next();
   const stop = watch(update),
     stopRates = mountRates($('#rates'), '/rates', () => state);
+  const stopAlarms = mountNewestAlarms($('#newest'), headline => {
+    alarms = headline;
+    render($('#top'), top(state, alarms));
+  });
   return () => {
+    stopAlarms();
     stopRates();
     stop();
     cancelAnimationFrame(frameId);

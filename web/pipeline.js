@@ -132,7 +132,7 @@ const flowLabel = f =>
 
 // Renders the program with its counters. `ended` maps a line number to the number of traced inputs that stopped there.
 // That number appears next to the line's first operator that emits fewer events than it receives.
-function code(rows, { ended, flowing }) {
+function code(rows, { ended, flowing, markedLine }) {
   const flows = rows.map(row => flow(row, flowing)),
     filterRows = new Map();
   rows.forEach((row, i) => {
@@ -143,7 +143,7 @@ function code(rows, { ended, flowing }) {
     ended.has(row.line) && (filterRows.has(row.line) ? filterRows.get(row.line) === i : row.isFirst);
   return html`<div class="code">${rows.map(
     (row, i) =>
-      html`<div><span>${row.isFirst ? row.line : ''}</span><code>${highlight(row.text)}</code><span class="counts">${
+      html`<div class="${row.line === markedLine ? 'marked' : ''}"><span>${row.isFirst ? row.line : ''}</span><code>${highlight(row.text)}</code><span class="counts">${
         isEnd(row, i) ? stoppedButton(ended.get(row.line), row.line) : ''
       }${flowLabel(flows[i])}</span></div>`,
   )}</div>`;
@@ -153,7 +153,7 @@ const program = (rows, counts, problem) =>
     rows ? code(rows, counts) : html`<p class="empty pad">${problem || 'Loading …'}</p>`
   }`;
 
-export function mount(root, [group, name, requestedTab]) {
+export function mount(root, [group, name, requestedTab, line]) {
   const tab = Object.hasOwn(TABS, requestedTab) ? requestedTab : 'results',
     path = `${group}/${name}`,
     shown = { base: baseOf(name), version: 0, refused: '' };
@@ -164,7 +164,7 @@ export function mount(root, [group, name, requestedTab]) {
     isUnmounted = false,
     loads = 0,
     loaded = null;
-  const counts = { ended: new Map(), flowing: new Map() };
+  const counts = { ended: new Map(), flowing: new Map(), markedLine: Number(line) };
   const tabLink = ([id, label]) =>
     html`<a href="${link('p', group, name, id)}" ${id === tab ? html`aria-current="page"` : ''}>${label}</a>`;
   render(
@@ -210,6 +210,7 @@ export function mount(root, [group, name, requestedTab]) {
   const load = async () => {
     const requestId = ++loads;
     clearTimeout(retryTimer);
+    const isFirst = !rows;
     try {
       const response = await get(`/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/operators`);
       if (requestId !== loads) return;
@@ -221,6 +222,7 @@ export function mount(root, [group, name, requestedTab]) {
       if (!isDeleted && !isUnmounted) retryTimer = setTimeout(load, RETRY_MS);
     }
     update();
+    if (isFirst && !isUnmounted) $('.code .marked')?.scrollIntoView({ block: 'nearest' });
   };
   // Reload the program when the epoch or status changes, because a new version may now be running.
   const reloadIfChanged = () => {

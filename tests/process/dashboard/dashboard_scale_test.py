@@ -119,7 +119,9 @@ def test_keyboard_navigation(page):
     ]
     press(page, "Tab")
     assert focus("textContent") == "edge-1"  # All tiles of a worker share one tab stop.
-    for digit, screen in enumerate(("pipelines", "graph", "topics", "deploy", "connectors", "events", "cluster"), 2):
+    for digit, screen in enumerate(
+        ("alarms", "pipelines", "graph", "topics", "deploy", "connectors", "events", "cluster"), 2
+    ):
         press(page, str(digit))
         wait_until(lambda s=screen: page.run("document.querySelector('main').className") == f"screen-{s}", 60, screen)
     press(page, "/", *"press-77", "ArrowDown", "Enter")

@@ -1,0 +1,94 @@
+"""Tests the alarm pages in headless Chromium, with 10,000 active alarms."""
+import os
+
+from tests.harness.alarms import low_level, publish, set_levels, wait_total
+from tests.harness.browser import Page
+from tests.harness.cluster import Cluster
+from tests.harness.process import ROOT, wait_until
+
+KEYS = ".alarms tbody td:nth-child(2)"
+HOSTILE = "<img src=x onerror=alert(1)>" + "w" * 5000
+LARGE_ID = 2**62 + 1
+OVERHEATED = (
+    'stream Overheated = Pump.from(mq, topic: "pumps/+").partition_by(topic(1))\n'
+    '    .alarm(when: celsius > 80, labels: {severity: "critical"})'
+)
+
+
+def review(page, name):
+    assert page.low_contrast_texts() == [], name
+    page.review(name)
+    for width in 390, 1440:
+        page("Emulation.setDeviceMetricsOverride", width=width, height=900, deviceScaleFactor=1, mobile=False)
+        fits = f"innerWidth === {width} && document.documentElement.scrollWidth === {width}"
+        wait_until(lambda fits=fits: page.run(fits), 30, f"{name} to fit into {width}")
+        if width == 390:
+            page.review(f"{name}-narrow")
+
+
+def test_ten_thousand_alarms_are_counted_paged_searched_and_removed(tmp_path):
+    with Cluster(coordinators=1, workers=2) as cluster, Page(tmp_path) as page:
+        api = cluster.api()
+        page.open(f"{api.url}/ui/#/alarms")
+        page.wait_text("No rule has an alarm yet")
+        cluster.add_mqtt_connector()
+        cluster.deploy("water", {"tanks": low_level(), "pumps": OVERHEATED})
+        page.click("a.brand")
+        page.wait_text("No active alarms\nAll 2 pipelines healthy", "h1")
+
+        set_levels(cluster, [HOSTILE, LARGE_ID], 5)
+        wait_total(cluster, 2)
+        set_levels(cluster, [f"tank-{n}" for n in range(9996)], 5)
+        wait_total(cluster, 9998)
+        for pump in "p1", "p2":
+            publish(cluster, [{"celsius": 91.5, "rpm": 1480}], f"pumps/{pump}")
+        page.wait_text("10\u202f000 active alarms", "h1")
+        assert page.texts("#newest .chip") == ["Low 9\u202f998", "Overheated 2"] and len(page.texts(KEYS)) == 5
+        tops = [page.run(f"document.querySelector('{s}').offsetTop") for s in ("#newest", "#workers", ".members")]
+        assert tops[0] < min(tops[1:])
+        review(page, "alarms-overview")
+
+        page.click("#newest header a")
+        newest = [alarm["key"] for alarm in api.get("alarms").json["alarms"]]
+        wait_until(lambda: page.texts(KEYS) == newest[:50])
+        review(page, "alarms")
+        if os.environ.get("PERUN_PICTURES"):
+            page("Emulation.setDeviceMetricsOverride", width=1280, height=480, deviceScaleFactor=1, mobile=False)
+            page.screenshot(ROOT / "docs/pictures/alarms.png")
+        page.click("#next")
+        wait_until(lambda: page.texts(KEYS) == newest[50:], 60, "the second page")
+        page.fill("#search", str(LARGE_ID))
+        wait_until(lambda: page.texts(KEYS) == [str(LARGE_ID)], 60, "the exact id")
+        page.fill("#search", "ONERROR")
+        page.wait_text("<img src=x", KEYS)
+        assert page.text("h1") == "1 matching alarm"
+        page.click(".alarms tbody a")
+        page.wait_text(HOSTILE, "#event")
+        review(page, "alarm-long")
+
+        page.click(".crumb a")
+        page.click(".chips a[href$=Overheated]")
+        wait_until(lambda: sorted(page.texts(KEYS)) == ["p1", "p2"], 60, "the alarms of one rule")
+        page.click(".alarms tbody a")
+        page.wait_text("celsius\t91.5", "#event")
+        removed = page.text("h1").removeprefix("Overheated: ")
+        assert page.text("#event header code") == f"pumps/{removed}"
+        review(page, "alarm")
+        page.click("#alarm .facts a")
+        page.wait_text(".alarm(when: celsius > 80", ".code .marked")
+        page.review("alarm-rule")
+        page.run("history.back()")
+        page.click("#remove")
+        page.click("#sure")
+        page.wait_text("9\u202f999 active alarms", "h1")
+        assert api.get(f"alarms?key={removed}").json["total"] == 0
+
+        for worker in cluster.workers:
+            worker.kill()
+        page.wait_text("Alarm status unknown", "h1")
+        page.wait_text("The alarms of water/tanks are not included")
+        page.click("a.brand")
+        page.wait_text("Alarm status unknown", ".verdict h1")
+        page.review("alarms-unknown")
+        # A poll can reach the page of the removed alarm, which responds with 404.
+        assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
