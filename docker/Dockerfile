@@ -6,6 +6,7 @@
 # - driver: the environment for the container test suites.
 # - monitoring: Prometheus with perun's alerting rules.
 # - database: PostgreSQL with the schema of the Grafana guide.
+# - alertmanager: Alertmanager with the configuration of the Alertmanager guide.
 #
 # Usage: docker build -f docker/Dockerfile --target runtime -t perun:local .
 ARG BASE_IMAGE=debian:bookworm-slim
@@ -86,3 +87,15 @@ EXPOSE 5432
 STOPSIGNAL SIGINT
 HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=4 CMD ["pg_isready"]
 ENTRYPOINT ["/opt/postgres/start"]
+
+FROM ${BASE_IMAGE} AS alertmanager
+RUN apt-get update && apt-get install -y --no-install-recommends prometheus-alertmanager ca-certificates \
+    && rm -rf /var/lib/apt/lists/*
+COPY docker/monitoring/alertmanager.yml /etc/prometheus/alertmanager.yml
+RUN amtool check-config /etc/prometheus/alertmanager.yml \
+    && mkdir /etc/amtool && echo "alertmanager.url: http://127.0.0.1:9093" >/etc/amtool/config.yml
+USER prometheus
+VOLUME /var/lib/prometheus/alertmanager
+EXPOSE 9093
+HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=4 CMD ["amtool", "config", "show"]
+ENTRYPOINT ["prometheus-alertmanager", "--cluster.listen-address="]

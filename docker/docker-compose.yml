@@ -5,6 +5,7 @@
 #
 # --profile monitoring adds Prometheus (port 9090) and Grafana (port 3000). --profile load adds a load generator. Pass
 # the same profiles to `down`. --profile postgres adds PostgreSQL (port 5432) and Grafana.
+# --profile alertmanager adds Alertmanager (port 9093).
 # To enable API keys, add -f docker/docker-compose.secrets.yml.
 # If the Debian image cannot be pulled, run docker/base-image.sh first.
 x-hardened: &hardened
@@ -108,6 +109,16 @@ services:
     tmpfs: [ "/tmp" ]
     ports: [ "127.0.0.1:${POSTGRES_PORT:-5432}:5432" ]
     volumes: [ "postgres-data:/var/lib/postgresql" ]
+  alertmanager:
+    image: perun-alertmanager:${PERUN_IMAGE_TAG:-local}
+    build: { context: .., dockerfile: docker/Dockerfile, target: alertmanager, args: [ "BASE_IMAGE=${BASE_IMAGE:-debian:bookworm-slim}" ] }
+    profiles: [ alertmanager ]
+    restart: unless-stopped
+    read_only: true
+    cap_drop: [ ALL ]
+    security_opt: [ "no-new-privileges:true" ]
+    ports: [ "127.0.0.1:${ALERTMANAGER_PORT:-9093}:9093" ]
+    volumes: [ "alertmanager-data:/var/lib/prometheus/alertmanager" ]
 
 volumes:
   mosquitto-data: {}
@@ -121,3 +132,4 @@ volumes:
   worker-4-data: {}
   prometheus-data: {}
   postgres-data: {}
+  alertmanager-data: {}

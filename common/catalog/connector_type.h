@@ -33,6 +33,8 @@ enum connector_capability {
     CONNECTOR_LOG = 1 << 10, /* A replayable log. A source seeks to the positions in its state. */
     CONNECTOR_PARTITIONS = 1 << 11, /* The topics of this log have numbered partitions, and its records have keys. */
     CONNECTOR_DEDUPLICATES = 1 << 12, /* The peer discards an output whose identity it has recently stored. */
+    /* Takes only the unchanged outputs of alarms. Active alarms are resent at the interval in `resend_ms`. */
+    CONNECTOR_ALARMS = 1 << 13,
 };
 
 struct connector_type {

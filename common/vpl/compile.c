@@ -1,5 +1,6 @@
 /* Runs the compiler passes, and warns of problems that only the compiled program shows. */
 #include "common/base/mem.h"
+#include "common/catalog/connector_type.h"
 #include "common/vpl/check/check.h"
 #include "common/vpl/emit/emit.h"
 #include "common/vpl/syntax/expand.h"
@@ -144,6 +145,24 @@ static void check_expected_keys(struct front *front, const struct ast *ast, cons
     }
 }
 
+/* An alert is identified by the fields of an alarm's output, and resends are computed from the alarm alone. */
+static void check_alarm_sinks(struct front *front, const struct program *program)
+{
+    for (uint32_t s = 0; s < program->streams_count; s++) {
+        for (uint32_t at = 0; at < program->streams[s].operators_count; at++) {
+            const struct program_operator *op = &program->streams[s].operators[at];
+            const struct program_connector *to =
+                op->kind == OPERATOR_TO ? &program->connectors[op->sink.connector] : NULL;
+            if (to == NULL || !connector_has_capability(to->kind, NULL, CONNECTOR_ALARMS) ||
+                program_alarms_before(program, s, at, (bool[LIMIT_VPL_STREAMS_MAX]){0}))
+                continue;
+            report(front, E032, (struct position){.line = op->span.line, .column = op->span.column},
+                   "put `.alarm` directly before `.to`; only `merge` and other `.to` operators may come between them",
+                   "connector `%.*s` accepts only the unchanged outputs of an alarm", TEXT_ARGS(to->name));
+        }
+    }
+}
+
 static struct program *compile(struct front *front)
 {
     if (front->source.length > LIMIT_VPL_SOURCE_BYTES_MAX) {
@@ -157,6 +176,7 @@ static struct program *compile(struct front *front)
     if (front->errors > 0) return NULL;
     struct program *program = emit_run(front, ast);
     check_expected_keys(front, ast, program);
+    check_alarm_sinks(front, program);
     if (front->errors > 0) {
         program_free(program);
         return NULL;

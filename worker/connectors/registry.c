@@ -17,7 +17,7 @@ static const struct connection_class *const classes[] = {
 #endif
     &console_class,     &file_class,
 #ifdef PERUN_WITH_HTTP
-    &http_class,
+    &http_class,        &alertmanager_class,
 #endif
 #ifdef PERUN_WITH_KAFKA
     &kafka_class,

@@ -526,6 +526,7 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .has_batching_sink =
                                              program_has_sink_with(instance->program, CONNECTOR_BATCHES),
                                          .name = channel->name,
+                                         .label = instance->label,
                                          .targets = &channel->targets,
                                          .has_at_least_once_sink = channel->has_at_least_once_sink,
                                          .has_exactly_once_sink = channel->has_exactly_once_sink,

@@ -496,6 +496,7 @@ static void on_check(uv_timer_t *timer)
     uint64_t inputs = instance->is_carrier ? growth(&health->consumed, instance->data->consumed)
                                            : now->events_in - health->counters.events_in;
     if (instance_has_queues(instance)) instance_flush(instance); /* Retries a segment file that could not be read. */
+    instance_resend_alarms(instance);
     struct flow flow = check_channels(instance);
     check_progress(instance, &flow, inputs);
     if (!instance->data->is_paused && !instance->is_carrier) {

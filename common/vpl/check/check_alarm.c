@@ -246,7 +246,7 @@ static void describe_outputs(struct checker *c, struct stream_state *state)
 static void check_params(struct checker *c, struct stream_state *state, struct op *op,
                          const struct arg *const args[PARAMS])
 {
-    static const char *const reserved[] = {"alertname", "group", "pipeline", "key", NULL};
+    static const char *const reserved[] = {"alertname", "group", "pipeline", "key", "key_type", NULL};
     struct alarm_decl *alarm = &op->alarm;
     bool is_condition = alarm->settings.form == PROGRAM_ALARM_CONDITION;
     read_duration(c, args[is_condition ? FOR : ABSENT], is_condition, &alarm->settings.raise_ms);

@@ -864,6 +864,11 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
         check_database_to(c, state->scope.shape, op);
         return;
     }
+    if (connector_has_capability(kind_of(c, op->sink.connector), NULL, CONNECTOR_ALARMS) && op->args.count > 1) {
+        report(c->front, E033, op->args.items[1].value->at, "remove it; to add labels, use `labels` in `.alarm`",
+               "a `.to` for Alertmanager takes no further arguments");
+        return;
+    }
     bool has_unnamed = false;
     const struct arg *expires = NULL;
     for (uint32_t i = 1; i < op->args.count; i++) {

@@ -146,6 +146,7 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     struct bytes positions;
     const struct connector_params *params;
     const char *name; /* The name of the connector. */
+    const char *label; /* "group/pipeline". Valid only in `open`. */
     const struct targets *targets;
     const char *session_id;
     const char *workdir;

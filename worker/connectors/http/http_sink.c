@@ -8,6 +8,7 @@
 #include "common/base/mem.h"
 #include "worker/connectors/api/problem.h"
 #include "worker/connectors/api/sink_queue.h"
+#include "worker/connectors/http/alertmanager.h"
 #include "worker/connectors/http/probe.h"
 #include "worker/connectors/http/request.h"
 
@@ -298,6 +299,7 @@ static void on_timer_closed(uv_handle_t *handle)
     free(sink->requests);
     batch_free(&sink->batcher.candidates);
     http_settings_free(&sink->context.settings);
+    free(sink->context.alerts_origin);
     sink_queue_free(&sink->queue, sink);
 }
 
@@ -316,6 +318,8 @@ static int sink_open(struct connection **out, const struct connection_options *o
     struct http_settings settings;
     int rc = http_settings_init(&settings, options->params, why);
     if (rc != 0) return rc;
+    bool sends_alerts = options->class == &alertmanager_class;
+    if (sends_alerts) settings.batch = ALERTMANAGER_BATCH;
     struct http_sink *sink = mem_alloc(sizeof *sink);
     *sink = (struct http_sink){
         .queue_ops = {.waiting_max = settings.batch + WAITING_MAX, .on_wake = on_wake, .on_close = on_close},
@@ -324,7 +328,8 @@ static int sink_open(struct connection **out, const struct connection_options *o
         .transfers = {.on_done = on_transfer_done, .on_closed = on_transfers_closed},
         .requests = mem_zalloc_array(settings.parallel, sizeof *sink->requests),
     };
-    sink_queue_init(&sink->queue, &http_class, options, &sink->queue_ops);
+    if (sends_alerts) sink->context.alerts_origin = mem_strdup(options->label);
+    sink_queue_init(&sink->queue, sends_alerts ? &alertmanager_class : &http_class, options, &sink->queue_ops);
     transfers_open(&sink->transfers, &options->thread->loop, settings.parallel);
     (void)uv_timer_init(&options->thread->loop, &sink->drain_timer);
     *out = &sink->queue.base;
@@ -335,6 +340,17 @@ static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sin
 
 const struct connection_class http_class = {
     .type = "http",
+    .client = "",
+    .open = sink_open,
+    .connect = sink_connect,
+    .sink = &sink_ops,
+    .probe = &http_probe_ops,
+    .disconnect = sink_disconnect,
+    .close = sink_close,
+};
+
+const struct connection_class alertmanager_class = {
+    .type = "alertmanager",
     .client = "",
     .open = sink_open,
     .connect = sink_connect,

@@ -10,6 +10,7 @@
 #include "common/codec/codec.h"
 #include "common/json/scan.h"
 #include "common/net/http_head.h"
+#include "worker/connectors/http/alertmanager.h"
 
 #define RESPONSE_BYTES_MAX (1u << 20) /* A longer body is not read. The connection is closed instead. */
 #define QUOTED_BYTES_MAX 256u /* The part of an error response that is reported. */
@@ -57,6 +58,21 @@ static const char *write_body(struct sink_request *request, const struct request
     if (codec != NULL) return codec->content_type;
     if (kind == PAYLOAD_JSON) return is_list && !is_array ? "application/x-ndjson" : "application/json";
     return kind == PAYLOAD_TEXT ? "text/plain; charset=utf-8" : "application/octet-stream";
+}
+
+static const char *write_alerts(struct sink_request *request, const struct request_context *context)
+{
+    struct json_writer w = json_writer_of(&request->body);
+    uint64_t now_ms = clock_wall_ms();
+    text_builder_clear(&request->body);
+    json_begin_array(&w);
+    for (uint32_t i = request->batch.from; i < request->batch.to; i++) {
+        struct bytes payload = member_at(request, context, i).payload;
+        alertmanager_put_alerts(&w, text_of(context->alerts_origin),
+                                text_slice((const char *)payload.data, payload.length), now_ms);
+    }
+    json_end_array(&w);
+    return "application/json";
 }
 
 /* ---- Headers ---- */
@@ -151,9 +167,12 @@ void sink_request_prepare(struct sink_request *request, const struct request_con
 {
     const struct http_settings *settings = &context->settings;
     struct outbox_item first = member_at(request, context, request->batch.from);
-    const char *content_type = write_body(request, context);
+    struct text url = text_of(connector_param(&settings->params, "url", "")), path = text_of(first.topic);
+    bool sends_alerts = context->alerts_origin != NULL;
+    const char *content_type = sends_alerts ? write_alerts(request, context) : write_body(request, context);
+    if (sends_alerts) path = text_ends_with(url, ALERTMANAGER_PATH) ? TEXT("") : TEXT(ALERTMANAGER_PATH);
     text_builder_clear(&request->url);
-    http_append_url(&request->url, text_of(connector_param(&settings->params, "url", "")), text_of(first.topic));
+    http_append_url(&request->url, url, path);
     text_builder_clear(&request->headers);
     text_append(&request->headers, text_builder_view(&settings->headers));
     if (!settings->has_content_type) {

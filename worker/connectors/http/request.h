@@ -8,6 +8,7 @@ struct request_context { /* Shared by the requests of a sink. */
     struct http_settings settings;
     struct connection *connection; /* Provides the outbox, and receives was_reached. */
     uint64_t series; /* A random number. It makes idempotency keys for outputs that have no identity. */
+    char *alerts_origin; /* Owned. For an Alertmanager connector, the pipeline's label. Otherwise NULL. */
 };
 
 struct sink_request { /* A zeroed struct is idle. The buffers are reused. */
@@ -34,7 +35,8 @@ struct request_result {
     uint64_t retry_after_ms;
 };
 
-/* Prepares request->transfer for transfers_start. The same part always yields the same body and idempotency key. */
+/* Prepares request->transfer for transfers_start. The same part always yields the same idempotency key. It also yields
+ * the same body, except for the end times of alerts. */
 void sink_request_prepare(struct sink_request *request, const struct request_context *context);
 /* Classifies a completed transfer. Unless it was delivered, appends a reason that contains no secrets. */
 struct request_result sink_request_result(struct sink_request *request, const struct request_context *context,

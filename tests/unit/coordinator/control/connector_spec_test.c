@@ -103,7 +103,8 @@ TEST(invalid_connectors_are_rejected_with_a_reason)
         {"{'name':'a-b','connector_type':'console'}", ERR_INVALID, "name must match [A-Za-z_][A-Za-z0-9_]{0,63}"},
         {"{'name':'a'}", ERR_TYPE, "connector_type is missing"},
         {"{'name':'a','connector_type':'redis'}", ERR_INVALID,
-         "connector_type \"redis\" is unknown; valid types are mqtt, http, postgres, nats, kafka, file, console"},
+         "connector_type \"redis\" is unknown; valid types are mqtt, http, alertmanager, postgres, nats, kafka, file, "
+         "console"},
         {"{'name':'a','connector_type':'mqtt'}", ERR_INVALID, "a connector of type mqtt needs params.host"},
         {"{'name':'a','connector_type':'mqtt','params':[]}", ERR_TYPE, "params must be an object"},
         {"{'name':'a','connector_type':'mqtt','params':{'host':{}}}", ERR_TYPE,

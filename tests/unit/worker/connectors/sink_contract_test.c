@@ -340,7 +340,7 @@ TEST(every_sink_has_a_fixture)
 {
     OWNED(text_builder) types = {0};
     connector_append_types(&types);
-    CHECK_STR(text_builder_cstr(&types), "mqtt, http, postgres, nats, kafka, file, console");
+    CHECK_STR(text_builder_cstr(&types), "mqtt, http, alertmanager, postgres, nats, kafka, file, console");
 }
 
 CONTRACT(delivers_everything_before_a_graceful_close)

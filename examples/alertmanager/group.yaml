@@ -1,0 +1,4 @@
+name: alertmanager
+pipelines:
+  - name: rule
+    source_file: rule.vpl
