@@ -240,7 +240,7 @@ coordinator:
   group_delete:
     summary: Delete a pipeline group
     headers: [if-match]
-    responses: {200: {properties: {torn_down: {const: true}}}}
+    responses: {200: {properties: {torn_down: {const: true}, warning: string}, optional: [warning]}}
     errors: [group_not_found, confirmation_required, version_mismatch]
   group_history:
     summary: List the versions of a pipeline group
@@ -783,7 +783,8 @@ schemas:
       paused: boolean
       paused_since: Time
       notes: {items: string}
-    optional: [paused_since, notes]
+      warning: string
+    optional: [paused_since, notes, warning]
   Placement:
     properties: &placement
       pipeline_name: string

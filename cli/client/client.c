@@ -233,6 +233,8 @@ int client_call(struct client *client, enum http_method method, const char *path
         client_pause(client, POLL_MS);
         exit_code = try_servers(client, method, path, body, out);
     }
+    const char *warning = exit_code == EXIT_OK ? json_text_or(out->json, "warning", NULL) : NULL;
+    if (warning != NULL) fprintf(stderr, "warning: %s\n", warning);
     return exit_code;
 }
 

@@ -225,29 +225,52 @@ static uint64_t remove_cells(struct pipeline *p, struct stage *stage, struct pip
     return removed;
 }
 
-uint64_t alarms_remove_all(struct pipeline *p, uint64_t now_ms)
+/* Returns the stage of `after` that continues the state of `stage`, or NULL. */
+static struct stage *successor_of(struct pipeline *after, const struct state_change *changes, const struct stage *stage)
 {
-    uint64_t removed = 0;
-    advance(p, now_ms);
-    for (uint32_t i = 0; i < p->alarms.count; i++) removed += remove_cells(p, p->alarms.stages[i], NULL, NULL);
-    return removed;
+    for (uint32_t i = 0; changes != NULL && i < after->stages.stateful_count; i++) {
+        struct stage *other = after->stages.stateful[i];
+        if (other->owner == NULL && other->op->identity == changes[stage->op->identity->index].successor) return other;
+    }
+    return NULL;
 }
 
-uint64_t alarms_remove_edited(struct pipeline *p, struct pipeline *after, uint64_t now_ms)
+static bool follows_one_of(const struct pipeline *p, const struct stage *stage, const bool *streams)
+{
+    bool is_source[LIMIT_VPL_STREAMS_MAX] = {0};
+    (void)program_alarms_before(p->program, stage->stream, stage->index, is_source);
+    for (uint32_t i = 0; i < p->program->streams_count; i++)
+        if (is_source[i] && streams[i]) return true;
+    return false;
+}
+
+/* A `.delay` that ends together with its alarm would lose the last transitions. */
+static void release_delayed(struct pipeline *p, struct pipeline *after, const struct state_change *changes,
+                            const bool *has_ended)
+{
+    for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
+        struct stage *stage = p->scheduler.stages[i];
+        if (stage->class == &delay_class && successor_of(after, changes, stage) == NULL &&
+            follows_one_of(p, stage, has_ended))
+            clock_fire_all(p, stage);
+    }
+}
+
+uint64_t alarms_remove_edited(struct pipeline *p, struct pipeline *after, bool is_import)
 {
     OWNED(arena) arena = {0};
+    bool has_ended[LIMIT_VPL_STREAMS_MAX] = {0};
     uint64_t removed = 0;
     if (p->alarms.count == 0) return 0;
-    advance(p, now_ms);
+    bool has_same_keys =
+        after != NULL && (is_import || p->snapshots.partitioning_id == after->snapshots.partitioning_id);
     const struct state_change *changes =
-        state_manifest_compare(&p->program->manifest, &after->program->manifest, &arena);
-    bool has_same_keys = p->snapshots.partitioning_id == after->snapshots.partitioning_id;
+        has_same_keys ? state_manifest_compare(&p->program->manifest, &after->program->manifest, &arena) : NULL;
     for (struct stage **stage = p->alarms.stages; stage < p->alarms.stages + p->alarms.count; stage++) {
-        struct stage *successor = NULL;
-        for (uint32_t i = 0; has_same_keys && i < after->alarms.count; i++)
-            if (after->alarms.stages[i]->op->identity == changes[(*stage)->op->identity->index].successor)
-                successor = after->alarms.stages[i];
-        removed += remove_cells(p, *stage, after, successor);
+        struct stage *successor = successor_of(after, changes, *stage);
+        has_ended[(*stage)->stream] = successor == NULL;
+        if (successor == NULL || !is_import) removed += remove_cells(p, *stage, after, successor);
     }
+    release_delayed(p, after, changes, has_ended);
     return removed;
 }

@@ -43,15 +43,15 @@ bool alarms_render(struct pipeline *pipeline, uint32_t stream, uint32_t at, uint
 /* ---- Removing ----
  *
  * These functions change the state, so a standby must make the same calls and then computes the same outputs. Each of
- * them first advances the clock to `now_ms`, which is wall-clock time. It then emits `removed` for the active and
- * clearing keys that it forgets, through pipeline_options.on_output. It returns the number of those keys. */
+ * them emits `removed` for the active and clearing keys that it forgets, through pipeline_options.on_output. It returns
+ * the number of those keys. */
 
-/* Removes one key of the alarm in `stream`. `key` is the JSON of alarm_view.key, or a string without its quotes. A key
- * that `expect` still lists is watched again from now on. */
+/* Advances the clock to the wall-clock time `now_ms`, and removes one key of the alarm in `stream`. `key` is the JSON
+ * of alarm_view.key, or a string without its quotes. A key that `expect` still lists is watched again from now on. */
 uint64_t alarms_remove_key(struct pipeline *pipeline, struct text stream, struct text key, uint64_t now_ms);
-/* Removes all keys. Call it before a pipeline is deleted or its state is reset. Then call
- * pipeline_release_delayed(), or a `.delay` after an alarm would lose these outputs. */
-uint64_t alarms_remove_all(struct pipeline *pipeline, uint64_t now_ms);
-/* Removes the keys that `after` would not continue. Call it directly before pipeline_take_state(after, pipeline), which
- * then reports no reset for these alarms. The state of `after` is not changed. */
-uint64_t alarms_remove_edited(struct pipeline *pipeline, struct pipeline *after, uint64_t now_ms);
+/* Removes the keys that `after` would not continue, or all keys if `after` is NULL. Call it before the state passes to
+ * `after`, whose state is not changed. `is_import` means that `after` is one of several shards that import the state.
+ *
+ * The clock does not advance, so a pipeline that is paused or down fires no timer. A `.delay` releases its events at
+ * once if it follows a removed alarm and `after` does not continue it. */
+uint64_t alarms_remove_edited(struct pipeline *pipeline, struct pipeline *after, bool is_import);

@@ -262,9 +262,6 @@ bool pipeline_fire_next_timer(struct pipeline *pipeline);
 void pipeline_drain_reorder_buffer(struct pipeline *pipeline);
 /* Emits all open windows and buffered events, in stream and operator order. For use after the last input. */
 void pipeline_flush(struct pipeline *pipeline);
-/* Passes on all events that wait in a `.delay`, in the order in which they are due. Open windows stay open. For use
- * after the last outputs of a pipeline that ends. */
-void pipeline_release_delayed(struct pipeline *pipeline);
 
 /* ---- Outages and clock steps ----
  *

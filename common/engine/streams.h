@@ -574,6 +574,7 @@ void clock_run_on_cell(struct pipeline *p, struct stage *stage, struct cell *cel
                        void (*action)(struct pipeline *p, struct stage *stage, struct cell *cell));
 /* Fires the stage's timers up to stage->now_ms, before the current event enters the stage. */
 void clock_fire_before_event(struct pipeline *p, struct stage *stage);
+void clock_fire_all(struct pipeline *p, struct stage *stage); /* Fires the stage's timers early, until it has none. */
 
 /* ---- event_time.c ---- */
 void event_time_open(struct pipeline *p);

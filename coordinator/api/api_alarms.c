@@ -87,6 +87,23 @@ static bool has_alarms(const struct instance *instance)
     return false;
 }
 
+void api_warn_of_alarms(struct request *req, const struct group *group, const struct spec *next)
+{
+    OWNED(text_builder) warning = {0};
+    uint32_t count = 0;
+    for (uint32_t i = 0; group != NULL && i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (next != NULL && spec_pipeline_find(next, text_of(instance_spec(instance)->name)) != NULL) continue;
+        bool is_running = instance->status == INSTANCE_RUNNING && inspect_is_reachable(instance->current.worker);
+        if (is_running || !instance->has_run || !has_alarms(instance)) continue;
+        if (count++ == 0) text_append_format(&warning, "Pipeline '%s'", instance->name);
+    }
+    if (count > 1) text_append_format(&warning, " and %u more", count - 1);
+    text_append_format(&warning, " %s not running and cannot send `removed`. End any active alarms at their sinks",
+                       count > 1 ? "are" : "is");
+    req->warning = count == 0 ? NULL : request_copy(req, warning.data);
+}
+
 static void add_instance(struct request *req, const struct instance *instance)
 {
     struct listing *list = req->state;

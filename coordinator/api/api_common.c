@@ -124,7 +124,10 @@ void api_respond_group(struct request *req, unsigned status, const struct group 
     (void)snprintf(etag, sizeof etag, "\"%u\"", group->version);
     request_header(req, "etag", etag);
     if (status == 201) request_location(req, "pipeline-groups", group->id);
-    view_group(w, backend_control(req->backend), group);
+    json_begin_object(w);
+    view_group_fields(w, backend_control(req->backend), group);
+    if (req->warning != NULL) json_field_cstr(w, "warning", req->warning);
+    json_end_object(w);
     request_respond_json(req, status);
 }
 

@@ -43,6 +43,9 @@ struct group *api_unpaused_group(struct request *req); /* Also responds with 409
 const struct instance *api_find_instance(struct request *req);
 struct worker *api_worker(struct request *req);
 void api_respond_group(struct request *req, unsigned status, const struct group *group);
+/* Sets req->warning if a pipeline that `next` does not have cannot remove its alarms. `next` is NULL if the group is
+ * deleted, and `group` is NULL if it is created. */
+void api_warn_of_alarms(struct request *req, const struct group *group, const struct spec *next);
 /* Checks the if-match header against the group's version. `group` is NULL if the group does not exist. On failure,
  * responds with 400 or 412 and returns false. */
 bool api_check_if_match(struct request *req, const struct group *group);

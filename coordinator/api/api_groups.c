@@ -397,6 +397,7 @@ static void propose_put(struct request *req, const struct put *put)
     const struct api_compiled *compiled = api_compile(req, put->spec);
     if (compiled == NULL || !check_shard_changes(req, put, compiled->shard_changes)) return;
     if (!check_backlogs(req, put->group, put->spec)) return;
+    api_warn_of_alarms(req, put->group, put->spec);
     for (uint32_t i = 0; i < put->spec->pipelines.count; i++)
         zone_rules_attach(&put->spec->pipelines.items[i], compiled->zones[i]);
     struct command *command =
@@ -643,11 +644,21 @@ void api_group_rollback(struct request *req)
 }
 
 /* ---- Deleting a group ---- */
+static void respond_deleted(struct request *req)
+{
+    struct json_writer *w = request_json(req);
+    json_begin_object(w);
+    json_field_bool(w, "torn_down", true);
+    if (req->warning != NULL) json_field_cstr(w, "warning", req->warning);
+    json_end_object(w);
+    request_respond_json(req, 200);
+}
+
 static void on_deleted(struct request *req, uint64_t index, int result)
 {
     (void)index;
     switch (result) {
-    case 0: request_respond(req, 200, TEXT("{\"torn_down\":true}")); return;
+    case 0: respond_deleted(req); return;
     case ERR_STALE: start_over(req); return;
     case ERR_NOT_FOUND:
         request_fail(req, 404, "group_not_found", "There is no pipeline group '%s'", req->args[0]);
@@ -661,6 +672,7 @@ void api_group_delete(struct request *req)
     struct text ignored;
     const struct group *group = api_group(req);
     if (group == NULL || !api_check_if_match(req, group) || !check_backlogs(req, group, NULL)) return;
+    api_warn_of_alarms(req, group, NULL);
     bool has_match = http_request_header(req->received, "if-match", &ignored) && !text_is(ignored, "*");
     struct command *command = request_command(req, COMMAND_GROUP_DELETED);
     command->group_deleted.id = command_text(command, text_of(group->id));

@@ -112,6 +112,7 @@ struct request {
     void (*free_state)(void *state); /* Optional destructor for `state`, called when the request is freed. */
     struct text_builder response; /* The response body being built. See request_json. */
     struct json_writer writer;
+    const char *warning; /* For the response to a successful change of a group. May be NULL. */
     struct api_headers headers; /* Response headers. */
     struct request_response deferred;
     struct job *job; /* The request's latest job (job.c), or NULL. */

@@ -192,10 +192,12 @@ static void on_loaded(struct state_job *job)
 }
 
 /* The inputs behind queued records are already acknowledged. A stateless version that inherits such records therefore
- * runs as a stateful pipeline, until it next starts without any. */
+ * runs as a stateful pipeline, until it next starts without any. So does one that must remove alarms. */
 static void load(struct pipeline_slot *slot)
 {
-    if (snapshot_has_queued_records(savepoint_state(slot->restore.savepoint))) instance_make_stateful(slot->next);
+    struct bytes state = savepoint_state(slot->restore.savepoint);
+    if (snapshot_has_queued_records(state) || snapshot_alarm_program(state, &(uint64_t){0}, &(struct bytes){0}))
+        instance_make_stateful(slot->next);
     if (!slot->next->is_stateful) {
         slot->restore.phase = RESTORE_DONE;
         return;
@@ -232,7 +234,7 @@ static void on_claim_granted(struct pipeline_slot *slot)
 static void import_share(struct state_job *job)
 {
     if (savepoint_is_valid(job->savepoint) && savepoint_describe(job->savepoint).is_intact)
-        reshard_import(job->instance, savepoint_state(job->savepoint));
+        feed_import_share(job->instance, savepoint_state(job->savepoint));
     else
         reshard_skip(job->instance, "its copy is damaged");
 }

@@ -65,7 +65,8 @@ enum input_kind {
     /* Like INPUT_RESTART, for inputs that are missing from the backlog up to the sequence number `position.offset`. */
     INPUT_GAP = 26,
     /* `payload` replaces state_copy.program, and `subscription` is an enum program_effect. Later records refer to the
-     * channels of that program. On a replication link, one such record precedes the snapshot. */
+     * channels of that program. On a replication link, one such record precedes the snapshot. Unless `number` is 0, the
+     * previous program first removes the alarms that the new one does not continue, at that time. */
     INPUT_PROGRAM = 27,
     /* The engine has the state for the last INPUT_PROGRAM. `number` is 1 if that needed a long conversion. */
     INPUT_CONVERTED = 28,
@@ -87,6 +88,7 @@ enum member_change {
     /* Adds to the member's retained messages. `payload` has an INPUT_RETAINED record with the content of each, whose
      * `position.offset` is the sequence number of the input that precedes it in the input backlog. */
     MEMBER_RETAINED = 6,
+    MEMBER_DELETED = 7, /* The engine removes all alarms at the time `number`. */
 };
 enum program_effect { PROGRAM_KEEPS_STATE = 0, PROGRAM_RESETS_STATE = 1, PROGRAM_STARTS_LOG = 2 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */

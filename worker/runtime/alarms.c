@@ -197,3 +197,13 @@ bool instance_remove_alarm(struct instance *instance, uint64_t id, uint64_t now_
     text_builder_free(&search.key);
     return true;
 }
+
+void instance_end_alarms(struct instance *instance, const struct instance *next, uint64_t now_ms)
+{
+    if (!instance->program->has_alarms) return;
+    if (next != NULL && program_fingerprint(next->program) == program_fingerprint(instance->program)) return;
+    instance->data->logged_ms = now_ms;
+    activity_begin(&instance->data->owner);
+    (void)alarms_remove_edited(instance->pipeline, next == NULL ? NULL : next->pipeline, false);
+    activity_end();
+}

@@ -310,13 +310,15 @@ int copy_program_build(struct instance **out, struct instance_spec environment, 
     struct run_assignment assignment = {0};
     struct codec codec = {.in = program, .arena = &arena};
     code_assignment(&codec, &assignment);
+    size_t assignment_bytes = program.length - codec.in.length;
     if (codec.in.length > 0) code_feed(&codec, &assignment.feed);
     if (!codec.has_failed && assignment.source != NULL) {
         environment.spec = &assignment;
         environment.is_replay = true;
-        if (codec.in.length == 0) return instance_create_inheriting(out, &environment, why);
-        int rc = instance_create(out, &environment, why);
-        if (rc != 0 || read_inheritance(*out, &codec)) return rc;
+        bool has_inheritance = codec.in.length > 0;
+        int rc = (has_inheritance ? instance_create : instance_create_inheriting)(out, &environment, why);
+        if (rc == 0) bytes_buffer_append(&(*out)->assignment, program.data, assignment_bytes);
+        if (rc != 0 || !has_inheritance || read_inheritance(*out, &codec)) return rc;
         instance_free(*out);
     }
     text_append_cstr(why, "the program of the log is malformed, or needs a connector that this worker lacks");

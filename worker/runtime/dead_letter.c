@@ -206,7 +206,8 @@ void instance_on_invalid_output(void *self, uint32_t connector, struct text topi
     struct connection_publication output = {
         .topic = topic.length == 0 ? TEXT("") : text_prefix(topic, SHOWN_TOPIC_BYTES), .payload = payload};
     bool is_lost = channel->outputs_dead_letter == NULL;
-    if (instance->replication->standby == NULL) report_refusal(channel, &output, cause, is_lost);
+    if (instance->replication->standby == NULL && instance->thread != NULL)
+        report_refusal(channel, &output, cause, is_lost);
     if (is_lost) return;
     OWNED(text_builder) buffer = {0};
     struct connection_publication letter = letter_of(channel, &output, cause, &buffer);

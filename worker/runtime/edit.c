@@ -8,6 +8,7 @@
  *
  * The state of an operator moves in constant time unless its layout changes. A large conversion runs on the thread
  * pool, and the inputs wait in the input backlog. */
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/replication/fork_snapshot.h"
 #include "worker/replication/standby.h"
@@ -147,6 +148,19 @@ static void take_sequences(const struct instance *next, const struct instance *b
     }
 }
 
+/* Call before take_runtime_state, which moves the outputs to the queues of `next`. A carrier passes the state to its
+ * first member, whose program decides which alarms continue (see feed_read_state). */
+static void end_alarms(const struct instance *next, struct instance *before, enum program_effect effect,
+                       uint64_t now_ms)
+{
+    bool keeps_state = effect == PROGRAM_KEEPS_STATE;
+    if (now_ms == 0 || !before->program->has_alarms || (keeps_state && next->is_carrier && next->first_member != NULL))
+        return;
+    before->tail = next->tail;
+    instance_end_alarms(before, keeps_state && !next->is_carrier ? next : NULL, now_ms);
+    deferred_forget(before->member, before);
+}
+
 static void take_runtime_state(struct instance *next, struct instance *before, enum program_effect effect)
 {
     next->handoff.skips_engine_state = effect != PROGRAM_KEEPS_STATE;
@@ -166,7 +180,10 @@ static void replace_instance(struct instance *next, enum program_effect effect)
     struct member *member = next->member;
     struct instance *before = member->instance;
     member_set_instance(member, next);
-    if (effect == PROGRAM_RESETS_STATE) bytes_buffer_free(&member->inherited);
+    if (effect == PROGRAM_RESETS_STATE) {
+        saved_alarms_finish(next, saved_alarms_remove(next, bytes_buffer_view(&member->inherited), SAVED_STATE_RESET));
+        bytes_buffer_free(&member->inherited);
+    }
     if (before != NULL && effect == PROGRAM_STARTS_LOG)
         release(before);
     else if (before != NULL)
@@ -194,15 +211,26 @@ static int apply_program(struct member *member, const struct input_record *recor
     next->member = member;
     member_program(member)->length = 0;
     bytes_buffer_append(member_program(member), record->payload.data, record->payload.length);
-    if (member->instance != NULL && effect != PROGRAM_STARTS_LOG) take_runtime_state(next, member->instance, effect);
+    if (member->instance != NULL && effect != PROGRAM_STARTS_LOG) {
+        end_alarms(next, member->instance, effect, record->number);
+        take_runtime_state(next, member->instance, effect);
+    }
     replace_instance(next, effect);
     return 0;
 }
 
+/* The alarms in the state of a carrier's first member are removed when that member loads it. */
 int feed_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
 {
+    OWNED(bytes_buffer) edited = {0};
+    bool is_reset = instance->handoff.skips_engine_state || (instance->is_carrier && instance->first_member == NULL);
     instance->feed->apply_program = apply_program;
-    return feed_read_snapshot(instance, in, reset_streams);
+    if (instance->is_carrier && !is_reset) return feed_read_snapshot(instance, in, reset_streams);
+    struct instance *before = saved_alarms_remove(instance, in, is_reset ? SAVED_STATE_RESET : SAVED_STATE_KEPT);
+    if (before != NULL) snapshot_replace_engine(in, before, &edited);
+    int rc = feed_read_snapshot(instance, before != NULL ? bytes_buffer_view(&edited) : in, reset_streams);
+    saved_alarms_finish(rc == 0 ? instance : NULL, before);
+    return rc;
 }
 
 struct feed *feed_follow(struct instance *assigned, struct data_thread *thread, struct standby_failure_events events)
@@ -210,6 +238,7 @@ struct feed *feed_follow(struct instance *assigned, struct data_thread *thread, 
     struct feed *feed = feed_retain(assigned->feed);
     feed->instance = feed->own.instance = NULL;
     feed->apply_program = apply_program;
+    feed->read_state = feed_read_state;
     feed->failure_events = events;
     feed->replication.is_stateful = true;
     feed->replication.thread = thread;
@@ -247,8 +276,9 @@ static enum program_effect effect_of(const struct instance *next)
     return epoch < next->handoff.cleared_before ? PROGRAM_RESETS_STATE : PROGRAM_KEEPS_STATE;
 }
 
-/* Makes `next` the instance of its member, and logs that. Releases the previous one. */
-static void switch_to(struct instance *next, enum program_effect effect)
+/* Makes `next` the instance of its member, and logs that. Releases the previous one. `now_ms` is the argument of
+ * end_alarms. */
+static void switch_to(struct instance *next, enum program_effect effect, uint64_t now_ms)
 {
     if (next->is_member)
         next->references++;
@@ -257,6 +287,7 @@ static void switch_to(struct instance *next, enum program_effect effect)
     copy_program_store(next);
     instance_log(next, (struct input_record){.kind = INPUT_PROGRAM,
                                              .subscription = (uint16_t)effect,
+                                             .number = now_ms,
                                              .payload = bytes_buffer_view(member_program(next->member))});
     replication_expedite(next->replication);
     replace_instance(next, effect);
@@ -288,18 +319,20 @@ void instance_promote(struct instance *next)
 {
     struct instance *standby = next->feed->instance;
     enum program_effect effect = effect_of(next);
+    uint64_t now_ms = clock_wall_ms();
+    end_alarms(next, standby, effect, now_ms);
     standby_stop(next->replication);
     take_runtime_state(next, standby, effect);
     take_recovery_hints(next, standby);
     count_repeated_outputs(next);
-    switch_to(next, effect);
+    switch_to(next, effect, now_ms);
     instance_open(next);
 }
 
 static void load_first_state(struct instance *next, struct bytes state)
 {
     OWNED(text_builder) loss = {0};
-    int rc = instance_read_state(next, state, &loss);
+    int rc = feed_read_state(next, state, &loss);
     instance_replicate_state(next, rc == 0 ? state : (struct bytes){0});
     if (rc != 0) text_append_cstr(&loss, "the state cannot be read");
     finish_conversion(next, &loss, false);
@@ -330,7 +363,9 @@ void instance_open_member(struct instance *next)
     OWNED(bytes_buffer) imported = next->handoff.state;
     next->handoff.state = (struct bytes_buffer){0};
     enum program_effect effect = imported.length > 0 ? PROGRAM_RESETS_STATE : effect_of(next);
+    uint64_t now_ms = imported.length > 0 ? 0 : clock_wall_ms(); /* An imported state keeps its alarms. */
     if (member->instance != NULL) {
+        end_alarms(next, member->instance, effect, now_ms);
         take_runtime_state(next, member->instance, effect);
         take_recovery_hints(next, member->instance);
         if (member->instance->data->phase == INSTANCE_BUILT) count_repeated_outputs(next);
@@ -338,7 +373,7 @@ void instance_open_member(struct instance *next)
     next->handoff.is_state_new = member->instance == NULL;
     next->handoff.is_state_outdated = next->feed->instance->handoff.is_state_outdated && member->instance != NULL &&
                                       member->instance->data->phase == INSTANCE_BUILT;
-    switch_to(next, effect);
+    switch_to(next, effect, now_ms);
     struct bytes state = bytes_buffer_view(imported.length > 0 ? &imported : &member->inherited);
     if (state.length > 0) load_first_state(next, state);
     deferred_continue(next);
@@ -443,11 +478,13 @@ static void on_ready_for_edit(struct instance *before)
 {
     struct instance *next = before->data->successor;
     enum program_effect effect = effect_of(next);
+    uint64_t now_ms = clock_wall_ms();
+    end_alarms(next, before, effect, now_ms);
     instance_inherit(next, before, next->handoff.sessions_reported);
     take_runtime_state(next, before, effect);
     for (uint32_t i = 0; i < before->channels_count; i++)
         if (channel_is_continued(before->channels[i])) pass_on(before->channels[i], &before->data->queues.items[i]);
-    switch_to(next, effect);
+    switch_to(next, effect, now_ms);
     instance_report_kind(before, REPORT_REPLACED);
     deferred_continue(next);
     instance_continue(next);

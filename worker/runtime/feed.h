@@ -24,9 +24,11 @@ bool feed_fits(const struct feed *feed, const struct instance *next);
 /* Prepares an instance that has no state for instance_edit or instance_promote. Thread-safe. */
 void feed_join(struct feed *feed, struct instance *next);
 
-/* Like instance_write_state and instance_read_state, but these include the members of a carrier. */
+/* Like instance_write_state and instance_read_state, but these include the members of a carrier. Reading also queues
+ * `removed` for the saved alarms that the instance does not continue. */
 void feed_write_state(const struct instance *instance, struct bytes_buffer *out);
 MUST_CHECK int feed_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
+void feed_import_share(struct instance *instance, struct bytes snapshot); /* Likewise, for reshard_import. */
 
 /* ---- Following a log. The feed then builds its instances from the programs in the log. ---- */
 

@@ -12,6 +12,7 @@
 /* How long an instance with a successor sends queued outputs. Its sinks then close within 2 s, which must be over
  * before the coordinators start the successor after 3.5 s. */
 #define SETTLE_BACKLOG_MS 500u
+#define LAST_OUTPUTS_MS 10000u /* The limit for struct last_outputs. */
 #define DRAIN_POLL_MS 20u
 #define DRAIN_BUSY_MS 1000u /* How long a draining member waits for a source that is never quiet. */
 
@@ -336,10 +337,22 @@ static void on_backlog_timer(uv_timer_t *timer)
     instance_check_settled(instance);
 }
 
+/* The next program may remove alarms, and those outputs have the engine's time. */
+static void update_alarm_clock(struct instance *instance)
+{
+    const struct instance_data *data = instance->data;
+    if (!instance->program->has_alarms || instance_is_halted(instance) || data->is_frozen || data->loads.is_active ||
+        data->suspended.channel != NULL)
+        return;
+    uint64_t now_ms = timekeeping_read(instance);
+    if (!instance_is_behind(instance)) instance_advance(instance, now_ms);
+}
+
 /* Acknowledges the suspended input, because it is logged and the next instance finishes it. */
 static void start_edit(struct instance *instance)
 {
     struct suspended_input *input = &instance->data->suspended;
+    update_alarm_clock(instance);
     if (input->needs_ack && input->channel->data->connection != NULL)
         channel_ack_when_safe(input->channel, input->message.ack, false);
     input->needs_ack = false;
@@ -362,20 +375,33 @@ static bool close_replaced_sinks(struct instance *instance)
     return is_closing;
 }
 
+/* The alarms of a frozen instance belong to other shards. Freezing this one stops inputs from raising them again. */
+static void delete_alarms(struct instance *instance)
+{
+    if (!instance->program->has_alarms || instance->data->is_frozen) return;
+    update_alarm_clock(instance);
+    member_delete(instance->member, timekeeping_peek(instance));
+    instance->data->is_frozen = true;
+    instance->data->last_outputs =
+        (struct last_outputs){uv_now(&instance->thread->loop) + LAST_OUTPUTS_MS, instance_queued_outputs(instance)};
+    instance_batch_end(instance);
+}
+
 void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance_is_closing(instance)) return;
     instance->handoff.how = how;
+    /* Release the deferred outputs, because no successor will publish them. */
+    if (how == CONNECTION_DELETE_SESSION && !instance->is_member)
+        instance_set_standby(instance, &(struct standby_config){0});
     instance->data->is_close_pending =
         close_replaced_sinks(instance) || instance->member->is_converting ||
         (instance->is_carrier && instance->data->successor == NULL && instance->feed->open_members > 0);
     if (instance->data->is_close_pending) return;
     instance_finish_injection(instance);
+    if (how == CONNECTION_DELETE_SESSION) delete_alarms(instance);
     if (instance->data->successor != NULL) start_edit(instance);
     if (how == CONNECTION_KEEP_SESSION) timekeeping_stop(instance);
-    /* Release the deferred outputs, because no successor will publish them. */
-    if (how == CONNECTION_DELETE_SESSION && !instance->is_member)
-        instance_set_standby(instance, &(struct standby_config){0});
     if (instance->is_member)
         replication_end_group(instance->replication);
     else
@@ -403,7 +429,16 @@ static void end_settling(struct instance *instance)
 
 static void on_settle_timer(uv_timer_t *timer)
 {
-    end_settling(timer->data);
+    struct instance *instance = timer->data;
+    struct last_outputs *last = &instance->data->last_outputs;
+    uint64_t queued = instance_queued_outputs(instance), now_ms = uv_now(timer->loop);
+    if (queued >= last->queued || now_ms >= last->until_ms) {
+        end_settling(instance);
+        return;
+    }
+    uint64_t left_ms = last->until_ms - now_ms;
+    last->queued = queued;
+    (void)uv_timer_start(timer, on_settle_timer, left_ms < SETTLE_TIMEOUT_MS ? left_ms : SETTLE_TIMEOUT_MS, 0);
 }
 
 void instance_check_settled(struct instance *instance)

@@ -167,7 +167,7 @@ struct instance {
     uint32_t *channel_of_connector; /* Indexed like program->connectors. */
     uint32_t *channel_of_subscription; /* Indexed like the result of pipeline_subscriptions. */
     char *sessions; /* The session record of this version (common/catalog/session_list.h). */
-    struct bytes_buffer assignment; /* The result of copy_program_write. Empty unless the host has set it. */
+    struct bytes_buffer assignment; /* The result of copy_program_write. Set by the host or by copy_program_build. */
     struct source_input *inputs;
     uint32_t inputs_count;
     struct dead_letter_target *dead_letters; /* Indexed like program->connectors. */

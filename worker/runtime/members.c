@@ -43,6 +43,9 @@ bool feed_apply_change(struct feed *feed, const struct input_record *record)
     case MEMBER_FLUSHED:
         if (member->instance != NULL) flush_engine(member->instance);
         return true;
+    case MEMBER_DELETED:
+        if (member->instance != NULL) instance_end_alarms(member->instance, NULL, record->number);
+        return true;
     }
     return false;
 }
@@ -68,6 +71,12 @@ void member_fall_behind(struct member *member, uint64_t time_ms)
     if (member->cursor.is_behind) return;
     log_change(member->feed,
                (struct input_record){.member = member->number, .subscription = MEMBER_BEHIND, .number = time_ms});
+}
+
+void member_delete(struct member *member, uint64_t time_ms)
+{
+    log_change(member->feed,
+               (struct input_record){.member = member->number, .subscription = MEMBER_DELETED, .number = time_ms});
 }
 
 struct member *feed_admit(struct feed *feed, struct text id, uint64_t time_ms)

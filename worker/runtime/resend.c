@@ -27,9 +27,9 @@ static void on_resent(void *self, const struct pipeline_output *output)
     part->record.length = 0;
     pending_output_write(&part->record, &publication);
     instance_log(instance, (struct input_record){.kind = INPUT_LETTER,
-                                                                     .channel = (uint16_t)part->channel->index,
-                                                                     .number = instance->data->logged_ms,
-                                                                     .payload = bytes_buffer_view(&part->record)});
+                                                 .channel = (uint16_t)part->channel->index,
+                                                 .number = instance->data->logged_ms,
+                                                 .payload = bytes_buffer_view(&part->record)});
     instance_publish(instance, part->channel->index, &publication);
 }
 

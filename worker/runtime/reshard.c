@@ -145,7 +145,11 @@ void reshard_import(struct instance *instance, struct bytes snapshot)
 
 void reshard_finish(struct instance *instance)
 {
+    /* The start of a standby would empty the queues, which have the outputs of feed_import_share. */
+    struct output_queues queues = instance->data->queues;
+    instance->data->queues = (struct output_queues){0};
     standby_start(instance->replication);
+    instance->data->queues = queues;
     instance->data->last_output_id = (struct output_id){.series = rng_seed_from_system()};
     if (instance->reshard.failure.length > 0) pipeline_miss_share(instance->pipeline, clock_wall_ms());
     activity_begin(&instance->data->owner);

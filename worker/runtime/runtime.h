@@ -159,6 +159,7 @@ struct feed { /* See feed.h. */
     struct timekeeping time;
     /* These build and free instances, which only the files of the last sections can do. */
     int (*apply_program)(struct member *member, const struct input_record *record, struct text_builder *why);
+    int (*read_state)(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
     void (*free_instance)(struct instance *instance);
     struct standby_failure_events failure_events; /* Set while the feed follows a log. */
 };
@@ -340,6 +341,10 @@ struct instance_data {
     bool is_paused; /* See instance_pause. */
     bool is_frozen; /* No input or timer changes the state, because other shards own or will own it. */
     bool leaves_backlog; /* A closing instance passes no more outputs to its connections. */
+    struct last_outputs { /* A deleted pipeline waits longer for its sinks, because it has removed its alarms. */
+        uint64_t until_ms; /* Loop time, or 0. */
+        uint64_t queued; /* The number of queued outputs at the last check. */
+    } last_outputs;
     bool must_freeze; /* See instance_drain_and_freeze. */
     const struct connection_events *channel_events;
     uint32_t holds; /* The handles and jobs that delay REPORT_CLOSED. */
@@ -700,24 +705,27 @@ void instance_advance(struct instance *instance, uint64_t now_ms);
 void instance_finish_input(struct instance *instance); /* Completes the suspended input without yielding. */
 void instance_drop_input(struct instance *instance);
 
+/* ---- alarms.c and resend.c ---- */
+
+bool instance_remove_alarm(struct instance *instance, uint64_t id, uint64_t now_ms); /* False if it is not active. */
+void instance_apply_alarm_removal(struct instance *instance, const struct input_record *record);
+/* Queues `removed` for the alarms that `next` does not continue. `next` is NULL if the state ends. */
+void instance_end_alarms(struct instance *instance, const struct instance *next, uint64_t now_ms);
+void instance_resend_alarms(struct instance *instance); /* Call about once per second. */
+
 /* ---- members.c ---- */
 
 /* Applies an INPUT_MEMBER record. Returns false if it is invalid. */
 bool feed_apply_change(struct feed *feed, const struct input_record *record);
 void member_change(struct member *member, enum member_change change, struct bytes payload); /* Logs and applies it. */
 void member_fall_behind(struct member *member, uint64_t time_ms); /* Does nothing if it already is behind. */
+void member_delete(struct member *member, uint64_t time_ms); /* Logs and applies MEMBER_DELETED. */
 struct member *feed_admit(struct feed *feed, struct text id, uint64_t time_ms); /* Finds the member, or adds it. */
 void feed_set_members(struct feed *feed, struct text ids, uint64_t time_ms); /* See instance_handoff.members. */
 void member_on_closed(struct member *member, uint64_t time_ms); /* Call when its instance ends without a successor. */
 /* Passes a broadcast input to the pipelines that are not behind, and queues it for the others. */
 void feed_apply_input(struct feed *feed, const struct input_record *record);
 void feed_broadcast(struct feed *feed, struct input_record record); /* Logs and applies an input. Primary only. */
-
-/* ---- alarms.c and resend.c ---- */
-
-bool instance_remove_alarm(struct instance *instance, uint64_t id, uint64_t now_ms); /* False if it is not active. */
-void instance_apply_alarm_removal(struct instance *instance, const struct input_record *record);
-void instance_resend_alarms(struct instance *instance); /* Call about once per second. */
 
 /* ---- inject.c ---- */
 
@@ -810,6 +818,15 @@ MUST_CHECK int feed_read_snapshot(struct instance *instance, struct bytes in, st
 /* Passes the cursor and the state of the pipeline that a carrier replaces to its first member. `snapshot` is empty if
  * that state is reset. */
 void feed_adopt_state(struct instance *carrier, struct bytes snapshot);
+
+/* ---- saved_alarms.c ---- */
+
+enum saved_state { SAVED_STATE_KEPT, SAVED_STATE_IMPORTED, SAVED_STATE_RESET };
+/* Returns a temporary instance with the snapshot's program and engine state, after it has removed the alarms that
+ * `next` does not continue. Returns NULL if there can be no such alarms. */
+struct instance *saved_alarms_remove(struct instance *next, struct bytes snapshot, enum saved_state use);
+/* Appends the outputs of that instance to the queues of `next`, and frees it. Either argument may be NULL. */
+void saved_alarms_finish(struct instance *next, struct instance *before);
 
 /* ---- replay.c ---- */
 

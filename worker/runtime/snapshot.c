@@ -23,6 +23,7 @@ enum section_kind {
     SECTION_INJECTION_KEYS = 13, /* See injection_keys_write. */
     SECTION_DISCARDS = 14, /* A struct discard_totals, unless both are 0. */
     SECTION_MEMBERS = 15, /* Precedes the snapshot of a carrier, and has its own checksum. See feed_state.c. */
+    SECTION_ALARM_PROGRAM = 16, /* The program's fingerprint and instance.assignment, if it may have active alarms. */
 };
 
 /* Increment a section's version when its layout changes. */
@@ -31,6 +32,7 @@ static const uint32_t versions[] = {
     [SECTION_UNVERIFIED] = 1,     [SECTION_UNUSED_5] = 2,        [SECTION_UNUSED_6] = 1,  [SECTION_SUSPENDED] = 2,
     [SECTION_UNUSED_8] = 1,       [SECTION_STAGED] = 1,          [SECTION_QUEUE] = 1,     [SECTION_SINK_POSITIONS] = 1,
     [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 2,         [SECTION_DISCARDS] = 1,  [SECTION_MEMBERS] = 1,
+    [SECTION_ALARM_PROGRAM] = 1,
 };
 
 struct section_head {
@@ -178,14 +180,31 @@ static void write_runtime(const struct instance *instance, bool has_queues, stru
         write_suspended(out, &instance->data->suspended);
 }
 
-static void write_state(const struct instance *instance, bool has_queues, struct bytes_buffer *out)
+static void write_alarm_program(struct bytes_buffer *out, const struct instance *instance)
 {
-    size_t begin = out->length;
-    write_runtime(instance, has_queues, out);
+    if (!instance->program->has_alarms || !pipeline_has_state(instance->pipeline)) return;
+    uint64_t fingerprint = program_fingerprint(instance->program);
+    size_t body_at = begin_section(out, SECTION_ALARM_PROGRAM);
+    bytes_buffer_append(out, &fingerprint, sizeof fingerprint);
+    bytes_buffer_append(out, instance->assignment.data, instance->assignment.length);
+    end_section(out, body_at);
+}
+
+/* Ends the snapshot that starts at the offset `begin`. */
+static void write_engine(struct bytes_buffer *out, const struct instance *instance, size_t begin)
+{
     size_t body_at = begin_section(out, SECTION_ENGINE);
     pipeline_write_state(instance->pipeline, out);
     end_section(out, body_at);
     bytes_buffer_append_crc(out, begin);
+}
+
+static void write_state(const struct instance *instance, bool has_queues, struct bytes_buffer *out)
+{
+    size_t begin = out->length;
+    write_runtime(instance, has_queues, out);
+    write_alarm_program(out, instance);
+    write_engine(out, instance, begin);
 }
 
 void instance_write_state(const struct instance *instance, struct bytes_buffer *out)
@@ -295,6 +314,7 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     case SECTION_UNVERIFIED: instance->replication->is_unverified = true; return true;
     case SECTION_MEMBERS: return false;
     case SECTION_ENGINE:
+    case SECTION_ALARM_PROGRAM:
     case SECTION_PENDING_OUTPUTS:
     case SECTION_UNUSED_5:
     case SECTION_UNUSED_6:
@@ -422,9 +442,29 @@ void snapshot_copy_rules(struct bytes snapshot, struct bytes_buffer *out)
     struct bytes body;
     size_t begin = out->length;
     while (bytes_take(&snapshot, &head, sizeof head) && bytes_cut(&snapshot, head.length, &body))
-        if (head.kind == SECTION_ENGINE || head.kind == SECTION_SUSPENDED || head.kind == SECTION_INJECTION_KEYS)
+        if (head.kind == SECTION_ENGINE || head.kind == SECTION_SUSPENDED || head.kind == SECTION_INJECTION_KEYS ||
+            head.kind == SECTION_ALARM_PROGRAM)
             write_section(out, (enum section_kind)head.kind, body);
     bytes_buffer_append_crc(out, begin);
+}
+
+/* ---- Alarms ---- */
+
+bool snapshot_alarm_program(struct bytes snapshot, uint64_t *fingerprint, struct bytes *program)
+{
+    *program = find_section(snapshot, SECTION_ALARM_PROGRAM);
+    return bytes_take(program, fingerprint, sizeof *fingerprint);
+}
+
+void snapshot_replace_engine(struct bytes snapshot, const struct instance *instance, struct bytes_buffer *out)
+{
+    struct section_head head;
+    struct bytes body;
+    size_t begin = out->length;
+    while (bytes_take(&snapshot, &head, sizeof head) && head.kind != SECTION_ENGINE &&
+           bytes_cut(&snapshot, head.length, &body))
+        write_section(out, (enum section_kind)head.kind, body);
+    write_engine(out, instance, begin);
 }
 
 /* ---- Inspecting ---- */

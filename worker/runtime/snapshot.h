@@ -13,6 +13,11 @@ void snapshot_copy_runtime(struct instance *instance, const struct instance *bef
  * but only the heir takes the sink positions. The snapshot must have passed snapshot_engine_state. */
 void snapshot_inherit(struct instance *instance, struct bytes snapshot, bool is_heir);
 
+/* Finds the program that wrote the snapshot, for copy_program_build. Returns false if it had no alarms to remove. */
+bool snapshot_alarm_program(struct bytes snapshot, uint64_t *fingerprint, struct bytes *program);
+/* Appends a copy that has the instance's engine state. The snapshot must have passed snapshot_engine_state. */
+void snapshot_replace_engine(struct bytes snapshot, const struct instance *instance, struct bytes_buffer *out);
+
 /* These enclose the members of a carrier, which precede its snapshot. */
 size_t snapshot_begin_members(struct bytes_buffer *out);
 void snapshot_end_members(struct bytes_buffer *out, size_t body_at);

@@ -318,13 +318,9 @@ static void flush_stages(struct pipeline *p, uint32_t count)
     }
 }
 
-void pipeline_release_delayed(struct pipeline *p)
+void clock_fire_all(struct pipeline *p, struct stage *stage)
 {
-    for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
-        struct stage *stage = p->scheduler.stages[i];
-        while (stage->class == &delay_class && store_due_ms(&stage->store) != STORE_NEVER)
-            clock_fire(p, stage, store_due_ms(&stage->store));
-    }
+    while (store_due_ms(&stage->store) != STORE_NEVER) clock_fire(p, stage, store_due_ms(&stage->store));
 }
 
 void pipeline_flush(struct pipeline *p)

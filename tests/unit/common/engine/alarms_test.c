@@ -109,7 +109,10 @@ static void apply(struct pipeline *p, struct action a)
         (void)pipeline_mark_loaded(p, 0);
         break;
     case REMOVE: (void)alarms_remove_key(p, TEXT("A"), text_of(a.name), now_ms); break;
-    case REMOVE_ALL: (void)alarms_remove_all(p, now_ms); break;
+    case REMOVE_ALL:
+        pipeline_advance(p, now_ms);
+        (void)alarms_remove_edited(p, NULL, false);
+        break;
     }
     pipeline_set_metadata(p, NULL);
     pipeline_batch_end(p);
@@ -149,7 +152,8 @@ static const char *edit(struct twins *t, uint64_t at_s, const char *streams)
     struct program *program = compile(t, streams);
     for (uint32_t i = 0; i < 2; i++) {
         struct pipeline *next = create(t, program, i);
-        (void)alarms_remove_edited(t->pipelines[i], next, at_s * 1000);
+        pipeline_advance(t->pipelines[i], at_s * 1000);
+        (void)alarms_remove_edited(t->pipelines[i], next, false);
         INVARIANT(pipeline_take_state(next, t->pipelines[i], &reason) == 0);
         pipeline_free(t->pipelines[i]);
         t->pipelines[i] = next;
@@ -458,7 +462,8 @@ TEST(new_replicas_import_their_active_alarms)
             pipeline_finish_import(t.pipelines[i]);
         }
         EXPECT("", WAIT, 1000);
-        active += alarms_remove_all(t.pipelines[0], 1000000);
+        pipeline_advance(t.pipelines[0], 1000000);
+        active += alarms_remove_edited(t.pipelines[0], NULL, false);
     }
     CHECK_INT(active, 4);
     CHECK_STR(text_builder_cstr(&reason), "");

@@ -237,7 +237,7 @@ TEST(early_results_realign_after_a_clock_step)
     EXPECT("", WAIT, 500);
 }
 
-TEST(delayed_events_ignore_outages_and_can_be_released_at_the_end)
+TEST(delayed_events_ignore_outages)
 {
     OWNED(twins) t = {0};
     twins_open(&t, UNTIMED "stream D = In.delay(10s).delay(10s)\nstream W = In.window(1h).aggregate(n: count())");
@@ -246,9 +246,7 @@ TEST(delayed_events_ignore_outages_and_can_be_released_at_the_end)
     EXPECT("", SEND, 115, 0);
     EXPECT("", LISTEN, 116, 0, PIPELINE_NOT_LISTENING);
     EXPECT("D@100 ", WAIT, 121);
-    text_builder_clear(&t.outputs[0]);
-    pipeline_release_delayed(t.pipelines[0]);
-    CHECK_STR(text_builder_cstr(&t.outputs[0]), "D@105 D@115 ");
+    EXPECT("D@105 D@115 ", WAIT, 200);
 }
 
 TEST(a_delayed_removal_of_an_alarm_is_released_at_the_end)
@@ -256,8 +254,8 @@ TEST(a_delayed_removal_of_an_alarm_is_released_at_the_end)
     OWNED(twins) t = {0};
     twins_open(&t, UNTIMED "stream A = In.alarm(when: k > 0).delay(10s).emit(transition)");
     EXPECT("", SEND, 100, 0, 0, 1);
-    CHECK_INT(alarms_remove_all(t.pipelines[0], 101000), 1);
-    pipeline_release_delayed(t.pipelines[0]);
+    pipeline_advance(t.pipelines[0], 101000);
+    CHECK_INT(alarms_remove_edited(t.pipelines[0], NULL, false), 1);
     CHECK_STR(text_builder_cstr(&t.outputs[0]), "A@100{\"transition\":\"raised\"} A@101{\"transition\":\"removed\"} ");
 }
 

@@ -1,0 +1,231 @@
+"""An edit, a reset or a deletion that ends an active alarm sends `removed` to the old version's sinks, exactly once."""
+import contextlib
+import json
+import time
+
+import pytest
+
+from tests.harness import stateful
+from tests.harness.alarms import set_levels, wait_total
+from tests.harness.cli import perun
+from tests.harness.cluster import Cluster
+from tests.harness.load import Sink
+from tests.harness.process import wait_until
+from tests.harness.webhook import Webhook
+
+KEYS = list(range(20))
+SOURCE = 'Tank.from(mq, topic: "tanks")'
+NEIGHBOR = f"stream Count = {SOURCE}.aggregate(n: count())" + '.to(mq, topic: "count", qos: 2)'
+STATELESS = f'stream Copy = {SOURCE}.to(mq, topic: "copy")'
+both_feeds = pytest.mark.parametrize("is_shared", [False, True], ids=["solo", "shared"])
+
+
+def alarm(name, limit=10, sink=None, then=""):
+    sink = sink or f'mq, topic: "alarms/{name}", qos: 2'
+    return f"stream {name} = {SOURCE}.partition_by(id).alarm(when: level < {limit}){then}.to({sink})\n"
+
+
+class Transitions(Sink):
+    def __init__(self, port):
+        self.events = []
+        super().__init__(port, [f"alarms/{name}" for name in "ABCD"], qos=2)
+
+    def _on_message(self, client, data, message):
+        self.events.append(json.loads(message.payload))
+
+
+class Site:
+    """Runs the pipeline g/p, and compares its transitions with those that the test expects."""
+
+    def __init__(self, stack, folder, is_shared, workers=2):
+        self.cluster = stack.enter_context(stateful.with_state_dirs(Cluster(coordinators=1, workers=workers), folder))
+        self.cluster.add_mqtt_connector()
+        self.mqtt = stack.enter_context(contextlib.closing(Transitions(self.cluster.broker.port)))
+        self.web_status = 200
+        self.web = stack.enter_context(Webhook(lambda _: self.web_status))
+        self.cluster.add_connector("web", "http", {"url": self.web.url})
+        self.is_shared = is_shared
+        self.expected = {}
+
+    def put(self, source, wait=9, **settings):
+        other = NEIGHBOR if self.is_shared else NEIGHBOR.replace("tanks", "silos")
+        pipelines = [{"name": "p", "source": source, **settings}, {"name": "other", "source": other}]
+        path = f"pipeline-groups/g?wait={wait}&allow_duplicates=true"
+        self.cluster.api().put(path, {"pipelines": pipelines}).require_success()
+
+    def deploy(self, source):
+        self.put(source)
+        assert bool(self.cluster.placements_of("g")["p"].get("feed_id")) == self.is_shared
+
+    def transitions(self):
+        found = {}
+        for event in self.mqtt.events + self.web.events():
+            found.setdefault((event["alarm"], event["key"]), []).append(event["transition"])
+        return found
+
+    def expect(self, names, transition, keys=KEYS, wait=True):
+        for name in names:
+            for key in keys:
+                self.expected.setdefault((name, key), []).append(transition)
+        if wait:
+            total = sum(map(len, self.expected.values()))
+            wait_until(lambda: sum(map(len, self.transitions().values())) >= total, 60, f"{transition} of {names}")
+            assert self.transitions() == self.expected
+
+    def raise_all(self, names):
+        set_levels(self.cluster, KEYS, 5)
+        self.expect(names, "raised")
+
+    def delete_group(self):
+        result = perun(self.cluster, "delete", "group", "g")
+        assert (result.returncode, result.stderr) == (0, "")
+
+
+@pytest.fixture
+def stack():
+    with contextlib.ExitStack() as exit_stack:
+        yield exit_stack
+
+
+@both_feeds
+def test_edits_resets_and_deletions_with_a_standby_in_sync(stack, tmp_path, is_shared):
+    site = Site(stack, tmp_path, is_shared)
+    site.deploy(alarm("A") + alarm("B"))
+    pair = stateful.pair(site.cluster)
+    site.raise_all("AB")
+    site.put(alarm("A", limit=9) + alarm("C"))
+    site.expect("B", "removed")
+    site.raise_all("C")
+
+    assert perun(site.cluster, "reset-state", "g", "--yes").returncode == 0
+    site.expect("AC", "removed")
+    site.raise_all("AC")
+    [single] = wait_total(site.cluster, 1, "alarm=A&key=7")["alarms"]
+    assert perun(site.cluster, "delete", "alarm", single["id"]).returncode == 0
+    site.expect("A", "removed", [7])
+    set_levels(site.cluster, [7], 5)
+    site.expect("A", "raised", [7])
+    assert stateful.pair(site.cluster) == pair
+    assert len(site.cluster.events_of("standby_in_sync")) == (1 if is_shared else 2)
+
+    pair[0].kill()
+    stateful.wait_moved(site.cluster, pair[0].id)
+    set_levels(site.cluster, KEYS[:5], 50)
+    site.expect("AC", "cleared", KEYS[:5])
+    result = perun(site.cluster, "delete", "pipeline", "g/p")
+    assert (result.returncode, result.stderr) == (0, "")
+    site.expect("AC", "removed", KEYS[5:])
+
+
+@both_feeds
+def test_deleting_a_group_releases_only_the_delay_after_an_alarm(stack, tmp_path, is_shared):
+    site = Site(stack, tmp_path, is_shared)
+    unrelated = (
+        f'stream Later = {SOURCE}.emit(alarm: "C", key: id, transition: "x").delay(1h).to(mq, topic: "alarms/C")'
+    )
+    site.deploy(alarm("A") + alarm("B", then=".delay(1h)") + unrelated)
+    stateful.pair(site.cluster)
+    site.raise_all("A")
+    site.delete_group()
+    site.expect("B", "raised", wait=False)
+    site.expect("AB", "removed")
+
+
+@both_feeds
+@pytest.mark.parametrize("workers", [1, 2], ids=["replay", "takeover"])
+def test_removal_by_an_edit_survives_a_crash(stack, tmp_path, is_shared, workers):
+    """The removed sink is down, so the standby or the replay must compute the outputs itself."""
+    site = Site(stack, tmp_path, is_shared, workers)
+    site.deploy(alarm("A", sink="web"))
+    if workers == 2:
+        stateful.pair(site.cluster)
+    site.raise_all("A")
+    site.web_status = 503
+    site.put(alarm("B"))
+    site.raise_all("B")
+    primary = site.cluster.worker(stateful.placement_of(site.cluster)[0])
+    primary.kill()
+    site.web_status = 200
+    if workers == 1:
+        primary.start()
+    site.expect("A", "removed")
+    site.delete_group()
+    site.expect("B", "removed")
+
+
+@both_feeds
+def test_an_edit_and_a_reset_while_the_worker_is_down(stack, tmp_path, is_shared):
+    site = Site(stack, tmp_path, is_shared, workers=1)
+    [worker] = site.cluster.workers
+    site.deploy(alarm("A", sink="web") + alarm("B"))
+    site.raise_all("AB")
+    worker.process.terminate()
+    site.put(alarm("B") + alarm("C"), wait=0)
+    worker.start()
+    site.expect("A", "removed")
+    site.raise_all("C")
+    worker.process.freeze()  # A reset after the loss of the worker would abandon its copy.
+    site.cluster.api().post("pipeline-groups/g/reset-state?wait=0", {}).require_success()
+    worker.kill()
+    worker.start()
+    site.expect("BC", "removed")
+    site.raise_all("BC")
+
+
+@both_feeds
+def test_edits_that_change_the_shards_or_end_the_state(stack, tmp_path, is_shared):
+    site = Site(stack, tmp_path, is_shared)
+    site.deploy(alarm("A") + alarm("B"))
+    site.raise_all("AB")
+    site.put(alarm("A"), replicas=2, partition_key="id")
+    site.expect("B", "removed")
+    wait_total(site.cluster, len(KEYS))
+    site.put(STATELESS, replicas=2, partition_key="id")
+    site.expect("A", "removed")
+
+
+def test_a_pipeline_that_is_edited_as_it_starts_to_share_its_feed(stack, tmp_path):
+    site = Site(stack, tmp_path, is_shared=False)
+    site.cluster.deploy("g", {"p": alarm("A") + alarm("B")})
+    pair = stateful.pair(site.cluster)
+    site.raise_all("AB")
+    site.is_shared = True
+    site.deploy(alarm("A") + alarm("C"))
+    site.expect("B", "removed")
+    site.raise_all("C")
+    assert stateful.pair(site.cluster) == pair
+    pair[0].kill()
+    stateful.wait_moved(site.cluster, pair[0].id)
+    site.delete_group()
+    site.expect("AC", "removed")
+
+
+def test_deletion_waits_for_a_slow_sink_and_logs_what_a_failed_one_misses(stack, tmp_path):
+    site = Site(stack, tmp_path, is_shared=False, workers=1)
+    delay = [0]
+    site.web = stack.enter_context(Webhook(lambda _: time.sleep(delay[0]) or site.web_status))
+    site.cluster.add_connector("slow", "http", {"url": site.web.url})
+    site.deploy(alarm("A", sink="slow"))
+    site.raise_all("A")
+    delay[0] = 0.35
+    site.delete_group()
+    site.expect("A", "removed")
+
+    delay[0] = 0
+    site.deploy(alarm("A", sink="slow"))
+    site.raise_all("A")
+    site.web_status = 503
+    site.delete_group()
+    assert site.cluster.workers[0].process.wait_line("inflight_lost").split()[-1] == f"outputs={len(KEYS)}"
+
+
+def test_deleting_a_pipeline_that_is_not_running_warns(stack, tmp_path):
+    site = Site(stack, tmp_path, is_shared=False, workers=1)
+    site.cluster.deploy("g", {"p": alarm("A"), "q": alarm("B"), "plain": STATELESS})
+    site.raise_all("AB")
+    site.cluster.workers[0].kill()
+    wait_until(lambda: stateful.placement_of(site.cluster)[1] != "Running", 30, "the loss of the worker")
+    result = perun(site.cluster, "delete", "pipeline", "g/q", "--wait", "0")
+    assert result.stderr.startswith("warning: Pipeline 'q' is not running and cannot send `removed`"), result
+    warning = site.cluster.api().delete("pipeline-groups/g").json["warning"]
+    assert warning.startswith("Pipeline 'p'") and "plain" not in warning
