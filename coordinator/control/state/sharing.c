@@ -166,13 +166,14 @@ static bool replaces_another(const struct filters *set, const char *filter)
     return false;
 }
 
-/* True if the broker has refused a filter of a member that never ran. The error then names that filter. */
+/* True while a member has failed because the broker refuses this filter. Each retry of the member adds the filter
+ * again, and the worker probes it before it replaces narrower ones. */
 static bool is_refused(const struct instance *member, const char *filter)
 {
     OWNED(text_builder) quoted = {0};
-    if (member->sharing.has_started || member->failures == 0 || member->logged_error == NULL) return false;
+    if (member->status != INSTANCE_FAILED || member->error == NULL) return false;
     text_append_format(&quoted, "\"%s\"", filter);
-    return strstr(member->logged_error, text_builder_cstr(&quoted)) != NULL;
+    return strstr(member->error, text_builder_cstr(&quoted)) != NULL;
 }
 
 static void add_accepted(struct filters *set, const struct instance *member, const struct spec_pipeline *version)
@@ -192,8 +193,8 @@ static int compare_filters(const void *a, const void *b)
     return strcmp(*(const char *const *)a, *(const char *const *)b);
 }
 
-/* Collects the filters of the desired versions, and then of the versions that may still run. A refused filter is tried
- * again only if it replaces no other, because the members with narrower filters would otherwise get no inputs. */
+/* Collects the filters of the desired versions, and then of the versions that may still run. A refused filter stays
+ * only if it replaces no other, because the members with narrower filters would otherwise get no inputs. */
 static void collect_filters(struct filters *set, const struct instance *carrier)
 {
     const struct instance *member;

@@ -167,6 +167,22 @@ def test_refused_subscription_fails_one_rule_until_the_broker_allows_it(site):
     site.check("a", "b")
 
 
+def test_narrower_rules_run_while_the_broker_refuses_the_widest_filter(site):
+    def status(name):
+        return site.placement(name)["status"]
+
+    proxy = indirect(site, StrictProxy)
+    site.deploy(a=rule("a", source="far"), wide=rule("wide", "in/#", source="far"))
+    proxy.forbidden = {"in/#"}
+    site.fail_over()
+    wait_until(lambda: "in/#" in str(site.placement("wide")["error"]), what="the refusal")
+    wait_until(lambda: (status("a"), status("wide")) == ("Running", "Failed"), what="the narrower subscription")
+    with site.traffic():
+        proxy.forbidden = set()
+        site.cluster.wait_running()
+    site.check("a")
+
+
 def test_invalid_program_and_unreachable_sink_fail_one_rule(site):
     site.cluster.add_mqtt_connector("far", port=str(free_port()))
     site.deploy("a", "b")

@@ -390,6 +390,7 @@ TEST(a_failed_member_retries_in_place_and_its_refused_filter_replaces_no_other)
         world_advance(&w, 30000);
         (void)world_run(&w);
         CHECK(b->status == INSTANCE_DEPLOYING && b->current.worker == control_worker(w.control, "w1"));
+        CHECK(reads(carrier_of(&w, "a"), "#"));
         report(&w, b, &b->current, RUN_FAILED);
     }
     CHECK_INT(w.control->migrations.count, 0);
