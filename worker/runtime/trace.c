@@ -199,10 +199,11 @@ static void resolve_payload(struct tracer *t, uint32_t route, const struct conne
     json_append_text(&t->resolved, text_builder_view(&notation));
 }
 __attribute__((noinline)) static void explain_message(struct instance *instance, const struct channel *channel,
-                                                      const struct connection_message *message, uint64_t now_ms)
+                                                      const struct connection_message *message, uint64_t now_ms,
+                                                      uint64_t now_ns)
 {
     struct pipeline_result result;
-    if (!check_active(instance, message->received_ns)) return;
+    if (!check_active(instance, now_ns)) return;
     struct tracer *t = instance->data->tracer;
     struct text payload = text_slice((const char *)message->payload.data, message->payload.length);
     uint64_t began_ns = clock_thread_ns();
@@ -225,13 +226,15 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
     }
     t->metadata = (struct metadata){0};
     text_builder_clear(&t->resolved);
-    charge_budget(t, message->received_ns, began_ns);
+    charge_budget(t, now_ns, began_ns);
 }
 /* Most inputs incur only this budget check. */
 void trace_message(struct instance *instance, const struct channel *channel, const struct connection_message *message,
                    uint64_t now_ms)
 {
-    if (has_budget(instance->data->tracer, message->received_ns)) explain_message(instance, channel, message, now_ms);
+    /* A message from the input backlog or from a carrier has no time of receipt. */
+    uint64_t now_ns = message->received_ns != 0 ? message->received_ns : clock_monotonic_ns();
+    if (has_budget(instance->data->tracer, now_ns)) explain_message(instance, channel, message, now_ms, now_ns);
 }
 void trace_event(struct instance *instance, struct text type, struct bytes fields, uint64_t now_ms)
 {
