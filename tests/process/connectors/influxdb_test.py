@@ -79,7 +79,7 @@ def test_influxdb_guide(scene, influx):
 def test_webhook_guide(scene, chat):
     run_example(scene, "chat-alert")
     wait_until(lambda: len(chat.requests) >= 2, 30, "two messages")
-    assert chat.events() == [{"text": "Oven 1 is at 262 °C"}, {"text": "Oven 2 is at 255.5 °C"}]
+    assert chat.events() == [{"text": "Oven 1: alarm raised at 262 °C"}, {"text": "Oven 1: alarm cleared at 230 °C"}]
     assert {(r.path, r.headers["content-type"]) for r in chat.requests} == {
         ("/services/T0/B0/secret", "application/json")
     }

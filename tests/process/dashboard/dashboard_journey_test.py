@@ -96,14 +96,14 @@ def test_first_rule_from_an_empty_cluster_to_its_deletion(site, page, publish):
     page.wait_text("celsius\tnumber\t81.5", "#topic")
     assert page.text("#create") == "Create a rule for kilns/+"
     page.click("#create")
-    page.wait_text("3 events, 3 outputs", "#test")
+    page.wait_text("3 events, 4 outputs", "#test")
     page.fill("#example", "first-rule")
     page.wait_text("filtered: celsius > 80 is false (celsius = 72)", "#test")
     assert "3 events, 2 outputs" in page.text("#test")
     page.review("first-rule")
     publish("kilns/a", {"kiln": "a", "celsius": 95}, retain=True)
     page.click("#take")
-    page.wait_text("3 events, 3 outputs", "#test")
+    page.wait_text("3 events, 4 outputs", "#test")
     for topic in readings:
         publish(topic, b"", retain=True)
     page.click("#deploy")
@@ -286,8 +286,8 @@ def test_guide_rules_come_from_the_examples_and_run_on_their_events(site, page):
         path.parent.name: path.read_text() for path in ROOT.glob("examples/*/rule.vpl")
     }
     page.fill("#example", "offline-device")
-    page.wait_text("4 events, 2 outputs", "#test")
-    assert [json.loads(text)["device"] for text in page.texts(".timer code")] == ["gate", "door"]
+    page.wait_text("3 events, 4 outputs", "#test")
+    assert [json.loads(text)["transition"] for text in page.texts(".timer code")] == ["raised"] * 3
     page.fill("#example", "home-assistant")
     page.wait_text("filtered: not is_retained() is false", "#test")
     page.fill("#example", "csv-limits")

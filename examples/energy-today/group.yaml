@@ -1,0 +1,4 @@
+name: energy-today
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,4 @@
+name: scheduled-command
+pipelines:
+  - name: rule
+    source_file: rule.vpl
