@@ -20,9 +20,9 @@ endif()
 add_web_asset(${PERUN_DYGRAPHS} dygraphs.js)
 add_web_asset(${PERUN_DYGRAPHS_LICENSE} dygraphs-license.txt)
 
-# examples.json maps the paths of the text files in examples/ to their contents.
+# examples.json maps the paths of the files of the guide rules in examples/ to their contents.
 set(folder ${CMAKE_SOURCE_DIR}/examples)
-file(GLOB paths CONFIGURE_DEPENDS RELATIVE ${folder} ${folder}/*/*.vpl ${folder}/*/*.evt ${folder}/*/*.csv)
+file(GLOB paths CONFIGURE_DEPENDS RELATIVE ${folder} ${folder}/*/rule.vpl ${folder}/*/rule.evt ${folder}/*/*.csv)
 set(examples "{}")
 foreach(path README.md ${paths})
   set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${folder}/${path})

@@ -1,0 +1,168 @@
+"""Runs examples/water-utility on its simulator, and compares all results with a calculation in plain Python."""
+import collections
+import datetime
+import decimal
+import itertools
+import json
+import math
+import runpy
+import subprocess
+import sys
+import threading
+
+from tests.harness.cli import perun
+from tests.harness.load import new_client
+from tests.harness.process import ROOT, wait_until
+
+FOLDER = ROOT / "examples/water-utility"
+START = "2026-03-02T00:00:00+01:00"
+START_S = int(datetime.datetime.fromisoformat(START).timestamp())
+DAY_S = 86400
+# The simulator continues after the day, so that all its windows close. No alarm or command is due in that time.
+HOURS = 24.25
+TANKS = {"t1": (30, 90, "p1"), "t2": (20, 80, "p2")}
+SOUTH = {"t2", "t3", "p2"}
+
+
+def read_devices():
+    """Returns the message times and the usable (time, value) pairs of each device, in seconds since the start."""
+    times, values = collections.defaultdict(list), collections.defaultdict(list)
+    for topic, payload in runpy.run_path(FOLDER / "simulator.py")["messages"](START_S):
+        at, device = payload.pop("ts") - START_S, topic.split("/")[3]
+        if at >= HOURS * 3600:
+            return times, values
+        times[device].append(at)
+        values[device] += [
+            (at, json.loads(v) if isinstance(v, str) else v) for v in payload.values() if v not in (None, "n/a")
+        ]
+
+
+def condition(tests, raise_s=0, clear_s=0):
+    """Returns the times of alternating raises and clears, for a list of (time, should raise, should clear)."""
+    changes, due = [], None
+    for at, *holds in tests:
+        if due is not None and due <= at:
+            changes, due = [*changes, due], None
+        state = len(changes) % 2
+        if not holds[state]:
+            due = None
+        elif due is None:
+            due = at + (raise_s, clear_s)[state]
+    return changes
+
+
+def bursts(times, quiet_s):
+    """Returns the start of each burst, and the time at which it has been over for quiet_s."""
+    changes = []
+    for at in times:
+        changes = [*changes[:-1], at + quiet_s] if changes and at < changes[-1] else [*changes, at, at + quiet_s]
+    return changes
+
+
+def growth(readings):
+    """Yields (time, liters). Uses knowledge of the simulator's faults instead of the rules of `increase`."""
+    total = readings[0][1]
+    for at, value in readings:
+        is_restart = 0 < value < total / 2
+        if is_restart or total < value < 2**32 - 1:
+            yield at, value if is_restart else value - total
+            total = value
+
+
+def anomalies(readings):
+    mean, spread = readings[0][1], 0.01
+    for n, (at, bar) in enumerate(readings):
+        is_far = n >= 30 and abs(bar - mean) > 5 * math.sqrt(spread)
+        yield at, is_far, not is_far
+        if not is_far:
+            mean = 0.95 * mean + 0.05 * bar
+            spread = 0.95 * spread + 0.05 * (bar - mean) ** 2
+
+
+def leaks(values):
+    used = {meter: list(growth(values[meter])) for meter in ("m1", "m2", "m3")}
+    for end in range(900, DAY_S + 1, 900):
+        inflow, *outflows = (sum(n for at, n in rises if end - 900 <= at < end) for rises in used.values())
+        is_leaking = sum(outflows) < 0.85 * inflow
+        yield end, is_leaking, not is_leaking
+
+
+def rounded_mean(values):
+    """Uses decimal arithmetic, so that a tie such as 4.0075 is rounded up."""
+    mean = sum(decimal.Decimal(str(value)) for value in values) / len(values)
+    return float(mean.quantize(decimal.Decimal("0.001"), decimal.ROUND_HALF_UP))
+
+
+def expected_results():
+    """Maps each topic to its results, in the form of summarize()."""
+    times, values = read_devices()
+    results, alarms = {}, {("t3", "Offline"): [300]}
+    for device, seen in times.items():
+        alarms[device, "Offline"] = [at for a, b in itertools.pairwise(seen) if b - a >= 300 for at in (a + 300, b)]
+    for tank, (low, high, pump) in TANKS.items():
+        states = values[pump]
+        alarms[tank, "LowLevel"] = condition([(at, v < low, v > low + 6) for at, v in values[tank]], 120, 120)
+        demands = [(at, v < low + 10) for at, v in values[tank] if not low + 10 <= v <= high - 10]
+        commands = [next(same) for _, same in itertools.groupby(demands, lambda demand: demand[1])]
+        results[f"commands/{pump}"] = [{"run": run} for _, run in commands]
+        missed = [at for at, run in commands if not any(at < t <= at + 180 and on == run for t, on in states)]
+        alarms[pump, "Unconfirmed"] = bursts([at + 180.001 for at in missed], 600)
+        starts = [at for (_, was_on), (at, on) in itertools.pairwise(states) if on and not was_on]
+        alarms[pump, "ShortCycling"] = bursts([b for a, b in zip(starts, starts[7:]) if b - a < 3600], 3600)
+        run_s = sum(min(b, DAY_S) - a for (a, on), (b, _) in itertools.pairwise(states) if on and a < DAY_S)
+        results[f"reports/{pump}/hours"] = [{"hours": round(run_s / 3600, 2)}]
+    repeats = [(at, a == b, a != b) for (_, a), (at, b) in itertools.pairwise(values["c1"])]
+    alarms["c1", "Stuck"] = condition(repeats, 1800)
+    alarms["s1", "Anomaly"] = condition(anomalies(values["s1"]))
+    alarms["north", "Leak"] = condition(leaks(values), 1200)
+    for meter in ("m1", "m2", "m3"):
+        results[f"reports/{meter}/consumption"] = [{"liters": sum(n for at, n in growth(values[meter]) if at < DAY_S)}]
+    hours = [[bar for at, bar in values["s1"] if at // 3600 == hour] for hour in range(24)]
+    results["reports/s1/pressure"] = [
+        {"low": min(bars), "mean": rounded_mean(bars), "high": max(bars)} for bars in hours
+    ]
+    for (key, alarm), changes in alarms.items():
+        for at, transition in zip(changes, itertools.cycle(["raised", "cleared"])):
+            results.setdefault(f"alarms/{key}/{alarm}", []).append((transition, round(at, 3)))
+            zone = "south" if key in SOUTH else "north"
+            results.setdefault(f"chat/{zone} {alarm} {key}", []).append(transition)
+    return results
+
+
+def summarize(topic, payload):
+    """Returns a name for an ordered series of results, and the part of this result that is compared."""
+    if topic.startswith("chat/"):
+        subject, transition = payload.decode().split(": ")
+        return f"{topic} {subject}", transition
+    fields = json.loads(payload)
+    if topic.startswith("alarms/"):
+        at = datetime.datetime.fromisoformat(fields["timestamp"]).timestamp() - START_S
+        return topic, (fields["transition"], round(at, 3))
+    return topic, {name: value for name, value in fields.items() if name not in ("event_type", "timestamp", "id")}
+
+
+def test_a_day_with_faults_gives_the_calculated_results(single):
+    expected, received, subscribed = expected_results(), [], threading.Event()
+    assert len({topic.split("/")[2] for topic in expected if topic.startswith("alarms/")}) == 7
+    single.add_mqtt_connector("plant")
+    applied = perun(single, "apply", "-f", str(FOLDER))
+    assert (applied.returncode, applied.stderr) == (0, "")
+    assert len(single.api().get("pipeline-groups/water-utility").json["sources"]) == 12
+    client = new_client("operator")
+    client.on_subscribe = lambda *_: subscribed.set()
+    client.on_message = lambda _client, _data, message: received.append((message.topic, message.payload))
+    client.connect("127.0.0.1", single.broker.port)
+    client.subscribe([(f"{root}/#", 2) for root in ("alarms", "chat", "commands", "reports")])
+    client.loop_start()
+    try:
+        assert subscribed.wait(60)
+        options = ["--port", str(single.broker.port), "--start", START, "--hours", str(HOURS)]
+        subprocess.run([sys.executable, FOLDER / "simulator.py", *options], check=True, timeout=180)
+        wait_until(lambda: len(received) >= sum(map(len, expected.values())), 60, "all results")
+    finally:
+        client.disconnect()
+        client.loop_stop()
+    actual = {}
+    for series, result in itertools.starmap(summarize, received):
+        actual.setdefault(series, []).append(result)
+    assert actual == expected
