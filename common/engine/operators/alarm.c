@@ -116,13 +116,16 @@ static struct cell *store_event(struct pipeline *p, struct stage *stage, struct 
     return cell;
 }
 
+/* `normal` is the result that leads to the normal state. It is unknown if it rests on only a part of an array. */
 static enum program_truth test(struct pipeline *p, const struct stage *stage, const struct program_code *code,
-                               const struct event *event)
+                               const struct event *event, enum program_truth normal)
 {
     /* An event that was buffered before an edit added prev() has bypassed that operator. */
     if (UNLIKELY(p->vm.given == NULL) && stage->index > 0 && stage[-1].op->kind == OPERATOR_PREV)
         return PROGRAM_UNKNOWN;
-    return logic_truth(stage_read(p, event, code, PROGRAM_NONE));
+    p->vm.work.has_gaps = false;
+    enum program_truth result = logic_truth(stage_read(p, event, code, PROGRAM_NONE));
+    return result == normal && p->vm.work.has_gaps ? PROGRAM_UNKNOWN : result;
 }
 /* A result of upstream state says nothing about a recovery if it lacks events, as a window does during an outage. */
 static bool lacks_events(const struct pipeline *p, const struct stage *stage)
@@ -134,7 +137,7 @@ static enum program_truth test_clear(struct pipeline *p, const struct stage *sta
 {
     if (when == PROGRAM_TRUE) return PROGRAM_FALSE;
     if (lacks_events(p, stage)) return PROGRAM_UNKNOWN;
-    if (stage->op->alarm->clear.count > 0) return test(p, stage, &stage->op->alarm->clear, event);
+    if (stage->op->alarm->clear.count > 0) return test(p, stage, &stage->op->alarm->clear, event, PROGRAM_TRUE);
     return when == PROGRAM_FALSE ? PROGRAM_TRUE : PROGRAM_UNKNOWN;
 }
 /* Starts or stops the timer that leads out of the key's state. */
@@ -157,7 +160,7 @@ static void apply_test(struct pipeline *p, struct stage *stage, struct cell *cel
 }
 static void on_condition(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    enum program_truth when = test(p, stage, &stage->op->code, event);
+    enum program_truth when = test(p, stage, &stage->op->code, event, PROGRAM_FALSE);
     struct cell *cell = stage_find(p, stage, p->current.key);
     bool is_active = cell != NULL && alarm_state_of(stage, cell)->is_active;
     enum program_truth leaves = is_active ? test_clear(p, stage, when, event) : when;

@@ -19,6 +19,20 @@ struct value logic_require(struct work *work, struct value v, uint32_t types)
     return value_null();
 }
 
+void logic_note_gaps(struct work *work, struct value v, bool is_added)
+{
+    uint32_t count = 0;
+    const struct value *items = v.kind == VALUE_ARRAY ? value_items(work, v, &count) : NULL;
+    enum value_kind first = VALUE_NULL;
+    for (uint32_t i = 0; i < count && !work->has_gaps && work_charge(work, 1); i++) {
+        struct value item = operand_number(items[i]);
+        enum value_kind kind = value_is_number(item) || (is_added && item.kind == VALUE_BOOL) ? VALUE_INT : item.kind;
+        if (i == 0) first = kind;
+        bool is_usable = is_added ? kind == VALUE_INT || kind == VALUE_DURATION : kind != VALUE_NULL;
+        work->has_gaps = !is_usable || kind != first;
+    }
+}
+
 bool logic_are_known(const struct value *values, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++)

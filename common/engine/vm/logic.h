@@ -16,6 +16,9 @@ struct value logic_combine(bool is_or, struct value a, struct value b);
 struct value logic_add(struct work *work, struct value a, struct value b);
 /* Returns unknown unless the value has one of the `types`, a set of enum argument_type. */
 struct value logic_require(struct work *work, struct value v, uint32_t types);
+/* Sets work->has_gaps if `v` is an array with a null element or with elements of different types. If `is_added`, the
+ * elements must also be numbers or durations. */
+void logic_note_gaps(struct work *work, struct value v, bool is_added);
 bool logic_are_known(const struct value *values, uint32_t count);
 
 static inline enum program_truth logic_truth(struct value condition)

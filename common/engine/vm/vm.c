@@ -383,6 +383,7 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_CONDITION: UNARY(logic_condition(work, top[-1], in.a != 0)); break;
         case OP_COMBINE: BINARY(logic_combine(in.a != 0, left, right)); break;
         case OP_REQUIRE: UNARY(logic_require(work, top[-1], in.a)); break;
+        case OP_NOTE_GAPS: logic_note_gaps(work, top[-1], in.a); break;
         case OP_BUILTIN_KNOWN:
             top -= in.b;
             *top = logic_are_known(top, in.b) ? builtin_call(vm, (enum builtin)in.a, top, in.b) : value_null();

@@ -230,6 +230,7 @@ static void emit_comparison(struct emitter *e, enum opcode opcode, struct expr *
 {
     emit_expr(e, left);
     emit_expr(e, right);
+    if ((opcode == OP_IN || opcode == OP_NOT_IN) && !expr_is_constant(right)) emit_op(e, OP_NOTE_GAPS, false, 0, 0);
     emit_op(e, OP_COMPARE, opcode, 0, -1);
 }
 
@@ -385,6 +386,9 @@ static void emit_call(struct emitter *e, const struct expr *expr)
         emit_expr(e, i == builtin_find_param(expr->builtin, ARG_REGEX) ? &regex : expr->operands.items[i]);
     if (expr->builtin != BUILTIN_COUNT) {
         e->program->reads_metadata |= expr_reads_metadata(expr);
+        bool is_added = expr->builtin == BUILTIN_SUM || expr->builtin == BUILTIN_AVG;
+        if (e->is_three_valued && count == 1 && (is_added || builtin_has(expr->builtin, FN_REDUCES)))
+            emit_op(e, OP_NOTE_GAPS, is_added, 0, 0);
         bool needs_known = e->is_three_valued && builtin_has(expr->builtin, FN_HIDES_NULL);
         emit_op(e, needs_known ? OP_BUILTIN_KNOWN : OP_BUILTIN, expr->builtin, count, 1 - (int32_t)count);
         return;
