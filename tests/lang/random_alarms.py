@@ -100,7 +100,8 @@ def random_rule(rng):
         (when, rule.when), (clear, test) = condition(rng), condition(rng)
         rule.text = f"when: {when}, for: {rule.raise_s}s, clear_for: {rule.clear_s}s"
         if rng.random() < 0.5 and clear != when:
-            rule.text, rule.clear = f"{rule.text}, clear: {clear}", test
+            # `and true` hides overlapping thresholds from the compiler, which would refuse them.
+            rule.text, rule.clear = f"{rule.text}, clear: ({clear}) and true", test
     elif rule.form == "absence":
         rule.raise_s, rule.expects = rng.choice([5, 12]), rng.random() < 0.5
         rule.text = f"absent: {rule.raise_s}s" + ", expect: Assets.id" * rule.expects

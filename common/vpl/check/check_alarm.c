@@ -186,6 +186,46 @@ static void read_duration(struct checker *c, const struct arg *arg, bool may_be_
     if (!is_zero || !may_be_zero) check_duration(c, arg->value, out);
 }
 
+struct threshold { /* A comparison of an expression with a constant number. */
+    const struct expr *value;
+    double limit;
+    bool is_above;
+};
+
+static bool read_limit(const struct checker *c, const struct expr *expr, double *out)
+{
+    struct constant value;
+    bool is_negated = expr->kind == EXPR_UNARY && expr->opcode == OP_NEGATE;
+    if (!check_constant(c, is_negated ? expr->operands.items[0] : expr, &value)) return false;
+    if (value.kind != CONSTANT_INT && value.kind != CONSTANT_FLOAT) return false;
+    *out = (is_negated ? -1 : 1) * (value.kind == CONSTANT_INT ? (double)value.integer : value.number);
+    return true;
+}
+
+static bool read_threshold(const struct checker *c, const struct expr *expr, struct threshold *out)
+{
+    if (expr->kind != EXPR_CHAIN) return false;
+    enum opcode opcode = expr->links.items[0].opcode;
+    bool is_greater = opcode == OP_GREATER || opcode == OP_GREATER_EQUAL;
+    if (!is_greater && opcode != OP_LESS && opcode != OP_LESS_EQUAL) return false;
+    bool is_limit_first = read_limit(c, expr->operands.items[0], &out->limit);
+    out->value = expr->operands.items[is_limit_first];
+    out->is_above = is_greater != is_limit_first;
+    return is_limit_first || read_limit(c, expr->operands.items[1], &out->limit);
+}
+
+static void check_deadband(struct checker *c, const struct alarm_decl *alarm)
+{
+    struct threshold when, clear;
+    if (!read_threshold(c, alarm->when, &when) || !read_threshold(c, alarm->clear, &clear)) return;
+    bool is_beyond = when.is_above ? clear.limit > when.limit : clear.limit < when.limit;
+    if (!expr_equal(when.value, clear.value) || (when.is_above != clear.is_above && !is_beyond)) return;
+    report(c->front, E022, alarm->clear->at,
+           when.is_above ? "clear below the threshold of `when`, as in `when: t > 80, clear: t < 75`"
+                         : "clear above the threshold of `when`, as in `when: t < 10, clear: t > 15`",
+           "`clear` contradicts `when`, because both are true for some values");
+}
+
 static void check_conditions(struct checker *c, struct stream_state *state, struct op *op,
                              const struct arg *const args[PARAMS])
 {
@@ -196,6 +236,8 @@ static void check_conditions(struct checker *c, struct stream_state *state, stru
     if (expr_equal(alarm->when, alarm->clear))
         report(c->front, E022, alarm->clear->at, "remove `clear`, so that the alarm clears when `when` is false",
                "`clear` is the same as `when`, so the alarm could never clear");
+    else
+        check_deadband(c, alarm);
 }
 
 /* ---- Outputs ---- */
