@@ -779,6 +779,22 @@ void check_from(struct checker *c, struct stream_decl *stream)
 static const char *const to_params[] = {"topic", "qos",     "retain", "payload", "path",
                                         "key",   "headers", "format", "expires", CHECK_POINT_PARAMS};
 
+/* True for topic(), and for an edit of it that leaves separators, such as the removal of a prefix. */
+static bool has_topic_levels(const struct checker *c, const struct expr *expr)
+{
+    struct constant from;
+    if (expr->kind == EXPR_ACCESS)
+        return expr->suffixes.items[expr->suffixes.count - 1].kind == SUFFIX_SLICE &&
+               has_topic_levels(c, expr->operands.items[0]);
+    if (expr->kind != EXPR_CALL) return false;
+    if (expr->operands.count == 0) return expr->builtin == BUILTIN_TOPIC;
+    bool is_edit = expr->builtin == BUILTIN_LOWER || expr->builtin == BUILTIN_UPPER ||
+                   expr->builtin == BUILTIN_SUBSTRING ||
+                   (expr->builtin == BUILTIN_REPLACE && check_call_constant(c, expr, 1, &from) &&
+                    from.kind == CONSTANT_STRING && !text_is(from.string, "/") && !text_is(from.string, "."));
+    return is_edit && has_topic_levels(c, expr->operands.items[0]);
+}
+
 /* A path or a Kafka topic is not a hierarchy of topic levels, so topic() stays one segment there. */
 static void check_levels(struct checker *c, const struct topic_syntax *syntax, struct topic_piece *piece,
                          struct position at)
@@ -790,6 +806,10 @@ static void check_levels(struct checker *c, const struct topic_syntax *syntax, s
         report(c->front, E033, at, "remove `levels`", "the topics of this connector have no levels");
     else if (is_topic && (syntax->any_levels != 0 || piece->levels == PROGRAM_LEVELS_OF_SINK))
         piece->levels = PROGRAM_LEVELS_OF_SOURCE;
+    else if (expr != NULL && piece->levels == PROGRAM_LEVELS_ONE && syntax->any_levels != 0 &&
+             has_topic_levels(c, expr))
+        report(c->front, W035, at, "write `${levels(...)}` to keep the levels, or `${concat(...)}` to join them",
+               "an expression of `topic()` becomes one level, with `_` in place of each separator");
 }
 
 /* Validates a template with a letter in place of each placeholder. */
