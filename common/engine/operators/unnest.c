@@ -180,7 +180,9 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
         struct value element = elements != NULL ? elements[i] : element_of_field(work, &members[i]);
         for (uint32_t k = 0; p->partition.is_active && k < stage->op->key_names.count; k++)
             check_partition_key(p, element, stage->op->key_names.items[k]);
-        if (!work->is_interrupted && combine(work, inherited, element, &event))
+        bool is_null = value_is_null(elements != NULL ? elements[i] : members[i].value);
+        struct fields base = is_null ? without(work, inherited, &TEXT("value"), 1) : inherited;
+        if (!work->is_interrupted && combine(work, base, element, &event))
             run_element(p, stage, &event);
         else
             stage_check_event(p, stage);
