@@ -198,7 +198,11 @@ static inline bool is_number(struct text cell, bool allows_comma, const char **p
     const char *end = cell.data + cell.length, *digits = cell.data + (*cell.data == '-');
     const char *at = skip_digits(digits, end);
     if (at == digits || (*digits == '0' && at - digits > 1)) return false;
-    if (at == end) return at - digits < 19 || (at - digits == 19 && memcmp(digits, "9223372036854775807", 19) <= 0);
+    if (at == end) { /* An integer beyond the range of an int stays a string, so that it keeps its digits. */
+        struct text limit = digits == cell.data ? TEXT("18446744073709551615") : TEXT("9223372036854775808");
+        size_t length = (size_t)(at - digits);
+        return length < limit.length || (length == limit.length && memcmp(digits, limit.data, length) <= 0);
+    }
     if (*at == '.' || (*at == ',' && allows_comma)) {
         *point = at;
         at = skip_digits(at + 1, end);
