@@ -54,6 +54,9 @@ void missing_fields_open(struct missing_fields *fields, const struct program *pr
     for (uint32_t i = 0; i < program->streams_count; i++)
         for (uint32_t k = 0; k < program->streams[i].operators_count; k++)
             mark_defined_names(fields, &program->streams[i].operators[k]);
+    for (uint32_t i = 0; i < program->tables_count; i++)
+        for (uint32_t k = 0; k < program->tables[i]->rows_count; k++)
+            missing_fields_scan(fields, program->tables[i]->rows[k]);
 }
 static bool is_part_of_word(char c)
 {

@@ -415,6 +415,15 @@ stream Loop = E{2} as r .within(1m).emit(total: sum(r.celsius), oldest: r[0].cel
     )
 
 
+def test_simulate_does_not_expect_the_columns_of_a_file_in_events(tmp_path):
+    (tmp_path / "assets.csv").write_text("id,hall\na,north\n")
+    program = """table Assets = csv("assets.csv")
+stream S = E.partition_by(dev).alarm(absent: 5m, expect: Assets.id, labels: {hall: Assets.hall})
+"""
+    report = simulate(tmp_path, b'{"type":"E","dev":"a"}\n', program=program).stderr.decode()
+    assert "outputs=1" in report and "no event contains" not in report
+
+
 def test_simulate_counts_unknown_inputs_and_knows_the_fields_of_an_alarm(tmp_path):
     program = 'stream S = E.alarm(when: t > 80, labels: {zone}).where(transition == "raised" and active)\n'
     events = b'{"type":"E","t":90}\n{"type":"E"}\n{"type":"E","t":"n/a"}\n'
