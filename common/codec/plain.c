@@ -59,6 +59,20 @@ static void decode_bytes(void *self, const struct codec_input *in, struct codec_
     codec_add_event(out, 0, in->payload);
 }
 
+static bool encode_bytes(const struct codec_event *event, struct text_builder *out, struct text_builder *why)
+{
+    bool is_valid = text_starts_with(event->json, "[");
+    struct scan_cursor cursor = is_valid ? scan_cursor_of(event->json) : (struct scan_cursor){0};
+    for (struct scan_value element; is_valid && scan_next_element(&cursor, &element);) {
+        uint64_t byte = 0;
+        is_valid = element.kind == SCAN_NUMBER && text_parse_u64(element.text, UINT8_MAX, &byte) == 0;
+        text_append_char(out, (char)byte);
+    }
+    if (!is_valid) text_append_cstr(why, "the payload is not an array of ints from 0 to 255");
+    return is_valid;
+}
+
 const struct codec_ops codec_json = {.decode = decode_json};
 const struct codec_ops codec_value = {.decode = decode_value};
-const struct codec_ops codec_bytes = {.decode = decode_bytes};
+const struct codec_ops codec_bytes = {
+    .decode = decode_bytes, .encode = encode_bytes, .content_type = "application/octet-stream"};

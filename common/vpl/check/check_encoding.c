@@ -97,6 +97,9 @@ void check_encoding(struct checker *c, struct stream_state *state, struct op *op
         check_point(c, state, op);
         return;
     }
+    if (op->sink.format == CODEC_BYTES && op->sink.payload == NULL)
+        report(c->front, E022, op->name.at, "add the bytes, as in `payload: pack(n, \"u16\")`",
+               "the format `bytes` requires `payload`");
     for (size_t i = 0; i < ARRAY_COUNT(point_params); i++) {
         const struct arg *arg = check_find_arg(&op->args, point_params[i]);
         if (arg != NULL)
