@@ -107,6 +107,7 @@ struct hiding { /* A search within one expression. */
     struct place at;
     uint32_t depth;
     const struct expr *found;
+    const struct expr *nullable; /* The operand of `found` that may be null. Set if `found` is an aggregate. */
 };
 
 static bool tests_field(const struct walk *walk, struct expr *condition)
@@ -136,11 +137,15 @@ static bool visit_nullable(void *self, struct expr *expr)
         search->found = expr;
     return walk.field.length == 0;
 }
-static bool may_be_null(struct hiding search, struct expr *expr)
+static const struct expr *find_nullable(struct hiding search, struct expr *expr)
 {
     search.found = NULL;
     expr_visit(expr, visit_nullable, &search);
-    return search.found != NULL;
+    return search.found;
+}
+static bool may_be_null(struct hiding search, struct expr *expr)
+{
+    return find_nullable(search, expr) != NULL;
 }
 
 static bool is_null_literal(const struct expr *expr)
@@ -202,6 +207,7 @@ static bool search_definition(const struct walk *walk, struct place at, struct e
 {
     struct hiding inner = {.c = walk->c, .at = at, .depth = walk->depth};
     expr_visit(value, visit_hiding, &inner);
+    walk->hiding->nullable = inner.nullable;
     return (walk->hiding->found = inner.found) != NULL;
 }
 
@@ -213,10 +219,12 @@ static bool visit_hiding(void *self, struct expr *expr)
     if (expr->kind == EXPR_IF && (is_null_literal(expr->operands.items[1]) || is_null_literal(expr->operands.items[2])))
         return false;
     if (expr->kind == EXPR_IF && is_null_test(expr->operands.items[0])) return false;
-    if (hides_null(search, expr))
+    if (hides_null(search, expr)) {
         search->found = expr;
-    else if (expr->kind == EXPR_CALL)
+        if (expr->kind == EXPR_CALL) search->nullable = find_nullable(*search, expr);
+    } else if (expr->kind == EXPR_CALL) {
         search_call(search, expr);
+    }
     struct walk walk = {search->c, field_of(expr), NULL, search_definition, search, .depth = search->depth};
     if (walk.field.length > 0) (void)walk_upstream(walk, search->at);
     return true;
@@ -230,11 +238,13 @@ static bool warn_of_hidden_null(void *self, struct expr *expr)
     if (search->found != NULL || walk.field.length == 0 || !walk_upstream(walk, search->at))
         return search->found == NULL;
     const char *line = front_line(front, search->found->at, expr->at);
-    if (search->found->kind == EXPR_CALL && search->found->is_given)
+    const struct expr *operand = search->nullable;
+    if (operand != NULL)
         report(front, W035, expr->at, "drop unusable values before the window, as in `.where(to_float(x) is not null)`",
-               "`%.*s` depends on `%.*s` on %s, which is 0 if all values are missing or mistyped and can then clear "
-               "the alarm",
-               TEXT_ARGS(walk.field), TEXT_ARGS(search->found->name), line);
+               "`%.*s` depends on `%.*s` on %s, which is 0 if all values of `%.*s` are missing or mistyped and can "
+               "then clear the alarm",
+               TEXT_ARGS(walk.field), TEXT_ARGS(search->found->name), line,
+               TEXT_ARGS(operand->kind == EXPR_NAME ? operand->name : field_of(operand)));
     else
         report(front, W035, expr->at,
                "move the comparison into `when`, or drop unusable values before it with `.where`",
