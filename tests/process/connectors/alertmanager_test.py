@@ -83,6 +83,27 @@ def test_a_restarted_server_gets_ten_thousand_alarms_also_after_a_takeover(tmp_p
         assert {event["transition"] for event in web.events()} == {"raised", "cleared"}
 
 
+def test_a_member_of_a_shared_feed_resends_its_alarms_also_after_a_takeover(tmp_path):
+    with Alertmanager(tmp_path) as server, Cluster(coordinators=1, workers=2) as cluster:
+        cluster.add_mqtt_connector()
+        cluster.add_connector("pager", "alertmanager", {"url": server.url, "resend_ms": "1000"})
+        cluster.deploy("g", {"p": low_level("pager"), "other": low_level('mq, topic: "low"')})
+        assert cluster.placements_of("g")["p"]["feed_id"]
+        primary, standby = stateful.pair(cluster)
+        set_levels(cluster, range(20), 5)
+        wait_keys(server, range(20))
+        server.process.kill()
+        wait_keys(server.start(), range(20))
+
+        server.process.kill()
+        set_levels(cluster, range(5), 50)
+        wait_total(cluster, 15, "group=g&pipeline=p")
+        assert stateful.pair(cluster) == (primary, standby)
+        primary.kill()
+        stateful.wait_moved(cluster, primary.id)
+        wait_keys(server.start(), range(5, 20))
+
+
 def test_a_busy_sink_gets_resends_in_order_with_the_transitions(single):
     """The server responds only after the next transition is queued, so the queue is never empty."""
     api, responses, is_done = single.api(), [], threading.Event()
