@@ -4,6 +4,7 @@
 #include "common/json/alarm_page.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inspect.h"
+#include "coordinator/control/state/sharing.h"
 
 #define WORKER_TIMEOUT_MS 3000u
 
@@ -87,21 +88,51 @@ static bool has_alarms(const struct instance *instance)
     return false;
 }
 
-void api_warn_of_alarms(struct request *req, const struct group *group, const struct spec *next)
+/* `first` is one of the `count` instances that cannot remove their alarms. */
+static void warn(struct request *req, const struct instance *first, uint32_t count)
 {
     OWNED(text_builder) warning = {0};
+    req->warning = NULL;
+    if (count == 0) return;
+    text_append_format(&warning, "Pipeline '%s'", first->name);
+    if (count > 1) text_append_format(&warning, " and %u more", count - 1);
+    text_append_format(&warning, " %s not running and cannot send `removed`. End any active alarms at their sinks",
+                       count > 1 ? "are" : "is");
+    req->warning = request_copy(req, warning.data);
+}
+
+void api_warn_of_alarms(struct request *req, const struct group *group, const struct spec *next)
+{
+    const struct instance *first = NULL;
     uint32_t count = 0;
     for (uint32_t i = 0; group != NULL && i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
         if (next != NULL && spec_pipeline_find(next, text_of(instance_spec(instance)->name)) != NULL) continue;
         bool is_running = instance->status == INSTANCE_RUNNING && inspect_is_reachable(instance->current.worker);
         if (is_running || !instance->has_run || !has_alarms(instance)) continue;
-        if (count++ == 0) text_append_format(&warning, "Pipeline '%s'", instance->name);
+        if (count++ == 0) first = instance;
     }
-    if (count > 1) text_append_format(&warning, " and %u more", count - 1);
-    text_append_format(&warning, " %s not running and cannot send `removed`. End any active alarms at their sinks",
-                       count > 1 ? "are" : "is");
-    req->warning = count == 0 ? NULL : request_copy(req, warning.data);
+    warn(req, first, count);
+}
+
+/* A shared feed keeps waiting unless all of its members are reset. */
+static bool is_abandoned(const struct instance *instance, const char *pipeline)
+{
+    const struct instance *owner = instance_host(instance), *other;
+    for (uint32_t at = 0; pipeline != NULL && (other = sharing_next_pipeline(owner, &at)) != NULL;)
+        if (strcmp(instance_spec(other)->name, pipeline) != 0) return false;
+    return owner->status == INSTANCE_WAITING_FOR_STATE;
+}
+
+void api_warn_of_abandoned_alarms(struct request *req, const struct group *group, const char *pipeline)
+{
+    const struct instance *first = NULL;
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (is_abandoned(instance, pipeline) && has_alarms(instance) && count++ == 0) first = instance;
+    }
+    warn(req, first, count);
 }
 
 static void add_instance(struct request *req, const struct instance *instance)

@@ -46,6 +46,8 @@ void api_respond_group(struct request *req, unsigned status, const struct group 
 /* Sets req->warning if a pipeline that `next` does not have cannot remove its alarms. `next` is NULL if the group is
  * deleted, and `group` is NULL if it is created. */
 void api_warn_of_alarms(struct request *req, const struct group *group, const struct spec *next);
+/* Sets req->warning if a reset abandons a state with alarms. `pipeline` is NULL if the whole group is reset. */
+void api_warn_of_abandoned_alarms(struct request *req, const struct group *group, const char *pipeline);
 /* Checks the if-match header against the group's version. `group` is NULL if the group does not exist. On failure,
  * responds with 400 or 412 and returns false. */
 bool api_check_if_match(struct request *req, const struct group *group);

@@ -115,6 +115,7 @@ static bool poll_settled(struct request *req, bool is_late)
     json_begin_object(w);
     view_group_fields(w, backend_control(req->backend), group);
     if (operation->notes != NULL) json_field_raw(w, "notes", text_of(operation->notes));
+    if (req->warning != NULL) json_field_cstr(w, "warning", req->warning);
     json_end_object(w);
     request_respond_json(req, 200);
     return true;
@@ -181,6 +182,7 @@ void api_group_reset_state(struct request *req)
         on_applied(req, 0, 0);
         return;
     }
+    api_warn_of_abandoned_alarms(req, group, pipeline);
     struct command *command = request_command(req, COMMAND_STATE_RESET);
     command->state_reset.id = command_text(command, text_of(group->id));
     if (pipeline != NULL) command->state_reset.pipeline = command_text(command, text_of(pipeline));

@@ -229,3 +229,15 @@ def test_deleting_a_pipeline_that_is_not_running_warns(stack, tmp_path):
     assert result.stderr.startswith("warning: Pipeline 'q' is not running and cannot send `removed`"), result
     warning = site.cluster.api().delete("pipeline-groups/g").json["warning"]
     assert warning.startswith("Pipeline 'p'") and "plain" not in warning
+
+
+@both_feeds
+def test_resetting_a_pipeline_that_waits_for_its_state_warns(stack, tmp_path, is_shared):
+    site = Site(stack, tmp_path, is_shared, workers=1)
+    site.deploy(alarm("A"))
+    site.raise_all("A")
+    site.cluster.workers[0].kill()
+    wait_until(lambda: stateful.placement_of(site.cluster)[1] == "WaitingForState", 30, "the loss of the worker")
+    assert "warning" not in site.cluster.api().post("pipeline-groups/g/reset-state?wait=0&pipeline=other", {}).json
+    result = perun(site.cluster, "reset-state", "g", "--yes", "--wait", "0")
+    assert result.stderr.startswith("warning: Pipeline 'p' is not running and cannot send `removed`"), result
