@@ -1,4 +1,4 @@
-/* Lists, renders and removes the alarms of a pipeline. */
+/* Lists, renders, removes and restores the alarms of a pipeline. */
 #include "common/engine/alarms.h"
 
 #include "common/base/mem.h"
@@ -273,4 +273,42 @@ uint64_t alarms_remove_edited(struct pipeline *p, struct pipeline *after, bool i
     }
     release_delayed(p, after, changes, has_ended);
     return removed;
+}
+
+/* ---- Restoring ---- */
+/* True if `other` has the same key as an active alarm with the same labels. */
+static bool is_active_in(struct work *work, struct stage *other, const struct stage *stage, struct cell *cell)
+{
+    struct cell *twin = store_peek(&other->store, cell_key(&stage->store, cell));
+    if (twin == NULL || !alarm_state_of(other, twin)->is_active) return false;
+    uint64_t steps_left = work_suspend(work);
+    bool is_same =
+        value_equal(work, retained_get(&cell->head[ALARM_LABELS], work), retained_get(&twin->head[ALARM_LABELS], work));
+    work_resume(work, steps_left);
+    work_batch_end(work);
+    return is_same;
+}
+
+/* Calls `announce` for the active alarms of `p` that `other` lacks. */
+static void announce_difference(struct pipeline *p, struct pipeline *other,
+                                void (*announce)(struct pipeline *p, struct stage *stage, struct cell *cell))
+{
+    bool has_alarm[LIMIT_VPL_STREAMS_MAX] = {0};
+    for (uint32_t i = 0; i < p->alarms.count; i++) {
+        struct stage *stage = p->alarms.stages[i];
+        struct cell **cells = store_cells_by_age(&stage->store);
+        has_alarm[stage->stream] = true;
+        for (struct cell **cell = cells; *cell != NULL; cell++)
+            if (alarm_state_of(stage, *cell)->is_active &&
+                !is_active_in(&p->vm.work, other->alarms.stages[i], stage, *cell))
+                announce(p, stage, *cell);
+        free(cells);
+    }
+    release_delayed(p, NULL, NULL, has_alarm);
+}
+
+void alarms_announce_restore(struct pipeline *p, struct pipeline *restored)
+{
+    announce_difference(p, restored, alarm_remove);
+    announce_difference(restored, p, alarm_raise_again);
 }

@@ -55,3 +55,10 @@ uint64_t alarms_remove_key(struct pipeline *pipeline, struct text stream, struct
  * The clock does not advance, so a pipeline that is paused or down fires no timer. A `.delay` releases its events at
  * once if it follows a removed alarm and `after` does not continue it. */
 uint64_t alarms_remove_edited(struct pipeline *pipeline, struct pipeline *after, bool is_import);
+
+/* ---- Restoring ---- */
+
+/* Emits the transitions that lead from the alarms of `pipeline` to those of `restored`, which has the same program and
+ * options. An alarm whose labels differ is removed and raised. A `.delay` after an alarm releases its events. The state
+ * of both pipelines must afterwards be replaced or freed. A standby must make the same call. */
+void alarms_announce_restore(struct pipeline *pipeline, struct pipeline *restored);

@@ -77,6 +77,9 @@ enum input_kind {
     INPUT_RETAINED = 31, /* The member processes the oldest of its retained messages. See MEMBER_RETAINED. */
     /* Removes an alarm at the time `number`. `topic` is the name of its stream, and `payload` is its key as JSON. */
     INPUT_ALARM_REMOVED = 32,
+    /* `payload` is a checkpoint that replaces the engine's state at the time `number`. The alarms first emit the
+     * transitions that lead to it. */
+    INPUT_CHECKPOINT = 33,
 };
 enum member_change {
     MEMBER_ADDED = 0, /* `topic` is its pipeline id. It is behind from the time `number` on. */
@@ -96,7 +99,7 @@ static inline bool input_kind_has_time(enum input_kind kind) /* True for the rec
     return kind == INPUT_MESSAGE || kind == INPUT_CLOCK || kind == INPUT_EVENT || kind == INPUT_LISTENING ||
            kind == INPUT_RESTART || kind == INPUT_CLOCK_STEP || kind == INPUT_ROWS || kind == INPUT_TABLE_LOADED ||
            kind == INPUT_ROWS_END || kind == INPUT_TABLES_STALE || kind == INPUT_GAP || kind == INPUT_RETAINED ||
-           kind == INPUT_ALARM_REMOVED;
+           kind == INPUT_ALARM_REMOVED || kind == INPUT_CHECKPOINT;
 }
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */

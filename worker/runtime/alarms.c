@@ -1,4 +1,4 @@
-/* Lists and removes the active alarms of an instance. */
+/* Lists, removes and restores the active alarms of an instance. */
 #include "worker/runtime/alarms.h"
 
 #include "common/base/clock.h"
@@ -206,4 +206,19 @@ void instance_end_alarms(struct instance *instance, const struct instance *next,
     activity_begin(&instance->data->owner);
     (void)alarms_remove_edited(instance->pipeline, next == NULL ? NULL : next->pipeline, false);
     activity_end();
+}
+
+int instance_restore_alarms(struct instance *instance, const struct input_record *record, bool must_log)
+{
+    struct pipeline *restored = pipeline_create_like(instance->pipeline);
+    int rc = pipeline_replace_state(restored, record->payload);
+    if (rc == 0) {
+        if (must_log) instance_log(instance, *record);
+        instance->data->logged_ms = record->number;
+        activity_begin(&instance->data->owner);
+        alarms_announce_restore(instance->pipeline, restored);
+        activity_end();
+    }
+    pipeline_free(restored);
+    return rc == 0 ? pipeline_replace_state(instance->pipeline, record->payload) : rc;
 }

@@ -711,6 +711,8 @@ bool instance_remove_alarm(struct instance *instance, uint64_t id, uint64_t now_
 void instance_apply_alarm_removal(struct instance *instance, const struct input_record *record);
 /* Queues `removed` for the alarms that `next` does not continue. `next` is NULL if the state ends. */
 void instance_end_alarms(struct instance *instance, const struct instance *next, uint64_t now_ms);
+/* Applies an INPUT_CHECKPOINT record, and logs it if `must_log` is set. An invalid checkpoint has no effect. */
+MUST_CHECK int instance_restore_alarms(struct instance *instance, const struct input_record *record, bool must_log);
 void instance_resend_alarms(struct instance *instance); /* Call about once per second. */
 
 /* ---- members.c ---- */

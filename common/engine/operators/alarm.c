@@ -266,6 +266,16 @@ void alarm_remove(struct pipeline *p, struct stage *stage, struct cell *cell)
     store_remove(&stage->store, cell);
 }
 
+static void repeat_raise(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    int64_t time_ms = clock_later(stage->now_ms, alarm_state_of(stage, cell)->announced_ms);
+    alarm_output_run(p, stage, &(struct alarm_output){cell, ALARM_RAISED, time_ms, stage_emit, NULL});
+}
+void alarm_raise_again(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    clock_run_on_cell(p, stage, cell, repeat_raise);
+}
+
 /* ---- Pauses, clock steps and edits ---- */
 static void resume(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t paused_for_ms)
 {

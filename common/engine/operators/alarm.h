@@ -54,12 +54,14 @@ void alarm_watch(struct pipeline *p, struct stage *stage, struct key key, int64_
 void alarm_retire(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t now_ms);
 /* Emits `removed` if the key is active, and forgets it. Call it only between inputs. */
 void alarm_remove(struct pipeline *p, struct stage *stage, struct cell *cell);
+/* Emits `raised` for a key that is already active. Call it only between inputs. */
+void alarm_raise_again(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Restarts the timers of all alarms after the program clock was reset. */
 void alarm_restart_timers(struct pipeline *p);
 bool alarm_is_clearing(const struct stage *stage, struct cell *cell);
 
 /* ---- alarm_output.c ---- */
-/* Builds the output and passes it to output->deliver. A raise also stores the labels in the cell. */
+/* Builds the output and passes it to output->deliver. A raise also stores the labels, unless the cell has some. */
 void alarm_output_run(struct pipeline *p, struct stage *stage, const struct alarm_output *output);
 
 /* ---- alarm_expect.c ---- */

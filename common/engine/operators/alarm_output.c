@@ -141,7 +141,8 @@ static void complete_output(struct pipeline *p, struct stage *stage, struct key 
         if (find_expected_row(p, stage, output->cell, &expected)) stored.lookups = &expected;
     }
     work_resume(&p->vm.work, steps_left);
-    if (output->transition == ALARM_RAISED) store_labels(p, stage, output->cell, &stored);
+    if (output->transition == ALARM_RAISED && output->cell->head[ALARM_LABELS].kind == VALUE_NULL)
+        store_labels(p, stage, output->cell, &stored);
     steps_left = work_suspend(&p->vm.work);
     bool is_built = build_output(p, stage, output, &stored, &built);
     work_resume(&p->vm.work, steps_left);
