@@ -2,9 +2,10 @@
 import collections
 import copy
 import itertools
+import re
 from random import Random
 
-from tests.operations.connectors import servers_of
+from tests.operations.connectors import server_of, servers_of
 from tests.operations.oracle import read_promises
 from tests.operations.pipeline import HOT_KEYS, Group, Pipeline
 from tests.operations.steps import BURST, COORDINATORS, EXCLUSIVE, FAULTS, NODES, WORKERS, eligible_pipelines
@@ -85,6 +86,8 @@ class Campaign:
         for each in pipeline.group.pipelines:
             yield from self.wait_results(each, pipeline.group.inputs)
         yield from self.wait(self.cluster_problem)
+        if pipeline.has_alarms:
+            yield from self.wait(lambda: self.alarm_problem(pipeline))
 
     # Nodes and servers. Concurrent steps may choose the same node, so each method accepts a node in any state.
     def _apply(self, function, nodes):
@@ -272,6 +275,7 @@ class Campaign:
         if not group:
             return f"{pipeline.name} cannot be read"
         counted = [c for placement in group["placements"] for c in placement["conditions"] if c["count"]]
+        counted = [c for c in counted if not (pipeline.has_alarms and c["type"] == "inputs_mistyped")]
         resets = sum(c["count"] for c in counted if c["type"] in RESETS)
         assert resets >= pipeline.resets, f"{pipeline.name} has conditions for {resets} of {pipeline.resets} resets"
         assert all(c["type"] in (*RESETS, "outputs_lost") for c in counted), f"false alarm: {counted}"
@@ -281,9 +285,10 @@ class Campaign:
         return lost < undelivered and f"{pipeline.name} reports {lost} lost outputs, but {undelivered} are missing"
 
     def run_undisturbed(self):
-        """Allows no warning, except that the test's own webhook can be too slow on a busy machine."""
+        """Allows no warning, except for dirty inputs. The test's own webhook can also be too slow on a busy machine."""
         slow = [pipeline.group.name for pipeline in self.pipelines if "webhook" in pipeline.servers]
         excused = [(name, kind) for name in slow for kind in ("falling_behind", "sink_backlog")]
+        excused += [(pipeline.group.name, "inputs_mistyped") for pipeline in self.pipelines if pipeline.has_alarms]
         for _ in range(UNDISTURBED_S):
             yield 1
             for condition in (self.get("conditions") or {"conditions": []})["conditions"]:
@@ -356,6 +361,31 @@ class Campaign:
         oracle = pipeline.oracle
         problem = not oracle.error and oracle.missing(last_input, self.stopped_servers)
         return problem and f"{pipeline.name}: {problem}"
+
+    def listed_alarms(self, pipeline):
+        """Returns the sorted (stream, key) of the active alarms, or None if the list is incomplete."""
+        alarms, cursor = [], ""
+        while cursor is not None:
+            page = self.get(f"alarms?group={pipeline.group.name}&pipeline={pipeline.name}&limit=1000{cursor}")
+            if not page or page["unavailable"]:
+                return None
+            for alarm in page["alarms"]:
+                key = alarm["key"][-1] if pipeline.rule.shards > 1 else alarm["key"]
+                alarms.append((re.sub(r"^G\d+", "", alarm["alarm"]), key))
+            cursor = page["next"] and f"&cursor={page['next']}"
+        return sorted(alarms)
+
+    def alarm_problem(self, pipeline):
+        """Without load, the API must list the alarms that are raised at each sink. A removed rule must have none."""
+        assert not pipeline.oracle.error, f"{pipeline.name}: {pipeline.oracle.error}"
+        listed = self.listed_alarms(pipeline) if pipeline.is_checked else []
+        if listed is None:
+            return f"the alarms of {pipeline.name} cannot be listed"
+        for sink, ledger in pipeline.oracle.ledgers.items():
+            raised = ledger.transitions.active()
+            if raised != listed and server_of(sink) not in self.stopped_servers:
+                return f"{pipeline.name}: the list and sink {sink} differ in {sorted({*raised} ^ {*listed})[:5]}"
+        return None
 
     def verify(self):
         """Requires a healthy cluster and all results, including those of inputs published after the recovery."""
@@ -447,6 +477,9 @@ class Campaign:
             self.step += 1
             self.run_step()
         self.verify_all_keys()
+        self.interleave(*[self.quiesce(pipeline) for pipeline in self.pipelines if pipeline.has_alarms])
+        for pipeline in self.pipeline_named.values():
+            assert not (pipeline.has_alarms and pipeline.oracle.error), f"{pipeline.name}: {pipeline.oracle.error}"
 
     def verify_all_keys(self):
         self.note("verify the state of every key")

@@ -5,6 +5,7 @@ import json
 import subprocess
 
 from tests.harness.cluster import binary
+from tests.operations.alarms import ALARMS, EXACT, Transitions
 from tests.operations.connectors import ALWAYS, IF_STATEFUL, SINKS, server_of, shard_filters
 from tests.operations.rules import KINDS, program, streams_of
 
@@ -53,6 +54,7 @@ class Ledger:
         self.revision = None
         self.pending = {}  # (stream, key) -> [(number of the input that caused the result, result)]
         self.payload_hashes = {}  # identity -> hash of the payload
+        self.transitions = Transitions()
 
     def missing(self, last_input):
         for (stream, key), results in self.pending.items():
@@ -77,6 +79,12 @@ class Ledger:
         self.payload_hashes[identity] = hash(payload)
         self.revision = revision or self.revision
         expected = self.pending.get((stream, key))
+        if stream in ALARMS:
+            violation = self.transitions.add(stream, key, *result)
+            if violation or stream != EXACT or result[0] == "removed":
+                return violation
+            if expected and expected[0][1] == result[:1]:  # A restore raises with the last stored input.
+                result = result[:1]
         if expected and may_skip:
             skipped = next((at for at, (_, wanted) in enumerate(expected) if wanted == result), 0)
             self.skipped += skipped
@@ -121,6 +129,10 @@ class Oracle:
             self.models[key] = KINDS[self.rule.kind].model(key, self)
         self.models[key].add(n, kind)
 
+    def allow_removals(self, last_input):
+        for ledger in self.ledgers.values():
+            ledger.transitions.replaced_at = max(last_input, ledger.transitions.replaced_at)
+
     def reset(self):
         self.models.clear()
         self.timers.clear()
@@ -133,7 +145,11 @@ class Oracle:
         return copy.deepcopy((self.inputs, self.models, self.timers), {id(self): self})
 
     def restore(self, checkpoint):
+        before = self.models
         self.inputs, self.models, self.timers = checkpoint
+        for key, model in self.models.items():
+            if EXACT in self.streams and model.is_active and not before[key].is_active:
+                self.expect(EXACT, key, ["raised"])
 
     def expect(self, stream, key, result):
         if stream in self.streams:

@@ -4,6 +4,7 @@ import itertools
 import re
 from random import Random
 
+from tests.operations.alarms import EXACT
 from tests.operations.connectors import SERVER_OF, SOURCES, input_topic, servers_of, shard_filters
 from tests.operations.oracle import Oracle, has_feed
 from tests.operations.rules import KINDS, LATENESS_MS, RETAINED, is_on_side_topic, program
@@ -18,6 +19,7 @@ class Pipeline:
         self.rule, self.group, self.name, self.has_state = rule, group, rule.name, KINDS[rule.kind].has_state
         self.path, self.servers = f"pipelines/{group.name}/{rule.name}", servers_of(rule)
         self.oracle = Oracle(rule, promises, group.rows)
+        self.has_alarms = EXACT in self.oracle.streams
         self.is_stateful = has_feed(rule)  # Some sinks make a rule without state stateful.
         self.is_checked = False  # False while the pipeline is being added or removed.
         self.is_needed = False  # True while a step relies on the pipeline, which must then not be removed.

@@ -3,8 +3,10 @@
 An input has a key `k`, a kind `v` and a serial number `n`, which is also its event time in milliseconds. An event
 with a negative `v` is a marker. It changes no state, and every rule reports it."""
 import collections
+import json
 import re
 
+from tests.operations.alarms import ABSENCE, DELAYED, EXACT, HIGH, LEVELS, LOW, number_of
 from tests.operations.connectors import SINKS, SOURCES, input_filter, input_topic
 
 LATENESS_MS, RETAINED, RELAYED = 20, -1, 3
@@ -42,6 +44,19 @@ TABLE = {**TOTAL, "Row": "In.lookup(Rows, k).emit(k, r: [n« + 0 * v», Rows.x ?
 # The windows depend on the arrival times, but each input is in exactly one of them.
 ARRIVAL = {**TOTAL, "Held": "In.partition_by(k).window(200ms).aggregate(k, «x: max(v), »all: collect(n))"}
 ARRIVAL["Held"] += ".unnest(all).emit(k, r: value)"
+
+
+def alarm_streams(delay_ms):
+    """The odd revisions have other thresholds, but no level is between the two values."""
+    levels = f"In.select(k, n, «v, »level: {json.dumps(LEVELS)}[v]).partition_by(k)"
+    condition = f"when: level >= {HIGH}« - 1», clear: level <= {LOW}« + 1»"
+    forms = {
+        EXACT: condition,
+        DELAYED: f"{condition}, for: {delay_ms}ms, clear_for: {delay_ms}ms",
+        ABSENCE: f"absent: {3 * delay_ms}ms«, repeat: 1d»",
+    }
+    output = ".emit(k, r: [transition, n, level])"
+    return {**TOTAL, **{name: f"{levels}.alarm({arguments}){output}" for name, arguments in forms.items()}}
 
 
 def is_on_side_topic(n):
@@ -107,6 +122,17 @@ class ArrivalModel(TotalModel):
     def add(self, n, v):
         super().add(n, v)
         self.emit("Held", n)
+
+
+class AlarmsModel(TotalModel):
+    is_active = False
+
+    def add(self, n, v):
+        super().add(n, v)
+        level = number_of(LEVELS[v])
+        if level <= LOW if self.is_active else level >= HIGH:
+            self.is_active = not self.is_active
+            self.emit(EXACT, ["raised" if self.is_active else "cleared", n, LEVELS[v]])
 
 
 class OperatorsModel(TotalModel):
@@ -217,6 +243,8 @@ KINDS = {
     "total": Kind(TOTAL, TotalModel, has_state=True),
     "filter": Kind(FILTER, FilterModel),
     "unnest": Kind(UNNEST, UnnestModel),
+    "alarms": Kind(alarm_streams(400), AlarmsModel, has_state=True),
+    "event_alarms": Kind(alarm_streams(40), AlarmsModel, has_state=True, has_event_time=True),
     "table": Kind(TABLE, TableModel, has_state=True),
     "arrival": Kind(ARRIVAL, ArrivalModel, has_state=True),
 }

@@ -3,6 +3,7 @@
 Every outage is shorter than the default state wait, and no disk is lost. An in-sync copy therefore always returns. The
 inputs of an outage always fit into the broker's queue."""
 import dataclasses
+import math
 from urllib.parse import quote
 
 from tests.operations.connectors import server_of
@@ -156,26 +157,37 @@ def rollback(test, random):
     yield from test.call("POST", f"{pipeline.group.path}/rollback?wait=0", {"version": version})
 
 
-def await_reset(test, pipeline):
-    """Requires one reported reset per replica or shard, and resumes the load."""
+def prepare_reset(test, pipeline):
+    """Precedes an operation that replaces the state, and thereby removes alarms."""
+    yield from test.quiesce(pipeline)
+    pipeline.oracle.allow_removals(pipeline.group.inputs)
+
+
+def await_reset(test, pipeline, is_disturbed=False):
+    """Requires one reported reset per replica or shard, and resumes the load. A primary that fails right after the
+    edit may not have sent its report."""
     pipeline.expected_resets = pipeline.instances
-    yield from test.wait(lambda: test.cluster_problem() or (pipeline.expected_resets and "a reset was not reported"))
+    if not is_disturbed:
+        yield from test.wait(lambda: test.cluster_problem() or (pipeline.expected_resets and "no reset was reported"))
+    yield from test.wait(test.cluster_problem)
     pipeline.oracle.start_generation()
     pipeline.group.is_idle = False
 
 
 @requires(lambda pipeline: pipeline.has_state)
-def resetting_edit(test, random):
+def resetting_edit(test, random, disturb=None):
     """Deploys an edit that resets state. A rollback may follow, which must not bring the old state back."""
     pipeline = random.choice(eligible_pipelines(test, resetting_edit))
     version = pipeline.view["version"]
-    yield from test.quiesce(pipeline)
+    yield from prepare_reset(test, pipeline)
     pipeline.generation += 1
     yield from test.deploy(pipeline)
-    yield from await_reset(test, pipeline)
+    if disturb:
+        yield from disturb(test, random)
+    yield from await_reset(test, pipeline, disturb is not None)
     if random.random() < 0.5:
         pipeline.group.publish(500)
-        yield from test.quiesce(pipeline)
+        yield from prepare_reset(test, pipeline)
         test.note(f"roll {pipeline.name} back to version {version}")
         pipeline.generation -= 1
         yield from test.call("POST", f"{pipeline.group.path}/rollback?wait=0", {"version": version})
@@ -183,14 +195,26 @@ def resetting_edit(test, random):
 
 
 @requires(lambda pipeline: pipeline.has_state)
-def reset_state(test, random):
+def reset_state(test, random, disturb=None):
     pipeline = random.choice(eligible_pipelines(test, reset_state))
-    yield from test.quiesce(pipeline)
+    yield from prepare_reset(test, pipeline)
     test.note(f"reset the state of {pipeline.name}")
     yield from test.call("POST", f"{pipeline.group.path}/reset-state?wait=0&pipeline={pipeline.name}")
+    if disturb:
+        yield from disturb(test, random)
     yield from test.wait(test.cluster_problem)
     pipeline.oracle.reset()
     pipeline.group.is_idle = False
+
+
+def disturb_reset(test, random):
+    yield random.uniform(0, random.choice([0.005, 0.02, 0.1]))
+    yield from random.choice([kill, kill, pause, isolate, restart, restart_broker])(test, random)
+
+
+@requires(lambda pipeline: pipeline.has_alarms)
+def interrupted_reset(test, random):
+    yield from random.choice([resetting_edit, reset_state])(test, random, disturb_reset)
 
 
 @requires(lambda pipeline: pipeline.has_state)
@@ -207,11 +231,11 @@ def restore(test, random):
     if random.random() < 0.5:
         pipeline.revision += 1
         yield from test.deploy(pipeline)
-    yield from test.quiesce(pipeline)
+    yield from prepare_reset(test, pipeline)
     test.note(f"restore the checkpoint of {pipeline.name}")
+    pipeline.oracle.restore(expected)
     for replica, checkpoint in enumerate(saved):
         yield from test.call_primary(pipeline, replica, "restore", {"checkpoint": checkpoint})
-    pipeline.oracle.restore(expected)
     if len(pipeline.group.pipelines) == 1:
         pipeline.group.inputs = pipeline.oracle.inputs  # The repeated inputs would be late for a neighbour.
     yield from test.quiesce(pipeline)
@@ -371,7 +395,8 @@ def change_filter(test, random):
 
 
 def change_neighbours(test, random, group, request, await_end):
-    """Sends a request that adds or removes a rule. Unless a fault follows, the feed must keep its standby."""
+    """Sends a request that adds or removes a rule. Unless a fault follows, the feed must keep its standby. Returns
+    the fault, or None."""
     has_standby = any(pipeline.view["placements"][0]["standby"] for pipeline in group.sharing())
     synced = test.last_standby_sync()
     yield from test.call(*request)
@@ -384,6 +409,7 @@ def change_neighbours(test, random, group, request, await_end):
     yield from test.wait(test.cluster_problem)
     if has_standby and fault in (None, edit) and test.cluster.is_simulated:
         assert test.last_standby_sync() == synced, "a change of neighbours replaced the standby"
+    return fault
 
 
 def can_add_neighbour(pipeline):
@@ -434,7 +460,7 @@ def remove(test, random, group, name):
     test.note(f"remove {name}")
     yield from test.wait(test.cluster_problem)
     request = "DELETE", f"pipelines/{group.name}/{name}?wait=0&discard_backlog=true", None, (404,)
-    yield from change_neighbours(test, random, group, request, await_removal(test, group, name))
+    return (yield from change_neighbours(test, random, group, request, await_removal(test, group, name)))
 
 
 def can_remove(pipeline):
@@ -444,9 +470,13 @@ def can_remove(pipeline):
 
 @requires(can_remove)
 def remove_neighbour(test, random):
+    """Removes a rule under load. Its alarms must end, unless a fault follows."""
     pipeline = random.choice(eligible_pipelines(test, remove_neighbour))
     pipeline.is_checked = False
-    yield from remove(test, random, pipeline.group, pipeline.name)
+    pipeline.oracle.allow_removals(math.inf)
+    fault = yield from remove(test, random, pipeline.group, pipeline.name)
+    if pipeline.has_alarms and fault in (None, edit):
+        yield from test.wait(lambda: test.alarm_problem(pipeline))
     pipeline.group.pipelines.remove(pipeline)
 
 
@@ -564,7 +594,7 @@ def deploy_settings(test, group, **settings):
     yield from test.wait(test.cluster_problem)
 
 
-@requires(can_queue_outputs)
+@requires(lambda pipeline: can_queue_outputs(pipeline) and not any(p.has_alarms for p in pipeline.group.pipelines))
 def full_buffer(test, random):
     """Overflows the smallest buffer during an outage. The results that never arrive must be counted exactly. A rule
     that does not use the stopped server must lose none."""
@@ -594,6 +624,7 @@ FAULTS = [kill, pause, isolate, server_outage]  # These are drawn twice as often
 EXCLUSIVE = [resetting_edit, restore, reshard, interrupted_reshard, long_outage, slow_sink, long_pause, full_buffer]
 EXCLUSIVE += [
     reset_state,
+    interrupted_reset,
     change_filter,
     change_feed,
     add_neighbour,
