@@ -92,6 +92,9 @@ enum member_change {
      * `position.offset` is the sequence number of the input that precedes it in the input backlog. */
     MEMBER_RETAINED = 6,
     MEMBER_DELETED = 7, /* The engine removes all alarms at the time `number`. */
+    /* `number` is 1 when the carrier has connected without its session, and 0 when the member has marked its lookup
+     * tables and retained messages for a reload. */
+    MEMBER_MISSED_UPDATES = 8,
 };
 enum program_effect { PROGRAM_KEEPS_STATE = 0, PROGRAM_RESETS_STATE = 1, PROGRAM_STARTS_LOG = 2 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */

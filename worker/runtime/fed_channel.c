@@ -63,9 +63,9 @@ static void enter_ready(struct channel *fed)
     }
     if (!member->has_missed_updates && member->fetched != NULL) return;
     if (member->has_missed_updates) {
-        member->has_missed_updates = false;
         member_change(member, MEMBER_FETCHED, bytes_of("", 0));
         tables_on_connected(fed, false);
+        member_set_missed_updates(member, false);
     }
     retained_start(fed->instance, false);
     replication_flush(fed->instance->replication);
@@ -109,5 +109,6 @@ void fed_channels_on_connected(const struct channel *source, bool has_session)
     /* The pipeline that the carrier replaces may have created the session without subscribing. */
     bool was_subscribed = source->data->has_session || source->data->has_solo_subscribed;
     EACH_READER (member, source->instance->feed)
-        member->has_missed_updates |= !is_resumed || (member->fetched == NULL && !was_subscribed);
+        if (!is_resumed || (member->fetched == NULL && !was_subscribed)) member_set_missed_updates(member, true);
+    replication_end_group(source->instance->replication);
 }

@@ -9,7 +9,8 @@ struct member_head {
     struct cursor cursor;
     struct discard_totals discards;
     uint64_t epoch;
-    uint16_t number, is_frozen, has_imported, has_fetched;
+    uint16_t number;
+    uint8_t is_frozen, has_imported, has_fetched, has_missed_updates, unused[2];
 };
 
 struct stored_member {
@@ -27,8 +28,14 @@ static void write_part(struct bytes_buffer *out, const void *data, uint64_t leng
 
 static void write_member(const struct member *member, struct bytes_buffer *out)
 {
-    struct member_head head = {member->cursor,    member->discards,     member->epoch,          member->number,
-                               member->is_frozen, member->has_imported, member->fetched != NULL};
+    struct member_head head = {.cursor = member->cursor,
+                               .discards = member->discards,
+                               .epoch = member->epoch,
+                               .number = member->number,
+                               .is_frozen = member->is_frozen,
+                               .has_imported = member->has_imported,
+                               .has_fetched = member->fetched != NULL,
+                               .has_missed_updates = member->has_missed_updates};
     bytes_buffer_append(out, &head, sizeof head);
     write_part(out, member->id, strlen(member->id));
     struct text name = text_of(member->instance == NULL ? NULL : member->instance->name);
@@ -86,6 +93,7 @@ static int read_member(struct feed *feed, const struct stored_member *stored)
     member->epoch = head->epoch;
     member->is_frozen = head->is_frozen != 0;
     member->has_imported = head->has_imported != 0;
+    member->has_missed_updates = head->has_missed_updates != 0;
     if (head->has_fetched) member->fetched = mem_strndup((const char *)stored->fetched.data, stored->fetched.length);
     if (stored->retained.length > 0)
         bytes_buffer_append(&member->retained, stored->retained.data, stored->retained.length);

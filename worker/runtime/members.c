@@ -46,6 +46,7 @@ bool feed_apply_change(struct feed *feed, const struct input_record *record)
     case MEMBER_DELETED:
         if (member->instance != NULL) instance_end_alarms(member->instance, NULL, record->number);
         return true;
+    case MEMBER_MISSED_UPDATES: member->has_missed_updates = record->number != 0; return member->number != 0;
     }
     return false;
 }
@@ -77,6 +78,14 @@ void member_delete(struct member *member, uint64_t time_ms)
 {
     log_change(member->feed,
                (struct input_record){.member = member->number, .subscription = MEMBER_DELETED, .number = time_ms});
+}
+
+void member_set_missed_updates(struct member *member, bool has_missed)
+{
+    if (member->has_missed_updates == has_missed) return;
+    log_change(
+        member->feed,
+        (struct input_record){.member = member->number, .subscription = MEMBER_MISSED_UPDATES, .number = has_missed});
 }
 
 struct member *feed_admit(struct feed *feed, struct text id, uint64_t time_ms)

@@ -126,10 +126,10 @@ struct member {
     size_t retained_from; /* The offset of the first message in `retained` that is not processed yet. */
     bool is_frozen; /* See MEMBER_FROZEN. */
     bool has_imported; /* An INPUT_STATE record has replaced its initial state. */
+    bool has_missed_updates; /* See MEMBER_MISSED_UPDATES. */
 
     /* These are used only by the primary. */
     bool is_listed; /* See run_feed.members. */
-    bool has_missed_updates; /* The carrier has connected without a session since the member last checked. */
     bool has_commits; /* deferred_release has run one of its actions. */
     bool must_restart; /* The engine's state was replaced by an older one. */
     int read_error; /* The errno of the last attempt to read a segment file of the input backlog, or 0. */
@@ -722,6 +722,7 @@ bool feed_apply_change(struct feed *feed, const struct input_record *record);
 void member_change(struct member *member, enum member_change change, struct bytes payload); /* Logs and applies it. */
 void member_fall_behind(struct member *member, uint64_t time_ms); /* Does nothing if it already is behind. */
 void member_delete(struct member *member, uint64_t time_ms); /* Logs and applies MEMBER_DELETED. */
+void member_set_missed_updates(struct member *member, bool has_missed); /* Logs the flag if it changes. */
 struct member *feed_admit(struct feed *feed, struct text id, uint64_t time_ms); /* Finds the member, or adds it. */
 void feed_set_members(struct feed *feed, struct text ids, uint64_t time_ms); /* See instance_handoff.members. */
 void member_on_closed(struct member *member, uint64_t time_ms); /* Call when its instance ends without a successor. */

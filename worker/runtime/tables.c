@@ -444,7 +444,12 @@ void tables_on_connected(struct channel *channel, bool has_session)
     bool has_all_updates = has_session && session->is_persistent;
     for (uint32_t i = 0; i < session->filters_count; i++)
         has_all_updates &= !session->filters[i].skips_stored || session->filters[i].delivery > 0;
-    if (!has_all_updates && channel->data->load.refresh_ms == 0) request_load(channel, TABLES_LOADABLE);
+    if (has_all_updates || channel->data->load.refresh_ms > 0) return;
+    request_load(channel, TABLES_LOADABLE);
+    /* The next primary would find a session and not reload. The timer is too late, because it waits during a pause. */
+    const struct instance *instance = channel->instance;
+    if (!instance->data->is_frozen && !instance->member->is_converting && mark_stale(channel))
+        replication_end_group(instance->replication);
 }
 
 void tables_stop(struct instance *instance, uv_close_cb on_closed)

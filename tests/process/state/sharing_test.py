@@ -265,6 +265,49 @@ def test_paused_rule_gets_retained_messages_in_order_of_arrival(site):
     site.check("b")
 
 
+def test_rule_that_is_down_when_the_session_is_lost_gets_retained_messages_after_a_takeover(site):
+    proxy = indirect(site, StrictProxy)
+    both = rule("b", "in/y", source="far") + '\nstream T = E.from(far, topic: "in/x")'
+    site.deploy(a=rule("a", source="far"), b=both)
+    proxy.cut()
+    proxy.forbidden = {"in/y"}
+    site.lose_sessions()
+    site.publish(1, "in/y", retain=True)
+    proxy.open()
+    wait_until(lambda: "in/y" in str(site.placement("b")["error"]), what="the refusal")
+    site.publish(1)
+    site.check("a", since=1)
+    site.fail_over()
+    proxy.forbidden = set()
+    site.expect("b", sums([0]))
+
+
+@pytest.mark.parametrize("neighbors", [(), ("b",)], ids=["alone", "shared"])
+def test_paused_rule_reloads_its_table_after_a_lost_session_and_a_takeover(site, neighbors):
+    bridge = indirect(site)
+    source = (
+        'stream Limits = L.from(far, topic: "limit")\n'
+        'stream S = E.from(far, topic: "in/x").lookup(Limits, k).emit(row: Limits.seq)'
+        '.to(mq, topic: "out/a", qos: 2, payload: row)'
+    )
+    site.publish(1, "limit", retain=True, k=1)
+    site.deploy(a=source, **{name: rule(name, source="far") for name in neighbors})
+    site.publish(1, k=1)
+    site.expect("a", [0])
+    site.do("pause", "a")
+    bridge.cut()
+    site.lose_sessions()
+    site.publish(1, "limit", retain=True, k=1)
+    bridge.open()
+    wait_until(lambda: site.cluster.events_of("session_lost"), what="the new session")
+    wait_until(lambda: site.placement("a")["error"] is None, what="the subscription")
+    site.fail_over()
+    site.do("resume", "a")
+    wait_until(lambda: site.placement("a")["status"] == "Running", what="the rule to run")
+    site.publish(1, k=1)
+    site.expect("a", [0, 2])
+
+
 def test_each_rule_publishes_its_own_dead_letters(site):
     topics = {"a": "in/x", "b": "in/#"}
     site.deploy(**{n: f'stream S = E.from(mq, topic: "{t}", dead_letter: "out/{n}")' for n, t in topics.items()})
