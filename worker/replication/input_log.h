@@ -70,8 +70,7 @@ enum input_kind {
     INPUT_PROGRAM = 27,
     /* The engine has the state for the last INPUT_PROGRAM. `number` is 1 if that needed a long conversion. */
     INPUT_CONVERTED = 28,
-    /* The member processes the next `number` inputs of the input backlog. `subscription` is 1 if it has then caught up.
-     */
+    /* The member processes the next `number` inputs of the backlog. `subscription` is 1 if it has then caught up. */
     INPUT_NEXT = 29,
     INPUT_MEMBER = 30, /* `subscription` is an enum member_change. */
     INPUT_RETAINED = 31, /* The member processes the oldest of its retained messages. See MEMBER_RETAINED. */
@@ -110,7 +109,7 @@ struct input_record { /* A decoded record borrows from the input buffer. */
     /* The input is for all pipelines of the feed, and waits in the input backlog for those that are behind. Applies to
      * clock readings, listening states, restarts and clock steps. A message always has this effect. */
     bool is_broadcast;
-    uint16_t member; /* The pipeline of a shared feed that any other record applies to. 0 is the feed's own instance. */
+    uint16_t member; /* The target of a record that is neither a message nor a broadcast. 0 is the feed's instance. */
     uint16_t channel; /* Channel index, for records that refer to a channel. */
     struct position position; /* For INPUT_MESSAGE. */
     uint16_t subscription; /* For INPUT_MESSAGE. See struct connection_message. */

@@ -19,9 +19,7 @@ static int apply_state(struct instance *instance, const struct input_record *rec
         return ERR_CONFLICT;
     }
     instance->data->queues.is_replaying_release_0_2 = record->subscription == 0;
-    const struct feed *feed = instance->feed;
-    int rc =
-        (feed->read_state != NULL ? feed->read_state : feed_read_snapshot)(instance, record->payload, &reset_streams);
+    int rc = instance->feed->read_state(instance, record->payload, &reset_streams);
     note_imported(instance->member);
     if (rc != 0) text_append_cstr(why, "the state cannot be read");
     return rc;

@@ -157,7 +157,7 @@ struct feed { /* See feed.h. */
     struct input_backlog backlog;
     struct deferred_queue deferred;
     struct timekeeping time;
-    /* These build and free instances, which only the files of the last sections can do. */
+    /* These build and free instances. They are pointers, because direct calls would form a cycle between the files. */
     int (*apply_program)(struct member *member, const struct input_record *record, struct text_builder *why);
     int (*read_state)(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
     void (*free_instance)(struct instance *instance);
@@ -765,8 +765,8 @@ bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint
 
 /* ---- retained.c and fed_channel.c ---- */
 
-/* Fetches for the filters that member.fetched lacks, if any. With `is_first`, the messages precede the queued inputs.
- */
+/* Fetches the retained messages of the filters that member.fetched lacks. With `is_first`, these messages precede the
+ * queued inputs. */
 void retained_start(struct instance *instance, bool is_first);
 void retained_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the fetch and closes its timer. */
 bool fed_channel_is_refused(const struct instance *instance); /* True if the last SUBSCRIBE lacks a needed filter. */

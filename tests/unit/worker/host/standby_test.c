@@ -22,6 +22,7 @@ static struct instance *create_instance(const char *source)
     struct instance *instance = NULL;
     OWNED(text_builder) why = {0};
     INVARIANT(instance_create(&instance, &spec, &why) == 0);
+    instance->feed->read_state = feed_read_state;
     return instance;
 }
 static struct input_record message(uint16_t id, const char *payload)
