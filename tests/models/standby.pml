@@ -3,6 +3,8 @@
  * Input n produces output n at QoS 2. The output's content depends on the input's arrival time, which is modeled as a
  * random bit. An input that is processed twice can therefore produce two different outputs.
  *
+ * The model omits the input backlog and the members of a shared feed (ADR 19).
+ *
  * The corresponding code is in takeover.c and deferred.c in worker/runtime, worker/connectors/mqtt/client.c and
  * coordinator/control/apply/standby.c. */
 #ifndef INPUTS
