@@ -25,9 +25,12 @@ static const char *const programs[] = {
     "stream H = A.partition_by(k).debounce(2s).window(3).aggregate(k, n: count())\n"
     "stream T = A.emit(k, v, list: [v, t]).partition_by(k).throttle(2s)\n"
     "stream Dl = A.partition_by(k).delay(2s)\n"
-    "stream La = A.partition_by(t).window(latest_by: k, keep: 3s).aggregate(s: sum(v), m: max(v), n: count(v))\n"
+    "stream La = A.partition_by(t).window(latest_by: k, keep: 3s).aggregate(m: max(v), s: sum(v), n: count(v))\n"
     "stream Ea = A.partition_by(k).window(4s, early: 1s, keep: 3s).aggregate(a: time_avg(v), i: increase(v))\n"
-    "stream Beat = timer(5s)\n",
+    "stream Beat = timer(5s)\n"
+    "stream Hot = A.partition_by(k).alarm(when: v > 3, clear: v < 2, for: 1s, clear_for: 1s, repeat: 2s)\n"
+    "stream Gone = A.partition_by(t).alarm(absent: 1s)\n"
+    "stream Seen = B.partition_by(k).alarm(clear_for: 2s)\n",
 
     "stream N = A.partition_by(k).window(4).aggregate(k, s: sum(v), d: stddev(v), a: avg(v), l: last(t), f: first(t), "
     "c: collect(t))\n"
@@ -65,7 +68,8 @@ static const char *const programs[] = {
     "connector Mq = mqtt(host: \"h\")\n"
     "stream In = A.from(Mq, topic: \"in\", time: ts, allowed_lateness: 2s)\n"
     "stream W = In.partition_by(k).window(3s, sliding: 1s).aggregate(k, n: count(), s: sum(v))\n"
-    "stream H = In.debounce(1s)\n",
+    "stream H = In.debounce(1s)\n"
+    "stream Hot = In.partition_by(k).alarm(when: v > 3, for: 1s, repeat: 2s)\n",
 };
 
 static void on_output(void *self, const struct pipeline_output *output)
