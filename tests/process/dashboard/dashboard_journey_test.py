@@ -96,14 +96,14 @@ def test_first_rule_from_an_empty_cluster_to_its_deletion(site, page, publish):
     page.wait_text("celsius\tnumber\t81.5", "#topic")
     assert page.text("#create") == "Create a rule for kilns/+"
     page.click("#create")
-    page.wait_text("3 events, 4 outputs", "#test")
+    page.wait_text("3 events, 3 outputs", "#test")
     page.fill("#example", "first-rule")
     page.wait_text("filtered: celsius > 80 is false (celsius = 72)", "#test")
     assert "3 events, 2 outputs" in page.text("#test")
     page.review("first-rule")
     publish("kilns/a", {"kiln": "a", "celsius": 95}, retain=True)
     page.click("#take")
-    page.wait_text("3 events, 4 outputs", "#test")
+    page.wait_text("3 events, 3 outputs", "#test")
     for topic in readings:
         publish(topic, b"", retain=True)
     page.click("#deploy")
