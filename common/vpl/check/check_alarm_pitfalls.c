@@ -1,5 +1,5 @@
-/* Warns about alarms that dirty input can clear, that can never clear, or whose outputs lack a field (W035). The
- * searches follow fields from the alarm towards the sources. */
+/* Warns about alarms that dirty input can clear, that can never clear, that are raised late, or whose outputs lack a
+ * field (W035). The searches follow fields from the alarm towards the sources. */
 #include "common/vpl/check/check.h"
 
 /* These limits bound the compile time and the stack. A search that reaches one of them finds nothing. */
@@ -276,6 +276,41 @@ static bool warn_of_filter(const struct walk *walk, struct expr *filter)
            "`when` repeats the filter on %s, so the alarm can never clear",
            front_line(walk->c->front, filter->at, walk->when->at));
     return true;
+}
+
+/* ---- Windows that hide an absence ---- */
+
+/* Finds an upstream window that holds a value for longer than `absent_ms`. A filter may drop its results, so the search
+ * ends there. */
+static const struct op *find_holding_window(struct checker *c, struct place at, int64_t absent_ms, uint32_t depth)
+{
+    while (at.op > 0 && charge(c)) {
+        const struct op *op = &at.stream->ops.items[--at.op];
+        if (filter_of(op) != NULL || op_is(op, OP_ID_PROCESS) || op_is(op, OP_ID_ALARM)) return NULL;
+        if (op_is(op, OP_ID_WINDOW) && op->window.hold > absent_ms) return op;
+    }
+    const struct op *found = NULL;
+    for (uint32_t i = 0; found == NULL && i < at.stream->steps.count && depth < DEPTH_MAX && charge(c); i++) {
+        const struct step *step = at.stream->steps.items[i];
+        if (step->is_table || step->where != NULL || step->stream == PROGRAM_NONE) continue;
+        const struct stream_decl *source = c->ast->streams.items[step->stream];
+        if (!source->has_syntax_error)
+            found = find_holding_window(c, (struct place){source, source->ops.count}, absent_ms, depth + 1);
+    }
+    return found;
+}
+
+void check_alarm_absence(struct checker *c, const struct stream_decl *stream, const struct op *op)
+{
+    const struct program_alarm *settings = &op->alarm.settings;
+    if (settings->form != PROGRAM_ALARM_ABSENCE) return;
+    struct place at = {stream, (uint32_t)(op - stream->ops.items)};
+    const struct op *window = find_holding_window(c, at, settings->raise_ms, 0);
+    if (window == NULL) return;
+    report(
+        c->front, W035, op->name.at, "apply `alarm` to the events before the window, or shorten its `keep`",
+        "the window on %s holds the last value of a silent key, so this alarm is raised only after `keep` has passed",
+        front_line(c->front, window->name.at, op->name.at));
 }
 
 /* ---- Labels and outputs ---- */

@@ -956,6 +956,7 @@ static void check_stream(struct checker *c, uint32_t index)
     check_source(c, &state);
     check_ops(c, &state);
     check_window_end(c, &state);
+    if (state.alarm != NULL && c->front->errors == 0) check_alarm_absence(c, stream, state.alarm);
     check_table_role(c, stream, c->is_stateful);
     c->infos[index] = (struct stream_info){.shape = state.scope.shape,
                                            .result_key = state.scope.result_key,
