@@ -17,6 +17,7 @@ FILE_PARAMS = re.findall(
 CONNECTORS = {  # The required parameters, and the arguments of `.to`.
     "mqtt": ({"host": "127.0.0.1", "port": 1}, ', topic: "t"'),
     "http": ({"url": "https://127.0.0.1:1"}, ""),
+    "alertmanager": ({"url": "https://127.0.0.1:1"}, ""),
     "nats": ({"servers": "127.0.0.1:1"}, ', topic: "t"'),
     "kafka": ({"brokers": "127.0.0.1:1"}, ', topic: "t"'),
     "postgres": ({"host": "127.0.0.1", "port": 1}, ', table: "t"'),
@@ -58,7 +59,8 @@ def deployed(cluster, spec):
     """Deploys a pipeline that writes to the connector. Yields a function that waits for an error substring."""
     api, kind = cluster.api(), spec["connector_type"]
     params = ", ".join(f"{name}: {json.dumps(value)}" for name, value in spec["params"].items())
-    source = f"connector c = {kind}({params})\nstream S = E.emit(v: 1).to(c{CONNECTORS[kind][1]})\n"
+    operator = "alarm(when: v > 1)" if kind == "alertmanager" else "emit(v: 1)"
+    source = f"connector c = {kind}({params})\nstream S = E.{operator}.to(c{CONNECTORS[kind][1]})\n"
     api.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": source}]}).require_success()
     yield lambda text: wait_until(lambda: (error := api.get("pipelines/g/p").json["error"]) and text in error, 60, text)
     api.discard_group("g")
