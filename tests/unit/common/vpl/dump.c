@@ -171,7 +171,7 @@ static void dump_sink(const struct program *p, const struct program_sink *sink, 
 
 static void dump_window(const struct program *p, const struct program_operator *op, struct text_builder *out)
 {
-    static const char *const kinds[] = {"all", "time", "count", "session", "while", "trailing"};
+    static const char *const kinds[] = {"all", "time", "count", "session", "while", "trailing", "latest"};
     const struct program_window *window = op->window;
     text_append_format(out, " %s %" PRId64 " slide %" PRId64 " offset %" PRId64 "%s keep %" PRId64 "\n",
                        kinds[window->kind], window->length, window->slide, window->period.offset_ms,
