@@ -29,6 +29,10 @@ def rig(shared):
     source.close()
     results.close()
     assert shared.api().discard_group("g").status == 200
+    # Workers stop a deleted pipeline after the response, so its last outputs could reach the next test.
+    wait_until(
+        lambda: not any(w.api.get("/api/v1/pipelines").json["total"] for w in shared.workers), what="no pipeline"
+    )
     assert shared.events_of("state_lost") == []
 
 
