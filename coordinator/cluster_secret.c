@@ -3,7 +3,6 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <openssl/hmac.h>
 #include <openssl/rand.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,35 +14,20 @@
 #include "common/base/file.h"
 
 #define FILE_BYTES_MAX 4096u
-#define HASH_BYTES 32u
-
-_Static_assert(REPLOG_KEYS_MAX == SEAL_KEYS_MAX, "each secret yields one Raft key and one HTTP key");
+#define RANDOM_BYTES 32u
 
 /* ---- Key derivation ---- */
 
-static void derive(struct text secret, const char *purpose, uint8_t out[HASH_BYTES])
-{
-    unsigned length = HASH_BYTES;
-    INVARIANT(HMAC(EVP_sha256(), secret.data, (int)secret.length, (const uint8_t *)purpose, strlen(purpose), out,
-                   &length) != NULL);
-}
-
 static void add_secret(struct cluster_secret *out, struct text secret)
 {
-    uint8_t hash[HASH_BYTES];
-    if (out->count == REPLOG_KEYS_MAX) return;
-    struct replog_key *key = &out->raft[out->count];
-    derive(secret, "perun raft key", key->key);
-    derive(secret, "perun raft key name", hash);
-    memcpy(key->name, hash, sizeof key->name);
-    seal_keys_add(&out->http, secret, NULL);
-    explicit_bzero(hash, sizeof hash);
-    out->count++;
+    if (out->raft.count == TLS_KEYS_MAX) return;
+    tls_keys_add(&out->raft, secret, "perun raft");
+    tls_keys_add(&out->http, secret, "perun coordinator");
 }
 
-static void make_secret(char out[2 * HASH_BYTES + 1])
+static void make_secret(char out[2 * RANDOM_BYTES + 1])
 {
-    uint8_t random[HASH_BYTES];
+    uint8_t random[RANDOM_BYTES];
     INVARIANT(RAND_bytes(random, sizeof random) == 1);
     bytes_hex(out, random, sizeof random);
     explicit_bzero(random, sizeof random);
@@ -54,10 +38,10 @@ static void from_api_keys(struct cluster_secret *out, const struct auth_keys *ke
     for (size_t i = 0; i < keys->count; i++)
         if (keys->items[i].role == API_ROLE_ADMIN) add_secret(out, text_of(keys->items[i].key));
     out->is_public = keys->count == 0;
-    out->is_random = !out->is_public && out->count == 0;
+    out->is_random = !out->is_public && out->raft.count == 0;
     if (out->is_public) add_secret(out, TEXT("no secret was set"));
     if (!out->is_random) return;
-    char random_secret[2 * HASH_BYTES + 1];
+    char random_secret[2 * RANDOM_BYTES + 1];
     make_secret(random_secret);
     add_secret(out, text_of(random_secret));
     explicit_bzero(random_secret, sizeof random_secret);
@@ -69,10 +53,10 @@ static void from_api_keys(struct cluster_secret *out, const struct auth_keys *ke
  * creates the file and the others read its complete content. */
 static int make_file(const char *path, struct text_builder *why)
 {
-    char text[2 * HASH_BYTES + 2];
+    char text[2 * RANDOM_BYTES + 2];
     struct text_builder temp_path = {0};
     make_secret(text);
-    text[2 * HASH_BYTES] = '\n';
+    text[2 * RANDOM_BYTES] = '\n';
     text_append_format(&temp_path, "%s.%ld", path, (long)getpid());
     int file = open(text_builder_cstr(&temp_path), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     bool is_written = file >= 0 && write(file, text, sizeof text - 1) == (ssize_t)(sizeof text - 1) && fsync(file) == 0;
@@ -92,7 +76,7 @@ static int parse(struct cluster_secret *out, struct text content, const char *pa
         has_more = text_cut(content, '\n', &line, &content);
         line = text_trim(line);
         if (line.length == 0) continue;
-        if (line.length < CLUSTER_SECRET_BYTES_MIN || out->count == 2) {
+        if (line.length < CLUSTER_SECRET_BYTES_MIN || out->raft.count == 2) {
             text_append_format(why,
                                "%s must contain one secret of at least %u characters, or two such secrets on separate "
                                "lines during a rotation",
@@ -101,7 +85,7 @@ static int parse(struct cluster_secret *out, struct text content, const char *pa
         }
         add_secret(out, line);
     }
-    if (out->count > 0) return 0;
+    if (out->raft.count > 0) return 0;
     text_append_format(why, "%s is empty. Delete the file to generate a new secret", path);
     return ERR_INVALID;
 }

@@ -9,15 +9,13 @@
 #pragma once
 
 #include "common/base/text.h"
+#include "common/net/tls.h"
 #include "coordinator/sessions/auth.h"
-#include "raft/replog.h"
 
 #define CLUSTER_SECRET_BYTES_MIN 32u
 
 struct cluster_secret { /* Owns no heap memory. Erase it with cluster_secret_wipe. */
-    struct replog_key raft[REPLOG_KEYS_MAX];
-    struct seal_keys http; /* One key per secret, as in `raft`. */
-    unsigned count;
+    struct tls_keys raft, http; /* Each has one key per secret. */
     bool is_public; /* No secret is configured, so anyone can derive these keys. */
     bool is_new; /* The secret file was just created. */
     /* API keys exist, but none is an admin key. The secret is then random, and no other coordinator has it. */

@@ -11,12 +11,14 @@
 #include "common/json/value.h"
 #include "common/net/api.h"
 #include "common/net/http_client.h"
+#include "raft/replog.h"
 
 #define JOIN_TIMEOUT_MS 5000u
 #define RETRY_DELAY_MS 500u
 
 struct join_response {
-    bool is_done;
+    bool is_done, is_key_refused;
+    const char *error_detail; /* Static. May be NULL. */
     unsigned status; /* HTTP status, or 0 if there was no response. */
     struct text_builder body;
 };
@@ -24,8 +26,9 @@ struct join_response {
 static void on_response(void *arg, const struct http_response *response)
 {
     struct join_response *join_response = arg;
-    bool is_hello_refused = response->error == ERR_UNREACHABLE && response->status >= 400;
-    join_response->status = response->error == 0 || is_hello_refused ? response->status : 0;
+    join_response->status = response->error == 0 ? response->status : 0;
+    join_response->is_key_refused = response->is_key_refused;
+    join_response->error_detail = response->error_detail;
     text_append(&join_response->body, response->body);
     join_response->is_done = true;
 }
@@ -43,7 +46,7 @@ static void request_join(struct net_loop *loop, const struct node_config *config
     text_append_format(&url, "%s/internal/v1/members", member);
     struct http_call call = {.method = HTTP_POST,
                              .url = text_builder_cstr(&url),
-                             .seal_keys = &config->secret.http,
+                             .peer_keys = &config->secret.http,
                              .content_type = API_JSON,
                              .body = text_builder_view(&body),
                              .timeout_ms = JOIN_TIMEOUT_MS,
@@ -76,7 +79,7 @@ static int handle_join_response(struct node_config *config, const char *member,
     int rc = json_parse(&body, text_builder_view(&join_response->body), NULL) != 0 ? ERR_BUSY : 0;
     bool is_refused = join_response->status >= 400 && join_response->status < 500 && join_response->status != 421 &&
                       join_response->status != 429;
-    if (join_response->status == 401 || join_response->status == 403) {
+    if (join_response->is_key_refused) {
         text_append_format(why,
                            "%s uses a different cluster secret. Give this coordinator the same --cluster-secret-file "
                            "or the same admin key",
@@ -102,7 +105,9 @@ static int join_with_retries(struct net_loop *loop, struct node_config *config, 
         request_join(loop, config, members->items[i], &join_response);
         int rc = handle_join_response(config, members->items[i], &join_response, why);
         if (rc == ERR_BUSY && attempts % 20 == 0)
-            log_event(EVENT_JOIN_WAITING, "url=%s status=%u", log_quote(members->items[i]), join_response.status);
+            log_event(EVENT_JOIN_WAITING, "url=%s status=%u cause=%s", log_quote(members->items[i]),
+                      join_response.status,
+                      log_quote(join_response.error_detail == NULL ? "-" : join_response.error_detail));
         text_builder_free(&join_response.body);
         if (rc != ERR_BUSY) return rc;
         bool never_done = false;

@@ -290,7 +290,7 @@ static void reload_keys(struct node *node)
         /* Disconnect all streams, so that revoked keys lose access. Clients with valid keys reconnect. */
         api_events_stream_stop(node->api);
         node->backend.peer_keys = node->config.secret.http;
-        if (node->log != NULL) replog_set_keys(node->log, node->config.secret.raft, node->config.secret.count);
+        if (node->log != NULL) replog_set_keys(node->log, &node->config.secret.raft);
     } else {
         log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&why)));
     }
@@ -336,11 +336,11 @@ static void open_liveness(struct node *node)
 }
 
 /* Without a cluster secret, anyone can derive the Raft key. A coordinator with mTLS then requires certificates. */
-static struct ssl_ctx_st *member_certificates(void *self, bool is_server)
+static struct tls_context *member_certificates(void *self, bool is_server)
 {
     struct node *node = self;
     if (node->raft_server_tls == NULL || !node->config.secret.is_public) return NULL;
-    return tls_context_current(is_server ? node->raft_server_tls : node->raft_client_tls);
+    return is_server ? node->raft_server_tls : node->raft_client_tls;
 }
 
 static int open_raft_tls(struct node *node, struct text_builder *why)
@@ -366,8 +366,7 @@ static int open_log(struct node *node, struct text_builder *why)
                            .peers_count = node->config.peers_count == 0 ? 1 : node->config.peers_count,
                            .is_joining = node->config.is_joining,
                            .bind = node->config.raft_bind,
-                           .keys = node->config.secret.raft,
-                           .keys_count = node->config.secret.count,
+                           .keys = &node->config.secret.raft,
                            .certificates = member_certificates,
                            .directory = o->ephemeral ? NULL : o->data_dir,
                            .heartbeat_ms = (uint32_t)o->raft_heartbeat_ms,

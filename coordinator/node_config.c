@@ -7,6 +7,7 @@
 #include "common/base/url.h"
 #include "common/net/site_policy.h"
 #include "coordinator/sessions/peer_http.h"
+#include "raft/replog.h"
 
 #define KEY_FILE_BYTES_MAX (1u << 20)
 

@@ -1,1 +1,1 @@
-perun_library(raft_log . common_base PkgConfig::RAFT PkgConfig::UV PkgConfig::SSL PkgConfig::CRYPTO)
+perun_library(raft_log . common_net PkgConfig::RAFT)

@@ -2,7 +2,6 @@
  * so they may call any replog function. */
 #include "raft/replog.h"
 
-#include <openssl/crypto.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -236,7 +235,7 @@ static int check_options(const struct replog_options *o, struct text_builder *wh
         problem = "too many Raft peers";
     else if (o->peers_count > 1 && o->bind == NULL)
         problem = "a Raft cluster with several nodes needs an address to listen on";
-    else if (o->keys_count == 0 || o->keys_count > REPLOG_KEYS_MAX)
+    else if (o->keys == NULL || o->keys->count == 0)
         problem = "a Raft cluster needs a key";
     else if (o->heartbeat_ms == 0 || o->election_ms < 3 * o->heartbeat_ms)
         problem = "the election timeout must be at least three heartbeats";
@@ -340,7 +339,7 @@ static void open_transport(struct replog *log, const struct replog_options *o)
         .bind = o->bind,
         .address = own_address(o),
         .id = log->directory.node,
-        .keys_count = o->keys_count,
+        .keys = *o->keys,
         .certificates = o->certificates,
         .certificates_self = o->machine.self,
         .idle_timeout_ms = o->election_ms * 2 > REPLOG_SILENCE_MS_MIN ? o->election_ms * 2 : REPLOG_SILENCE_MS_MIN,
@@ -353,9 +352,8 @@ static void open_transport(struct replog *log, const struct replog_options *o)
         .on_gone = replog_peers_on_gone,
         .on_refused = on_refused,
     };
-    memcpy(options.keys, o->keys, o->keys_count * sizeof *o->keys);
     log->transport = transport_open(&options);
-    OPENSSL_cleanse(&options.keys, sizeof options.keys);
+    explicit_bzero(&options.keys, sizeof options.keys);
     for (size_t i = 0; i < o->peers_count; i++) {
         const struct replog_peer *peer = &o->peers[i];
         struct replog_wanted *wanted = &log->wanted[peer->id];
@@ -626,9 +624,9 @@ void replog_close(struct replog *log, void (*on_closed)(void *arg), void *arg)
     replog_arm(log, 0);
 }
 
-void replog_set_keys(struct replog *log, const struct replog_key *keys, unsigned count)
+void replog_set_keys(struct replog *log, const struct tls_keys *keys)
 {
-    if (log->transport != NULL) transport_set_keys(log->transport, keys, count);
+    if (log->transport != NULL) transport_set_keys(log->transport, keys);
 }
 
 /* ---- Status ---- */

@@ -13,6 +13,7 @@
 #include "common/base/err.h"
 #include "common/base/limits.h"
 #include "common/base/text.h"
+#include "common/net/tls.h"
 #include "raft/status.h"
 
 struct replog;
@@ -34,12 +35,6 @@ struct replog_peer {
     const char *address; /* Raft address as "host:port". May be "" in a single-node cluster. */
 };
 
-#define REPLOG_KEYS_MAX 8u
-struct replog_key { /* Pre-shared key that authenticates members. Both fields are derived from the cluster secret. */
-    uint8_t name[8]; /* Public identifier of the key. */
-    uint8_t key[32];
-};
-
 /* Optional callbacks for latency histograms. on_fsync measures from the submission of entries until they are on disk,
  * including queueing. on_commit measures from proposal until the command is applied. on_apply measures the apply
  * call. */
@@ -50,10 +45,9 @@ struct replog_observer {
     void (*on_apply)(void *self, double seconds);
 };
 
-struct ssl_ctx_st;
-/* Returns the borrowed SSL_CTX with the certificate and CA for a new connection. Both sides must then present a
+/* Returns the borrowed context with the certificate and CA for a new connection. Both sides must then present a
  * certificate, which replaces the pre-shared key as proof. Returns NULL to use the key. */
-typedef struct ssl_ctx_st *(*replog_certificates_fn)(void *self, bool is_server);
+typedef struct tls_context *(*replog_certificates_fn)(void *self, bool is_server);
 
 struct replog_options {
     uint32_t id; /* This node's number. */
@@ -65,8 +59,7 @@ struct replog_options {
     bool is_joining; /* Never bootstrap. Wait to be added to an existing cluster. */
     const char *bind; /* "address:port" to listen on once there is a second member. */
     /* At least one key. Outgoing connections try the first key first. Incoming connections may use any of them. */
-    const struct replog_key *keys;
-    unsigned keys_count;
+    const struct tls_keys *keys;
     replog_certificates_fn certificates; /* Receives machine.self. May be NULL. */
     /* Data directory, which is created if missing and then locked. NULL selects a temporary directory in /dev/shm or
      * /tmp. */
@@ -122,7 +115,7 @@ MUST_CHECK int replog_listen(struct replog *log, struct text_builder *why);
 /* Stores the status of up to `out_max` other members and returns their count. */
 size_t replog_peers(const struct replog *log, struct replog_peer_status *out, size_t out_max);
 /* Replaces the pre-shared keys and closes connections that use a removed key. */
-void replog_set_keys(struct replog *log, const struct replog_key *keys, unsigned count);
+void replog_set_keys(struct replog *log, const struct tls_keys *keys);
 /* Transfers leadership to `to_id`, or to the most up-to-date follower if `to_id` is 0. During the transfer, proposals
  * fail with ERR_NOT_LEADER.
  *

@@ -1,25 +1,19 @@
 #include "raft/transport.h"
 
 #include <inttypes.h>
-#include <netinet/tcp.h>
-#include <openssl/err.h>
-#include <openssl/ssl.h>
 #include <signal.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/socket.h>
-#include <unistd.h>
 
 #include "common/base/err.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
+#include "common/net/stream.h"
 #include "raft/message_codec.h"
-#include "raft/tls_key.h"
 
 #define PROTOCOL "perun-raft/2" /* Version 1 was libraft's own transport. */
 #define CHECK_MS 50u /* Interval between deadline checks. */
-#define CONNECT_MS 300u /* Timeout for name resolution plus TCP connect. */
+#define CONNECT_MS 300u /* Timeout for the TCP handshake. */
 /* A peer is presumed dead if a reconnect takes this long. A live host responds sooner on any network that is fast
  * enough for sub-second elections. */
 #define SUSPECT_MS 60u
@@ -30,14 +24,11 @@
 /* Refusals are reported only after this long. Brief ones are normal during restarts and membership changes. */
 #define REFUSAL_GRACE_MS 1000u
 #define UNAUTHENTICATED_MAX 64u /* Limit on unauthenticated connections. The oldest is closed when it is exceeded. */
-#define BACKLOG 128
-#define SPLIT_BYTES (1u << 20) /* AppendEntries messages and writes are split at about this size. */
+#define SPLIT_BYTES (1u << 20) /* AppendEntries messages are split at about this size. */
 #define CHUNK_BYTES (256u << 10) /* Size of a snapshot chunk. */
 #define FRAME_BYTES_MAX (16u << 20) /* Enough for the largest command plus the entries batched with it. */
 #define SNAPSHOT_BYTES_MAX (1u << 30)
 #define QUEUE_BYTES_MAX (64u << 20) /* Messages are dropped while a peer's write queue exceeds this size. */
-#define READ_BYTES (64u << 10)
-#define WRITES_PER_KEY (1u << 18) /* Limits each TLS key to 2^24 records (RFC 8446, section 5.5). */
 
 enum frame_kind { FRAME_PING, FRAME_MESSAGE, FRAME_CHUNK, FRAME_LAST_CHUNK, FRAME_RESPONSE, FRAME_REFUSAL };
 
@@ -46,9 +37,7 @@ struct frame {
     uint32_t kind;
 };
 
-struct identity { /* Header of the TLS PSK identity. It is followed by the client's address and greeting. */
-    char protocol[16];
-    uint8_t key_name[8];
+struct identity { /* The start of the TLS greeting. It is followed by the client's address and the owner's greeting. */
     uint64_t from; /* Full Raft id of the client. */
     uint64_t to; /* Node number of the server. */
     uint32_t address_length, greeting_length;
@@ -65,25 +54,17 @@ struct snapshot_sending {
 };
 
 struct connection {
-    uv_tcp_t tcp;
-    uv_connect_t connect;
-    uv_getaddrinfo_t lookup;
+    struct net_stream *stream; /* NULL once the connection is dropped. */
     struct transport *transport;
     struct peer *peer; /* NULL until an incoming connection is authenticated and accepted. */
     raft_id id; /* The peer's Raft id, once authenticated. */
-    struct connection *next;
+    struct connection *next, *next_dropped;
     enum stage stage;
-    bool is_inbound, is_closing, is_looking_up;
-    bool is_broken; /* A TLS write failed. The timer closes the connection. */
-    uint64_t since_ms, received_ms, sent_ms;
-    uint64_t flushes;
-    SSL *tls;
+    bool is_inbound;
     bool uses_certificates; /* Certificates authenticate this connection instead of the pre-shared key. */
-    uint8_t key_name[8];
-    struct bytes_buffer identity; /* The PSK identity sent or received on this connection. */
-    struct bytes_buffer in; /* Decrypted input that has not been processed yet. */
-    struct bytes_buffer out; /* Frames queued during this loop iteration. */
-    struct bytes_buffer pending_sends; /* Array of raft_io_send pointers to complete when `out` is written. */
+    uint64_t since_ms, received_ms, sent_ms;
+    struct bytes_buffer in; /* Input that has not been processed yet. */
+    struct bytes_buffer pending_sends; /* Array of raft_io_send pointers to complete when the output has drained. */
     struct snapshot_sending *snapshots; /* Queue of outgoing snapshots. */
     struct bytes_buffer chunks; /* Chunks of the incoming snapshot. */
 };
@@ -103,33 +84,22 @@ struct peer {
     char *refusal; /* Owned. The last reported reason for a rejection. */
 };
 
-struct write { /* An asynchronous write of data that the kernel did not accept immediately. */
-    uv_write_t req;
-    struct connection *connection;
-    BIO *data;
-    struct bytes_buffer pending_sends;
-};
-
 struct transport {
     struct transport_options options;
     char *bind, *address;
-    SSL_CTX *tls;
-    uv_tcp_t *listener; /* NULL if not listening. */
+    struct net_listener *listener; /* NULL if not listening. */
     uv_timer_t timer;
     uv_prepare_t before_poll;
     struct peer *peers;
     struct connection *connections;
+    struct connection *dropped; /* Freed before the loop polls, because a caller may still refer to them. */
     struct bytes_buffer sent, unsent; /* Arrays of raft_io_send pointers whose callbacks run before the loop polls. */
     uint64_t due_ms; /* Loop time at which `timer` fires. */
-    int family;
-    /* Only one DNS lookup runs at a time, so that a slow name server cannot occupy the threads needed for disk
-     * writes. */
-    bool is_looking_up;
+    bool is_ipv6; /* This node listens on an IPv6 address. Otherwise peers are reached over IPv4. */
     bool is_closing;
-    unsigned open_handles, writes;
+    unsigned open_handles;
     void (*on_closed)(void *arg);
     void *on_closed_arg;
-    char buffer[READ_BYTES];
 };
 
 static uint64_t now_of(const struct transport *t)
@@ -145,96 +115,11 @@ static void free_peer(struct peer *peer)
     free(peer);
 }
 
-static void finish_close(struct transport *t)
-{
-    if (!t->is_closing || t->open_handles > 0 || t->writes > 0) return;
-    void (*on_closed)(void *arg) = t->on_closed;
-    void *arg = t->on_closed_arg;
-    while (t->peers != NULL) {
-        struct peer *peer = t->peers;
-        t->peers = peer->next;
-        free_peer(peer);
-    }
-    SSL_CTX_free(t->tls);
-    OPENSSL_cleanse(t->options.keys, sizeof t->options.keys);
-    free(t->bind);
-    free(t->address);
-    free(t);
-    if (on_closed != NULL) on_closed(arg);
-}
-
 static struct peer *peer_of(struct transport *t, raft_id id)
 {
     for (struct peer *peer = t->peers; peer != NULL; peer = peer->next)
         if (transport_number(peer->id) == transport_number(id)) return peer;
     return NULL;
-}
-
-/* ---- The pre-shared key ---- */
-
-static int on_use_key(SSL *tls, const EVP_MD *digest, const unsigned char **id, size_t *id_length,
-                      SSL_SESSION **session)
-{
-    struct connection *c = SSL_get_app_data(tls);
-    const struct transport_options *o = &c->transport->options;
-    (void)digest;
-    *id = c->identity.data;
-    *id_length = c->identity.length;
-    *session = tls_key_session(tls, &o->keys[c->peer->key_index % o->keys_count]);
-    return 1;
-}
-
-/* Finds the key that the client named. If *session stays NULL, the handshake requires certificates. */
-static int on_find_key(SSL *tls, const unsigned char *id, size_t id_length, SSL_SESSION **session)
-{
-    struct connection *c = SSL_get_app_data(tls);
-    const struct transport_options *o = &c->transport->options;
-    struct identity head;
-    *session = NULL;
-    if (id_length < sizeof head || id_length > sizeof head + TRANSPORT_GREETING_BYTES_MAX + URL_HOST_BYTES) return 1;
-    memcpy(&head, id, sizeof head);
-    if (strncmp(head.protocol, PROTOCOL, sizeof head.protocol) != 0) return 1;
-    for (unsigned i = 0; i < o->keys_count; i++) {
-        if (memcmp(head.key_name, o->keys[i].name, sizeof head.key_name) != 0) continue;
-        c->identity.length = 0;
-        bytes_buffer_append(&c->identity, id, id_length);
-        memcpy(c->key_name, head.key_name, sizeof c->key_name);
-        if (!c->uses_certificates) *session = tls_key_session(tls, &o->keys[i]);
-        break;
-    }
-    return 1;
-}
-
-static BIO *new_bio(void)
-{
-    BIO *bio = BIO_new(BIO_s_mem());
-    INVARIANT(bio != NULL);
-    return bio;
-}
-
-static void use_certificates(struct connection *c)
-{
-    const struct transport_options *o = &c->transport->options;
-    SSL_CTX *certificates = o->certificates == NULL ? NULL : o->certificates(o->certificates_self, c->is_inbound);
-    if (certificates == NULL) return;
-    c->uses_certificates = true;
-    INVARIANT(SSL_set_SSL_CTX(c->tls, certificates) != NULL);
-    SSL_set_verify(c->tls, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, NULL);
-}
-
-static void begin_tls(struct connection *c)
-{
-    c->tls = SSL_new(c->transport->tls);
-    INVARIANT(c->tls != NULL);
-    use_certificates(c);
-    SSL_set_app_data(c->tls, c);
-    SSL_set_bio(c->tls, new_bio(), new_bio());
-    if (c->is_inbound)
-        SSL_set_accept_state(c->tls);
-    else
-        SSL_set_connect_state(c->tls);
-    c->stage = STAGE_HANDSHAKE;
-    c->since_ms = now_of(c->transport);
 }
 
 /* ---- Connections ---- */
@@ -252,35 +137,22 @@ static struct connection *new_connection(struct transport *t, bool is_inbound)
     struct connection *c = mem_zalloc(sizeof *c);
     c->transport = t;
     c->is_inbound = is_inbound;
-    c->tcp.data = c->lookup.data = c->connect.data = c;
     c->since_ms = now_of(t);
     c->next = t->connections;
     t->connections = c;
-    t->open_handles++;
-    (void)uv_tcp_init(t->options.loop, &c->tcp);
     return c;
 }
 
-static void free_connection(struct connection *c)
+static void free_dropped(struct transport *t)
 {
-    struct transport *t = c->transport;
-    if (c->is_looking_up) return; /* on_resolved frees the connection later. */
-    SSL_free(c->tls);
-    bytes_buffer_free(&c->identity);
-    bytes_buffer_free(&c->in);
-    bytes_buffer_free(&c->out);
-    bytes_buffer_free(&c->pending_sends);
-    bytes_buffer_free(&c->chunks);
-    free(c);
-    t->open_handles--;
-    finish_close(t);
-}
-
-static void on_connection_closed(uv_handle_t *handle)
-{
-    struct connection *c = handle->data;
-    c->tcp.data = NULL;
-    free_connection(c);
+    while (t->dropped != NULL) {
+        struct connection *c = t->dropped;
+        t->dropped = c->next_dropped;
+        bytes_buffer_free(&c->in);
+        bytes_buffer_free(&c->pending_sends);
+        bytes_buffer_free(&c->chunks);
+        free(c);
+    }
 }
 
 static void drop_snapshots(struct connection *c)
@@ -312,8 +184,11 @@ static void plan_next_dial(struct peer *peer, struct transport *t, bool was_open
 static void drop(struct connection *c)
 {
     struct transport *t = c->transport;
-    if (c->is_closing) return;
-    c->is_closing = true;
+    if (c->stream == NULL) return;
+    net_stream_drop(c->stream);
+    c->stream = NULL;
+    c->next_dropped = t->dropped;
+    t->dropped = c;
     struct connection **at = &t->connections;
     while (*at != c) at = &(*at)->next;
     *at = c->next;
@@ -326,8 +201,6 @@ static void drop(struct connection *c)
         peer->out = NULL;
         if (!t->is_closing) plan_next_dial(peer, t, was_open);
     }
-    if (c->is_looking_up) (void)uv_cancel((uv_req_t *)&c->lookup);
-    uv_close((uv_handle_t *)&c->tcp, on_connection_closed);
     if (was_open && !t->is_closing) t->options.on_link(t->options.self, c->id, false);
 }
 
@@ -347,64 +220,22 @@ static void complete_sends(struct bytes_buffer *pending_sends, int status)
     bytes_buffer_free(&all);
 }
 
-static void on_written(uv_write_t *req, int status)
+static void on_drained(void *self)
 {
-    struct write *write = container_of(req, struct write, req);
-    struct connection *c = write->connection;
-    struct transport *t = c->transport;
-    if (status == 0 && !c->is_closing) pump_snapshot(c);
-    complete_sends(&write->pending_sends, status == 0 ? 0 : RAFT_NOCONNECTION);
-    BIO_free(write->data);
-    free(write);
-    t->writes--;
-    finish_close(t);
+    struct connection *c = self;
+    move(&c->transport->sent, &c->pending_sends);
 }
 
-/* Writes the remaining TLS output asynchronously. The write holds a reference to `data`. */
-static void write_rest(struct connection *c, BIO *data, uv_buf_t rest)
-{
-    struct write *write = mem_zalloc(sizeof *write);
-    INVARIANT(BIO_up_ref(data) == 1);
-    *write = (struct write){.connection = c, .data = data};
-    move(&write->pending_sends, &c->pending_sends);
-    c->transport->writes++;
-    if (uv_write(&write->req, (uv_stream_t *)&c->tcp, &rest, 1, on_written) == 0) return;
-    move(&c->transport->unsent, &write->pending_sends);
-    bytes_buffer_free(&write->pending_sends);
-    BIO_free(data);
-    free(write);
-    c->transport->writes--;
-}
-
-/* Encrypts and writes the queued frames, synchronously if possible. During a snapshot transfer, writes are always
- * asynchronous because each completion triggers the next chunk. */
+/* Writes the queued frames and at most one snapshot chunk. The timer keeps the loop from waiting before the next. */
 static void flush(struct connection *c)
 {
-    size_t written;
-    if (c->is_closing || c->is_broken || c->tls == NULL) return;
-    if (c->out.length > 0 && ++c->flushes % WRITES_PER_KEY == 0)
-        (void)SSL_key_update(c->tls, SSL_KEY_UPDATE_NOT_REQUESTED);
-    if (c->out.length > 0 && SSL_write_ex(c->tls, c->out.data, c->out.length, &written) != 1) {
-        ERR_clear_error();
-        c->is_broken = true;
-        wake_within(c->transport, 0);
-        return;
-    }
-    c->out.length = 0;
-    if (c->out.capacity > 4 * SPLIT_BYTES) bytes_buffer_free(&c->out);
-    BIO *encrypted = SSL_get_wbio(c->tls);
-    char *data;
-    long length = BIO_get_mem_data(encrypted, &data);
-    if (length <= 0) return;
+    pump_snapshot(c);
+    if (net_stream_out(c->stream)->length == 0) return;
     c->sent_ms = now_of(c->transport);
-    uv_buf_t all = uv_buf_init(data, (unsigned)length);
-    int taken = c->snapshots == NULL ? uv_try_write((uv_stream_t *)&c->tcp, &all, 1) : 0;
-    if (taken < 0) taken = 0; /* uv_write reports the error, if any. */
-    if (taken == length)
-        move(&c->transport->sent, &c->pending_sends);
-    else
-        write_rest(c, encrypted, uv_buf_init(data + taken, (unsigned)(length - taken)));
-    SSL_set0_wbio(c->tls, new_bio());
+    net_stream_flush(c->stream);
+    if (net_stream_unsent_bytes(c->stream) > 0) return;
+    on_drained(c);
+    if (c->snapshots != NULL) wake_within(c->transport, 0);
 }
 
 static void on_before_poll(uv_prepare_t *prepare)
@@ -412,47 +243,48 @@ static void on_before_poll(uv_prepare_t *prepare)
     struct transport *t = prepare->data;
     bool has_completed;
     do {
-        for (struct connection *c = t->connections; c != NULL; c = c->next)
-            if (c->out.length > 0) flush(c);
+        for (struct connection *c = t->connections; c != NULL; c = c->next) flush(c);
         has_completed = t->sent.length + t->unsent.length > 0;
         complete_sends(&t->unsent, RAFT_NOCONNECTION);
         complete_sends(&t->sent, 0);
     } while (has_completed);
+    free_dropped(t);
 }
 
-static size_t begin_frame(struct connection *c)
+static size_t begin_frame(struct bytes_buffer *out)
 {
-    size_t at = c->out.length;
-    (void)bytes_buffer_reserve(&c->out, sizeof(struct frame));
-    c->out.length += sizeof(struct frame);
+    size_t at = out->length;
+    (void)bytes_buffer_reserve(out, sizeof(struct frame));
+    out->length += sizeof(struct frame);
     return at;
 }
 
 static void end_frame(struct connection *c, size_t at, enum frame_kind kind, struct raft_io_send *req)
 {
-    struct frame frame = {.length = (uint32_t)(c->out.length - at - sizeof frame), .kind = kind};
-    memcpy(c->out.data + at, &frame, sizeof frame);
+    struct bytes_buffer *out = net_stream_out(c->stream);
+    struct frame frame = {.length = (uint32_t)(out->length - at - sizeof frame), .kind = kind};
+    memcpy(out->data + at, &frame, sizeof frame);
     if (req != NULL) bytes_buffer_append(&c->pending_sends, &req, sizeof req);
-    if (c->out.length > SPLIT_BYTES) flush(c);
 }
 
 static void write_frame(struct connection *c, enum frame_kind kind, struct bytes content)
 {
-    size_t at = begin_frame(c);
-    bytes_buffer_append(&c->out, content.data, content.length);
+    struct bytes_buffer *out = net_stream_out(c->stream);
+    size_t at = begin_frame(out);
+    bytes_buffer_append(out, content.data, content.length);
     end_frame(c, at, kind, NULL);
 }
 
-/* Queues the next snapshot chunk once the write queue is empty, so other messages wait for at most one chunk. */
+/* Queues the next snapshot chunk once the previous one is written, so other messages wait for at most one chunk. */
 static void pump_snapshot(struct connection *c)
 {
     struct snapshot_sending *sending = c->snapshots;
-    if (sending == NULL || c->out.length > CHUNK_BYTES || uv_stream_get_write_queue_size((uv_stream_t *)&c->tcp) > 0)
-        return;
-    size_t at = begin_frame(c), left = sending->data.length - sending->sent,
+    struct bytes_buffer *out = net_stream_out(c->stream);
+    if (sending == NULL || net_stream_unsent_bytes(c->stream) > out->length) return;
+    size_t at = begin_frame(out), left = sending->data.length - sending->sent,
            length = left < CHUNK_BYTES ? left : CHUNK_BYTES;
-    if (sending->sent == 0) bytes_buffer_append(&c->out, sending->head.data, sending->head.length);
-    if (length > 0) bytes_buffer_append(&c->out, sending->data.data + sending->sent, length);
+    if (sending->sent == 0) bytes_buffer_append(out, sending->head.data, sending->head.length);
+    if (length > 0) bytes_buffer_append(out, sending->data.data + sending->sent, length);
     sending->sent += length;
     if (length < left) {
         end_frame(c, at, FRAME_CHUNK, NULL);
@@ -472,7 +304,7 @@ static void send_snapshot(struct connection *c, struct raft_io_send *req, const 
     message_encode_snapshot_head(&sending->head, snapshot);
     while (*end != NULL) end = &(*end)->next;
     *end = sending;
-    pump_snapshot(c);
+    pump_snapshot(c); /* A small snapshot stays in order with the messages that follow. */
 }
 
 /* Queues a message. A large AppendEntries message is split into several smaller ones, which arrive in order. */
@@ -483,8 +315,8 @@ static void send_message(struct connection *c, struct raft_io_send *req, const s
         unsigned to = from;
         for (size_t bytes = 0; to < count && bytes < SPLIT_BYTES; to++)
             bytes += message->append_entries.entries[to].buf.len + 16;
-        size_t at = begin_frame(c);
-        message_encode(&c->out, message, from, to);
+        size_t at = begin_frame(net_stream_out(c->stream));
+        message_encode(net_stream_out(c->stream), message, from, to);
         end_frame(c, at, FRAME_MESSAGE, to == count ? req : NULL);
         from = to;
     } while (from < count);
@@ -496,7 +328,7 @@ void transport_send(struct transport *t, struct raft_io_send *req, const struct 
     if (req->cb == NULL) req = NULL; /* A request without a callback may be freed before the write completes. */
     bool is_writable = peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN &&
                        peer->out->id == message->server_id &&
-                       uv_stream_get_write_queue_size((uv_stream_t *)&peer->out->tcp) < QUEUE_BYTES_MAX;
+                       net_stream_unsent_bytes(peer->out->stream) < QUEUE_BYTES_MAX;
     if (t->is_closing || !is_writable) {
         if (req != NULL) bytes_buffer_append(&t->unsent, &req, sizeof req);
     } else if (message->type == RAFT_IO_INSTALL_SNAPSHOT) {
@@ -570,7 +402,7 @@ static void attach_inbound(struct connection *c, raft_id from, struct text addre
 static void respond_to_greeting(struct connection *c)
 {
     struct transport *t = c->transport;
-    struct bytes left = bytes_buffer_view(&c->identity), address = {0}, greeting = {0};
+    struct bytes left = tls_greeting(net_stream_tls(c->stream)), address = {0}, greeting = {0};
     struct bytes_buffer response = {0};
     struct identity identity;
     bool is_readable = bytes_take(&left, &identity, sizeof identity) &&
@@ -654,8 +486,7 @@ static int on_frame(struct connection *c, uint32_t kind, struct bytes body)
     return 0;
 }
 
-/* Processes all complete frames. A callback may drop the connection, but its memory stays valid until the handle is
- * closed. */
+/* Processes all complete frames. A callback may drop the connection. */
 static void process_frames(struct connection *c)
 {
     struct bytes left = bytes_buffer_view(&c->in), body;
@@ -668,7 +499,7 @@ static void process_frames(struct connection *c)
         if (rc != 0 || !bytes_cut(&rest, frame.length, &body)) break;
         left = rest;
         rc = on_frame(c, frame.kind, body);
-        if (rc != 0 || c->is_closing) break;
+        if (rc != 0 || c->stream == NULL) break;
     }
     if (rc != 0)
         drop(c);
@@ -686,171 +517,95 @@ static void report_mismatch(struct connection *c)
             : "the peer has a different cluster secret; give all coordinators the same --cluster-secret-file");
 }
 
-/* Sends the TLS alert and closes the connection. If a peer has rejected all keys, reports the mismatch. */
-static void on_handshake_failed(struct connection *c)
+static void on_bytes(void *self, struct bytes bytes)
+{
+    struct connection *c = self;
+    c->received_ms = now_of(c->transport);
+    bytes_buffer_append(&c->in, bytes.data, bytes.length);
+    process_frames(c);
+}
+
+/* Reports why an outgoing connection has failed before it was open. */
+static void report_failure(struct connection *c, int error)
 {
     struct transport *t = c->transport;
-    ERR_clear_error();
-    flush(c);
-    if (!c->is_inbound && ++c->peer->key_index % t->options.keys_count == 0) report_mismatch(c);
-    drop(c);
-}
-
-static void continue_handshake(struct connection *c)
-{
-    ERR_clear_error(); /* Errors left by HTTPS connections on this thread would be attributed to this connection. */
-    int rc = SSL_do_handshake(c->tls);
-    /* A server could ignore the pre-shared key and present any certificate, which OpenSSL would accept. Require a
-     * session that was created from the key. With certificates, the key proves nothing, so require the opposite. */
-    bool has_used_key = SSL_session_reused(c->tls) == 1;
-    if (rc == 1 ? has_used_key == c->uses_certificates : SSL_get_error(c->tls, rc) != SSL_ERROR_WANT_READ) {
-        on_handshake_failed(c);
-        return;
-    }
-    flush(c);
-    if (rc != 1) return;
-    c->stage = STAGE_RESPONSE;
-    if (c->is_inbound) respond_to_greeting(c);
-}
-
-static void read_decrypted(struct connection *c)
-{
-    size_t got;
-    int rc;
-    ERR_clear_error();
-    while ((rc = SSL_read_ex(c->tls, bytes_buffer_reserve(&c->in, READ_BYTES), READ_BYTES, &got)) == 1)
-        c->in.length += got;
-    bool is_intact = SSL_get_error(c->tls, rc) == SSL_ERROR_WANT_READ;
-    if (c->in.length > 0) process_frames(c);
-    /* In TLS 1.3, the server rejects a certificate only after the client has completed its handshake. */
-    if (!is_intact && c->uses_certificates && !c->is_inbound && !c->is_closing && c->stage == STAGE_RESPONSE)
-        report_mismatch(c);
-    if (!is_intact) drop(c); /* TLS reported an error, for example because data was modified in transit. */
-}
-
-static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)
-{
-    (void)suggested;
-    struct transport *t = ((struct connection *)handle->data)->transport;
-    *buffer = uv_buf_init(t->buffer, sizeof t->buffer);
-}
-
-/* Handles a connection closed by the peer. During the handshake, this indicates an older version or a different kind of
- * server. */
-static void on_end(struct connection *c)
-{
-    struct transport *t = c->transport;
-    if (!c->is_inbound && c->stage == STAGE_HANDSHAKE)
+    bool is_tls_error = error == ERR_AUTH || error == ERR_PROTOCOL;
+    if (c->stage == STAGE_HANDSHAKE && !is_tls_error)
         report_refusal(t, c->peer,
                        "the peer is not a coordinator of a compatible version; upgrade it, or correct --raft-peers");
-    drop(c);
+    else if (c->stage == STAGE_HANDSHAKE && ++c->peer->key_index % t->options.keys.count == 0)
+        report_mismatch(c);
+    /* In TLS 1.3, the server rejects a certificate only after the client has completed its handshake. */
+    else if (c->stage == STAGE_RESPONSE && is_tls_error && c->uses_certificates)
+        report_mismatch(c);
 }
 
-static void on_read(uv_stream_t *stream, ssize_t got, const uv_buf_t *buffer)
+static void on_end(void *self, const char *reason UNUSED)
 {
-    struct connection *c = stream->data;
-    if (got == 0 || c->is_closing) return;
-    if (got < 0) {
-        on_end(c);
-        return;
-    }
-    c->received_ms = now_of(c->transport);
-    INVARIANT(BIO_write(SSL_get_rbio(c->tls), buffer->base, (int)got) == got);
-    if (c->stage == STAGE_HANDSHAKE) continue_handshake(c);
-    if (!c->is_closing && c->stage != STAGE_HANDSHAKE) read_decrypted(c);
+    struct connection *c = self;
+    struct transport *t = c->transport;
+    int error = net_stream_error(c->stream);
+    bool is_gone = c->stage == STAGE_CONNECTING && error == ERR_REFUSED;
+    raft_id id = is_gone ? c->peer->id : 0;
+    if (!c->is_inbound) report_failure(c, error);
+    drop(c);
+    if (is_gone) t->options.on_gone(t->options.self, id);
 }
 
-/* ---- Outgoing connections ---- */
+/* ---- Handshakes ---- */
 
-static void build_identity(struct connection *c)
+static struct tls *connect_tls(const struct connection *c, struct tls_context *certificates)
 {
     const struct transport_options *o = &c->transport->options;
-    const struct replog_key *key = &o->keys[c->peer->key_index % o->keys_count];
-    struct bytes_buffer greeting = {0};
+    OWNED(bytes_buffer) greeting = {0}, all = {0};
     if (o->greet != NULL) o->greet(o->self, &greeting);
     INVARIANT(greeting.length <= TRANSPORT_GREETING_BYTES_MAX);
-    struct identity identity = {.protocol = PROTOCOL,
-                                .from = o->id,
+    struct identity identity = {.from = o->id,
                                 .to = transport_number(c->peer->id),
                                 .address_length = (uint32_t)strlen(c->transport->address),
                                 .greeting_length = (uint32_t)greeting.length};
-    memcpy(identity.key_name, key->name, sizeof identity.key_name);
-    memcpy(c->key_name, key->name, sizeof c->key_name);
-    bytes_buffer_append(&c->identity, &identity, sizeof identity);
-    bytes_buffer_append(&c->identity, c->transport->address, identity.address_length);
-    bytes_buffer_append(&c->identity, greeting.data, greeting.length);
-    bytes_buffer_free(&greeting);
+    bytes_buffer_append(&all, &identity, sizeof identity);
+    bytes_buffer_append(&all, c->transport->address, identity.address_length);
+    bytes_buffer_append(&all, greeting.data, greeting.length);
+    return tls_connect_with_key(PROTOCOL, &o->keys.items[c->peer->key_index % o->keys.count], bytes_buffer_view(&all),
+                                certificates);
 }
 
-static void on_connected(uv_connect_t *connect, int status)
+static void start_tls(struct connection *c)
 {
-    struct connection *c = connect->data;
-    struct transport *t = c->transport;
-    struct peer *peer = c->peer;
-    if (c->is_closing) return;
-    if (status != 0) {
-        drop(c);
-        if (status == UV_ECONNREFUSED) t->options.on_gone(t->options.self, peer->id);
+    const struct transport_options *o = &c->transport->options;
+    struct tls_context *certificates =
+        o->certificates == NULL ? NULL : o->certificates(o->certificates_self, c->is_inbound);
+    c->uses_certificates = certificates != NULL;
+    c->stage = STAGE_HANDSHAKE;
+    c->since_ms = now_of(c->transport);
+    struct tls *tls =
+        c->is_inbound ? tls_accept_with_keys(PROTOCOL, &o->keys, certificates) : connect_tls(c, certificates);
+    net_stream_start_tls(c->stream, tls, bytes_of("", 0));
+}
+
+static void on_open(void *self)
+{
+    struct connection *c = self;
+    if (c->stage == STAGE_CONNECTING) {
+        /* TCP's exponential backoff would otherwise delay recovery by about as long as a network outage lasted. */
+        net_stream_set_user_timeout(c->stream, c->transport->options.idle_timeout_ms);
+        start_tls(c);
         return;
     }
-    (void)uv_tcp_nodelay(&c->tcp, 1);
-    begin_tls(c);
-    build_identity(c);
-    if (uv_read_start((uv_stream_t *)&c->tcp, on_alloc, on_read) == 0)
-        continue_handshake(c);
-    else
-        drop(c);
+    c->stage = STAGE_RESPONSE;
+    c->received_ms = now_of(c->transport);
+    if (c->is_inbound) respond_to_greeting(c);
 }
 
-/* Connects with TCP_USER_TIMEOUT set. Without it, TCP's exponential backoff would delay recovery by about as long as
- * the network outage lasted. */
-static int connect_to(struct connection *c, const struct sockaddr *address)
-{
-    unsigned timeout_ms = c->transport->options.idle_timeout_ms;
-    int fd = socket(address->sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd < 0) return ERR_IO;
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &timeout_ms, sizeof timeout_ms);
-    int rc = uv_tcp_open(&c->tcp, fd);
-    if (rc != 0) (void)close(fd);
-    return rc == 0 ? uv_tcp_connect(&c->connect, &c->tcp, address, on_connected) : rc;
-}
-
-static void on_resolved(uv_getaddrinfo_t *lookup, int status, struct addrinfo *found)
-{
-    struct connection *c = lookup->data;
-    c->is_looking_up = c->transport->is_looking_up = false;
-    if (c->tcp.data == NULL)
-        free_connection(c); /* The connection may have been closed during the lookup. */
-    else if (!c->is_closing && (status != 0 || connect_to(c, found->ai_addr) != 0))
-        drop(c);
-    uv_freeaddrinfo(found);
-}
-
-static int resolve_host(struct connection *c, const char *host, uint16_t port)
-{
-    struct transport *t = c->transport;
-    struct addrinfo hints = {.ai_family = t->family == AF_INET6 ? AF_UNSPEC : AF_INET, .ai_socktype = SOCK_STREAM};
-    char service[8];
-    (void)snprintf(service, sizeof service, "%u", port);
-    if (t->is_looking_up || uv_getaddrinfo(t->options.loop, &c->lookup, on_resolved, host, service, &hints) != 0)
-        return ERR_BUSY;
-    c->is_looking_up = t->is_looking_up = true;
-    return 0;
-}
-
-/* Returns false if `host` is not a numeric IP address. */
-static bool parse_numeric(const char *host, uint16_t port, struct sockaddr_storage *out)
-{
-    return uv_ip4_addr(host, port, (struct sockaddr_in *)out) == 0 ||
-           uv_ip6_addr(host, port, (struct sockaddr_in6 *)out) == 0;
-}
+static const struct net_stream_events stream_events = {
+    .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end};
 
 /* Connects to a peer, alternating between its configured and advertised addresses if they differ. */
 static void dial(struct transport *t, struct peer *peer)
 {
     char host[URL_HOST_BYTES];
     uint16_t port;
-    struct sockaddr_storage address;
     bool use_advertised = peer->advertised_address != NULL && (peer->address[0] == '\0' || peer->attempts++ % 2 == 1);
     if (url_split_address(use_advertised ? peer->advertised_address : peer->address, host, &port) != 0) {
         peer->retry_at_ms = UINT64_MAX; /* There is no usable address. Wait for the peer to connect. */
@@ -859,40 +614,31 @@ static void dial(struct transport *t, struct peer *peer)
     struct connection *c = new_connection(t, false);
     c->peer = peer;
     peer->out = c;
-    bool is_numeric = parse_numeric(host, port, &address);
-    if ((is_numeric ? connect_to(c, (const struct sockaddr *)&address) : resolve_host(c, host, port)) != 0) drop(c);
+    struct net_stream_target target = {.host = host, .port = port, .is_ipv4_only = !t->is_ipv6};
+    c->stream = net_stream_open(t->options.loop, &target, &stream_events, c);
 }
 
-/* ---- Incoming connections ---- */
-
-static void on_accept(uv_stream_t *listener, int status)
+static void on_accept(void *self, struct net_stream *stream)
 {
-    struct transport *t = listener->data;
-    if (status != 0 || t->is_closing) return;
+    struct transport *t = self;
     struct connection *c = new_connection(t, true), *oldest = NULL;
     unsigned unauthenticated = 0;
+    c->stream = stream;
     for (struct connection *other = t->connections; other != NULL; other = other->next) {
         if (other->peer != NULL) continue;
         unauthenticated++;
         oldest = other; /* The list is ordered newest first. */
     }
     if (unauthenticated > UNAUTHENTICATED_MAX) drop(oldest);
-    begin_tls(c);
-    if (uv_accept(listener, (uv_stream_t *)&c->tcp) != 0 ||
-        uv_read_start((uv_stream_t *)&c->tcp, on_alloc, on_read) != 0)
-        drop(c);
-    else
-        (void)uv_tcp_nodelay(&c->tcp, 1);
+    net_stream_set_owner(stream, &stream_events, c);
+    start_tls(c);
 }
 
 /* ---- Timeouts ---- */
 
 static void check(struct transport *t, struct connection *c, uint64_t now)
 {
-    if (c->is_broken) {
-        drop(c);
-        return;
-    }
+    if (c->stream == NULL) return;
     if (c->stage == STAGE_OPEN) {
         if (c->is_inbound && now - c->received_ms > t->options.idle_timeout_ms)
             drop(c);
@@ -900,6 +646,8 @@ static void check(struct transport *t, struct connection *c, uint64_t now)
             write_frame(c, FRAME_PING, (struct bytes){0});
         return;
     }
+    /* A lookup cannot be interrupted. Waiting for it keeps a slow name server from occupying more and more threads. */
+    if (net_stream_is_resolving(c->stream) && !c->peer->is_suspect) c->since_ms = now;
     if (now - c->since_ms > (c->stage == STAGE_CONNECTING ? CONNECT_MS : HANDSHAKE_MS)) {
         drop(c);
     } else if (c->stage == STAGE_CONNECTING && c->peer->is_suspect && now - c->since_ms >= SUSPECT_MS) {
@@ -976,66 +724,48 @@ const char *transport_address(const struct transport *t, raft_id id)
     return peer == NULL ? "" : peer->advertised_address != NULL ? peer->advertised_address : peer->address;
 }
 
-void transport_set_keys(struct transport *t, const struct replog_key *keys, unsigned count)
+void transport_set_keys(struct transport *t, const struct tls_keys *keys)
 {
-    INVARIANT(count > 0 && count <= REPLOG_KEYS_MAX);
-    memcpy(t->options.keys, keys, count * sizeof *keys);
-    t->options.keys_count = count;
-    for (struct connection *c = t->connections, *next; c != NULL; c = next) {
-        next = c->next;
-        bool is_known = false;
-        for (unsigned i = 0; i < count; i++)
-            is_known = is_known || memcmp(c->key_name, keys[i].name, sizeof c->key_name) == 0;
-        if (!is_known) drop(c);
-    }
-}
-
-static void on_listener_closed(uv_handle_t *handle)
-{
-    struct transport *t = handle->data;
-    free(handle);
-    t->open_handles--;
-    finish_close(t);
-}
-
-static void stop_listening(struct transport *t)
-{
-    if (t->listener != NULL) uv_close((uv_handle_t *)t->listener, on_listener_closed);
-    t->listener = NULL;
+    INVARIANT(keys->count > 0);
+    t->options.keys = *keys;
+    for (struct connection *c = t->connections; c != NULL; c = c->next)
+        if (c->stream != NULL && !tls_uses_key_of(net_stream_tls(c->stream), keys)) drop(c);
 }
 
 int transport_listen(struct transport *t, struct text_builder *why)
 {
     char host[URL_HOST_BYTES];
     uint16_t port;
-    struct sockaddr_storage address;
     if (t->listener != NULL) return 0;
     if (t->bind == NULL) {
         text_append_cstr(why, "this node has no Raft port: start it with --raft-bind");
         return ERR_INVALID;
     }
-    if (url_split_address(t->bind, host, &port) != 0 || !parse_numeric(host, port, &address)) {
+    if (url_split_address(t->bind, host, &port) != 0) {
         text_append_format(why, "the Raft address to listen on must be an IP address and a port, not %s", t->bind);
         return ERR_INVALID;
     }
-    t->family = address.ss_family;
-    t->listener = mem_zalloc(sizeof *t->listener);
-    (void)uv_tcp_init(t->options.loop, t->listener);
-    t->listener->data = t;
-    t->open_handles++;
-    int rc = uv_tcp_bind(t->listener, (const struct sockaddr *)&address, 0);
-    if (rc == 0) rc = uv_listen((uv_stream_t *)t->listener, BACKLOG, on_accept);
-    if (rc == 0) return 0;
-    text_append_format(why, "cannot listen on %s: %s", t->bind, uv_strerror(rc));
-    stop_listening(t);
-    return ERR_IO;
+    t->is_ipv6 = strchr(host, ':') != NULL;
+    return net_listener_open(&t->listener, t->options.loop, host, port, on_accept, t, why);
 }
 
 static void on_handle_closed(uv_handle_t *handle)
 {
     struct transport *t = handle->data;
-    t->open_handles--;
-    finish_close(t);
+    if (--t->open_handles > 0) return;
+    void (*on_closed)(void *arg) = t->on_closed;
+    void *arg = t->on_closed_arg;
+    free_dropped(t);
+    while (t->peers != NULL) {
+        struct peer *peer = t->peers;
+        t->peers = peer->next;
+        free_peer(peer);
+    }
+    explicit_bzero(&t->options.keys, sizeof t->options.keys);
+    free(t->bind);
+    free(t->address);
+    free(t);
+    if (on_closed != NULL) on_closed(arg);
 }
 
 struct transport *transport_open(const struct transport_options *options)
@@ -1047,7 +777,6 @@ struct transport *transport_open(const struct transport_options *options)
     t->options.bind = t->options.address = NULL;
     mem_replace(&t->bind, options->bind);
     mem_replace(&t->address, options->address == NULL ? "" : options->address);
-    t->tls = tls_key_context(on_use_key, on_find_key);
     t->due_ms = UINT64_MAX;
     (void)uv_timer_init(options->loop, &t->timer);
     (void)uv_prepare_init(options->loop, &t->before_poll);
@@ -1065,7 +794,8 @@ void transport_close(struct transport *t, void (*on_closed)(void *arg), void *ar
     while (t->connections != NULL) drop(t->connections);
     complete_sends(&t->unsent, RAFT_NOCONNECTION);
     complete_sends(&t->sent, 0);
-    stop_listening(t);
+    net_listener_close(t->listener);
+    t->listener = NULL;
     uv_close((uv_handle_t *)&t->timer, on_handle_closed);
     uv_close((uv_handle_t *)&t->before_poll, on_handle_closed);
 }

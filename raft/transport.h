@@ -41,8 +41,7 @@ struct transport_options {
     const char *address; /* The "host:port" advertised to peers. The string is copied. */
     raft_id id;
     /* Outgoing connections try the keys in order. Incoming connections may use any of them. */
-    struct replog_key keys[REPLOG_KEYS_MAX];
-    unsigned keys_count;
+    struct tls_keys keys;
     replog_certificates_fn certificates; /* May be NULL. */
     void *certificates_self;
     unsigned idle_timeout_ms; /* A connection is closed after this long without traffic. */
@@ -79,7 +78,7 @@ void transport_remove_peer(struct transport *transport, raft_id peer);
 bool transport_has_peer(const struct transport *transport, raft_id peer);
 /* Returns the peer's advertised address, or else its configured address, or "". The string is borrowed. */
 const char *transport_address(const struct transport *transport, raft_id peer);
-void transport_set_keys(struct transport *transport, const struct replog_key *keys, unsigned count);
+void transport_set_keys(struct transport *transport, const struct tls_keys *keys);
 /* Queues a message. req->cb, if set, always runs after this call has returned. It receives 0 once the kernel has
  * accepted the data, and RAFT_NOCONNECTION otherwise. */
 void transport_send(struct transport *transport, struct raft_io_send *req, const struct raft_message *message);

@@ -76,7 +76,7 @@ target_link_libraries(simulator PUBLIC coordinator_root worker_root)
 # The simulator replaces these functions to provide virtual time, threads, disks and network.
 foreach(function
     clock_monotonic_ms clock_monotonic_ns clock_wall_ms data_thread_join data_thread_start disk_close
-    disk_open http_tunnel_close http_tunnel_open mailbox_close mailbox_open mailbox_post replog_open watchdog_open)
+    disk_open mailbox_close mailbox_open mailbox_post replog_open watchdog_open)
   target_link_options(simulator INTERFACE -Wl,--wrap=${function})
 endforeach()
 add_executable(sim ${sim_tests})

@@ -122,6 +122,13 @@ enum api_role api_role_of(const struct api_key *keys, size_t keys_count, struct 
     if (keys_count == 0) return API_ROLE_ADMIN;
     return key == NULL ? API_ROLE_NONE : key->role;
 }
+void api_add_worker_key(struct tls_keys *keys, const char *api_key, const char *worker_id)
+{
+    OWNED(text_builder) purpose = {0};
+    text_append_format(&purpose, "perun worker %s", worker_id);
+    tls_keys_add(keys, text_of(api_key), text_builder_cstr(&purpose));
+}
+
 bool api_role_parse(const char *name, enum api_role *out)
 {
     static const struct {

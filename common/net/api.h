@@ -61,6 +61,9 @@ const struct api_key *api_key_find(const struct api_key *keys, size_t keys_count
 /* Returns the role of the presented key, or API_ROLE_NONE if the key is unknown. If no keys are configured, every
  * caller is an admin named "anonymous". *actor is borrowed from `keys` or is a static string. */
 enum api_role api_role_of(const struct api_key *keys, size_t keys_count, struct text presented, const char **actor);
+/* Adds the pre-shared key for calls from coordinators to a worker. It is valid only for that worker, although workers
+ * may share an API key. */
+void api_add_worker_key(struct tls_keys *keys, const char *api_key, const char *worker_id);
 /* Parses a role name or alias: worker, viewer/read/readonly, operator/write/deploy or admin/root/superadmin. Returns
  * false for any other name. */
 bool api_role_parse(const char *name, enum api_role *out);

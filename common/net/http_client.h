@@ -18,6 +18,7 @@ struct http_response { /* Valid only during on_done. */
      * - ERR_CANCELED: the request was canceled or the loop is stopping. */
     int error;
     const char *error_detail; /* Static description of the error, such as a certificate problem. May be NULL. */
+    bool is_key_refused; /* With ERR_UNREACHABLE: the server holds none of the peer_keys. */
     unsigned status; /* HTTP status, or 0 if no response was received. */
     const struct http_header *headers; /* Header names are in lower case. */
     size_t headers_count;
@@ -38,9 +39,9 @@ struct http_call { /* http_client_start copies this struct and its strings. */
     /* Allows reuse of a keep-alive connection (RFC 9112, section 9.3). `tls` must be NULL. If the server closes the
      * connection just as it is reused, the call fails with ERR_CLOSED and is not retried. */
     bool is_persistent;
-    /* Makes this a sealed call (seal.h). Streams cannot be sealed. If the server cannot prove that it has one of the
-     * keys, the call fails with ERR_UNREACHABLE and the status of the server's reply. */
-    const struct seal_keys *seal_keys;
+    /* If not NULL, the call uses TLS with one of these keys (see peer_keys in http_server.h). They are tried in order.
+     * The request is sent only after the server has proved that it holds the key. */
+    const struct tls_keys *peer_keys;
     uint32_t timeout_ms; /* Covers the whole call. For a stream, it applies only until the headers arrive. */
     size_t response_bytes_max; /* 0 selects the default of 64 MiB. */
     http_chunk_fn on_chunk; /* If set, the body is streamed to this callback and response.body is empty. */

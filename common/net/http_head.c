@@ -189,6 +189,18 @@ static size_t count_headers(const struct http_head *head, const char *name)
     return count;
 }
 
+/* Accepts only framing that every proxy reads in the same way (RFC 9112, section 6.1). */
+static bool check_transfer_coding(const struct http_head *head, struct http_problem *why)
+{
+    if (head->has_length) return malformed(why, "the request has both Content-Length and Transfer-Encoding");
+    if (head->is_http_1_0) return malformed(why, "HTTP/1.0 does not support Transfer-Encoding");
+    if (count_headers(head, "transfer-encoding") == 1 &&
+        text_equal_ignore_case(text_of(http_head_value(head, "transfer-encoding")), TEXT("chunked")))
+        return true;
+    return refuse(why, 411, "length_required",
+                  "send Content-Length, or Transfer-Encoding: chunked without another coding");
+}
+
 bool http_head_read_request(char *data, size_t length, struct http_head *out, struct http_problem *why)
 {
     *out = (struct http_head){.method = HTTP_OTHER};
@@ -198,8 +210,7 @@ bool http_head_read_request(char *data, size_t length, struct http_head *out, st
     if (!read_method(out, method, why) || !read_target(out, target, why) || !read_version(out, version, why))
         return false;
     if (!read_headers(out, rest, why)) return false;
-    if (out->has_transfer_coding)
-        return refuse(why, 411, "length_required", "Transfer-Encoding is not supported, send Content-Length");
+    if (out->has_transfer_coding && !check_transfer_coding(out, why)) return false;
     size_t hosts = count_headers(out, "host");
     if (hosts > 1 || (hosts == 0 && !out->is_http_1_0)) return malformed(why, "exactly one Host header is required");
     return true;

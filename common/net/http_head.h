@@ -2,7 +2,8 @@
  * thread. Used by common/net and by HTTP sinks.
  *
  * To prevent request smuggling (RFC 9112, section 11.2), the parser rejects ambiguous input: bare line feeds, folded
- * lines, whitespace before a colon, duplicate Content-Length headers and Transfer-Encoding in requests. */
+ * lines, whitespace before a colon, duplicate Content-Length headers, and a request with both
+ * Content-Length and Transfer-Encoding. */
 #pragma once
 
 #include <stdbool.h>
@@ -27,7 +28,7 @@ struct http_head { /* All strings point into the parsed buffer. */
     bool keep_alive;
     bool has_length;
     bool has_transfer_coding;
-    bool is_chunked; /* The response uses chunked encoding, the only supported transfer coding. */
+    bool is_chunked; /* The body uses chunked encoding, the only supported transfer coding. */
     uint64_t length;
     size_t headers_count;
     struct http_header headers[LIMIT_HEADERS_COUNT_MAX];

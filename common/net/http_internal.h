@@ -4,10 +4,10 @@
 
 #include "common/base/arena.h"
 #include "common/base/bytes.h"
-#include "common/net/connection.h"
+#include "common/net/http_body.h"
 #include "common/net/http_head.h"
 #include "common/net/http_server.h"
-#include "common/net/listener.h"
+#include "common/net/internal.h"
 
 #define HTTP_STALL_MS 10000u /* A client that reads none of its pending output for this long is disconnected. */
 #define HTTP_INPUT_BYTES_MAX 65536u /* Read-ahead limit while a request is being handled. */
@@ -17,7 +17,7 @@ struct http_server {
     struct net_loop *loop;
     struct loop_member member;
     const struct http_handler *handler;
-    struct listener *listener;
+    struct net_listener *listener;
     struct tls_context *tls; /* NULL without TLS. */
     uint16_t port;
     bool is_draining;
@@ -28,7 +28,6 @@ struct http_server {
     void (*done)(void *arg);
     void *done_arg;
     struct loop_task done_task;
-    struct seal_server seal;
 };
 
 enum http_state {
@@ -36,23 +35,27 @@ enum http_state {
     HTTP_READING_BODY,
     HTTP_RESPONDING, /* Waiting for the handler to respond. */
     HTTP_STREAMING,
-    HTTP_CLOSING, /* The connection is closing and input is ignored. */
 };
 
 struct http_connection {
     struct list node;
     struct http_server *server;
-    struct connection *connection; /* NULL after an upgrade. */
+    struct net_stream *stream; /* NULL after an upgrade. */
+    char peer[NET_ADDRESS_BYTES];
     struct http_request *request;
     enum http_state state;
     struct bytes_buffer in;
     size_t scanned; /* Bytes of `in` already searched for the end of the head. */
-    uint64_t body_left;
-    uint64_t stall_mark; /* Value of sent_bytes when the stall deadline was set. */
+    struct http_body body;
+    uint64_t stall_mark; /* Value of net_stream_acked_bytes when the stall deadline was set. */
     uint64_t head_since_ms; /* Arrival time of the first byte of the current head, or 0. */
     uint64_t body_since_ms;
     bool is_reserve;
+    bool has_input; /* The first byte has arrived. */
+    bool is_keyed; /* The client has started TLS with a pre-shared key. */
+    bool is_blocked; /* Output is waiting for the client, and the stall deadline is set. */
     bool is_processing;
+    bool is_closing; /* Input and further output are discarded. An open request stays valid until on_gone. */
     struct loop_task process_task;
 };
 
@@ -67,19 +70,19 @@ struct http_request {
     bool is_upgrade;
     bool is_chunked; /* The response is streamed with chunked encoding. */
     bool is_stream_muted; /* Stream data is discarded because the method is HEAD. */
-    bool is_sealed;
-    uint8_t response_key[SEAL_KEY_BYTES];
+    bool is_from_peer;
     void *user;
 };
 
 /* Frees the completed request. Then continues with the next request or closes the connection. */
 void http_connection_next(struct http_connection *hc, bool keep_alive);
-/* Updates flow control and the deadline to match the current state. Call this after writing output. */
-void http_connection_update(struct http_connection *hc);
-/* Transfers an upgraded connection to a new owner and clears its deadline. *leftover receives any bytes that followed
- * the handshake, and the caller must free it. */
-struct connection *http_connection_release(struct http_connection *hc, const struct connection_events *events,
-                                           void *self, struct bytes_buffer *leftover);
+/* Sends output, and updates flow control and the deadline to match the current state. */
+void http_connection_write(struct http_connection *hc, struct text data);
+/* Sends the remaining output and closes the connection. on_gone is called for a request that is still open. */
+void http_connection_finish(struct http_connection *hc);
+/* Frees an upgraded connection and returns its stream, which needs a new owner. *leftover receives any bytes that
+ * followed the handshake, and the caller must free it. */
+struct net_stream *http_connection_release(struct http_connection *hc, struct bytes_buffer *leftover);
 void http_server_socket_added(struct http_server *server, struct list *node);
 void http_server_socket_removed(struct http_server *server, struct list *node);
 /* Sends an error response without calling on_request, and closes the connection. */

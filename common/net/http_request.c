@@ -1,12 +1,11 @@
 /* Request accessors and response serialization for the HTTP server. */
 #include <ctype.h>
+#include <inttypes.h>
 
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/net/http_internal.h"
-
-#define LAST_FLUSH_MS 10000u
 
 /* ---- Request accessors ---- */
 void http_request_free(struct http_request *request)
@@ -102,7 +101,7 @@ struct text http_request_body(const struct http_request *request)
 
 const char *http_request_peer(const struct http_request *request)
 {
-    return request->connection->connection->peer;
+    return request->connection->peer;
 }
 
 uint64_t http_request_age_us(const struct http_request *request)
@@ -115,9 +114,15 @@ bool http_request_is_upgrade(const struct http_request *request)
     return request->is_upgrade;
 }
 
-bool http_request_is_sealed(const struct http_request *request)
+bool http_request_wants_protocol(const struct http_request *request, const char *protocol)
 {
-    return request->is_sealed;
+    return http_head_has_token(&request->head, "upgrade", protocol) &&
+           http_head_has_token(&request->head, "connection", "upgrade");
+}
+
+bool http_request_is_from_peer(const struct http_request *request)
+{
+    return request->is_from_peer;
 }
 
 void *http_request_user(const struct http_request *request)
@@ -161,24 +166,6 @@ static bool has_no_body(unsigned status)
     return status < 200 || status == 204 || status == 304;
 }
 
-/* Writes a complete response. The response to a sealed request becomes the encrypted body of a 200 response. */
-static void write_response(const struct http_request *request, struct text_builder *response, bool keep_alive)
-{
-    struct bytes_buffer sealed = {0};
-    struct http_connection *hc = request->connection;
-    if (request->is_sealed) {
-        bytes_buffer_append(&sealed, response->data, response->length);
-        seal_encrypt(request->response_key, &sealed);
-        text_builder_clear(response);
-        append_head(response, hc, 200, NULL, 0, SEAL_CONTENT_TYPE);
-        append_header(response, "connection", keep_alive ? "keep-alive" : "close");
-        text_append_format(response, "content-length: %zu\r\n\r\n", sealed.length);
-        text_append(response, text_slice((const char *)sealed.data, sealed.length));
-        bytes_buffer_free(&sealed);
-    }
-    connection_write_text(hc->connection, text_builder_view(response));
-}
-
 void http_respond(struct http_request *request, unsigned status, const struct http_header *headers,
                   size_t headers_count, const char *content_type, struct text body)
 {
@@ -191,7 +178,7 @@ void http_respond(struct http_request *request, unsigned status, const struct ht
     append_header(&out, "connection", keep_alive ? "keep-alive" : "close");
     text_append_cstr(&out, "\r\n");
     if (request->head.method != HTTP_HEAD && !has_no_body(status)) text_append(&out, body);
-    write_response(request, &out, keep_alive);
+    http_connection_write(hc, text_builder_view(&out));
     http_connection_next(hc, keep_alive);
 }
 
@@ -226,10 +213,9 @@ void http_refuse(struct http_connection *hc, const struct http_problem *problem,
     text_append(&out, text_builder_view(&extra));
     text_append_format(&out, "content-length: %zu\r\nconnection: close\r\n\r\n", body.length);
     if (request->head.method != HTTP_HEAD) text_append(&out, text_builder_view(&body));
-    log_event(EVENT_HTTP_REFUSED, "peer=%s status=%u code=%s", hc->connection->peer, problem->status, problem->code);
-    hc->state = HTTP_CLOSING;
-    write_response(request, &out, false);
-    connection_finish(hc->connection, LAST_FLUSH_MS);
+    log_event(EVENT_HTTP_REFUSED, "peer=%s status=%u code=%s", hc->peer, problem->status, problem->code);
+    http_connection_write(hc, text_builder_view(&out));
+    http_connection_finish(hc);
     arena_free(&empty.arena);
     http_request_free(hc->request);
     hc->request = NULL;
@@ -249,14 +235,9 @@ void http_stream_begin(struct http_request *request, const struct http_header *h
     if (request->is_chunked) append_header(&out, "transfer-encoding", "chunked");
     append_header(&out, "connection", request->is_chunked && should_keep_alive(request) ? "keep-alive" : "close");
     text_append_cstr(&out, "\r\n");
-    connection_write_text(hc->connection, text_builder_view(&out));
+    http_connection_write(hc, text_builder_view(&out));
     /* A HEAD response ends after the headers. Closing the connection triggers on_gone for the stream. */
-    if (request->is_stream_muted) {
-        request->head.keep_alive = false;
-        connection_finish(hc->connection, LAST_FLUSH_MS);
-        return;
-    }
-    http_connection_update(hc);
+    if (request->is_stream_muted) http_connection_finish(hc);
 }
 
 void http_stream_send(struct http_request *request, struct text chunk)
@@ -267,21 +248,19 @@ void http_stream_send(struct http_request *request, struct text chunk)
     if (request->is_chunked) text_append_format(&out, "%zx\r\n", chunk.length);
     text_append(&out, chunk);
     if (request->is_chunked) text_append_cstr(&out, "\r\n");
-    bool was_blocked = hc->connection->is_blocked;
-    connection_write_text(hc->connection, text_builder_view(&out));
-    if (!was_blocked) http_connection_update(hc); /* The stall timeout starts at the first blocked write. */
+    http_connection_write(hc, text_builder_view(&out));
 }
 
 size_t http_stream_unsent_bytes(const struct http_request *request)
 {
-    return connection_unsent_bytes(request->connection->connection);
+    return net_stream_unsent_bytes(request->connection->stream);
 }
 
 void http_stream_close(struct http_request *request)
 {
     struct http_connection *hc = request->connection;
     INVARIANT(hc->state == HTTP_STREAMING && hc->request == request);
-    if (request->is_chunked && !request->is_stream_muted) connection_write_text(hc->connection, TEXT("0\r\n\r\n"));
+    if (request->is_chunked && !request->is_stream_muted) http_connection_write(hc, TEXT("0\r\n\r\n"));
     http_connection_next(hc, request->is_chunked && !request->is_stream_muted && should_keep_alive(request));
 }
 
@@ -290,4 +269,11 @@ struct websocket *http_upgrade(struct http_request *request, const struct websoc
     struct http_connection *hc = request->connection;
     INVARIANT(hc->state == HTTP_RESPONDING && request->is_upgrade);
     return websocket_accept(hc->server, hc, handler);
+}
+
+struct net_detached_stream http_tunnel_open(struct http_request *request)
+{
+    OWNED(bytes_buffer) early = {0}; /* Stays empty, because the client waits for the response before sending. */
+    INVARIANT(request->connection->state == HTTP_RESPONDING);
+    return net_stream_detach(http_connection_release(request->connection, &early));
 }

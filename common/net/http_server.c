@@ -7,41 +7,62 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/net/http_internal.h"
-#include "common/net/tls.h"
 
 #define FLUSH_MS 10000u /* Time allowed to flush the last response of a connection. */
 #define CLOSE_FLUSH_MS 500u /* Time allowed to flush responses when the server closes. */
 #define BODY_BYTES_PER_MS_MIN 64u /* Each time this many bytes arrive, the body timeout is extended by 1 ms. */
+#define TLS_HANDSHAKE_RECORD 0x16 /* The first byte of a TLS connection. No HTTP request starts with it. */
 #define RESPONSE_CONTINUE "HTTP/1.1 100 Continue\r\n\r\n"
 
-static void process(struct http_connection *hc);
-
-/* ---- Deadlines ---- */
+/* ---- Output and deadlines ---- */
 static uint64_t remaining_ms(const struct http_connection *hc, uint64_t since_ms, uint64_t limit_ms)
 {
     uint64_t end_ms = since_ms + limit_ms, now_ms = net_loop_now_ms(hc->server->loop);
     return end_ms > now_ms ? end_ms - now_ms : 1;
 }
 
-void http_connection_update(struct http_connection *hc)
+/* Writes the pending output, then sets flow control and the deadline. Responses to pipelined requests are batched. */
+static void update(struct http_connection *hc)
 {
-    struct connection *c = hc->connection;
-    if (c == NULL || hc->state == HTTP_CLOSING) return;
-    connection_set_input(c, hc->state < HTTP_RESPONDING ? connection_unsent_bytes(c) < HTTP_OUTPUT_BYTES_MAX
-                                                        : hc->in.length < HTTP_INPUT_BYTES_MAX);
-    if (c->is_blocked) {
-        hc->stall_mark = c->sent_bytes;
-        connection_set_deadline(c, HTTP_STALL_MS);
+    if (hc->is_processing || hc->is_closing) return;
+    net_stream_flush(hc->stream);
+    bool was_blocked = hc->is_blocked;
+    hc->is_blocked = net_stream_unsent_bytes(hc->stream) > 0;
+    if (hc->is_blocked || (hc->state >= HTTP_RESPONDING && hc->in.length >= HTTP_INPUT_BYTES_MAX))
+        net_stream_pause(hc->stream);
+    else
+        net_stream_resume(hc->stream);
+    if (hc->is_blocked && was_blocked) return; /* The stall timeout starts at the first blocked write. */
+    uint64_t after_ms = 0;
+    if (hc->is_blocked) {
+        hc->stall_mark = net_stream_acked_bytes(hc->stream);
+        after_ms = HTTP_STALL_MS;
     } else if (hc->state == HTTP_READING_HEAD) {
         bool has_begun = hc->head_since_ms != 0;
-        connection_set_deadline(c, has_begun ? remaining_ms(hc, hc->head_since_ms, LIMIT_HEADERS_TIMEOUT_MS)
-                                             : LIMIT_KEEPALIVE_TIMEOUT_MS);
+        after_ms =
+            has_begun ? remaining_ms(hc, hc->head_since_ms, LIMIT_HEADERS_TIMEOUT_MS) : LIMIT_KEEPALIVE_TIMEOUT_MS;
     } else if (hc->state == HTTP_READING_BODY) {
         uint64_t bonus_ms = hc->request->body.length / BODY_BYTES_PER_MS_MIN;
-        connection_set_deadline(c, remaining_ms(hc, hc->body_since_ms, LIMIT_BODY_TIMEOUT_MS + bonus_ms));
-    } else {
-        connection_set_deadline(c, 0);
+        after_ms = remaining_ms(hc, hc->body_since_ms, LIMIT_BODY_TIMEOUT_MS + bonus_ms);
     }
+    net_stream_set_deadline(hc->stream, after_ms);
+}
+
+void http_connection_write(struct http_connection *hc, struct text data)
+{
+    if (!hc->is_closing) bytes_buffer_append(net_stream_out(hc->stream), data.data, data.length);
+    update(hc);
+}
+
+static void finish_within(struct http_connection *hc, uint64_t timeout_ms)
+{
+    hc->is_closing = true;
+    net_stream_finish(hc->stream, timeout_ms);
+}
+
+void http_connection_finish(struct http_connection *hc)
+{
+    finish_within(hc, FLUSH_MS);
 }
 
 static void on_deadline(void *self)
@@ -49,16 +70,15 @@ static void on_deadline(void *self)
     struct http_connection *hc = self;
     static const struct http_problem timeout = {
         .status = 408, .code = "request_timeout", .text = "the request took too long to arrive"};
-    if (hc->connection->is_blocked) {
-        if (hc->connection->sent_bytes == hc->stall_mark)
-            connection_abort(hc->connection);
-        else
-            http_connection_update(hc);
-    } else if (hc->state == HTTP_READING_BODY || (hc->state == HTTP_READING_HEAD && hc->in.length > 0)) {
+    if (hc->is_blocked && net_stream_acked_bytes(hc->stream) == hc->stall_mark) {
+        finish_within(hc, 0);
+    } else if (hc->is_blocked) {
+        hc->is_blocked = false;
+        update(hc);
+    } else if (hc->state == HTTP_READING_BODY || hc->in.length > 0) {
         http_refuse(hc, &timeout, 0);
-    } else if (hc->state == HTTP_READING_HEAD) {
-        hc->state = HTTP_CLOSING;
-        connection_finish(hc->connection, FLUSH_MS);
+    } else {
+        http_connection_finish(hc);
     }
 }
 
@@ -69,61 +89,51 @@ static bool refuse(struct http_connection *hc, unsigned status, const char *code
     return false;
 }
 
-/* Browsers send Origin with every POST. They are excluded because a cluster without a secret uses a well-known key. */
-static bool is_seal_step(const struct http_connection *hc, const char *path)
+/* Checks the size of the body as far as it is known. A large body requires an API key or a peer's key. Returns false if
+ * the request was refused. */
+static bool check_body_size(struct http_connection *hc)
 {
+    static const struct http_problem too_large = {
+        .status = 413, .code = "body_too_large", .text = "the request body exceeds the size limit"};
+    const struct http_handler *handler = hc->server->handler;
     const struct http_request *request = hc->request;
-    return hc->server->handler->seal_keys != NULL && request->head.method == HTTP_POST &&
-           text_is(request->path, path) && http_head_value(&request->head, "origin") == NULL;
-}
-
-static size_t body_limit(struct http_connection *hc)
-{
-    const struct http_handler *handler = hc->server->handler;
-    if (is_seal_step(hc, SEAL_CALL_PATH)) return LIMIT_BODY_BATCH_BYTES_MAX + SEAL_OVERHEAD_BYTES_MAX;
-    if (hc->request->head.length <= LIMIT_BODY_BYTES_MAX || handler->body_bytes_max == NULL)
-        return LIMIT_BODY_BYTES_MAX;
-    return handler->body_bytes_max(handler->self, hc->request->head.method, hc->request->path);
-}
-
-/* A large body requires an API key. A sealed call is authenticated by its grant instead. */
-static bool may_buffer_body(const struct http_connection *hc)
-{
-    const struct http_handler *handler = hc->server->handler;
-    struct text key = TEXT("");
-    if (hc->request->head.length <= LIMIT_BODY_BYTES_MAX || handler->has_valid_key == NULL) return true;
-    (void)http_request_header(hc->request, "x-api-key", &key);
-    return hc->request->is_sealed || is_seal_step(hc, SEAL_CALL_PATH) || handler->has_valid_key(handler->self, key);
+    uint64_t size = request->body.length + hc->body.left, limit = LIMIT_BODY_BYTES_MAX;
+    if (size <= limit) return true;
+    if (handler->body_bytes_max != NULL)
+        limit = handler->body_bytes_max(handler->self, request->head.method, request->path);
+    if (size > limit) {
+        http_refuse(hc, &too_large, limit);
+        return false;
+    }
+    struct text key;
+    (void)http_request_header(request, "x-api-key", &key);
+    return request->is_from_peer || handler->has_valid_key == NULL || handler->has_valid_key(handler->self, key) ||
+           refuse(hc, 401, "invalid_api_key", "a valid API key is required");
 }
 
 /* Checks a parsed head against shutdown, overload and the body size limit. Returns false if the request was refused. */
 static bool check_head(struct http_connection *hc)
 {
     struct http_request *request = hc->request;
-    struct http_server *server = hc->server;
-    /* A sealed call is refused after decryption, so that its client can trust the refusal. */
-    if (server->is_draining && !is_seal_step(hc, SEAL_CALL_PATH))
-        return refuse(hc, 503, "shutting_down", "this process is shutting down");
-    request->is_upgrade = !request->is_sealed && websocket_is_handshake(request);
-    if (hc->is_reserve && !request->is_upgrade &&
-        (server->handler->may_use_reserve == NULL || !server->handler->may_use_reserve(server->handler->self, request)))
+    const struct http_handler *handler = hc->server->handler;
+    if (hc->server->is_draining) return refuse(hc, 503, "shutting_down", "this process is shutting down");
+    request->is_from_peer = hc->is_keyed && tls_uses_key_of(net_stream_tls(hc->stream), handler->peer_keys);
+    if (hc->is_keyed && !request->is_from_peer)
+        return refuse(hc, 401, "invalid_api_key", "the key of this connection has been removed");
+    request->is_upgrade = websocket_is_handshake(request);
+    if (hc->is_reserve && !request->is_upgrade && !request->is_from_peer)
         return refuse(hc, 503, "overloaded", "too many connections");
-    uint64_t limit = body_limit(hc);
-    if (request->head.length <= limit)
-        return may_buffer_body(hc) || refuse(hc, 401, "invalid_api_key", "a valid API key is required");
-    struct http_problem too_large = {
-        .status = 413, .code = "body_too_large", .text = "the request body exceeds the size limit"};
-    http_refuse(hc, &too_large, limit);
-    return false;
+    hc->body = http_body_of(&request->head);
+    return check_body_size(hc);
 }
 
-/* Moves the first `length` bytes of *source into the head of the request. Returns false if the request was refused. */
-static bool parse_head(struct http_connection *hc, struct bytes_buffer *source, size_t length)
+/* Moves the first `length` bytes of the input into the head of the request. Returns false if it was refused. */
+static bool parse_head(struct http_connection *hc, size_t length)
 {
     struct http_problem why;
     struct http_request *request = hc->request;
-    char *copy = arena_strndup(&request->arena, (const char *)source->data, length);
-    bytes_buffer_consume(source, length);
+    char *copy = arena_strndup(&request->arena, (const char *)hc->in.data, length);
+    bytes_buffer_consume(&hc->in, length);
     if (http_head_read_request(copy, length, &request->head, &why) && http_request_split_target(request, &why))
         return check_head(hc);
     http_refuse(hc, &why, 0);
@@ -156,81 +166,103 @@ static bool read_head(struct http_connection *hc)
     request->connection = hc;
     hc->request = request;
     hc->scanned = 0;
-    if (!parse_head(hc, &hc->in, length)) return false;
-    hc->body_left = request->head.length;
+    if (!parse_head(hc, length)) return false;
     hc->body_since_ms = net_loop_now_ms(hc->server->loop);
     hc->head_since_ms = 0;
     hc->state = HTTP_READING_BODY;
-    if (hc->body_left > hc->in.length && http_head_has_token(&request->head, "expect", "100-continue"))
-        connection_write(hc->connection, RESPONSE_CONTINUE, sizeof RESPONSE_CONTINUE - 1);
+    bool is_incomplete = request->head.is_chunked ? hc->in.length == 0 : hc->in.length < request->head.length;
+    if (is_incomplete && http_head_has_token(&request->head, "expect", "100-continue"))
+        http_connection_write(hc, TEXT(RESPONSE_CONTINUE));
     return true;
 }
 
-static bool respond_to_hello(struct http_connection *hc)
-{
-    OWNED(bytes_buffer) grant = {0};
-    struct bytes hello = bytes_buffer_view(&hc->request->body);
-    if (!seal_grant(&hc->server->seal, hc->server->handler->seal_keys, hello, clock_monotonic_ms(), &grant))
-        return refuse(hc, 401, "invalid_api_key", "the caller and this process have no secret in common");
-    http_respond(hc->request, 200, NULL, 0, SEAL_CONTENT_TYPE, text_slice((const char *)grant.data, grant.length));
-    return true;
-}
-
-/* Replaces the request with the request that is encrypted in its body. Returns false if the request was refused. */
-static bool unseal(struct http_connection *hc)
-{
-    struct http_request *request = hc->request;
-    bool keep_alive = request->head.keep_alive;
-    request->is_sealed = seal_open_request(&hc->server->seal, hc->server->handler->seal_keys, clock_monotonic_ms(),
-                                           &request->body, request->response_key);
-    if (!request->is_sealed) return refuse(hc, 401, "invalid_api_key", "the call is forged, expired or replayed");
-    size_t scanned = 0, length = http_head_end(http_request_body(request), &scanned);
-    if (length == 0 || length == HTTP_HEAD_MALFORMED) return refuse(hc, 400, "invalid_request", "the call is not HTTP");
-    request->head = (struct http_head){0};
-    if (!parse_head(hc, &request->body, length)) return false;
-    request->head.keep_alive = keep_alive;
-    return request->head.length == request->body.length || refuse(hc, 400, "invalid_request", "wrong content-length");
-}
-
+/* Passes a complete request to the handler. Returns false if more data is needed or the request was refused. */
 static bool read_body(struct http_connection *hc)
 {
     struct http_request *request = hc->request;
-    size_t length = hc->in.length < hc->body_left ? hc->in.length : (size_t)hc->body_left;
-    if (length > 0) {
-        bytes_buffer_append(&request->body, hc->in.data, length);
-        bytes_buffer_consume(&hc->in, length);
-        hc->body_left -= length;
-    }
-    if (hc->body_left > 0 && is_seal_step(hc, SEAL_CALL_PATH) &&
-        !seal_may_continue(&hc->server->seal, hc->server->handler->seal_keys, clock_monotonic_ms(),
-                           bytes_buffer_view(&request->body)))
-        return refuse(hc, 401, "invalid_api_key", "the call is forged, expired or replayed");
-    if (hc->body_left > 0) return false;
+    enum http_body_result result = http_body_read(&hc->body, &hc->in, &request->body);
+    if (result == HTTP_BODY_INVALID) return refuse(hc, 400, "invalid_request", "the chunked encoding is invalid");
+    if (request->head.is_chunked && !check_body_size(hc)) return false;
+    if (result == HTTP_BODY_INCOMPLETE) return false;
     request->received_ns = clock_monotonic_ns();
     hc->state = HTTP_RESPONDING;
-    if (is_seal_step(hc, SEAL_HELLO_PATH)) return respond_to_hello(hc);
-    if (is_seal_step(hc, SEAL_CALL_PATH) && !unseal(hc)) return false;
     hc->server->handler->on_request(hc->server->handler->self, request);
     return true;
 }
 
-static void free_connection(struct http_connection *hc)
+/* ---- Connection limits ---- */
+static uintptr_t count_of_address(const struct net_loop *loop, const char *peer)
 {
-    struct http_server *server = hc->server;
-    loop_task_cancel(&hc->process_task);
-    list_remove(&hc->node);
+    return (uintptr_t)map_get_cstr(&loop->accepted_by_ip, peer);
+}
+
+static void set_count_of_address(struct net_loop *loop, const char *peer, uintptr_t count)
+{
+    if (count > 0)
+        map_put_cstr(&loop->accepted_by_ip, peer, (void *)count);
+    else
+        map_remove_cstr(&loop->accepted_by_ip, peer);
+}
+
+static void add_to(struct http_server *server, struct list *list, struct list *node)
+{
+    list_append(list, node);
+    server->count++;
+    server->loop->accepted_count++;
+}
+
+void http_server_socket_added(struct http_server *server, struct list *node)
+{
+    add_to(server, &server->sockets, node);
+}
+
+void http_server_socket_removed(struct http_server *server, struct list *node)
+{
+    list_remove(node);
     server->count--;
-    bytes_buffer_free(&hc->in);
-    free(hc);
+    server->loop->accepted_count--;
     if (server->is_closing && server->count == 0) loop_task_post(server->loop, &server->done_task);
 }
 
-static void process(struct http_connection *hc)
+/* Sends a best-effort 503 without reading the request. If the client has already sent data, the kernel resets the
+ * connection and the response may be lost. */
+static void refuse_connection(const struct http_server *server, struct net_stream *stream, const char *peer,
+                              const char *text)
 {
-    if (hc->is_processing) return;
+    OWNED(text_builder) body = {0}, response = {0};
+    text_append_format(&body, "{\"error\":\"%s\",\"code\":\"overloaded\",\"request_id\":\"-\"}", text);
+    text_append_format(&response,
+                       "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\n"
+                       "content-length: %zu\r\nretry-after: 1\r\nconnection: close\r\n\r\n%s",
+                       body.length, text_builder_cstr(&body));
+    if (server->tls == NULL) bytes_buffer_append(net_stream_out(stream), response.data, response.length);
+    net_stream_finish_and_drop(stream, 0);
+    log_event(EVENT_HTTP_REFUSED, "peer=%s status=503 code=overloaded", peer);
+}
+
+/* ---- Requests of a connection ---- */
+static void free_connection(struct http_connection *hc)
+{
+    struct net_loop *loop = hc->server->loop;
+    set_count_of_address(loop, hc->peer, count_of_address(loop, hc->peer) - 1);
+    http_server_socket_removed(hc->server, &hc->node);
+    loop_task_cancel(&hc->process_task);
+    bytes_buffer_free(&hc->in);
+    free(hc);
+}
+
+static bool has_output_capacity(struct http_connection *hc)
+{
+    if (net_stream_unsent_bytes(hc->stream) >= HTTP_OUTPUT_BYTES_MAX) net_stream_flush(hc->stream);
+    return net_stream_unsent_bytes(hc->stream) < HTTP_OUTPUT_BYTES_MAX;
+}
+
+static void process(void *self)
+{
+    struct http_connection *hc = self;
     hc->is_processing = true;
     bool can_continue = true;
-    while (can_continue && hc->connection != NULL && connection_unsent_bytes(hc->connection) < HTTP_OUTPUT_BYTES_MAX) {
+    while (can_continue && hc->stream != NULL && !hc->is_closing && has_output_capacity(hc)) {
         if (hc->state == HTTP_READING_HEAD && hc->in.length > 0)
             can_continue = read_head(hc);
         else if (hc->state == HTTP_READING_BODY)
@@ -239,105 +271,101 @@ static void process(struct http_connection *hc)
             can_continue = false;
     }
     hc->is_processing = false;
-    if (hc->connection == NULL)
+    if (hc->stream == NULL)
         free_connection(hc);
     else
-        http_connection_update(hc);
-}
-
-static void process_later(void *arg)
-{
-    process(arg);
+        update(hc);
 }
 
 void http_connection_next(struct http_connection *hc, bool keep_alive)
 {
     http_request_free(hc->request);
     hc->request = NULL;
-    if (!keep_alive || hc->server->is_closing) {
-        hc->state = HTTP_CLOSING;
-        connection_finish(hc->connection, FLUSH_MS);
-        return;
-    }
     hc->state = HTTP_READING_HEAD;
-    if (hc->is_processing) return;
-    http_connection_update(hc);
-    if (hc->in.length > 0) loop_task_post(hc->server->loop, &hc->process_task);
+    if (!keep_alive) http_connection_finish(hc);
+    update(hc);
+    if (hc->in.length > 0 && !hc->is_processing) loop_task_post(hc->server->loop, &hc->process_task);
 }
 
-struct connection *http_connection_release(struct http_connection *hc, const struct connection_events *events,
-                                           void *self, struct bytes_buffer *leftover)
+struct net_stream *http_connection_release(struct http_connection *hc, struct bytes_buffer *leftover)
 {
-    struct connection *c = hc->connection;
+    struct net_stream *stream = hc->stream;
     *leftover = hc->in;
     hc->in = (struct bytes_buffer){0};
-    hc->connection = NULL;
+    hc->stream = NULL;
     http_request_free(hc->request);
     hc->request = NULL;
     if (!hc->is_processing) free_connection(hc);
-    c->events = events;
-    c->self = self;
-    connection_release_ip(c);
-    connection_set_deadline(c, 0);
-    connection_set_input(c, true);
-    return c;
+    return stream;
 }
 
-/* ---- Connection callbacks ---- */
-static void on_data(void *self, struct bytes data)
+/* ---- Stream callbacks ---- */
+static void on_bytes(void *self, struct bytes bytes)
 {
     struct http_connection *hc = self;
-    if (hc->state == HTTP_CLOSING) return;
-    bytes_buffer_append(&hc->in, data.data, data.length);
+    const struct tls_keys *keys = hc->server->handler->peer_keys;
+    bool starts_tls = !hc->has_input && bytes.data[0] == TLS_HANDSHAKE_RECORD && keys != NULL;
+    hc->has_input = true;
+    if (starts_tls) {
+        hc->is_keyed = true;
+        net_stream_start_tls(hc->stream, tls_accept_with_keys(HTTP_KEYED_PROTOCOL, keys, NULL), bytes);
+        return;
+    }
+    bytes_buffer_append(&hc->in, bytes.data, bytes.length);
     process(hc);
 }
 
+/* The handshake's own output can drain before the first request, which must not extend the deadline. */
 static void on_drained(void *self)
 {
-    process(self);
+    const struct http_connection *hc = self;
+    if (hc->is_blocked) process(self);
 }
 
-static void on_closed(void *self)
+static void on_end(void *self, const char *reason UNUSED)
 {
     struct http_connection *hc = self;
     const struct http_handler *handler = hc->server->handler;
+    hc->is_closing = true;
     if (hc->request != NULL) {
         if (hc->state >= HTTP_RESPONDING && handler->on_gone != NULL) handler->on_gone(handler->self, hc->request);
         http_request_free(hc->request);
     }
+    net_stream_drop(hc->stream);
     free_connection(hc);
 }
 
-static const struct connection_events connection_events = {
-    .on_data = on_data,
-    .on_drained = on_drained,
-    .on_deadline = on_deadline,
-    .on_closed = on_closed,
-};
+static void serve(struct http_server *server, struct net_stream *stream, const char *peer)
+{
+    static const struct net_stream_events events = {
+        .on_bytes = on_bytes, .on_drained = on_drained, .on_deadline = on_deadline, .on_end = on_end};
+    struct net_loop *loop = server->loop;
+    uint32_t reserved =
+        loop->accepted_max >= 4 * LIMIT_CONNECTIONS_RESERVED ? LIMIT_CONNECTIONS_RESERVED : loop->accepted_max / 4;
+    struct http_connection *hc = mem_zalloc(sizeof *hc);
+    *hc = (struct http_connection){
+        .server = server, .stream = stream, .is_reserve = loop->accepted_count >= loop->accepted_max - reserved};
+    snprintf(hc->peer, sizeof hc->peer, "%s", peer);
+    loop_task_init(&hc->process_task, process, hc);
+    add_to(server, &server->connections, &hc->node);
+    set_count_of_address(loop, peer, count_of_address(loop, peer) + 1);
+    net_stream_set_owner(stream, &events, hc);
+    net_stream_set_user_timeout(stream, NET_USER_TIMEOUT_MS);
+    net_stream_set_deadline(stream, LIMIT_HEADERS_TIMEOUT_MS);
+    if (server->tls != NULL) net_stream_start_tls(stream, tls_accept(server->tls), bytes_of("", 0));
+}
 
-static void on_accept(void *self, int fd, const char *peer, bool is_reserve)
+static void on_accept(void *self, struct net_stream *stream)
 {
     struct http_server *server = self;
-    struct http_connection *hc = mem_zalloc(sizeof *hc);
-    hc->server = server;
-    hc->is_reserve = is_reserve;
-    loop_task_init(&hc->process_task, process_later, hc);
-    list_append(&server->connections, &hc->node);
-    server->count++;
-    struct connection *c = connection_new(server->loop, &connection_events, hc);
-    hc->connection = c;
-    snprintf(c->peer, sizeof c->peer, "%s", peer);
-    c->is_accepted = c->counts_for_ip = true;
-    server->loop->accepted_count++;
-    uintptr_t count = (uintptr_t)map_get_cstr(&server->loop->accepted_by_ip, peer);
-    map_put_cstr(&server->loop->accepted_by_ip, peer, (void *)(count + 1));
-    if (server->tls != NULL) c->tls = tls_accept(server->tls);
-    if (connection_adopt(c, fd) != 0) {
-        connection_discard(c);
-        free_connection(hc);
-        return;
-    }
-    connection_set_deadline(c, LIMIT_HEADERS_TIMEOUT_MS);
+    char peer[NET_ADDRESS_BYTES];
+    net_stream_peer_address(stream, peer);
+    if (server->loop->accepted_count >= server->loop->accepted_max)
+        refuse_connection(server, stream, peer, "too many connections");
+    else if (count_of_address(server->loop, peer) >= LIMIT_CONNECTIONS_PER_IP_MAX)
+        refuse_connection(server, stream, peer, "too many connections from this address");
+    else
+        serve(server, stream, peer);
 }
 
 /* ---- Server lifecycle ---- */
@@ -375,14 +403,13 @@ int http_server_open(struct http_server **out, struct net_loop *loop, const stru
     list_init(&server->connections);
     list_init(&server->sockets);
     loop_task_init(&server->done_task, finish_close, server);
-    int rc =
-        listener_open(&server->listener, loop, options->bind, options->port, tls == NULL, on_accept, server, why_text);
+    int rc = net_listener_open(&server->listener, &loop->uv, options->bind, options->port, on_accept, server, why_text);
     if (rc != 0) {
         tls_context_close(tls);
         free(server);
         return rc;
     }
-    server->port = listener_port(server->listener);
+    server->port = net_listener_port(server->listener);
     loop_member_add(loop, &server->member, on_loop_stop);
     *out = server;
     return 0;
@@ -419,7 +446,7 @@ void http_server_update_metrics(const struct http_server *server, struct metrics
 void http_server_drain(struct http_server *server)
 {
     server->is_draining = true;
-    listener_close(server->listener);
+    net_listener_close(server->listener);
     server->listener = NULL;
 }
 
@@ -435,25 +462,8 @@ void http_server_close(struct http_server *server, void (*done)(void *arg), void
     loop_member_remove(&server->member);
     LIST_EACH (node, &server->connections) {
         struct http_connection *hc = container_of(node, struct http_connection, node);
-        bool has_unsent = connection_unsent_bytes(hc->connection) > 0;
-        if (hc->state != HTTP_CLOSING && !has_unsent)
-            connection_abort(hc->connection);
-        else
-            connection_finish(hc->connection, CLOSE_FLUSH_MS);
+        finish_within(hc, hc->is_closing || net_stream_unsent_bytes(hc->stream) > 0 ? CLOSE_FLUSH_MS : 0);
     }
     LIST_EACH (socket_node, &server->sockets) websocket_close_by_server(socket_node);
     if (server->count == 0) loop_task_post(server->loop, &server->done_task);
-}
-
-void http_server_socket_added(struct http_server *server, struct list *node)
-{
-    list_append(&server->sockets, node);
-    server->count++;
-}
-
-void http_server_socket_removed(struct http_server *server, struct list *node)
-{
-    list_remove(node);
-    server->count--;
-    if (server->is_closing && server->count == 0) loop_task_post(server->loop, &server->done_task);
 }

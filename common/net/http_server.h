@@ -1,16 +1,16 @@
 /* HTTP/1.1 server with WebSocket upgrade. All functions and callbacks run on the loop's thread.
  *
  * The server enforces the limits in limits.h and rejects invalid requests in the API's error format, so the handler
- * receives only complete requests of bounded size. It also handles the cases known to hang or crash libwebsockets:
- * pipelined bodies, unknown upgrades, h2c, empty PUT requests, chunked requests, floods, descriptor exhaustion and
- * half-open connections. */
+ * receives only complete requests of bounded size. */
 #pragma once
 
 #include "common/base/metrics.h"
 #include "common/base/text.h"
 #include "common/net/loop.h"
-#include "common/net/seal.h"
+#include "common/net/stream.h"
 #include "common/net/websocket.h"
+
+#define HTTP_KEYED_PROTOCOL "perun-peer-api/1" /* The protocol name of TLS with a pre-shared key (tls.h). */
 
 struct http_server;
 struct http_request; /* Valid from on_request until http_respond, http_stream_close or on_gone. */
@@ -30,7 +30,7 @@ struct http_handler { /* Borrowed until the server is closed. */
     /* Called if the client disconnects or the server closes while a request or stream is still open. The request is
      * freed afterwards. Never called after http_respond or http_stream_close. May be NULL. */
     void (*on_gone)(void *self, struct http_request *request);
-    /* Returns the body size limit for a route, in bytes. Called only if Content-Length exceeds the default limit,
+    /* Returns the body size limit for a route, in bytes. Called only if the body exceeds the default limit,
      * LIMIT_BODY_BYTES_MAX. May be NULL. */
     size_t (*body_bytes_max)(void *self, enum http_method method, struct text path);
     /* Checks the x-api-key header before a body larger than LIMIT_BODY_BYTES_MAX is buffered. May be NULL. */
@@ -41,13 +41,9 @@ struct http_handler { /* Borrowed until the server is closed. */
      * to the response. The value of an x-request-id line is also copied into the error body. If the head was
      * incomplete, the path is empty and the method is HTTP_OTHER. The request is freed afterwards. May be NULL. */
     void (*on_refuse)(void *self, struct http_request *request, struct text_builder *extra_headers);
-    /* Decides whether a request, such as one forwarded by a peer, may use the last LIMIT_CONNECTIONS_RESERVED
-     * connections. Rejected requests get status 503. WebSocket handshakes are always allowed. Called before the body is
-     * read. If NULL, only handshakes are allowed. */
-    bool (*may_use_reserve)(void *self, const struct http_request *request);
-    /* Keys for sealed calls (seal.h), or NULL. on_request receives the decrypted request, and http_respond encrypts
-     * the response. Streams and upgrades cannot be sealed. */
-    const struct seal_keys *seal_keys;
+    /* If not NULL, a client may start TLS with one of these keys instead of sending its first request. On an HTTPS
+     * port, that session runs inside the ordinary one, so certificates are still verified. The keys may change. */
+    const struct tls_keys *peer_keys;
 };
 
 struct http_server_options {
@@ -58,9 +54,9 @@ struct http_server_options {
     const char *tls_client_ca_file; /* If set, clients must present a certificate (mTLS). */
 };
 
-/* Starts a server. The handler is borrowed until the loop is closed. Returns ERR_IO if the address cannot be bound or
- * the certificate cannot be loaded, with a message in why_text unless that is NULL. Returns ERR_CLOSED if the loop is
- * stopping. net_loop_stop closes the server, which must not be used afterwards. */
+/* Starts a server. The handler is borrowed until the loop is closed. Returns ERR_INVALID or ERR_IO if the address
+ * cannot be bound or the certificate cannot be loaded, with a message in why_text unless that is NULL. Returns
+ * ERR_CLOSED if the loop is stopping. net_loop_stop closes the server, which must not be used afterwards. */
 MUST_CHECK int http_server_open(struct http_server **out, struct net_loop *loop,
                                 const struct http_server_options *options, const struct http_handler *handler,
                                 struct text_builder *why_text);
@@ -97,8 +93,10 @@ const char *http_request_peer(const struct http_request *request);
 uint64_t http_request_age_us(const struct http_request *request);
 /* True for a WebSocket handshake, which http_upgrade can accept. */
 bool http_request_is_upgrade(const struct http_request *request);
-/* True if the request was encrypted with one of the seal_keys. */
-bool http_request_is_sealed(const struct http_request *request);
+/* True if the request asks for an upgrade to `protocol`. The handler may then call http_tunnel_open. */
+bool http_request_wants_protocol(const struct http_request *request, const char *protocol);
+/* True if the client has proved that it holds one of the peer_keys. */
+bool http_request_is_from_peer(const struct http_request *request);
 void *http_request_user(const struct http_request *request);
 void http_request_set_user(struct http_request *request, void *user);
 /* Moves the method, target, headers and body to a new object that the caller owns, so that they outlive the client's
@@ -122,3 +120,9 @@ void http_stream_close(struct http_request *request);
 /* Accepts a WebSocket handshake and frees the request. http_request_is_upgrade must be true. Callbacks start in the
  * next loop iteration. To reject the handshake, call http_respond instead. */
 struct websocket *http_upgrade(struct http_request *request, const struct websocket_handler *handler);
+
+#define HTTP_TUNNEL_RESPONSE(protocol) \
+    "HTTP/1.1 101 Switching Protocols\r\nupgrade: " protocol "\r\nconnection: Upgrade\r\n\r\n"
+/* Frees the request and returns its connection for another protocol (RFC 9110, section 7.8), which any thread may
+ * serve. The caller must send HTTP_TUNNEL_RESPONSE. The client must wait for that response before it sends more. */
+struct net_detached_stream http_tunnel_open(struct http_request *request);

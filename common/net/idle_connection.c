@@ -8,76 +8,61 @@
 
 struct idle {
     struct loop_member member;
-    struct connection *connection;
+    struct net_loop *loop;
+    struct net_stream *stream;
     char *origin;
 };
 
-static struct connection *release(struct idle *idle)
+static struct net_stream *release(struct idle *idle)
 {
-    struct connection *connection = idle->connection;
-    struct map *all = &connection->loop->idle_by_origin;
+    struct net_stream *stream = idle->stream;
+    struct map *all = &idle->loop->idle_by_origin;
     map_remove_cstr(all, idle->origin);
     if (all->count == 0) map_free(all);
     loop_member_remove(&idle->member);
     free(idle->origin);
     free(idle);
-    return connection;
+    return stream;
 }
 
-static void drop(struct connection *connection)
+static void drop(void *self)
 {
-    connection_abort(connection);
-    connection_detach(connection);
-}
-
-static void on_deadline(void *self)
-{
-    drop(release(self));
+    net_stream_drop(release(self));
 }
 
 /* Close the connection, because unsolicited data would be mistaken for the next response. */
-static void on_data(void *self, struct bytes data UNUSED)
+static void on_bytes(void *self, struct bytes bytes UNUSED)
 {
-    drop(release(self));
+    drop(self);
 }
 
-static void on_closed(void *self)
+static void on_end(void *self, const char *reason UNUSED)
 {
-    (void)release(self);
+    drop(self);
 }
 
 static void on_loop_stop(struct loop_member *member)
 {
-    drop(release(container_of(member, struct idle, member)));
+    drop(container_of(member, struct idle, member));
 }
 
-void idle_connection_put(struct connection *connection, const char *origin)
+void idle_connection_put(struct net_loop *loop, struct net_stream *stream, const char *origin)
 {
-    static const struct connection_events events = {
-        .on_data = on_data, .on_deadline = on_deadline, .on_closed = on_closed};
-    struct net_loop *loop = connection->loop;
+    static const struct net_stream_events events = {.on_bytes = on_bytes, .on_deadline = drop, .on_end = on_end};
     if (loop->is_stopping || map_get_cstr(&loop->idle_by_origin, origin) != NULL) {
-        drop(connection);
+        net_stream_drop(stream);
         return;
     }
     struct idle *idle = mem_zalloc(sizeof *idle);
-    idle->connection = connection;
-    idle->origin = mem_strdup(origin);
+    *idle = (struct idle){.loop = loop, .stream = stream, .origin = mem_strdup(origin)};
     map_put_cstr(&loop->idle_by_origin, origin, idle);
     loop_member_add(loop, &idle->member, on_loop_stop);
-    connection->events = &events;
-    connection->self = idle;
-    connection_set_deadline(connection, IDLE_MS);
+    net_stream_set_owner(stream, &events, idle);
+    net_stream_set_deadline(stream, IDLE_MS);
 }
 
-struct connection *idle_connection_take(struct net_loop *loop, const char *origin,
-                                        const struct connection_events *events, void *self)
+struct net_stream *idle_connection_take(struct net_loop *loop, const char *origin)
 {
     struct idle *idle = map_get_cstr(&loop->idle_by_origin, origin);
-    if (idle == NULL || idle->connection->is_closing) return NULL;
-    struct connection *connection = release(idle);
-    connection->events = events;
-    connection->self = self;
-    connection_set_deadline(connection, 0);
-    return connection;
+    return idle == NULL ? NULL : release(idle);
 }

@@ -2,12 +2,9 @@
  * common/net. */
 #pragma once
 
-#include "common/net/connection.h"
+#include "common/net/internal.h"
 
-/* Takes ownership of the connection and either pools or closes it. The previous owner gets no further callbacks.
- * `origin` is copied. */
-void idle_connection_put(struct connection *connection, const char *origin);
-/* Removes the connection to `origin` from the pool, installs the callbacks and clears its deadline. Returns NULL if the
- * pool has no such connection. */
-struct connection *idle_connection_take(struct net_loop *loop, const char *origin,
-                                        const struct connection_events *events, void *self);
+/* Takes ownership of the stream and either pools or drops it. `origin` is copied. */
+void idle_connection_put(struct net_loop *loop, struct net_stream *stream, const char *origin);
+/* Removes the stream to `origin` from the pool. The caller must become its owner. Returns NULL if there is none. */
+struct net_stream *idle_connection_take(struct net_loop *loop, const char *origin);

@@ -1,19 +1,22 @@
 /* The event loop with its deferred tasks, timers and signals.
  *
- * On shutdown, the registered members close first. The libwebsockets context is destroyed after the last connection has
- * closed. uv_run then returns because no handle is left. */
+ * On shutdown, the registered members close their streams. uv_run then returns because no active handle is left. */
 #include "common/net/loop.h"
 
 #include <signal.h>
+#include <sys/resource.h>
 #include <time.h>
 
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "common/net/connection.h"
 #include "common/net/internal.h"
 #include "common/net/tls.h"
+#include "common/net/websocket_codec.h"
+
+#define DESCRIPTORS_RESERVE 192u /* Reserved for files, brokers and peers. */
+#define DIALS_RESERVE 2048u
 
 struct net_timer {
     uv_timer_t uv;
@@ -98,22 +101,6 @@ void loop_member_remove(struct loop_member *member)
     list_remove(&member->node);
 }
 
-static void teardown(void *arg)
-{
-    struct net_loop *loop = arg;
-    if (!list_is_empty(&loop->connections) || loop->lws == NULL) return;
-    /* The context closes its handles asynchronously. net_loop_close makes the required second call. */
-    lws_context_destroy(loop->lws);
-}
-
-void loop_connection_closed(struct net_loop *loop)
-{
-    if (!list_is_empty(&loop->connections)) return;
-    /* No deadlines remain, and a running timer would delay shutdown until its next tick. */
-    uv_timer_stop(&loop->deadline_timer);
-    if (loop->is_stopping) loop_task_post(loop, &loop->teardown_task);
-}
-
 void net_loop_stop(struct net_loop *loop)
 {
     if (loop->is_stopping) return;
@@ -132,11 +119,23 @@ void net_loop_stop(struct net_loop *loop)
         list_remove(&member->node);
         member->on_stop(member);
     }
-    connections_shorten_close_timeouts(loop);
-    loop_connection_closed(loop);
 }
 
 /* ---- Open, run, close ---- */
+/* Tries to raise the soft open file limit to fit `connections_max`. Returns the number of connections that fit. */
+static uint32_t reserve_descriptors(uint32_t connections_max)
+{
+    struct rlimit limit;
+    if (getrlimit(RLIMIT_NOFILE, &limit) != 0) return connections_max;
+    rlim_t wanted = connections_max * (1 + WEBSOCKET_CODEC_DESCRIPTORS) + DIALS_RESERVE + DESCRIPTORS_RESERVE;
+    if (limit.rlim_cur < wanted) {
+        limit.rlim_cur = wanted < limit.rlim_max ? wanted : limit.rlim_max;
+        (void)setrlimit(RLIMIT_NOFILE, &limit);
+    }
+    rlim_t usable = limit.rlim_cur > DESCRIPTORS_RESERVE ? limit.rlim_cur - DESCRIPTORS_RESERVE : limit.rlim_cur / 2;
+    return usable < connections_max ? (uint32_t)usable : connections_max;
+}
+
 int net_loop_open(struct net_loop **out, const struct net_loop_options *options)
 {
     static const struct net_loop_options defaults = {0};
@@ -148,24 +147,15 @@ int net_loop_open(struct net_loop **out, const struct net_loop_options *options)
     struct net_loop *loop = mem_zalloc(sizeof *loop);
     list_init(&loop->tasks);
     list_init(&loop->members);
-    list_init(&loop->connections);
     list_init(&loop->timers);
-    loop_task_init(&loop->teardown_task, teardown, loop);
-    rng_init(&loop->rng, rng_seed_from_system());
     loop->tls_clients = tls_clients;
     loop->accepted_max =
-        library_descriptors_reserve(options->connections_max == 0 ? LIMIT_CONNECTIONS_MAX : options->connections_max);
+        reserve_descriptors(options->connections_max == 0 ? LIMIT_CONNECTIONS_MAX : options->connections_max);
     signal(SIGPIPE, SIG_IGN);
     signal(SIGXFSZ, SIG_IGN); /* Report a limit on the file size as a write error. */
     INVARIANT(uv_loop_init(&loop->uv) == 0);
-    rc = library_open(loop);
     uv_idle_init(&loop->uv, &loop->task_runner);
     uv_prepare_init(&loop->uv, &loop->before_wait);
-    uv_timer_init(&loop->uv, &loop->deadline_timer);
-    if (rc != 0) {
-        net_loop_close(loop);
-        return rc;
-    }
     *out = loop;
     return 0;
 }
@@ -208,7 +198,6 @@ static void close_own_handles(struct net_loop *loop)
 {
     uv_close((uv_handle_t *)&loop->task_runner, NULL);
     uv_close((uv_handle_t *)&loop->before_wait, NULL);
-    uv_close((uv_handle_t *)&loop->deadline_timer, NULL);
     for (int i = 0; loop->has_signals && i < NET_SIGNALS_COUNT; i++) uv_close((uv_handle_t *)&loop->signals[i], NULL);
     LIST_EACH (node, &loop->timers) {
         struct net_timer *timer = container_of(node, struct net_timer, node);
@@ -221,10 +210,9 @@ void net_loop_close(struct net_loop *loop)
     if (loop == NULL) return;
     net_loop_stop(loop);
     uv_run(&loop->uv, UV_RUN_DEFAULT);
-    if (loop->lws != NULL) lws_context_destroy(loop->lws);
     close_own_handles(loop);
     uv_run(&loop->uv, UV_RUN_DEFAULT);
-    if (loop->lws != NULL) lws_context_destroy(loop->lws);
+    websocket_library_close(loop->websockets);
     map_free(&loop->accepted_by_ip);
     tls_context_close(loop->tls_clients);
     if (uv_loop_close(&loop->uv) == 0) {
@@ -233,6 +221,18 @@ void net_loop_close(struct net_loop *loop)
     }
     /* An open handle still references the loop. Leak the loop to avoid a use after free. */
     log_event(EVENT_INTERNAL_ERROR, "text=%s", log_quote("a handle was still open when its loop was closed"));
+}
+
+/* The default TLS context is created on first use, because the system CA store takes 2 MB and most processes never need
+ * it. */
+struct net_stream *loop_dial(struct net_loop *loop, const struct url *url, struct tls_context *tls,
+                             const struct net_stream_events *events, void *self)
+{
+    if (url->is_tls && tls == NULL && loop->tls_clients == NULL)
+        INVARIANT(tls_context_open(&loop->tls_clients, TLS_CLIENT, &(struct tls_files){0}) == 0);
+    struct net_stream_target target = {.host = url->host, .port = url->port, .silence_ms = NET_USER_TIMEOUT_MS};
+    if (url->is_tls) target.tls = tls != NULL ? tls : loop->tls_clients;
+    return net_stream_open(&loop->uv, &target, events, self);
 }
 
 /* ---- Timers, signals, time ---- */

@@ -1,4 +1,4 @@
-/* An event loop, consisting of a libuv loop and a libwebsockets context. Each coordinator, worker control thread and
+/* An event loop, which wraps a libuv loop. Each coordinator, worker control thread and
  * client command has its own loop. Servers, clients and sockets belong to one loop and may be used only on its
  * thread. */
 #pragma once
@@ -20,7 +20,7 @@ struct net_loop_options {
 };
 
 /* Creates a loop that the caller owns. Pass NULL for the default options. Returns ERR_INVALID and logs the cause if a
- * TLS file cannot be loaded. Returns ERR_IO if the libuv plugin of libwebsockets is not installed. */
+ * TLS file cannot be loaded. */
 MUST_CHECK int net_loop_open(struct net_loop **out, const struct net_loop_options *options);
 uv_loop_t *net_loop_uv(struct net_loop *loop);
 /* Runs the loop until net_loop_stop has closed everything, or until no active handle is left. */

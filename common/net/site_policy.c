@@ -107,7 +107,7 @@ static bool refuse(struct text_builder *why, const char *header, struct text val
 bool site_policy_admits(const struct site_policy *policy, const struct http_request *request, struct text_builder *why)
 {
     struct text host, name, port, origin;
-    if (policy->has_keys || http_request_is_sealed(request)) return true;
+    if (policy->has_keys || http_request_is_from_peer(request)) return true;
     (void)http_request_header(request, "host", &host);
     /* An IPv6 address has no dot before its first colon, so it passes as a single label. */
     (void)text_cut(host, ':', &name, &port);

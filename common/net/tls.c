@@ -10,19 +10,12 @@
 
 #define READ_BYTES 16384
 #define LOG_REPEAT_MS 60000u
+#define RECORDS_PER_KEY (1u << 24) /* The limit of AES-GCM (RFC 8446, section 5.5). */
 
-struct tls {
-    SSL *ssl;
-    BIO *from_wire; /* Both BIOs are owned by `ssl`. */
-    BIO *to_wire;
-    bool is_open;
-    const char *auth_error;
-};
-
-static struct tls *new_session(struct tls_context *context)
+struct tls *tls_new(SSL_CTX *context)
 {
     struct tls *tls = mem_zalloc(sizeof *tls);
-    tls->ssl = SSL_new(tls_context_current(context));
+    tls->ssl = SSL_new(context);
     tls->from_wire = BIO_new(BIO_s_mem());
     tls->to_wire = BIO_new(BIO_s_mem());
     INVARIANT(tls->ssl != NULL && tls->from_wire != NULL && tls->to_wire != NULL);
@@ -33,7 +26,7 @@ static struct tls *new_session(struct tls_context *context)
 
 struct tls *tls_connect(struct tls_context *context, const char *host)
 {
-    struct tls *tls = new_session(context);
+    struct tls *tls = tls_new(tls_context_current(context));
     SSL_set_connect_state(tls->ssl);
     if (X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(tls->ssl), host) != 1) {
         SSL_set_tlsext_host_name(tls->ssl, host);
@@ -45,15 +38,29 @@ struct tls *tls_connect(struct tls_context *context, const char *host)
 
 struct tls *tls_accept(struct tls_context *context)
 {
-    struct tls *tls = new_session(context);
+    struct tls *tls = tls_new(tls_context_current(context));
     SSL_set_accept_state(tls->ssl);
     return tls;
+}
+
+static void feed(struct tls *tls, struct bytes data)
+{
+    if (data.length > 0) INVARIANT(BIO_write(tls->from_wire, data.data, (int)data.length) == (int)data.length);
+}
+
+void tls_begin(struct tls *tls, struct tls *outer, struct bytes received)
+{
+    tls->outer = outer;
+    feed(tls, received);
 }
 
 void tls_free(struct tls *tls)
 {
     if (tls == NULL) return;
+    tls_free(tls->outer);
     SSL_free(tls->ssl);
+    bytes_buffer_free(&tls->identity);
+    explicit_bzero(tls, sizeof *tls);
     free(tls);
 }
 
@@ -61,7 +68,11 @@ static void move_to_wire(struct tls *tls, struct bytes_buffer *wire)
 {
     char *data;
     long length = BIO_get_mem_data(tls->to_wire, &data);
-    if (length > 0) bytes_buffer_append(wire, data, (size_t)length);
+    if (length <= 0) return;
+    if (tls->outer != NULL)
+        tls_write(tls->outer, bytes_of(data, (size_t)length), wire);
+    else
+        bytes_buffer_append(wire, data, (size_t)length);
     (void)BIO_reset(tls->to_wire);
 }
 
@@ -114,12 +125,26 @@ static bool should_log(const char *message)
     return true;
 }
 
+/* The owner of a session with a pre-shared key logs its failure. */
+static int classify_keyed(struct tls *tls)
+{
+    if (!tls->is_open && SSL_is_server(tls->ssl) && !tls->is_protocol_offered)
+        (void)BIO_reset(tls->to_wire); /* An HTTPS client would report this alert as a certificate problem. */
+    bool is_alert = ERR_GET_REASON(ERR_peek_error()) >= SSL_AD_REASON_OFFSET &&
+                    ERR_GET_REASON(ERR_peek_error()) <= SSL_AD_REASON_OFFSET + UINT8_MAX;
+    if (tls->is_open || !is_alert) return ERR_PROTOCOL;
+    tls->is_key_refused = true;
+    tls->auth_error = "the server does not hold the shared key";
+    return ERR_AUTH;
+}
+
 /* Maps an OpenSSL result to an error code. Returns 0 if more data is needed. */
 static int classify(struct tls *tls, int result)
 {
     int error = SSL_get_error(tls->ssl, result);
     if (error == SSL_ERROR_WANT_READ || error == SSL_ERROR_WANT_WRITE) return 0;
     if (error == SSL_ERROR_ZERO_RETURN) return ERR_CLOSED;
+    if (tls->protocol != NULL) return classify_keyed(tls);
     long verified = SSL_get_verify_result(tls->ssl);
     tls->auth_error = verified != X509_V_OK ? describe_verify_error(verified) : describe_peer_alert();
     const char *message = tls->auth_error == NULL ? "TLS" : tls->auth_error;
@@ -131,11 +156,22 @@ static int classify(struct tls *tls, int result)
     return tls->auth_error == NULL ? ERR_PROTOCOL : ERR_AUTH;
 }
 
+/* A server could ignore the pre-shared key and present any certificate, which OpenSSL would accept. Require a session
+ * that was created from the key. With certificates, the key proves nothing, so require the opposite. */
+static bool is_authenticated(const struct tls *tls)
+{
+    return tls->protocol == NULL || (SSL_session_reused(tls->ssl) == 1) != tls->uses_certificates;
+}
+
 static int step(struct tls *tls, struct bytes_buffer *plain)
 {
     if (!tls->is_open) {
         int result = SSL_do_handshake(tls->ssl);
         if (result != 1) return classify(tls, result);
+        if (!is_authenticated(tls)) {
+            tls->auth_error = "the server presented a certificate, so its URL must start with https://";
+            return ERR_AUTH;
+        }
         tls->is_open = true;
     }
     for (;;) {
@@ -147,11 +183,13 @@ static int step(struct tls *tls, struct bytes_buffer *plain)
 
 int tls_receive(struct tls *tls, struct bytes data, struct bytes_buffer *plain, struct bytes_buffer *wire)
 {
+    OWNED(bytes_buffer) records = {0};
+    int outer_rc = tls->outer == NULL ? 0 : tls_receive(tls->outer, data, &records, wire);
+    feed(tls, tls->outer == NULL ? data : bytes_buffer_view(&records));
     ERR_clear_error();
-    if (data.length > 0) INVARIANT(BIO_write(tls->from_wire, data.data, (int)data.length) == (int)data.length);
     int rc = step(tls, plain);
     move_to_wire(tls, wire);
-    return rc;
+    return rc != 0 ? rc : outer_rc;
 }
 
 bool tls_is_open(const struct tls *tls)
@@ -161,23 +199,36 @@ bool tls_is_open(const struct tls *tls)
 
 const char *tls_auth_error(const struct tls *tls)
 {
-    return tls->auth_error;
+    return tls->auth_error == NULL && tls->outer != NULL ? tls_auth_error(tls->outer) : tls->auth_error;
 }
 
-int tls_write(struct tls *tls, struct bytes plain, struct bytes_buffer *wire)
+bool tls_is_key_refused(const struct tls *tls)
 {
+    return tls->is_key_refused;
+}
+
+/* Only sessions between perun's own nodes update their keys, because some brokers do not support that. */
+static void count_records(struct tls *tls, size_t bytes)
+{
+    tls->records += bytes / SSL3_RT_MAX_PLAIN_LENGTH + 1;
+    if (tls->protocol == NULL || tls->records < RECORDS_PER_KEY) return;
+    tls->records = 0;
+    (void)SSL_key_update(tls->ssl, SSL_KEY_UPDATE_NOT_REQUESTED);
+}
+
+void tls_write(struct tls *tls, struct bytes plain, struct bytes_buffer *wire)
+{
+    size_t written;
     ERR_clear_error();
-    size_t written = 0;
-    int rc = plain.length == 0 || SSL_write_ex(tls->ssl, plain.data, plain.length, &written) == 1 ? 0 : ERR_PROTOCOL;
-    if (rc != 0) tls_log_error("write");
+    count_records(tls, plain.length);
+    if (plain.length > 0 && SSL_write_ex(tls->ssl, plain.data, plain.length, &written) != 1) ERR_clear_error();
     move_to_wire(tls, wire);
-    return rc;
 }
 
 void tls_shutdown(struct tls *tls, struct bytes_buffer *wire)
 {
-    ERR_clear_error();
-    if (tls->is_open) (void)SSL_shutdown(tls->ssl);
+    if (tls->is_open && (SSL_get_shutdown(tls->ssl) & SSL_SENT_SHUTDOWN) == 0) (void)SSL_shutdown(tls->ssl);
     ERR_clear_error();
     move_to_wire(tls, wire);
+    if (tls->outer != NULL) tls_shutdown(tls->outer, wire);
 }

@@ -1,8 +1,6 @@
 /* Encodes and decodes WebSocket frames (RFC 6455). */
 #include "common/net/websocket_frame.h"
 
-#define MESSAGE_KEEP_BYTES 4096u /* Larger buffers are freed after the message is delivered. */
-
 static bool protocol_error(struct websocket_decoder *d, unsigned code, const char *text)
 {
     d->close_code = code;
@@ -20,7 +18,7 @@ static size_t header_length(const struct websocket_decoder *d)
 {
     if (d->header_length < 2) return 2;
     size_t length = d->header[1] & 0x7f;
-    return 2 + (length == 126 ? 2u : length == 127 ? 8u : 0u) + ((d->header[1] & 0x80) != 0 ? 4u : 0u);
+    return 2 + (length == 126 ? 2u : length == 127 ? 8u : 0u);
 }
 
 /* Validates the first two header bytes, before the extended length is read. */
@@ -31,8 +29,7 @@ static bool check_first_bytes(struct websocket_decoder *d)
     if ((d->header[0] & 0x70) != 0) return protocol_error(d, 1002, "reserved bits are set");
     if ((opcode > WEBSOCKET_BINARY && opcode < WEBSOCKET_CLOSE) || opcode > WEBSOCKET_PONG)
         return protocol_error(d, 1002, "unknown opcode");
-    if (is_masked != d->expects_mask)
-        return protocol_error(d, 1002, d->expects_mask ? "frame without mask" : "frame with mask");
+    if (is_masked) return protocol_error(d, 1002, "frame with mask");
     if (opcode >= WEBSOCKET_CLOSE) {
         if (!is_final) return protocol_error(d, 1002, "fragmented control frame");
         if ((d->header[1] & 0x7f) > WEBSOCKET_CONTROL_BYTES_MAX)
@@ -43,28 +40,22 @@ static bool check_first_bytes(struct websocket_decoder *d)
         return protocol_error(d, 1002, "unexpected continuation frame");
     if (opcode != WEBSOCKET_CONTINUATION && d->is_fragmented)
         return protocol_error(d, 1002, "expected a continuation frame");
-    if (opcode == WEBSOCKET_TEXT && d->is_stream) return protocol_error(d, 1003, "only binary messages are supported");
-    if (opcode == WEBSOCKET_BINARY && !d->is_stream) return protocol_error(d, 1003, "only text messages are supported");
+    if (opcode == WEBSOCKET_TEXT) return protocol_error(d, 1003, "only binary messages are supported");
     return true;
 }
 
-static bool read_header(struct websocket_decoder *d)
+static void read_header(struct websocket_decoder *d)
 {
     size_t at = 2;
     uint64_t length = d->header[1] & 0x7f;
     size_t extra = length == 126 ? 2 : length == 127 ? 8 : 0;
     if (extra > 0) length = 0;
     for (size_t i = 0; i < extra; i++) length = length << 8 | d->header[at++];
-    if (d->expects_mask) memcpy(d->mask, d->header + at, sizeof d->mask);
     d->opcode = (enum websocket_opcode)(d->header[0] & 0x0f);
     d->is_final = (d->header[0] & 0x80) != 0;
     d->payload_left = length;
-    d->mask_at = 0;
     d->has_header = true;
     d->control_length = is_control(d->opcode) ? 0 : d->control_length;
-    if (!is_control(d->opcode) && !d->is_stream && length > d->message_bytes_max - d->message.length)
-        return protocol_error(d, 1009, "message is too big");
-    return true;
 }
 
 static void consume_payload(struct websocket_decoder *d, struct bytes *data)
@@ -74,9 +65,6 @@ static void consume_payload(struct websocket_decoder *d, struct bytes *data)
     uint8_t *target =
         is_control(d->opcode) ? d->control + d->control_length : bytes_buffer_reserve(&d->message, length);
     memcpy(target, data->data, length);
-    if (d->expects_mask)
-        for (size_t i = 0; i < length; i++) target[i] ^= d->mask[(d->mask_at + i) & 3];
-    d->mask_at += length;
     if (is_control(d->opcode))
         d->control_length += length;
     else
@@ -118,21 +106,7 @@ static enum websocket_found finish_frame(struct websocket_decoder *d)
     if (d->opcode == WEBSOCKET_PONG) return WEBSOCKET_FOUND_PONG;
     if (d->opcode == WEBSOCKET_CLOSE) return finish_close(d);
     d->is_fragmented = !d->is_final;
-    if (!d->is_final || d->is_stream) return WEBSOCKET_FOUND_NOTHING;
-    if (!text_is_utf8(text_slice((const char *)d->message.data, d->message.length))) {
-        protocol_error(d, 1007, "text is not UTF-8");
-        return WEBSOCKET_FOUND_ERROR;
-    }
-    d->is_message_delivered = true;
-    return WEBSOCKET_FOUND_MESSAGE;
-}
-
-static void clear_delivered_message(struct websocket_decoder *d)
-{
-    if (!d->is_message_delivered) return;
-    d->is_message_delivered = false;
-    d->message.length = 0;
-    if (d->message.capacity > MESSAGE_KEEP_BYTES) bytes_buffer_free(&d->message);
+    return WEBSOCKET_FOUND_NOTHING;
 }
 
 /* Consumes the available header bytes. Returns false on a protocol error. */
@@ -142,14 +116,13 @@ static bool consume_header(struct websocket_decoder *d, struct bytes *data)
         d->header[d->header_length++] = data->data[0];
         *data = bytes_of(data->data + 1, data->length - 1);
         if (d->header_length == 2 && !check_first_bytes(d)) return false;
-        if (d->header_length >= 2 && d->header_length == header_length(d) && !read_header(d)) return false;
+        if (d->header_length >= 2 && d->header_length == header_length(d)) read_header(d);
     }
     return true;
 }
 
 enum websocket_found websocket_decode(struct websocket_decoder *d, struct bytes *data)
 {
-    clear_delivered_message(d);
     while (data->length > 0) {
         if (!consume_header(d, data)) return WEBSOCKET_FOUND_ERROR;
         if (!d->has_header) return WEBSOCKET_FOUND_NOTHING;
@@ -170,7 +143,7 @@ void websocket_encode(struct bytes_buffer *out, enum websocket_opcode opcode, st
                       const uint8_t mask[4])
 {
     uint8_t *at = bytes_buffer_reserve(out, payload.length + 14), *start = at;
-    uint8_t mask_bit = mask == NULL ? 0 : 0x80;
+    const uint8_t mask_bit = 0x80;
     *at++ = (uint8_t)(0x80 | opcode);
     if (payload.length < 126) {
         *at++ = (uint8_t)(mask_bit | payload.length);
@@ -179,12 +152,10 @@ void websocket_encode(struct bytes_buffer *out, enum websocket_opcode opcode, st
         *at++ = (uint8_t)(mask_bit | (width == 2 ? 126 : 127));
         for (unsigned i = width; i-- > 0;) *at++ = (uint8_t)((uint64_t)payload.length >> (8 * i));
     }
-    if (mask != NULL) {
-        memcpy(at, mask, 4);
-        at += 4;
-    }
+    memcpy(at, mask, 4);
+    at += 4;
     if (payload.length > 0) memcpy(at, payload.data, payload.length);
-    for (size_t i = 0; mask != NULL && i < payload.length; i++) at[i] ^= mask[i & 3];
+    for (size_t i = 0; i < payload.length; i++) at[i] ^= mask[i & 3];
     out->length += (size_t)(at - start) + payload.length;
 }
 

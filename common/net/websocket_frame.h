@@ -1,5 +1,5 @@
-/* Encoder and incremental decoder for WebSocket frames (RFC 6455). The decoder returns complete messages and control
- * frames, and checks the size limit before it stores a payload. Does no I/O. Private to common/net. */
+/* The client's side of WebSocket framing (RFC 6455) for the byte stream that MQTT uses. Message boundaries are not
+ * reported. Does no I/O. Private to common/net. */
 #pragma once
 
 #include <stdbool.h>
@@ -20,7 +20,6 @@ enum websocket_opcode {
 
 enum websocket_found {
     WEBSOCKET_FOUND_NOTHING, /* More data is needed. */
-    WEBSOCKET_FOUND_MESSAGE, /* The message is in decoder->message until the next call. */
     WEBSOCKET_FOUND_PING, /* The payload is in decoder->control. */
     WEBSOCKET_FOUND_PONG,
     /* The code is in decoder->close_code (1005 if absent). The reason starts at byte 2 of decoder->control. */
@@ -29,34 +28,26 @@ enum websocket_found {
     WEBSOCKET_FOUND_ERROR,
 };
 
-struct websocket_decoder { /* Initialize the first three fields and zero the rest. */
-    bool expects_mask; /* True on the server side. */
-    size_t message_bytes_max;
-    /* Accepts binary instead of text frames, and appends their data to `message` as it arrives. Message boundaries are
-     * not reported and sizes are not limited. The caller empties `message`. */
-    bool is_stream;
-    uint8_t header[14];
+struct websocket_decoder { /* Starts zeroed. */
+    uint8_t header[10];
     size_t header_length; /* Header bytes received so far. */
     bool has_header;
     bool is_final;
     enum websocket_opcode opcode;
     bool is_fragmented; /* A fragmented message is in progress. */
-    bool is_message_delivered; /* `message` was returned to the caller and can be cleared. */
     uint64_t payload_left;
-    uint8_t mask[4];
-    size_t mask_at;
-    struct bytes_buffer message;
+    struct bytes_buffer message; /* The payload of binary frames, as it arrives. The caller empties it. */
     uint8_t control[WEBSOCKET_CONTROL_BYTES_MAX];
     size_t control_length;
     unsigned close_code;
     const char *error;
 };
 
-/* Consumes *data until a message or control frame is complete, or the data runs out. Must not be called again after a
+/* Consumes *data until a control frame is complete, or the data runs out. Must not be called again after a
  * protocol error. */
 enum websocket_found websocket_decode(struct websocket_decoder *decoder, struct bytes *data);
 void websocket_decoder_free(struct websocket_decoder *decoder);
-/* Appends one unfragmented frame. Servers pass a NULL mask. */
+/* Appends one unfragmented frame. */
 void websocket_encode(struct bytes_buffer *out, enum websocket_opcode opcode, struct text payload,
                       const uint8_t mask[4]);
 /* Builds the payload of a Close frame and returns its length. The reason is truncated to fit. */

@@ -48,7 +48,7 @@ const char *websocket_response_problem(const struct http_head *head, const char 
 {
     if (head->status == 0) return "the handshake response is not valid HTTP";
     if (head->status != 101) return "handshake refused";
-    if (!text_is(text_of(http_head_value(head, "sec-websocket-accept")), accept) ||
+    if (accept == NULL || !text_is(text_of(http_head_value(head, "sec-websocket-accept")), accept) ||
         !http_head_has_token(head, "upgrade", "websocket"))
         return "the peer does not support WebSocket";
     return NULL;

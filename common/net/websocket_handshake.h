@@ -19,5 +19,6 @@ void websocket_make_accept(const char *key, char out[WEBSOCKET_ACCEPT_BYTES]);
 /* Appends a request with a random key, and sets `accept` to the value that the response must contain. */
 void websocket_request_write(struct bytes_buffer *out, const struct websocket_request *request, struct rng *rng,
                              char accept[WEBSOCKET_ACCEPT_BYTES]);
-/* Returns NULL if the response completes the handshake, otherwise a static description of the problem. */
+/* Returns NULL if the response completes the handshake, otherwise a static description of the problem. If `accept`
+ * is NULL, no response completes it. */
 const char *websocket_response_problem(const struct http_head *head, const char *accept);

@@ -25,7 +25,6 @@ struct websocket_stream *websocket_stream_create(const char *authority, const ch
 {
     struct websocket_stream *stream = mem_zalloc(sizeof *stream);
     struct http_header header = {.name = "sec-websocket-protocol", .value = protocol};
-    stream->decoder.is_stream = true;
     rng_init(&stream->rng, rng_seed_from_system());
     websocket_request_write(&stream->pending, &(struct websocket_request){authority, target, &header, 1}, &stream->rng,
                             stream->accept);
@@ -106,7 +105,6 @@ static void receive_frames(struct websocket_stream *stream, struct bytes *wire)
     char close[WEBSOCKET_CONTROL_BYTES_MAX];
     switch (websocket_decode(d, wire)) {
     case WEBSOCKET_FOUND_NOTHING:
-    case WEBSOCKET_FOUND_MESSAGE:
     case WEBSOCKET_FOUND_PONG: return;
     case WEBSOCKET_FOUND_PING: respond(stream, WEBSOCKET_PONG, bytes_of(d->control, d->control_length)); return;
     case WEBSOCKET_FOUND_CLOSE:

@@ -88,7 +88,7 @@ static bool is_key_ok(struct request *req)
     const char *actor = "anonymous";
     (void)http_request_header(req->received, "x-api-key", &key);
     /* The cluster secret opens peer routes only. A forwarded request is authorized by its client's key. */
-    bool is_peer = (req->handler->flags & ROUTE_PEER) != 0 && http_request_is_sealed(req->received);
+    bool is_peer = (req->handler->flags & ROUTE_PEER) != 0 && http_request_is_from_peer(req->received);
     req->role = is_peer ? API_ROLE_ADMIN : api_role_of(req->backend->keys.items, req->backend->keys.count, key, &actor);
     if (is_peer) actor = "coordinator";
     if (req->role != API_ROLE_NONE) (void)snprintf(req->actor, sizeof req->actor, "%s", actor);
@@ -241,7 +241,7 @@ struct api *api_new(const struct api_options *options)
                                               .has_valid_key = has_valid_key,
                                               .websocket_path = WS_PATH,
                                               .on_refuse = on_refuse,
-                                              .seal_keys = &api->backend->peer_keys};
+                                              .peer_keys = &api->backend->peer_keys};
     return api;
 }
 

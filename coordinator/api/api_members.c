@@ -199,7 +199,7 @@ static bool query_leader(const struct request *req, const char *node_id, http_do
                              .url = text_builder_cstr(&url),
                              .headers = headers,
                              .headers_count = ARRAY_COUNT(headers),
-                             .seal_keys = &backend->peer_keys,
+                             .peer_keys = &backend->peer_keys,
                              .timeout_ms = LEADER_TIMEOUT_MS,
                              .on_done = on_done,
                              .arg = arg};

@@ -139,8 +139,8 @@ static struct http_client_request *start_call(struct request *req, const struct 
     /* Not allocated in the request's arena, because a trace can keep polling for hours. */
     struct call_context *call_context = mem_zalloc(sizeof *call_context);
     *call_context = (struct call_context){.worker_id = mem_strdup(worker->id), .done = done, .arg = arg};
-    struct seal_keys keys = {0};
-    if (text_of(worker->api_key).length > 0) seal_keys_add(&keys, text_of(worker->api_key), worker->id);
+    struct tls_keys keys = {0};
+    if (text_of(worker->api_key).length > 0) api_add_worker_key(&keys, worker->api_key, worker->id);
     struct http_header headers[4] = {{"x-request-id", req->request_id}};
     size_t count = 1;
     if (worker->api_key != NULL) headers[count++] = (struct http_header){"x-api-key", worker->api_key};
@@ -154,7 +154,7 @@ static struct http_client_request *start_call(struct request *req, const struct 
                              .headers_count = count,
                              .content_type = body.length == 0 ? NULL : API_JSON,
                              .body = body,
-                             .seal_keys = keys.count > 0 ? &keys : NULL,
+                             .peer_keys = keys.count > 0 ? &keys : NULL,
                              .timeout_ms = timeout_ms,
                              .on_done = on_response,
                              .arg = call_context};

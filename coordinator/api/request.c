@@ -49,7 +49,7 @@ static void read_peer_headers(struct request *req)
     struct text value;
     uint64_t left_ms;
     if (!http_request_header(req->received, "x-perun-forwarded", &value)) return;
-    if (!http_request_is_sealed(req->received)) return;
+    if (!http_request_is_from_peer(req->received)) return;
     req->is_forwarded = true;
     if (!http_request_header(req->received, "x-perun-deadline-ms", &value) ||
         text_parse_u64(value, LIMIT_REQUEST_DEADLINE_MS, &left_ms) != 0)
@@ -606,7 +606,7 @@ static void forward_request(struct request *req, const struct replog_status *sta
                                                                : NULL,
                              .timeout_ms = (uint32_t)budget_ms + 100,
                              .body = body,
-                             .seal_keys = &req->backend->peer_keys,
+                             .peer_keys = &req->backend->peer_keys,
                              .response_bytes_max = LIMIT_BACKUP_BYTES_MAX,
                              .on_done = on_leader_response,
                              .arg = req};

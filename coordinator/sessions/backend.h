@@ -48,7 +48,7 @@ struct backend {
     uint64_t leaderless_since_ms; /* Wall-clock time at which the leader was lost, or 0 if a leader is known. */
     char *own_url; /* The URL advertised to workers and other coordinators. */
     struct auth_keys keys; /* API keys of clients and workers. */
-    struct seal_keys peer_keys; /* Keys for sealed calls between coordinators (common/net/seal.h). */
+    struct tls_keys peer_keys; /* Pre-shared keys for calls between coordinators. */
     /* Makes all components re-evaluate the state in the next loop iteration. */
     void (*wake)(void *self);
     /* Proposes a command, which is borrowed only during the call. On success, `done` runs once after this call returns.

@@ -54,15 +54,16 @@ static bool has_raft_connection(const struct backend *backend, uint32_t node_id)
 static void log_failure(uint32_t node_id, const char *address, const struct http_response *response)
 {
     const char *cause = "the peer did not respond in time", *fix = "check the peer's log";
-    if (response->status == 401 || response->status == 403) {
+    if (response->is_key_refused) {
         cause = "the peer uses a different cluster secret";
         fix = "give all coordinators the same --cluster-secret-file, or the same admin key";
-    } else if (response->status != 0) {
-        cause = "the server at this URL is not a perun coordinator";
-        fix = "correct the peer's --advertise-address or its URL in --raft-peers";
     } else if (response->error_detail != NULL) {
         cause = response->error_detail;
-        fix = "give each coordinator a certificate for its advertised address, signed by the CA in --tls-ca-cert";
+        fix =
+            "the peer's --advertise-address and its URL in --raft-peers must reach it directly or through a TCP proxy; "
+            "with TLS, it needs a certificate for that address, signed by the CA in --tls-ca-cert";
+    } else if (response->status != 0) {
+        cause = "the peer refused the request";
     } else if (response->error == ERR_UNREACHABLE) {
         cause = "no server is listening at this URL";
         fix = "correct the peer's --advertise-address or its URL in --raft-peers";
@@ -97,7 +98,7 @@ struct http_client_request *peer_http_post(const struct backend *backend, const 
     text_append_format(&url, "%s%s", address, path);
     struct http_call call = {.method = HTTP_POST,
                              .url = text_builder_cstr(&url),
-                             .seal_keys = &backend->peer_keys,
+                             .peer_keys = &backend->peer_keys,
                              .content_type = API_JSON,
                              .body = body,
                              .is_persistent = true,

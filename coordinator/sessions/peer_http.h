@@ -21,7 +21,7 @@ struct peer_http { /* The HTTP health of one peer. Initialize to zero. */
 void peer_http_record_result(struct peer_http *health, const struct backend *backend, uint32_t node_id,
                              const char *address, const struct http_response *response);
 
-/* Posts a JSON body to {address}{path} as a sealed call (common/net/seal.h). `done` runs once after this function
+/* Posts a JSON body to {address}{path} over TLS with the cluster secret. `done` runs once after this function
  * returns. */
 struct http_client_request *peer_http_post(const struct backend *backend, const char *address, const char *path,
                                            struct text body, uint32_t timeout_ms, http_done_fn done, void *arg);

@@ -5,7 +5,6 @@ import pytest
 
 from conftest import assert_error
 from tests.harness.cluster import Cluster, binary
-from tests.harness.seal import sealed_status
 
 APP, FOREIGN = "https://app.example", "http://site.example"
 ALLOWED = ["--allow-origin", APP, "--allow-host", "perun.example"]
@@ -77,12 +76,6 @@ def test_the_dashboard_of_one_coordinator_may_call_another(keyless):
     first, second = keyless.coordinators
     for origin in (first.url, f"http://localhost:{first.port}"):
         assert cors(second.api.get("workers", headers={"origin": origin}))["access-control-allow-origin"] == origin
-
-
-def test_a_page_cannot_use_the_well_known_secret_of_a_keyless_cluster(keyless):
-    call = keyless.api(), "no secret was set", "GET", "/internal/v1/members"
-    assert sealed_status(*call, {"host": "site.example"}) == 200
-    assert sealed_status(*call, {"host": "site.example", "origin": FOREIGN}) == 403
 
 
 def test_with_keys_any_host_and_origin_is_served_without_cors():

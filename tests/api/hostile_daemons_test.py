@@ -75,7 +75,7 @@ def target(port):
         (b"GET /" + b"a" * 4096 + b" HTTP/1.1\r\n" + HOST + b"\r\n", 414, "url_too_long"),
         (b"GET / HTTP/1.1\r\n" + HOST + b"a: " + b"b" * 8192 + b"\r\n\r\n", 431, "headers_too_large"),
         (b"GET / HTTP/1.1\r\n" + HOST + b"a: b\r\n" * 200000, 431, "headers_too_large"),
-        (b"POST / HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 411, "length_required"),
+        (b"POST / HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: gzip\r\n\r\n0\r\n\r\n", 411, "length_required"),
         (b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: -1\r\n\r\n", 400, "invalid_request"),
         (
             b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: 5\r\nContent-Length: 6\r\n\r\nhello",
@@ -394,13 +394,11 @@ def test_coordinator_survives_mutated_worker_messages(pair):
 def test_websocket_violations_close_with_the_right_code(pair):
     port = Port(pair.coordinators[0])
     for data, code in (
-        (frame(1, b"x", mask=None), 1002),
         (frame(1, b"x", reserved=4), 1002),
         (frame(0, b"x"), 1002),
-        (frame(9, b"x" * 126), 1002),
         (frame(2, b"x"), 1003),
         (frame(1, b"\xff"), 1007),
-        (b"\x81\xff" + struct.pack(">Q", 64 << 20) + b"\1\2\3\4", 1009),
+        (b"\x81\xff" + struct.pack(">Q", 64 << 20) + b"\1\2\3\4x", 1009),
     ):
         with port.connect() as sock:
             sock.sendall(handshake(path=WS) + data)

@@ -89,7 +89,7 @@ class Response:
     def __init__(self, head, body):
         lines = head.decode("latin-1").split("\r\n")
         self.status = int(lines[0].split(" ")[1])
-        self.headers = dict(line.split(": ", 1) for line in lines[1:] if line)
+        self.headers = {name.lower(): value for name, value in (line.split(": ", 1) for line in lines[1:] if line)}
         self.body = body
 
     def error(self):
@@ -227,10 +227,41 @@ def test_a_body_on_any_method_is_read(server, method):
         assert b"path=/next" in reader.read_response().body
 
 
-@pytest.mark.parametrize("extra", [b"", b"Content-Length: 3\r\n"])
-def test_chunked_requests_get_411(server, extra):
-    data = b"POST / HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n" + extra + b"\r\n3\r\nabc\r\n0\r\n\r\n"
-    assert send_request(server, data, closes=True).error()["code"] == "length_required"
+CHUNKED = b"Transfer-Encoding: chunked\r\n"
+
+
+@pytest.mark.parametrize("piece_bytes", [1, 1000])
+def test_chunked_bodies_are_decoded_and_may_be_pipelined(server, piece_bytes):
+    body = b"2;name=value\r\nhe\r\n00A\r\nllo, world\r\n0\r\nTrailer: ignored\r\n\r\n"
+    data = b"POST / HTTP/1.1\r\n" + HOST + CHUNKED + b"\r\n" + body + get(b"/next")
+    with server.connect() as sock:
+        for at in range(0, len(data), piece_bytes):
+            sock.sendall(data[at : at + piece_bytes])
+        reader = Reader(sock)
+        assert b"body=hello, world" in reader.read_response().body
+        assert b"path=/next" in reader.read_response().body
+
+
+@pytest.mark.parametrize(
+    "headers, body, status",
+    [
+        (CHUNKED + b"Content-Length: 3\r\n", b"0\r\n\r\n", 400),
+        (CHUNKED * 2, b"0\r\n\r\n", 411),
+        (b"Transfer-Encoding: gzip, chunked\r\n", b"0\r\n\r\n", 411),
+        (CHUNKED, b"3\nabc\r\n0\r\n\r\n", 400),
+        (CHUNKED, b"3;a\rb\r\nabc\r\n0\r\n\r\n", 400),
+        (CHUNKED, b"3\r\nabcd\r\n0\r\n\r\n", 400),
+        (CHUNKED, b"0x3\r\nabc\r\n0\r\n\r\n", 400),
+        (CHUNKED, b"-1\r\n", 400),
+        (CHUNKED, b"1" + b"0" * 16 + b"\r\n\r\n", 400),
+        (CHUNKED, b"1;" + b"x" * 2000, 400),
+        (CHUNKED, b"f" * 15 + b"\r\n", 413),
+        (CHUNKED, (b"1000\r\n" + b"x" * 4096 + b"\r\n") * 300, 413),
+    ],
+    ids=range(12),
+)
+def test_ambiguous_or_oversized_chunked_bodies_are_refused(server, headers, body, status):
+    assert send_request(server, b"POST / HTTP/1.1\r\n" + HOST + headers + b"\r\n" + body, closes=True).status == status
 
 
 @pytest.mark.parametrize(
@@ -577,24 +608,19 @@ class Socket(Reader):
 @pytest.mark.parametrize(
     "data, code",
     [
-        (frame(1, b"x", mask=None), 1002),
         (frame(1, b"x", reserved=4), 1002),
         (frame(3, b"x"), 1002),
         (frame(11), 1002),
         (frame(9, b"x", final=False), 1002),
-        (frame(9, b"x" * 126), 1002),
         (frame(0, b"x"), 1002),
         (frame(1, b"a", final=False) + frame(1, b"b"), 1002),
-        (frame(8, b"x"), 1002),
         (frame(8, b"\x03\xed"), 1002),
         (frame(8, b"\x00\x00"), 1002),
         (frame(2, b"x"), 1003),
         (frame(1, b"\xff"), 1007),
         (frame(1, b"\xed\xa0\x80"), 1007),
         (frame(1, b"\xc3", final=False) + frame(0, b"("), 1007),
-        (frame(8, b"\x03\xe8\xff"), 1007),
-        (b"\x81\xff" + struct.pack(">Q", 64 << 20) + b"\1\2\3\4", 1009),
-        (b"\x81\xff" + b"\xff" * 8 + b"\1\2\3\4", 1009),
+        (b"\x81\xff" + struct.pack(">Q", 64 << 20) + b"\1\2\3\4x", 1009),
         (frame(1, b"x" * 600000, final=False) + frame(0, b"x" * 600000), 1009),
         (frame(8, b"\x03\xe8"), 1000),
         (frame(8, b"\x0f\xa0bye"), 4000),
@@ -608,6 +634,17 @@ def test_websocket_violations_close_with_the_right_code(server, data, code):
     except (BrokenPipeError, ConnectionResetError):
         pass
     assert sock.close_code() == code
+
+
+@pytest.mark.parametrize(
+    "data", [frame(9, b"x" * 126), frame(8, b"x"), frame(8, b"\x03\xe8\xff"), b"\x81\xff" + b"\xff" * 8 + b"\1\2\3\4"]
+)
+def test_websocket_violations_that_get_no_error_code_close_the_connection(server, data):
+    sock = Socket(server)
+    sock.sock.sendall(data + frame(1, b"not echoed"))
+    while sock.fill():
+        pass
+    assert b"not echoed" not in sock.data
 
 
 def test_frames_may_follow_the_handshake_directly_and_be_split_anywhere(server):

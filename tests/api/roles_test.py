@@ -12,14 +12,14 @@ from conftest import FLAGS, assert_error
 from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.cluster import Cluster
 from tests.harness.http import Api
+from tests.harness.peer_call import peer_status
 from tests.harness.process import ROOT, wait_until
-from tests.harness.seal import sealed_status
 
 SECRET = "a secret of more than sixteen characters"
 KEYS = {
     "anonymous": None,
     "wrong": "k-wrong",
-    "worker": "k-worker",
+    "worker": "k-workers",
     "viewer": "k-viewer",
     "operator": "k-operator",
     "admin": "k-admin",
@@ -66,7 +66,7 @@ def guarded(tmp_path_factory):
         json.dumps(
             {
                 "keys": [{"key": f"k-{role}", "role": role} for role in ("viewer", "operator", "admin")]
-                + [{"key": "k-worker", "role": "worker", "workers": "w*"}]
+                + [{"key": "k-workers", "role": "worker", "workers": "w*"}]
             }
         )
     )
@@ -75,7 +75,7 @@ def guarded(tmp_path_factory):
         workers=1,
         broker=False,
         key="k-admin",
-        worker_flags=["--api-key", "k-worker"],
+        worker_flags=["--api-key", "k-workers"],
         coordinator_flags=[
             *FLAGS,
             "--api-keys",
@@ -123,11 +123,19 @@ def test_every_route_of_a_coordinator_with_every_key(guarded):
 
 
 def test_the_cluster_secret_opens_peer_routes_only(guarded):
-    api = Api(guarded.api().url)
+    port = guarded.coordinators[0].port
     for method, path, role, flags in COORDINATOR_ROUTES:
-        is_refused = sealed_status(api, SECRET, method, path) in (401, 403)
+        is_refused = peer_status(port, SECRET, method, path) in (401, 403)
         assert is_refused == (role != "NONE" and "ROUTE_PEER" not in flags), (method, path)
-    assert sealed_status(api, "k-admin", "GET", "/internal/v1/members") == 401
+    assert peer_status(port, SECRET, "GET", "/internal/v1/members") == 200
+    assert peer_status(port, "k-admin", "GET", "/internal/v1/members") is None
+
+
+def test_the_pre_shared_key_of_a_worker_is_valid_for_that_worker_only(guarded):
+    worker = guarded.workers[0]
+    assert peer_status(worker.port, KEYS["worker"], "GET", "/health", f"perun worker {worker.id}") == 200
+    assert peer_status(worker.port, KEYS["worker"], "GET", "/health", "perun worker other") is None
+    assert peer_status(worker.port, SECRET, "GET", "/health") is None
 
 
 def test_every_route_of_a_worker_with_every_key(guarded):
@@ -156,22 +164,22 @@ def refused(guarded, code, **options):
 def test_worker_id_cannot_be_hijacked(guarded):
     before = guarded.api().get("workers/w1").json
     later = before["incarnation"] + 1000
-    assert refused(guarded, "forbidden", worker_id="b-1", key="k-worker") == "The key is for worker w*, not for b-1"
+    assert refused(guarded, "forbidden", worker_id="b-1", key="k-workers") == "The key is for worker w*, not for b-1"
     for caller in ("operator", "viewer"):
         assert "Use a key with the worker role" in refused(
             guarded, "forbidden", worker_id="w1", key=f"k-{caller}", incarnation=later, address=before["address"]
         )
-    for key in ("k-worker", "k-admin"):
+    for key in ("k-workers", "k-admin"):
         assert before["address"] in refused(guarded, "worker_in_use", worker_id="w1", key=key, incarnation=later)
     assert "Synchronize the clocks" in refused(
-        guarded, "invalid_request", worker_id="w-new", key="k-worker", incarnation=2**53 - 1
+        guarded, "invalid_request", worker_id="w-new", key="k-workers", incarnation=2**53 - 1
     )
     assert "without a path" in refused(
-        guarded, "invalid_request", worker_id="w-new", key="k-worker", address="http://10.0.0.1/admin?x="
+        guarded, "invalid_request", worker_id="w-new", key="k-workers", address="http://10.0.0.1/admin?x="
     )
     body = {**REGISTRATION, "worker_id": "w1"}
-    assert_error(Api(guarded.api().url, "k-worker").post("workers/register", body), 409, "worker_in_use")
-    assert_error(Api(guarded.api().url, "k-worker").post("workers/b-1/heartbeat", {}), 403, "forbidden")
+    assert_error(Api(guarded.api().url, "k-workers").post("workers/register", body), 409, "worker_in_use")
+    assert_error(Api(guarded.api().url, "k-workers").post("workers/b-1/heartbeat", {}), 403, "forbidden")
     after = guarded.api().get("workers/w1").json
     assert (after["status"], after["incarnation"], after["address"]) == (
         "ready",
@@ -215,7 +223,7 @@ def test_operator_key_becomes_a_worker_key_without_a_worker_restart(tmp_path):
 
 def test_second_process_with_the_same_id_registers_after_the_first_exits(guarded):
     first, second = guarded.workers[0], type(guarded.workers[0])(
-        guarded, "w1", guarded.coordinators[0], ["--api-key", "k-worker"]
+        guarded, "w1", guarded.coordinators[0], ["--api-key", "k-workers"]
     )
     second.start()
     try:

@@ -1,11 +1,11 @@
 /* Fuzzes the HTTP header parser. It must either reject the input with a status and an error code, or return slices that
- * lie within the input.
+ * lie within the input. The decoded body must not depend on how the input is split.
  *
  * The first byte selects request or response parsing. It also sets the length of an initial partial read. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "common/net/http_head.h"
+#include "common/net/http_body.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -29,7 +29,7 @@ static void check_head(const struct http_head *head, const char *copy, size_t le
             INVARIANT(*at > ' ' && *at < 0x7f && !(*at >= 'A' && *at <= 'Z'));
         INVARIANT(http_head_value(head, header->name) != NULL);
     }
-    if (is_request) INVARIANT(!head->has_transfer_coding);
+    if (is_request) INVARIANT(!head->has_transfer_coding || (head->is_chunked && !head->has_length));
 }
 
 static void decode_target(struct text target)
@@ -38,6 +38,27 @@ static void decode_target(struct text target)
     struct text decoded;
     if (http_decode(&arena, target, true, &decoded)) INVARIANT(decoded.length <= target.length);
     arena_free(&arena);
+}
+
+static enum http_body_result decode_body(const struct http_head *head, struct text rest, size_t piece_bytes,
+                                         struct bytes_buffer *out)
+{
+    OWNED(bytes_buffer) in = {0};
+    struct http_body body = http_body_of(head);
+    enum http_body_result result = http_body_read(&body, &in, out);
+    for (size_t at = 0; at < rest.length && result == HTTP_BODY_INCOMPLETE; at += piece_bytes) {
+        bytes_buffer_append(&in, rest.data + at, rest.length - at < piece_bytes ? rest.length - at : piece_bytes);
+        result = http_body_read(&body, &in, out);
+    }
+    return result;
+}
+
+static void check_body(const struct http_head *head, struct text rest)
+{
+    OWNED(bytes_buffer) whole = {0}, pieces = {0};
+    INVARIANT(decode_body(head, rest, rest.length, &whole) == decode_body(head, rest, 1, &pieces));
+    INVARIANT(whole.length == pieces.length && whole.length <= rest.length);
+    INVARIANT(whole.length == 0 || memcmp(whole.data, pieces.data, whole.length) == 0);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
@@ -65,6 +86,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     else
         INVARIANT(why.status >= 400 && why.code != NULL && why.text != NULL);
     if (is_ok && is_request) decode_target(head->target);
+    if (is_ok) check_body(head, text_slice(bytes.data + length, bytes.length - length));
     free(copy);
     free(head);
     return 0;

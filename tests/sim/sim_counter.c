@@ -61,7 +61,7 @@ static void counter_change(void *self, const struct replog_status *status)
 
 static void *counter_create(struct sim *sim, uint32_t node, void *arg)
 {
-    static const struct replog_key key = {.name = "counter", .key = "of all counters"};
+    static const struct tls_keys key = {{{.name = "counter", .key = "of all counters"}}, 1};
     const struct sim_options *o = sim_options_of(sim);
     struct replog_peer peers[LIMIT_RAFT_NODES_MAX];
     char addresses[LIMIT_RAFT_NODES_MAX][16];
@@ -82,7 +82,6 @@ static void *counter_create(struct sim *sim, uint32_t node, void *arg)
                                                   .peers_count = o->coordinators,
                                                   .bind = "0.0.0.0:9101",
                                                   .keys = &key,
-                                                  .keys_count = 1,
                                                   .heartbeat_ms = o->heartbeat_ms,
                                                   .election_ms = o->election_ms,
                                                   .seed = rng_next(sim_rng(sim)),

@@ -1,14 +1,16 @@
-/* Implements the subset of libuv that raft/ and the worker use, on virtual time. These definitions override the
- * library's. A thread pool job runs atomically after a random disk latency. */
+/* Implements common/net/socket.h and the subset of libuv that perun uses, on virtual time. These definitions override
+ * the real ones. A thread pool job runs atomically after a random disk latency. */
+#include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
-#include <unistd.h>
 #include <uv.h>
 
 #include "common/base/mem.h"
+#include "common/net/socket.h"
 #include "coordinator/sandbox.h"
 #include "tests/sim/sim_wire.h"
 
@@ -22,7 +24,7 @@ struct tcp { /* Simulation state of a uv_tcp_t. */
     struct wire_port port;
     uint16_t number;
     struct wire_stream *arrived; /* Incoming connection that is waiting for uv_accept(). */
-    unsigned user_timeout_ms;
+    struct list node; /* Entry in the sockets of its loop. */
     bool is_reading, is_listening;
 };
 
@@ -228,7 +230,6 @@ static void attach(struct tcp *tcp, struct wire_stream *stream)
 {
     static const struct wire_events events = {.on_data = on_data, .on_end = on_end, .is_reading = is_reading};
     tcp->stream = stream;
-    stream->user_timeout_ms = tcp->user_timeout_ms;
     wire_attach(stream, &events, tcp);
 }
 
@@ -236,6 +237,8 @@ int uv_tcp_init(uv_loop_t *loop, uv_tcp_t *handle)
 {
     struct tcp *tcp = mem_zalloc(sizeof *tcp);
     tcp->handle = handle;
+    list_init(&tcp->node);
+    if (loop->data == NULL) list_append(&wire_loop_of(loop)->sockets, &tcp->node);
     handle->loop = loop;
     handle->type = UV_TCP;
     handle->connect_req = NULL;
@@ -251,22 +254,38 @@ int uv_tcp_nodelay(uv_tcp_t *handle, int is_wanted)
 
 int uv_fileno(const uv_handle_t *handle, uv_os_fd_t *fd)
 {
-    (void)handle, (void)fd;
-    return UV_EBADF;
+    const struct wire_stream *stream = tcp_of(handle)->stream;
+    if (stream == NULL) return UV_EBADF;
+    *fd = WIRE_FIRST_FD + (int)stream->index;
+    return 0;
 }
 
-/* Adopts a simulated stream. If `fd` is a real socket, copies its TCP_USER_TIMEOUT and closes it. */
+static struct wire_stream *stream_of(int fd)
+{
+    return wire_stream_at(fd - WIRE_FIRST_FD);
+}
+
 int uv_tcp_open(uv_tcp_t *handle, uv_os_sock_t fd)
 {
-    struct tcp *tcp = tcp_of((uv_handle_t *)handle);
-    socklen_t length = sizeof tcp->user_timeout_ms;
-    if (fd >= WIRE_FIRST_FD) {
-        attach(tcp, wire_stream_at(fd - WIRE_FIRST_FD));
-        return 0;
-    }
-    (void)getsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &tcp->user_timeout_ms, &length);
-    (void)close(fd);
+    attach(tcp_of((uv_handle_t *)handle), stream_of(fd));
     return 0;
+}
+
+int uv_tcp_getsockname(const uv_tcp_t *handle, struct sockaddr *name, int *length UNUSED)
+{
+    ((struct sockaddr_in *)(void *)name)->sin_port = htons(tcp_of((const uv_handle_t *)handle)->number);
+    return 0;
+}
+
+bool wire_end_one_connection(struct virtual_loop *loop)
+{
+    LIST_EACH (node, &loop->sockets) {
+        struct tcp *tcp = container_of(node, struct tcp, node);
+        if (tcp->stream == NULL || !tcp->is_reading) continue;
+        tcp->handle->read_cb((uv_stream_t *)tcp->handle, UV_EOF, &(uv_buf_t){0});
+        return true;
+    }
+    return false;
 }
 
 static void on_dialled(void *self, struct wire_stream *stream)
@@ -355,7 +374,7 @@ int uv_write(uv_write_t *write, uv_stream_t *stream, const uv_buf_t buffers[], u
 int uv_try_write(uv_stream_t *stream, const uv_buf_t buffers[], unsigned count)
 {
     struct tcp *tcp = tcp_of((uv_handle_t *)stream);
-    if (count != 1 || tcp->stream == NULL || tcp->stream->is_closed) return UV_EAGAIN;
+    if (count != 1 || tcp->stream == NULL) return UV_EAGAIN;
     wire_send(tcp->stream, buffers->base, buffers->len, false);
     return (int)buffers->len;
 }
@@ -364,6 +383,59 @@ size_t uv_stream_get_write_queue_size(const uv_stream_t *stream)
 {
     (void)stream;
     return 0; /* The simulated kernel has an unlimited send buffer. */
+}
+
+/* ---- Socket operations ---- */
+
+void socket_set_option(int fd, int level, int option, int value)
+{
+    if (fd >= 0 && level == IPPROTO_TCP && option == TCP_USER_TIMEOUT) stream_of(fd)->user_timeout_ms = (uint32_t)value;
+}
+
+void socket_address(int fd, bool is_remote, char out[SOCKET_ADDRESS_BYTES])
+{
+    (void)snprintf(out, SOCKET_ADDRESS_BYTES, "%s", (is_remote ? stream_of(fd)->peer : stream_of(fd))->actor->name);
+}
+
+/* Read thresholds are ignored, so no data ever waits below one. */
+ssize_t socket_read(int fd UNUSED, void *buffer UNUSED, size_t bytes_max UNUSED)
+{
+    errno = EAGAIN;
+    return -1;
+}
+
+void socket_shut_down_output(int fd)
+{
+    wire_send(stream_of(fd), NULL, 0, true);
+}
+
+/* The caller closes the original handle next, which must leave the stream open. */
+int socket_duplicate(int fd)
+{
+    ((struct tcp *)stream_of(fd)->self)->stream = NULL;
+    stream_of(fd)->events = NULL;
+    return fd;
+}
+
+void socket_close(int fd)
+{
+    wire_close(stream_of(fd));
+}
+
+uint64_t socket_acked_bytes(int fd UNUSED)
+{
+    return 0;
+}
+
+uint32_t socket_min_rtt_us(int fd UNUSED)
+{
+    return 0;
+}
+
+void socket_silence_check(struct socket_silence *silence, int fd UNUSED, uint64_t written_ms UNUSED,
+                          uint64_t now_ms UNUSED)
+{
+    silence->is_in_flight = false;
 }
 
 /* ---- Closing handles ---- */
@@ -382,6 +454,7 @@ static void on_closed(void *arg)
 static void end_tcp(struct tcp *tcp)
 {
     tcp->is_reading = false;
+    list_remove(&tcp->node);
     if (tcp->stream != NULL) wire_close(tcp->stream);
     if (tcp->dial != NULL) wire_cancel_dial(tcp->dial);
     if (tcp->is_listening) list_remove(&tcp->port.node);

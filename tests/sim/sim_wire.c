@@ -89,6 +89,7 @@ struct virtual_loop *wire_loop_new(void)
     loop->actor->loop = loop;
     list_init(&loop->calls);
     list_init(&loop->prepares);
+    list_init(&loop->sockets);
     list_append(&wire.loops, &loop->node);
     return loop;
 }
@@ -246,11 +247,6 @@ static void segment_free(struct segment *segment)
     list_remove(&segment->node);
     bytes_buffer_free(&segment->bytes);
     free(segment);
-}
-
-bool wire_is_stuck(const struct wire_stream *s)
-{
-    return s->actor->is_blocked[s->peer->actor->index] && !list_is_empty(&s->peer->incoming);
 }
 
 /* Closes the sending end if its user timeout has expired, and returns true in that case. The unreachable peer is not

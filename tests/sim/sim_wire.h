@@ -14,6 +14,7 @@ struct virtual_loop {
     struct list node; /* Entry in the list of all loops. */
     struct sim_actor *actor;
     struct list calls; /* Pending calls (struct wire_call). */
+    struct list sockets; /* The open TCP handles of the control loop (sim_uv.c). */
     struct list prepares; /* Active prepare callbacks (struct wire_prepare). */
     bool is_scheduled; /* True if an event is scheduled to run the pending tasks. */
     bool is_dead;
@@ -43,6 +44,8 @@ struct wire_call *wire_call(struct virtual_loop *loop, uint64_t after_ms, bool i
 void wire_cancel_call(struct wire_call **call);
 /* Runs the next pending non-timer call of a dead process. Returns false if there is none. */
 bool wire_flush_one(struct virtual_loop *loop);
+/* Reports the end of one connection of a dead process's control loop. Returns false if there is none. */
+bool wire_end_one_connection(struct virtual_loop *loop);
 void wire_fire_first_timer(struct virtual_loop *loop); /* Fires the loop's oldest timer before it is due. */
 /* Completes the shutdown of a dead process. Fires timers early, advancing only the clock of that process. */
 void wire_run_until_stopped(struct virtual_loop *loop);
@@ -81,10 +84,8 @@ void wire_attach(struct wire_stream *stream, const struct wire_events *events, v
 void wire_send(struct wire_stream *stream, const void *data, size_t length, bool is_end);
 void wire_close(struct wire_stream *stream);
 void wire_reset(const struct sim_actor *a, const struct sim_actor *b); /* Closes all streams between two actors. */
-/* Returns true if a partition is blocking data that the stream has sent. */
-bool wire_is_stuck(const struct wire_stream *stream);
 struct wire_stream *wire_stream_at(int at);
-/* uv_tcp_open() treats the descriptor WIRE_FIRST_FD + i as the stream with index i. */
+/* The descriptor WIRE_FIRST_FD + i denotes the stream with index i. */
 #define WIRE_FIRST_FD (1 << 24)
 
 struct wire_port {

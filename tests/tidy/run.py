@@ -27,7 +27,7 @@ LAYERS = {
     "common/engine": ["common/vpl", "common/catalog", "common/codec", "common/json", "common/base"],
     "common/wire": ["common/json", "common/base"],
     "common/net": ["common/json", "common/base"],
-    "raft": ["common/base"],
+    "raft": ["common/net", "common/base"],
     "coordinator/control": ["common/json", "common/catalog", "common/base"],
     "coordinator/sessions": [
         "coordinator/control",

@@ -292,7 +292,7 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
                                          .body_bytes_max = body_bytes_max,
                                          .has_valid_key = has_valid_key,
                                          .on_refuse = on_refuse,
-                                         .seal_keys = &api->seal_keys};
+                                         .peer_keys = &api->peer_keys};
     api->metrics_handler = (struct http_handler){
         .self = api, .on_request = on_metrics_request, .on_gone = on_gone, .on_refuse = on_refuse};
     api->backend = *options->backend;
@@ -301,7 +301,7 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
     if (options->api_key != NULL && options->api_key[0] != '\0') {
         api->key = (struct api_key){.key = mem_strdup(options->api_key), .name = "admin", .role = API_ROLE_ADMIN};
         api->keys_count = 1;
-        seal_keys_add(&api->seal_keys, text_of(options->api_key), api->worker_id);
+        api_add_worker_key(&api->peer_keys, options->api_key, api->worker_id);
     }
     api->sites = options->sites;
     api->sites.has_keys = api->keys_count > 0;

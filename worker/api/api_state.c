@@ -3,7 +3,6 @@
 #include <stdio.h>
 
 #include "common/base/base64.h"
-#include "common/net/http_tunnel.h"
 #include "common/net/ticket.h"
 #include "worker/api/call.h"
 
@@ -57,7 +56,7 @@ void worker_api_pipeline_standby(struct call *call)
         call_fail(call, 400, "invalid_parameter", "the query parameters `epoch` and `for` must be numbers");
     } else if (!has_ticket(call, &request)) {
         call_fail(call, 401, "invalid_api_key", "this request requires a valid ticket from a coordinator");
-    } else if (!http_tunnel_is_requested(call->http, REPLICATION_PROTOCOL)) {
+    } else if (!http_request_wants_protocol(call->http, REPLICATION_PROTOCOL)) {
         call_fail(call, 426, "upgrade_required",
                   "the workers run different versions; this worker requires the protocol %s", REPLICATION_PROTOCOL);
     } else {

@@ -28,7 +28,7 @@ struct worker_api {
     char *worker_id;
     struct api_key key;
     size_t keys_count; /* 0 or 1 */
-    struct seal_keys seal_keys; /* Keys for sealed calls from coordinators. */
+    struct tls_keys peer_keys; /* The pre-shared key for calls from coordinators. Empty without an API key. */
     struct site_policy sites;
     bool is_standalone;
     bool is_stopping;

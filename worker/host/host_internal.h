@@ -112,7 +112,7 @@ struct standby_session {
     struct standby_link *link;
     uint64_t epoch; /* The assignment under which the replication began. */
     bool is_reset; /* The copy starts a generation, so it may lack inputs. */
-    uint32_t openings; /* Number of tunnels still being detached from the HTTP server. */
+
     enum { STANDBY_REPLICATING, STANDBY_STOPPING, STANDBY_STOPPED } phase;
 };
 /* The coordinators must store the session record of pipeline_slot.next before that instance subscribes. */

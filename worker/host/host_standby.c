@@ -3,6 +3,7 @@
  * feed is already on its data thread, so a takeover only has to put the assigned instance on it. */
 
 #include "common/base/mem.h"
+#include "common/net/http_server.h"
 #include "worker/replication/standby.h"
 #include "worker/replication/standby_link.h"
 #include "worker/host/host_internal.h"
@@ -159,7 +160,7 @@ void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *r
 struct tunnel_task {
     struct thread_task task;
     struct standby_link *link;
-    struct http_tunnel tunnel;
+    struct net_detached_stream tunnel;
 };
 static bool is_dropped(const struct standby_session *session)
 {
@@ -168,7 +169,7 @@ static bool is_dropped(const struct standby_session *session)
 static void standby_session_free_when_done(struct standby_session *session)
 {
     struct host *host = session->slot->host;
-    if (session->phase != STANDBY_STOPPED || session->openings > 0 || !is_dropped(session)) return;
+    if (session->phase != STANDBY_STOPPED || !is_dropped(session)) return;
     session->slot->tasks--;
     host->jobs--;
     free(session);
@@ -302,13 +303,10 @@ static void on_tunnel_task(struct thread_task *task) /* Runs on the data thread.
     standby_link_accept(request->link, request->tunnel);
     free(request);
 }
-static void on_tunnel(void *self, struct http_tunnel tunnel)
+static void pass_tunnel(const struct standby_session *session, struct net_detached_stream tunnel)
 {
-    struct standby_session *session = self;
-    session->openings--;
     if (session->phase != STANDBY_REPLICATING) {
-        http_tunnel_close(tunnel);
-        standby_session_free_when_done(session);
+        net_detached_stream_close(tunnel);
         return;
     }
     struct tunnel_task *task = mem_zalloc(sizeof *task);
@@ -355,7 +353,6 @@ int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t
         if (!copy_store_protect(&host->copies, slot_copy(slot))) return ERR_BUSY;
         slot->standby_session = standby_session_new(slot);
     }
-    slot->standby_session->openings++;
-    http_tunnel_open(request, on_tunnel, slot->standby_session);
+    pass_tunnel(slot->standby_session, http_tunnel_open(request));
     return 0;
 }

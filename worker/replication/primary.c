@@ -10,7 +10,7 @@
 #include "common/base/url.h"
 #include "common/net/http_head.h"
 #include "worker/connectors/api/activity.h"
-#include "worker/connectors/api/tcp_link.h"
+#include "common/net/stream.h"
 #include "worker/replication/fork_snapshot.h"
 
 #define RETRY_FIRST_MS 20u /* Short, because a newly assigned standby only needs time to compile. */
@@ -42,7 +42,7 @@ struct primary {
     char *url;
     uint32_t silence_ms; /* Timeout for the standby's acknowledgements. */
     enum replication_phase phase;
-    struct tcp_link *link;
+    struct net_stream *link;
     struct tls_context *tls;
     uv_timer_t timer;
     uv_timer_t chunk_timer; /* Triggers the write of the next segment file or snapshot chunk. */
@@ -93,7 +93,7 @@ static bool has_unacked(const struct primary *p)
 bool primary_is_ahead(const struct replication *replication, uint64_t records)
 {
     EACH_LINK (p, replication)
-        if (has_unacked(p) && (records_acked(p) < records || tcp_link_unsent_bytes(p->link) > UNSENT_BYTES_MAX))
+        if (has_unacked(p) && (records_acked(p) < records || net_stream_unsent_bytes(p->link) > UNSENT_BYTES_MAX))
             return true;
     return false;
 }
@@ -160,7 +160,7 @@ void primary_replicate(struct replication *replication, const struct input_recor
             p->converted = p->sent;
             p->convert_until_ms = uv_now(p->timer.loop) + load_timeout_ms(replication);
         }
-        struct bytes_buffer *out = is_snapshot_pending(p) ? &p->backlog : tcp_link_out(p->link);
+        struct bytes_buffer *out = is_snapshot_pending(p) ? &p->backlog : net_stream_out(p->link);
         size_t before = out->length;
         input_record_write(out, record);
         if (replication->series.log_bytes != NULL) metric_add(replication->series.log_bytes, out->length - before);
@@ -187,7 +187,7 @@ static void drop_snapshot(struct primary *p)
 static void drop_link(struct primary *p)
 {
     drop_snapshot(p);
-    tcp_link_drop(p->link);
+    net_stream_drop(p->link);
     p->link = NULL;
     p->in.length = 0;
     p->scanned = p->timed = p->converted = 0;
@@ -347,7 +347,7 @@ static void write_out(struct primary *p)
     }
     p->flushed = p->sent;
     (void)uv_timer_stop(&p->chunk_timer);
-    tcp_link_flush(p->link);
+    net_stream_flush(p->link);
     arm_timeout(p);
 }
 static void send_chunk(struct primary *p);
@@ -359,15 +359,15 @@ static void on_chunk_timer(uv_timer_t *timer)
 static void send_chunk(struct primary *p)
 {
     size_t left = p->state.length - p->state_offset, chunk = left < CHUNK_BYTES ? left : CHUNK_BYTES;
-    bytes_buffer_append(tcp_link_out(p->link), p->state.data + p->state_offset, chunk);
+    bytes_buffer_append(net_stream_out(p->link), p->state.data + p->state_offset, chunk);
     p->state_offset += chunk;
     if (chunk == left) {
-        bytes_buffer_append(tcp_link_out(p->link), p->backlog.data, p->backlog.length);
+        bytes_buffer_append(net_stream_out(p->link), p->backlog.data, p->backlog.length);
         drop_snapshot(p);
     }
     (void)uv_timer_stop(&p->timer); /* The transfer has made progress, so write_out restarts the timeout. */
     write_out(p);
-    if (chunk < left && tcp_link_unsent_bytes(p->link) == 0)
+    if (chunk < left && net_stream_unsent_bytes(p->link) == 0)
         (void)uv_timer_start(&p->chunk_timer, on_chunk_timer, 1, 0);
 }
 /* Returns false after failing the link. A damaged file is sent without content. */
@@ -382,7 +382,7 @@ static bool send_file(struct primary *p, const struct segment *segment)
     if (rc != 0) content.length = 0;
     p->seeded_serial = segment->serial;
     input_record_write(
-        tcp_link_out(p->link),
+        net_stream_out(p->link),
         &(struct input_record){.kind = INPUT_SEGMENT, .number = segment->id, .payload = bytes_buffer_view(&content)});
     return true;
 }
@@ -393,7 +393,7 @@ static bool send_program(struct primary *p)
         fail_link(p, "the primary is converting its state");
         return false;
     }
-    input_record_write(tcp_link_out(p->link),
+    input_record_write(net_stream_out(p->link),
                        &(struct input_record){.kind = INPUT_PROGRAM,
                                               .subscription = PROGRAM_STARTS_LOG,
                                               .payload = bytes_buffer_view(&p->replication->copy.program)});
@@ -407,9 +407,9 @@ static void send_inline_snapshot(struct primary *p)
     drop_snapshot(p);
     p->sent = 1;
     thread_activity.is_writing_snapshot = true;
-    replication_write_snapshot(p->replication, tcp_link_out(p->link));
+    replication_write_snapshot(p->replication, net_stream_out(p->link));
     thread_activity.is_writing_snapshot = false;
-    p->snapshot_bytes = tcp_link_unsent_bytes(p->link);
+    p->snapshot_bytes = net_stream_unsent_bytes(p->link);
     write_out(p);
 }
 static void on_snapshot_done(void *self, struct bytes_buffer *bytes)
@@ -459,9 +459,9 @@ static void seed(struct primary *p)
         return;
     }
     if (!send_file(p, segment)) return;
-    tcp_link_flush(p->link);
+    net_stream_flush(p->link);
     (void)uv_timer_start(&p->timer, on_response_timer, SNAPSHOT_TIMEOUT_MS, 0);
-    if (tcp_link_unsent_bytes(p->link) == 0) (void)uv_timer_start(&p->chunk_timer, on_seed_timer, 1, 0);
+    if (net_stream_unsent_bytes(p->link) == 0) (void)uv_timer_start(&p->chunk_timer, on_seed_timer, 1, 0);
 }
 static void on_drained(void *self)
 {
@@ -502,8 +502,8 @@ static void on_open(void *self)
     text_append_format(
         &request, "GET %s HTTP/1.1\r\nhost: %s\r\nupgrade: " REPLICATION_PROTOCOL "\r\nconnection: Upgrade\r\n\r\n",
         url.target, url.authority);
-    bytes_buffer_append(tcp_link_out(p->link), request.data, request.length);
-    tcp_link_flush(p->link);
+    bytes_buffer_append(net_stream_out(p->link), request.data, request.length);
+    net_stream_flush(p->link);
 }
 static void on_bytes(void *self, struct bytes bytes)
 {
@@ -519,7 +519,7 @@ static void on_end(void *self, const char *reason)
 {
     fail_link(self, reason);
 }
-static const struct tcp_link_events link_events = {
+static const struct net_stream_events link_events = {
     .on_open = on_open, .on_bytes = on_bytes, .on_end = on_end, .on_drained = on_drained};
 
 static bool acquire_snapshot_permit(struct primary *p)
@@ -549,9 +549,8 @@ static void connect_to_standby(struct primary *p)
         fail_link(p, "cannot load the TLS files of this worker");
         return;
     }
-    struct tcp_link_target target = {
-        .host = url.host, .port = url.port, .tls = url.is_tls ? p->tls : NULL, .is_peer_worker = true};
-    p->link = tcp_link_open(&p->replication->thread->loop, &target, &link_events, p);
+    struct net_stream_target target = {.host = url.host, .port = url.port, .tls = url.is_tls ? p->tls : NULL};
+    p->link = net_stream_open(&p->replication->thread->loop, &target, &link_events, p);
     (void)uv_timer_start(&p->timer, on_response_timer, HANDSHAKE_MS, 0);
 }
 static void flush_link(struct primary *p)
@@ -563,7 +562,7 @@ static void flush_link(struct primary *p)
     }
     if (is_snapshot_pending(p) || p->flushed == p->sent) return;
     write_out(p);
-    if (p->phase == REPLICATION_COPYING && tcp_link_unsent_bytes(p->link) > LAG_BYTES_MAX + p->snapshot_bytes)
+    if (p->phase == REPLICATION_COPYING && net_stream_unsent_bytes(p->link) > LAG_BYTES_MAX + p->snapshot_bytes)
         fail_link(p, TOO_SLOW);
 }
 

@@ -5,14 +5,14 @@
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/connectors/api/tcp_link.h"
+#include "common/net/http_server.h"
 #include "worker/replication/standby.h"
 #include "worker/replication/journal.h"
 #include "worker/replication/fork_snapshot.h"
 
 struct standby_link {
     struct replication *replication;
-    struct tcp_link *tcp; /* NULL while disconnected. The engine keeps its state for a possible takeover. */
+    struct net_stream *tcp; /* NULL while disconnected. The engine keeps its state for a possible takeover. */
     _Atomic bool is_connected; /* True if `tcp` is set. Read by other threads. */
     struct bytes_buffer snapshot; /* Buffers received data until the snapshot record is complete. */
     uint64_t applied;
@@ -33,7 +33,7 @@ static bool is_busy(const struct standby_link *link)
 }
 static void drop(struct standby_link *link)
 {
-    tcp_link_drop(link->tcp);
+    net_stream_drop(link->tcp);
     link->tcp = NULL;
     link->is_connected = false;
     if (!link->is_reading) bytes_buffer_free(&link->snapshot);
@@ -47,8 +47,8 @@ static void log_failure(const struct standby_link *link, const char *cause)
 }
 static void send_number(const struct standby_link *link, uint64_t number)
 {
-    bytes_buffer_append(tcp_link_out(link->tcp), &number, sizeof number);
-    tcp_link_flush(link->tcp);
+    bytes_buffer_append(net_stream_out(link->tcp), &number, sizeof number);
+    net_stream_flush(link->tcp);
 }
 /* A standby that cannot hold the backlog is replaced. It never causes a discard. */
 static bool refuse_if_full(struct standby_link *link)
@@ -109,7 +109,7 @@ static void on_read_done(uv_work_t *work, int status UNUSED)
         finish(link);
     else if (link->tcp != NULL) {
         standby_enable_journal(link->replication);
-        tcp_link_resume(link->tcp);
+        net_stream_resume(link->tcp);
         send_ack(link);
     }
 }
@@ -137,7 +137,7 @@ static void receive_snapshot(struct standby_link *link, struct bytes bytes)
     if (refuse_if_full(link) || found == INPUT_INCOMPLETE) return;
     if (all.length + link->replication->buffer.disk_bytes >= SNAPSHOT_INLINE_BYTES) {
         link->is_reading = true;
-        tcp_link_pause(link->tcp);
+        net_stream_pause(link->tcp);
         INVARIANT(uv_queue_work(&link->replication->thread->loop, &link->work, on_read, on_read_done) == 0);
         return;
     }
@@ -171,7 +171,7 @@ static void on_end(void *self, const char *reason UNUSED)
                   log_quote(link->replication->label), link->replication->epoch, link->applied);
     drop(link);
 }
-static const struct tcp_link_events tcp_events = {.on_bytes = on_bytes, .on_end = on_end};
+static const struct net_stream_events tcp_events = {.on_bytes = on_bytes, .on_end = on_end};
 
 struct standby_link *standby_link_new(struct replication *replication)
 {
@@ -180,22 +180,22 @@ struct standby_link *standby_link_new(struct replication *replication)
     replication->standby_link = link;
     return link;
 }
-void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel)
+void standby_link_accept(struct standby_link *link, struct net_detached_stream tunnel)
 {
     static const char upgrade_response[] = HTTP_TUNNEL_RESPONSE(REPLICATION_PROTOCOL);
     drop(link);
     if (is_busy(link) || tunnel.fd < 0) { /* Reject the tunnel. The primary will reconnect. */
-        http_tunnel_close(tunnel);
+        net_detached_stream_close(tunnel);
         return;
     }
     link->applied = 0;
     link->rc = 0;
     text_builder_clear(&link->why);
     standby_start(link->replication);
-    link->tcp = tcp_link_adopt(&link->replication->thread->loop, tunnel, &tcp_events, link);
+    link->tcp = net_stream_attach(&link->replication->thread->loop, tunnel, &tcp_events, link);
     link->is_connected = true;
-    bytes_buffer_append(tcp_link_out(link->tcp), upgrade_response, sizeof upgrade_response - 1);
-    tcp_link_flush(link->tcp);
+    bytes_buffer_append(net_stream_out(link->tcp), upgrade_response, sizeof upgrade_response - 1);
+    net_stream_flush(link->tcp);
 }
 bool standby_link_is_connected(const struct standby_link *link)
 {

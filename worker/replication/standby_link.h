@@ -3,7 +3,7 @@
  * one read and one write. Only large snapshots are loaded on the thread pool. */
 #pragma once
 
-#include "common/net/http_tunnel.h"
+#include "common/net/stream.h"
 #include "worker/replication/replication.h"
 
 struct standby_link;
@@ -12,7 +12,7 @@ struct standby_link;
  * thread. */
 struct standby_link *standby_link_new(struct replication *replication);
 /* Takes ownership of the tunnel and replaces the previous one. Replication restarts with a snapshot. */
-void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel);
+void standby_link_accept(struct standby_link *link, struct net_detached_stream tunnel);
 /* May be called on any thread, until standby_link_close is called. */
 bool standby_link_is_connected(const struct standby_link *link);
 /* Stops acknowledging records and releases the link. `done` runs, possibly before this function returns, when the

@@ -64,7 +64,7 @@ static void on_fatal(void *self, const char *reason)
 
 /* ---- Nodes ---- */
 
-const struct replog_key cluster_key = {.name = "test key", .key = "the same for all nodes"};
+const struct tls_keys cluster_key = {{{.name = "test key", .key = "the same for all nodes"}}, 1};
 
 void cluster_init(struct cluster *cluster, unsigned count)
 {
@@ -102,7 +102,6 @@ int node_open(struct node *node, struct text_builder *why)
         .is_joining = cluster->initial_members != 0 && node->id > cluster->initial_members,
         .bind = node->address,
         .keys = &cluster_key,
-        .keys_count = 1,
         .directory = node->directory,
         .heartbeat_ms = cluster->heartbeat_ms,
         .election_ms = cluster->election_ms,

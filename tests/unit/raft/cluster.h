@@ -54,7 +54,7 @@ struct outcome { /* The result of one proposal, barrier or leadership transfer. 
     int result;
 };
 
-extern const struct replog_key cluster_key;
+extern const struct tls_keys cluster_key;
 
 void cluster_init(struct cluster *cluster, unsigned count);
 void cluster_free(struct cluster *cluster); /* Closes all nodes and removes their files. */

@@ -148,7 +148,6 @@ TEST(port_in_use_is_reported)
                                      .peers = peers,
                                      .peers_count = 2,
                                      .keys = &cluster_key,
-                                     .keys_count = 1,
                                      .bind = cluster.nodes[0].address,
                                      .heartbeat_ms = 30,
                                      .election_ms = 300,
@@ -167,13 +166,8 @@ TEST(invalid_options_are_rejected_with_a_message)
     struct text_builder why = {0};
     struct replog *log = NULL;
     struct replog_peer peers[] = {{.id = 1, .address = "127.0.0.1:21998"}, {.id = 1, .address = "127.0.0.1:21999"}};
-    struct replog_options options = {.id = 1,
-                                     .peers = peers,
-                                     .peers_count = 2,
-                                     .keys = &cluster_key,
-                                     .keys_count = 1,
-                                     .heartbeat_ms = 30,
-                                     .election_ms = 300};
+    struct replog_options options = {
+        .id = 1, .peers = peers, .peers_count = 2, .keys = &cluster_key, .heartbeat_ms = 30, .election_ms = 300};
     uv_loop_init(&loop);
     CHECK_INT(replog_open(&log, &loop, &options, &why), ERR_INVALID);
     CHECK(contains(&why, "two Raft peers have the id 1"));

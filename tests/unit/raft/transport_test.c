@@ -30,7 +30,7 @@ struct endpoint {
     char refusal[160];
 };
 
-static const struct replog_key key_a = {"name a", "the key of secret a"}, key_b = {"name b", "the key of secret b"};
+static const struct tls_key key_a = {"name a", "the key of secret a"}, key_b = {"name b", "the key of secret b"};
 
 static void on_message(void *self, struct raft_message *message)
 {
@@ -70,7 +70,7 @@ static void on_refused(void *self, raft_id peer, const char *why)
     (void)snprintf(endpoint->refusal, sizeof endpoint->refusal, "%s", why);
 }
 
-static void endpoint_open(struct endpoint *endpoint, uv_loop_t *loop, raft_id id, const struct replog_key *key)
+static void endpoint_open(struct endpoint *endpoint, uv_loop_t *loop, raft_id id, const struct tls_key *key)
 {
     struct text_builder why = {0};
     if (endpoint->address[0] == '\0')
@@ -82,8 +82,7 @@ static void endpoint_open(struct endpoint *endpoint, uv_loop_t *loop, raft_id id
                                         .bind = endpoint->address,
                                         .address = endpoint->address,
                                         .id = id,
-                                        .keys = {*key},
-                                        .keys_count = 1,
+                                        .keys = {{*key}, 1},
                                         .idle_timeout_ms = 5000,
                                         .self = endpoint,
                                         .on_message = on_message,
@@ -115,7 +114,7 @@ struct pair {
     struct endpoint a, b;
 };
 
-static struct pair *pair_new(const struct replog_key *key_of_b)
+static struct pair *pair_new(const struct tls_key *key_of_b)
 {
     struct pair *pair = mem_zalloc(sizeof *pair);
     INVARIANT(uv_loop_init(&pair->loop) == 0);
@@ -337,17 +336,17 @@ TEST(secret_mismatch_is_reported_on_both_sides)
 TEST(secret_can_be_rotated_without_a_restart)
 {
     struct pair *pair = pair_new(&key_a);
-    const struct replog_key new_and_old[] = {key_b, key_a};
+    const struct tls_keys new_and_old = {{key_b, key_a}, 2}, only_new = {{key_b}, 1};
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
-    transport_set_keys(pair->a.transport, new_and_old, 2);
+    transport_set_keys(pair->a.transport, &new_and_old);
     CHECK(pair->a.is_up); /* Connections stay open while their secret is still accepted. */
     endpoint_close(&pair->b);
     endpoint_open(&pair->b, &pair->loop, 2, &key_a); /* Node 2 has only the old secret. */
     transport_add_peer(pair->b.transport, 1, pair->a.address);
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
-    transport_set_keys(pair->b.transport, new_and_old, 2);
-    transport_set_keys(pair->a.transport, &key_b, 1);
-    transport_set_keys(pair->b.transport, &key_b, 1);
+    transport_set_keys(pair->b.transport, &new_and_old);
+    transport_set_keys(pair->a.transport, &only_new);
+    transport_set_keys(pair->b.transport, &only_new);
     CHECK(!pair->a.is_up && !pair->b.is_up); /* Removing the old secret closes the connections that used it. */
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     pair_free(pair);

@@ -87,7 +87,7 @@ static void client_write_item(struct mqtt_client *c, const struct outbox_item *i
         c->outputs.positions[publish->id - 1] = item->position;
     }
     if (publish->qos == 2) qos2_on_sent(&c->qos2, publish->id, item->position);
-    mqtt_publish_write(tcp_link_out(c->link), publish, c->is_v5);
+    mqtt_publish_write(net_stream_out(c->link), publish, c->is_v5);
     uint64_t position = item->position;
     mqtt_outbox_sent(&c->outbox, publish->qos == 2 && !qos2_is_numbered(publish->id) ? publish->id : 0);
     c->outputs.written++;
@@ -164,11 +164,11 @@ void client_release(void *self, uint16_t id)
     if (output->phase != QOS2_FREE && output->position != UINT64_MAX)
         mqtt_outbox_released(&c->outbox, output->position);
     qos2_on_released(&c->qos2, id);
-    mqtt_ack_write(tcp_link_out(c->link), MQTT_PUBREL, id);
+    mqtt_ack_write(net_stream_out(c->link), MQTT_PUBREL, id);
 }
 static inline void client_write_ack(struct mqtt_client *c, uint16_t id, bool is_qos_2)
 {
-    mqtt_ack_write(tcp_link_out(c->link), is_qos_2 ? MQTT_PUBREC : MQTT_PUBACK, id);
+    mqtt_ack_write(net_stream_out(c->link), is_qos_2 ? MQTT_PUBREC : MQTT_PUBACK, id);
     c->acks.unsent++;
     if (c->acks.unacked > 0) c->acks.unacked--;
 }
@@ -213,7 +213,7 @@ bool client_is_full(const struct connection *connection)
     /* Queued outputs do not cause backpressure during recovery, which waits for the end of redelivery. */
     bool is_stuck = c->outbox.waiting > 0 && client_is_up(c) && !c->qos2.is_recovering;
     return is_stuck || c->outbox.waiting >= FULL_PUBLICATIONS || c->outbox.waiting_bytes >= FULL_BYTES ||
-           (c->link != NULL && tcp_link_unsent_bytes(c->link) >= FULL_BYTES);
+           (c->link != NULL && net_stream_unsent_bytes(c->link) >= FULL_BYTES);
 }
 static int client_publish(struct connection *connection, const struct connection_publication *publication)
 {
@@ -280,7 +280,7 @@ static void client_release_numbers(struct connection *connection, uint64_t numbe
     if (c->qos2.wide_from != c->base.sink_state) qos2_widen(&c->qos2, c->base.sink_state);
     if (!client_is_up(c) || c->qos2.is_recovering || c->qos2.outputs == NULL) return;
     qos2_release(&c->qos2, number, client_release, c);
-    tcp_link_flush(c->link);
+    net_stream_flush(c->link);
     if (c->outbox.waiting > 0) client_wake(c);
 }
 /* True if a response from the broker is outstanding, not counting `ignored_pings` pings. */
@@ -296,7 +296,7 @@ bool client_is_read_blocked(const struct mqtt_client *c)
 }
 static void client_update_deadline(struct mqtt_client *c)
 {
-    if (c->buffer.is_paused && !client_is_read_blocked(c)) tcp_link_resume(c->link);
+    if (c->buffer.is_paused && !client_is_read_blocked(c)) net_stream_resume(c->link);
     if (!client_awaits_response(c, 0)) {
         c->liveness.awaiting_since_ms = 0;
         return;
@@ -341,8 +341,8 @@ static void client_flush(struct connection *connection)
     if (c->outputs.written != c->outputs.pinged && client_is_up(c) &&
         publish_limits_needs_ping(&c->publish_limits, client_now_ms(c)))
         client_ping(c);
-    if (tcp_link_unsent_bytes(c->link) > 0) c->liveness.sent_ms = client_now_ms(c);
-    tcp_link_flush(c->link);
+    if (net_stream_unsent_bytes(c->link) > 0) c->liveness.sent_ms = client_now_ms(c);
+    net_stream_flush(c->link);
     c->acks.unsent = 0;
     client_update_deadline(c);
     if (c->batch.settled + c->batch.failed > 0 && !c->batch.is_ending) client_wake(c);
@@ -351,7 +351,7 @@ static void client_flush(struct connection *connection)
 /* ---- Disconnects and timeouts ---- */
 static void client_drop_link(struct mqtt_client *c)
 {
-    tcp_link_drop(c->link);
+    net_stream_drop(c->link);
     c->link = NULL;
     c->acks.generation++;
     c->buffer.rx.length = 0;
@@ -431,8 +431,8 @@ static void on_link_end(void *self, const char *reason)
         client_connect_again(c);
         return;
     }
-    bool was_up = c->phase == CLIENT_UP, is_tls_error = c->tls != NULL && tcp_link_is_open(c->link);
-    enum connection_end end_of_link = tcp_link_was_closed(c->link) ? CONNECTION_CLOSED : CONNECTION_LOST;
+    bool was_up = c->phase == CLIENT_UP, is_tls_error = c->tls != NULL && net_stream_is_connected(c->link);
+    enum connection_end end_of_link = net_stream_error(c->link) == ERR_CLOSED ? CONNECTION_CLOSED : CONNECTION_LOST;
     /* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. */
     if (c->phase == CLIENT_CONNECTING && c->liveness.sent_ms != 0 && !c->has_connack && client_try_other_version(c))
         return;
@@ -473,7 +473,7 @@ static uint64_t client_ping_due_ms(const struct mqtt_client *c)
 }
 void client_ping(struct mqtt_client *c)
 {
-    mqtt_pingreq_write(tcp_link_out(c->link));
+    mqtt_pingreq_write(net_stream_out(c->link));
     c->liveness.pings++;
     c->outputs.pinged = c->outputs.written;
 }
@@ -593,7 +593,7 @@ void client_end_batch(struct mqtt_client *c)
 static void on_pace_timer(uv_timer_t *timer)
 {
     struct mqtt_client *c = container_of(timer, struct mqtt_client, pace_timer);
-    if (c->pace.is_timed) tcp_link_poll(c->link);
+    if (c->pace.is_timed) net_stream_poll(c->link);
     if (c->pace.gather_bytes == 0) return; /* The read has ended the coalescing or the connection. */
     pace_on_tick(&c->pace, clock_monotonic_ns());
     if (c->pace.gather_bytes == 0) client_set_pace(c);
@@ -601,7 +601,7 @@ static void on_pace_timer(uv_timer_t *timer)
 void client_set_pace(struct mqtt_client *c)
 {
     bool is_gathering = c->pace.gather_bytes > 0;
-    tcp_link_set_read_threshold(c->link, is_gathering ? c->pace.gather_bytes : 1);
+    net_stream_set_read_threshold(c->link, is_gathering ? c->pace.gather_bytes : 1);
     if (!is_gathering)
         (void)uv_timer_stop(&c->pace_timer);
     else if (!uv_is_active((uv_handle_t *)&c->pace_timer))
@@ -619,9 +619,9 @@ static void on_link_open(void *self)
                                    .is_clean = c->mqtt.is_clean || is_deleting_session,
                                    .session_expiry_s = c->mqtt.session_expiry_s,
                                    .receive_max = (uint16_t)c->mqtt.inflight};
-    mqtt_connect_write(tcp_link_out(c->link), &connect);
+    mqtt_connect_write(net_stream_out(c->link), &connect);
     c->liveness.sent_ms = client_now_ms(c);
-    tcp_link_flush(c->link);
+    net_stream_flush(c->link);
 }
 static void on_link_drained(void *self)
 {
@@ -629,7 +629,7 @@ static void on_link_drained(void *self)
     client_end_batch(c);
     client_close_step(c);
 }
-static const struct tcp_link_events link_events = {
+static const struct net_stream_events link_events = {
     .on_open = on_link_open, .on_bytes = client_on_bytes, .on_drained = on_link_drained, .on_end = on_link_end};
 /* ---- Connecting and subscribing ---- */
 static void client_open_link(struct mqtt_client *c)
@@ -638,8 +638,8 @@ static void client_open_link(struct mqtt_client *c)
     c->liveness.sent_ms = 0;
     c->liveness.read_ms = client_now_ms(c);
     for (uint32_t i = 0; i < c->outputs.window; i++) c->outputs.positions[i] = UINT64_MAX;
-    struct tcp_link_target target = mqtt_link_target(&c->mqtt, c->tls);
-    c->link = tcp_link_open(&c->base.options.thread->loop, &target, &link_events, c);
+    struct net_stream_target target = mqtt_link_target(&c->mqtt, c->tls);
+    c->link = net_stream_open(&c->base.options.thread->loop, &target, &link_events, c);
     (void)uv_timer_start(&c->liveness.timer, on_timer, c->mqtt.response_timeout_ms, 0);
 }
 static void client_connect(struct connection *connection)
@@ -672,8 +672,8 @@ static void client_on_connect_time(struct mqtt_client *c)
     case EVICTION_WAITING:
         c->eviction.phase = EVICTION_DISCONNECTING;
         (void)uv_timer_start(&c->liveness.timer, on_timer, EVICTION_DISCONNECT_MS, 0);
-        mqtt_disconnect_write(tcp_link_out(c->link), false, false);
-        tcp_link_flush(c->link);
+        mqtt_disconnect_write(net_stream_out(c->link), false, false);
+        net_stream_flush(c->link);
         return;
     }
 }
@@ -718,7 +718,7 @@ static void client_write_subscribe(struct mqtt_client *c, const struct connectio
     c->subscriptions.is_probing_qos_2 =
         !c->is_v5 && (c->qos2.outputs != NULL || c->subscriptions.is_sharing) && c->subscriptions.qos_requested < 2;
     if (c->subscriptions.is_probing_qos_2) list[count++] = (struct mqtt_filter){.filter = QOS_2_FILTER, .qos = 2};
-    mqtt_subscribe_write(tcp_link_out(c->link),
+    mqtt_subscribe_write(net_stream_out(c->link),
                          &(struct mqtt_subscribe){.id = CLIENT_SUBSCRIBE_ID, .filters = list, .count = count},
                          c->is_v5);
     free(list);
@@ -751,7 +751,7 @@ static bool client_write_exchange(struct mqtt_client *c, const struct connection
     for (size_t i = 0; i < filters->previous_count; i++)
         if (!text_starts_with(text_of(filters->previous[i]), "$share/"))
             list[request.count++] = (struct mqtt_filter){.filter = filters->previous[i], .has_read_retained = true};
-    mqtt_subscribe_write(tcp_link_out(c->link), &request, true);
+    mqtt_subscribe_write(net_stream_out(c->link), &request, true);
     free(list);
     return true;
 }
@@ -763,7 +763,7 @@ static void client_subscribe(struct connection *connection, const struct connect
     c->base.has_exchanged_filters = client_write_exchange(c, filters);
     if (filters->count > 0 && !c->base.has_exchanged_filters) client_write_subscribe(c, filters->items, filters->count);
     if (filters->previous_count > 0) {
-        mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNSUBSCRIBE_ID, (const char *const *)filters->previous,
+        mqtt_unsubscribe_write(net_stream_out(c->link), CLIENT_UNSUBSCRIBE_ID, (const char *const *)filters->previous,
                                filters->previous_count, c->is_v5);
         c->subscriptions.is_unsubscribing = true;
     }
@@ -804,13 +804,13 @@ static void client_disconnect(struct connection *connection)
  * data resets the connection. The broker could then miss the final acknowledgements and redeliver their inputs. */
 void client_close_step(struct mqtt_client *c)
 {
-    if (c->phase != CLIENT_DRAINING || !outbox_is_empty(&c->outbox) || tcp_link_unsent_bytes(c->link) > 0) return;
+    if (c->phase != CLIENT_DRAINING || !outbox_is_empty(&c->outbox) || net_stream_unsent_bytes(c->link) > 0) return;
     /* Wait for the commit of received QoS 2 outputs. A successor without QoS 2 outputs would never release them. */
     if (c->qos2.in_flight > c->qos2.leftovers) return;
     c->phase = CLIENT_DISCONNECTING;
-    mqtt_disconnect_write(tcp_link_out(c->link), c->is_v5, c->how == CONNECTION_DELETE_SESSION);
-    tcp_link_flush(c->link);
-    tcp_link_resume(c->link);
+    mqtt_disconnect_write(net_stream_out(c->link), c->is_v5, c->how == CONNECTION_DELETE_SESSION);
+    net_stream_flush(c->link);
+    net_stream_resume(c->link);
 }
 static void client_delete_session(struct mqtt_client *c, uint64_t timeout_ms)
 {
@@ -934,7 +934,7 @@ static bool client_is_window_limited(struct mqtt_client *c)
     c->inputs.sampled_count = 0;
     c->inputs.sampled_ms = client_now_ms(c);
     if (!c->is_v5 || inputs < c->mqtt.inflight || c->base.options.stats->window_exceeded > 0) return false;
-    uint64_t percent = inputs * tcp_link_rtt_us(c->link) * 100 / (elapsed_us * c->mqtt.inflight + 1);
+    uint64_t percent = inputs * net_stream_rtt_us(c->link) * 100 / (elapsed_us * c->mqtt.inflight + 1);
     return percent >= 75 && percent <= 105;
 }
 

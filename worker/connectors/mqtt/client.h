@@ -7,7 +7,7 @@
 #include "worker/connectors/api/connector.h"
 #include "worker/connectors/mqtt/mqtt_outbox.h"
 #include "worker/connectors/api/spill.h"
-#include "worker/connectors/api/tcp_link.h"
+#include "common/net/stream.h"
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/codec.h"
 #include "worker/connectors/mqtt/qos2.h"
@@ -162,7 +162,7 @@ struct mqtt_client {
 
     /* The connection. */
     struct tls_context *tls; /* NULL for plain TCP. */
-    struct tcp_link *link; /* NULL unless connecting or connected. */
+    struct net_stream *link; /* NULL unless connecting or connected. */
     enum client_phase phase;
     bool is_v5; /* The current or next attempt uses MQTT 5. */
     bool has_connack;
@@ -247,6 +247,6 @@ void client_confirm_on_pingresp(struct mqtt_client *c);
 void client_wake(struct mqtt_client *c);
 
 /* ---- client_read.c ---- */
-void client_on_bytes(void *self, struct bytes bytes); /* Implements tcp_link_events.on_bytes. */
+void client_on_bytes(void *self, struct bytes bytes); /* Implements net_stream_events.on_bytes. */
 void client_check_overflow(struct mqtt_client *c); /* See client_buffer.overflow_error. */
 void client_process_buffered(struct mqtt_client *c); /* Processes the buffered inputs after backpressure ends. */

@@ -28,8 +28,8 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
         return;
     }
     if (c->phase == CLIENT_DELETING_SESSION) { /* The clean start has deleted the session. */
-        mqtt_disconnect_write(tcp_link_out(c->link), c->is_v5, true);
-        tcp_link_flush(c->link);
+        mqtt_disconnect_write(net_stream_out(c->link), c->is_v5, true);
+        net_stream_flush(c->link);
         client_finish(c);
         return;
     }
@@ -374,7 +374,7 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
     case MQTT_PUBCOMP:
         if (!is_up || mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return ERR_PROTOCOL;
         if (mqtt_frame_type(frame) == MQTT_PUBREL)
-            mqtt_ack_write(tcp_link_out(c->link), MQTT_PUBCOMP, id);
+            mqtt_ack_write(net_stream_out(c->link), MQTT_PUBCOMP, id);
         else
             client_on_complete(c, id);
         return 0;
@@ -429,7 +429,7 @@ static void client_lookahead(struct mqtt_client *c, struct bytes *ahead)
  * drops or replaces the link. */
 static size_t client_process_packets(struct mqtt_client *c, struct bytes in)
 {
-    const struct tcp_link *link = c->link;
+    const struct net_stream *link = c->link;
     size_t used = 0;
     c->batch.start_ns = clock_monotonic_ns(); /* Read the clock once per batch. */
     struct bytes ahead = bytes_of(in.data, c->base.lookahead > 0 ? in.length : 0);
@@ -513,7 +513,7 @@ void client_check_overflow(struct mqtt_client *c)
 /* While paused, processes the control packets between the buffered inputs and removes them from rx. */
 static void client_process_control_packets(struct mqtt_client *c)
 {
-    const struct tcp_link *link = c->link;
+    const struct net_stream *link = c->link;
     size_t from = c->buffer.waiting_bytes, to = from;
     for (;;) {
         struct mqtt_frame frame;
@@ -538,7 +538,7 @@ static void client_process_control_packets(struct mqtt_client *c)
     memmove(c->buffer.rx.data + to, c->buffer.rx.data + from, c->buffer.rx.length - from);
     c->buffer.rx.length -= from - to;
     c->buffer.waiting_bytes = to;
-    if (client_is_read_blocked(c)) tcp_link_pause(c->link);
+    if (client_is_read_blocked(c)) net_stream_pause(c->link);
 }
 /* Updates read coalescing. It is disabled while inputs are paused or unacknowledged, because the next packet may
  * unblock them. A stateful pipeline uses timed reads instead, because its inputs wait for a commit. */
@@ -556,7 +556,7 @@ static void client_pace(struct mqtt_client *c, size_t bytes)
 }
 static void client_process_bytes(struct mqtt_client *c, struct bytes bytes)
 {
-    const struct tcp_link *link = c->link;
+    const struct net_stream *link = c->link;
     bool is_direct =
         c->buffer.rx.length == 0 && !c->buffer.is_paused; /* With nothing buffered, parse without copying. */
     if (!is_direct) bytes_buffer_append(&c->buffer.rx, bytes.data, bytes.length);
@@ -581,7 +581,7 @@ static size_t client_missing_bytes(const struct mqtt_client *c, size_t read_byte
 void client_on_bytes(void *self, struct bytes bytes)
 {
     struct mqtt_client *c = self;
-    const struct tcp_link *link = c->link;
+    const struct net_stream *link = c->link;
     c->liveness.read_ms = client_now_ms(c);
     c->liveness.check_since_ms = 0;
     if (c->phase == CLIENT_DISCONNECTING) return; /* The broker will redeliver unacknowledged inputs. */
@@ -631,7 +631,7 @@ static void client_refill(struct mqtt_client *c)
 }
 void client_process_buffered(struct mqtt_client *c)
 {
-    const struct tcp_link *link = c->link;
+    const struct net_stream *link = c->link;
     if (!c->buffer.is_paused || link == NULL || c->phase == CLIENT_DISCONNECTING) return;
     c->buffer.is_paused = false;
     size_t used = client_process_packets(
@@ -641,5 +641,5 @@ void client_process_buffered(struct mqtt_client *c)
     if (!c->buffer.is_paused && c->buffer.spill.bytes > 0) client_refill(c);
     c->buffer.is_paused |= c->buffer.overflow_error != 0;
     if (c->buffer.is_paused) client_process_control_packets(c);
-    if (c->link == link && !client_is_read_blocked(c)) tcp_link_resume(c->link);
+    if (c->link == link && !client_is_read_blocked(c)) net_stream_resume(c->link);
 }

@@ -127,14 +127,15 @@ void mqtt_options_free(struct mqtt_options *options)
     free(options->url_password);
     options->host = options->address = options->websocket_path = options->url_username = options->url_password = NULL;
 }
-struct tcp_link_target mqtt_link_target(const struct mqtt_options *options, struct tls_context *tls)
+struct net_stream_target mqtt_link_target(const struct mqtt_options *options, struct tls_context *tls)
 {
-    return (struct tcp_link_target){.host = options->host,
-                                    .port = options->port,
-                                    .tls = tls,
-                                    .websocket_path = options->websocket_path,
-                                    .websocket_protocol = "mqtt",
-                                    .silence_ms = options->silence_ms};
+    return (struct net_stream_target){.host = options->host,
+                                      .port = options->port,
+                                      .tls = tls,
+                                      .websocket_path = options->websocket_path,
+                                      .websocket_protocol = "mqtt",
+                                      .silence_ms = options->silence_ms,
+                                      .has_prompt_acks = true};
 }
 void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *options)
 {

@@ -5,7 +5,7 @@
 #include <stdint.h>
 
 #include "worker/connectors/api/connector.h"
-#include "worker/connectors/api/tcp_link.h"
+#include "common/net/stream.h"
 
 /* The connector's `client` parameter selects one of these classes. */
 extern const struct connection_class mqtt_native_class;
@@ -37,7 +37,7 @@ MUST_CHECK int mqtt_options_read(struct mqtt_options *out, const struct connecto
                                  struct text_builder *why);
 void mqtt_options_free(struct mqtt_options *options);
 /* Returns the address of the broker. The result borrows both arguments. `tls` is NULL without TLS. */
-struct tcp_link_target mqtt_link_target(const struct mqtt_options *options, struct tls_context *tls);
+struct net_stream_target mqtt_link_target(const struct mqtt_options *options, struct tls_context *tls);
 /* Appends an error prefix such as "broker c1:1883: ". */
 void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *options);
 

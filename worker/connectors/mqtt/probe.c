@@ -6,7 +6,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "worker/connectors/api/tcp_link.h"
+#include "common/net/stream.h"
 #include "worker/connectors/mqtt/codec.h"
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/mqtt/shared_ops.h"
@@ -15,7 +15,7 @@ struct mqtt_probe {
     struct probe base;
     struct mqtt_options mqtt;
     struct tls_context *tls; /* NULL for plain TCP. */
-    struct tcp_link *link; /* May be NULL. */
+    struct net_stream *link; /* May be NULL. */
     struct bytes_buffer rx;
     char client_id[320];
     bool is_v5; /* The current attempt uses MQTT 5. */
@@ -49,7 +49,7 @@ static void on_timer(uv_timer_t *timer)
 static void on_open(void *self)
 {
     struct mqtt_probe *probe = self;
-    mqtt_connect_write(tcp_link_out(probe->link),
+    mqtt_connect_write(net_stream_out(probe->link),
                        &(struct mqtt_connect){.client_id = probe->client_id,
                                               .username = probe->mqtt.username,
                                               .password = probe->mqtt.password,
@@ -58,14 +58,14 @@ static void on_open(void *self)
                                               .is_clean = true,
                                               .receive_max = 1});
     probe->has_sent_connect = true;
-    tcp_link_flush(probe->link);
+    net_stream_flush(probe->link);
 }
 static void on_end(void *self, const char *reason);
 
 static void probe_disconnect(const struct mqtt_probe *probe)
 {
-    mqtt_disconnect_write(tcp_link_out(probe->link), probe->is_v5, true);
-    tcp_link_flush(probe->link);
+    mqtt_disconnect_write(net_stream_out(probe->link), probe->is_v5, true);
+    net_stream_flush(probe->link);
 }
 static void probe_on_suback(struct mqtt_probe *probe, struct bytes body)
 {
@@ -90,9 +90,9 @@ static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
     }
     if (connack.code == 0 && probe->filter != NULL) {
         struct mqtt_filter filter = {.filter = probe->filter, .has_read_retained = true};
-        mqtt_subscribe_write(tcp_link_out(probe->link),
+        mqtt_subscribe_write(net_stream_out(probe->link),
                              &(struct mqtt_subscribe){.id = 1, .filters = &filter, .count = 1}, probe->is_v5);
-        tcp_link_flush(probe->link);
+        net_stream_flush(probe->link);
         return;
     }
     if (connack.code == 0) probe_disconnect(probe);
@@ -141,18 +141,18 @@ static void on_end(void *self, const char *reason)
         probe_finish(probe, reason);
         return;
     }
-    tcp_link_drop(probe->link);
+    net_stream_drop(probe->link);
     probe->is_v5 = false;
     probe_connect(probe);
 }
 static void probe_connect(struct mqtt_probe *probe)
 {
-    static const struct tcp_link_events events = {
+    static const struct net_stream_events events = {
         .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end};
     probe->has_sent_connect = false;
     probe->rx.length = 0;
-    struct tcp_link_target target = mqtt_link_target(&probe->mqtt, probe->tls);
-    probe->link = tcp_link_open(probe->timer.loop, &target, &events, probe);
+    struct net_stream_target target = mqtt_link_target(&probe->mqtt, probe->tls);
+    probe->link = net_stream_open(probe->timer.loop, &target, &events, probe);
 }
 
 /* ---- Lifecycle ---- */
@@ -170,7 +170,7 @@ static void drop(struct probe *base)
 {
     struct mqtt_probe *probe = container_of(base, struct mqtt_probe, base);
     probe->on_result = NULL;
-    tcp_link_drop(probe->link);
+    net_stream_drop(probe->link);
     probe->link = NULL;
     uv_close((uv_handle_t *)&probe->timer, on_timer_closed);
 }

@@ -7,7 +7,7 @@
 #include <stdio.h>
 
 #include "common/base/mem.h"
-#include "worker/connectors/api/tcp_link.h"
+#include "common/net/stream.h"
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/throttle.h"
 #include "worker/connectors/mqtt/codec.h"
@@ -40,7 +40,7 @@ struct paho {
     struct connection base;
     struct mqtt_options mqtt;
     struct paho_link link;
-    struct tcp_link *diagnosis_link; /* Non-NULL while paho_diagnose_tls is in progress. */
+    struct net_stream *diagnosis_link; /* Non-NULL while paho_diagnose_tls is in progress. */
     struct outbox outbox;
     struct publish_limits publish_limits;
     struct throttle throttle;
@@ -183,7 +183,7 @@ static void paho_connect(struct connection *connection)
 }
 static void paho_link_down(struct paho *paho)
 {
-    tcp_link_drop(paho->diagnosis_link);
+    net_stream_drop(paho->diagnosis_link);
     paho->diagnosis_link = NULL;
     paho->is_pinging = false;
     paho_link_destroy(&paho->link);
@@ -264,8 +264,8 @@ static void paho_choose_version(struct paho *paho, const struct paho_event *even
     paho->is_v5 = paho->mqtt.is_v5 && !paho->is_v5;
 }
 
-/* Paho gives no reason for a TLS failure, so paho_diagnose_tls repeats the handshake on a tcp_link. The link stays open
- * briefly, because a broker may report a missing client certificate only after the handshake. */
+/* Paho gives no reason for a TLS failure, so paho_diagnose_tls repeats the handshake on a net_stream. The link stays
+ * open briefly, because a broker may report a missing client certificate only after the handshake. */
 static void on_diagnosis_end(void *self, const char *reason)
 {
     paho_end(self, CONNECTION_UNREACHABLE, reason);
@@ -282,10 +282,10 @@ static void on_diagnosis_bytes(void *self, struct bytes bytes)
 {
     (void)self, (void)bytes;
 }
-static const struct tcp_link_events diagnosis_events = {.on_open = on_diagnosis_open,
-                                                        .on_bytes = on_diagnosis_bytes,
-                                                        .on_drained = on_diagnosis_open,
-                                                        .on_end = on_diagnosis_end};
+static const struct net_stream_events diagnosis_events = {.on_open = on_diagnosis_open,
+                                                          .on_bytes = on_diagnosis_bytes,
+                                                          .on_drained = on_diagnosis_open,
+                                                          .on_end = on_diagnosis_end};
 static void paho_diagnose_tls(struct paho *paho)
 {
     const struct mqtt_options *o = &paho->mqtt;
@@ -297,8 +297,8 @@ static void paho_diagnose_tls(struct paho *paho)
         return;
     }
     paho_link_down(paho);
-    struct tcp_link_target target = mqtt_link_target(o, tls);
-    paho->diagnosis_link = tcp_link_open(&paho->base.options.thread->loop, &target, &diagnosis_events, paho);
+    struct net_stream_target target = mqtt_link_target(o, tls);
+    paho->diagnosis_link = net_stream_open(&paho->base.options.thread->loop, &target, &diagnosis_events, paho);
     tls_context_close(tls);
     (void)uv_timer_start(&paho->timer, on_diagnosis_timer, TLS_DIAGNOSIS_MS, 0);
 }

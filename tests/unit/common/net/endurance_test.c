@@ -4,7 +4,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "common/net/connection.h"
+#include "common/net/internal.h"
 #include "tests/unit/common/net/fixture.h"
 #include "tests/unit/common/net/identity.h"
 
@@ -23,9 +23,9 @@ int clock_gettime(clockid_t clock, struct timespec *out)
 
 struct clients {
     struct websocket *socket;
-    struct connection *keepalive; /* Persistent HTTP connection, used for several requests. */
+    struct net_stream *keepalive; /* Persistent HTTP connection, used for several requests. */
     int echoes, chunks, responses, closes;
-    bool is_open, has_echo, has_chunk, has_response, is_stream_done;
+    bool is_open, is_keepalive_open, has_echo, has_chunk, has_response, is_stream_done;
 };
 
 static void on_open(void *self, struct websocket *socket)
@@ -70,7 +70,7 @@ static void on_stream_done(void *arg, const struct http_response *response)
 
 static void on_keepalive_open(void *self)
 {
-    (void)self;
+    ((struct clients *)self)->is_keepalive_open = true;
 }
 
 static void on_keepalive_data(void *self, struct bytes data)
@@ -80,7 +80,7 @@ static void on_keepalive_data(void *self, struct bytes data)
     clients->has_response = true;
 }
 
-static void on_keepalive_closed(void *self)
+static void on_keepalive_closed(void *self, const char *reason UNUSED)
 {
     ((struct clients *)self)->closes++;
 }
@@ -93,14 +93,15 @@ static void exercise_connections(struct fixture *f, struct clients *clients)
     CHECK(fixture_wait(f, &clients->has_echo));
     http_stream_send(f->pending, TEXT("data: x\n\n"));
     CHECK(fixture_wait(f, &clients->has_chunk));
-    connection_write(clients->keepalive, request, sizeof request - 1);
+    bytes_buffer_append(net_stream_out(clients->keepalive), request, sizeof request - 1);
+    net_stream_flush(clients->keepalive);
     CHECK(fixture_wait(f, &clients->has_response));
 }
 
 static void check_no_timeouts(const struct net_loop_options *loop_options, struct http_server_options server_options)
 {
-    static const struct connection_events keepalive_events = {
-        .on_open = on_keepalive_open, .on_data = on_keepalive_data, .on_closed = on_keepalive_closed};
+    static const struct net_stream_events keepalive_events = {
+        .on_open = on_keepalive_open, .on_bytes = on_keepalive_data, .on_end = on_keepalive_closed};
     struct fixture f;
     struct clients clients = {0};
     struct websocket_handler handler = {
@@ -119,9 +120,10 @@ static void check_no_timeouts(const struct net_loop_options *loop_options, struc
                                                       .on_done = on_stream_done,
                                                       .arg = &clients});
     CHECK(fixture_wait(&f, &f.has_pending));
-    clients.keepalive = connection_new(f.loop, &keepalive_events, &clients);
-    connection_dial(clients.keepalive, "127.0.0.1", http_server_port(f.server), server_options.tls_cert_file != NULL);
-    CHECK(fixture_wait(&f, &clients.keepalive->was_open));
+    struct url base;
+    CHECK_INT(url_parse(&base, f.base, URL_HTTP, NULL), 0);
+    clients.keepalive = loop_dial(f.loop, &base, NULL, &keepalive_events, &clients);
+    CHECK(fixture_wait(&f, &clients.is_keepalive_open));
     for (int i = 0; i < STEPS && clients.closes == 0; i++) {
         exercise_connections(&f, &clients);
         clock_offset_s += STEP_S;
@@ -132,7 +134,7 @@ static void check_no_timeouts(const struct net_loop_options *loop_options, struc
     CHECK_INT(clients.responses, STEPS);
     http_client_cancel(stream);
     CHECK(fixture_wait(&f, &clients.is_stream_done));
-    connection_abort(clients.keepalive);
+    net_stream_drop(clients.keepalive);
     fixture_close(&f);
 }
 

@@ -26,6 +26,7 @@ static void on_request(void *self, struct http_request *request)
 {
     struct fixture *f = self;
     f->requests++;
+    f->peer_requests += http_request_is_from_peer(request);
     snprintf(f->last_path, sizeof f->last_path, "%.*s", TEXT_ARGS(http_request_path(request)));
     if (http_request_is_upgrade(request)) {
         struct text key;
@@ -97,6 +98,7 @@ void fixture_open_with(struct fixture *f, const struct net_loop_options *loop_op
         .on_gone = on_gone,
         .on_refuse = on_refuse,
         .websocket_path = "/ws",
+        .peer_keys = &f->server_keys,
     };
     f->socket_handler = (struct websocket_handler){.self = f, .on_message = on_message, .on_close = on_close};
     INVARIANT(net_loop_open(&f->loop, loop_options) == 0);
@@ -136,6 +138,7 @@ static void on_done(void *arg, const struct http_response *response)
     reply->calls++;
     reply->error = response->error;
     reply->refusal = response->error_detail;
+    reply->is_key_refused = response->is_key_refused;
     reply->status = response->status;
     snprintf(reply->echo, sizeof reply->echo, "%s", echo == NULL ? "" : echo);
     if (response->body.length > 0) text_append(&reply->body, response->body);
@@ -156,6 +159,7 @@ struct http_client_request *fixture_start(struct fixture *f, struct reply *reply
         .content_type = body.length > 0 ? "text/plain" : NULL,
         .body = body,
         .is_persistent = f->is_persistent,
+        .peer_keys = f->client_keys.count > 0 ? &f->client_keys : NULL,
         .timeout_ms = TEST_TIMEOUT_MS / 2,
         .on_done = on_done,
         .arg = reply,

@@ -24,11 +24,13 @@ struct fixture {
     unsigned close_code;
     bool has_pending, is_disconnected, has_message, is_closed;
     bool is_persistent; /* If true, fixture_start() uses persistent connections. */
+    struct tls_keys server_keys, client_keys; /* fixture_start() uses the client keys, if there are any. */
+    int peer_requests;
 };
 
 /* The result of a client request. */
 struct reply {
-    bool is_done;
+    bool is_done, is_key_refused;
     int calls, error, chunks;
     const char *refusal;
     unsigned status;

@@ -58,8 +58,8 @@ TEST(ambiguous_requests_are_rejected_to_prevent_smuggling)
     CHECK_INT(read_request("POST / HTTP/1.1\r\n" HOST "Content-Length: -1\r\n\r\n"), 400);
     CHECK_INT(read_request("POST / HTTP/1.1\r\n" HOST "Content-Length: 0x5\r\n\r\n"), 400);
     CHECK_INT(read_request("POST / HTTP/1.1\r\n" HOST "Content-Length:\r\n\r\n"), 400);
-    CHECK_INT(read_request("POST / HTTP/1.1\r\n" HOST "Transfer-Encoding: chunked\r\n\r\n"), 411);
-    CHECK_INT(read_request("POST / HTTP/1.1\r\n" HOST "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n"), 411);
+    CHECK_INT(read_request("POST / HTTP/1.1\r\n" HOST "Transfer-Encoding: gzip, chunked\r\n\r\n"), 411);
+    CHECK_INT(read_request("POST / HTTP/1.1\r\n" HOST "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n"), 400);
     CHECK_INT(read_request("POST / HTTP/1.1\r\n" HOST "Transfer-Encoding: identity\r\n\r\n"), 411);
 }
 

@@ -252,3 +252,86 @@ TEST(contexts_share_the_system_ca_store)
     CHECK(test_heap_bytes() - before < 10 * 50000);
     for (size_t i = 0; i < ARRAY_COUNT(contexts); i++) tls_context_close(contexts[i]);
 }
+
+/* ---- Pre-shared keys ---- */
+
+/* Derives one key from each letter of `secrets`. */
+static struct tls_keys keys_of(const char *secrets)
+{
+    struct tls_keys keys = {0};
+    for (; *secrets != '\0'; secrets++) tls_keys_add(&keys, text_slice(secrets, 1), "test");
+    return keys;
+}
+
+static struct reply call_with_keys(struct fixture *f, const char *client_secrets, const char *server_secrets)
+{
+    struct reply reply;
+    f->client_keys = keys_of(client_secrets);
+    f->server_keys = keys_of(server_secrets);
+    fixture_call(f, &reply, HTTP_GET, "/big", TEXT(""));
+    INVARIANT(reply.status != 200 || reply.body.length == 3 << 20);
+    reply_free(&reply);
+    return reply;
+}
+
+TEST(one_port_serves_calls_with_any_shared_key_and_without_a_key)
+{
+    struct identity identity;
+    identity_make(&identity);
+    for (int is_https = 0; is_https < 2; is_https++) {
+        struct fixture f;
+        fixture_open_with(&f, &(struct net_loop_options){.tls_ca_file = identity.cert},
+                          is_https ? identity_server_options(&identity) : (struct http_server_options){0});
+        CHECK_INT(call_with_keys(&f, "", "a").status, 200);
+        CHECK_INT(f.peer_requests, 0);
+        CHECK_INT(call_with_keys(&f, "a", "ba").status, 200);
+        CHECK_INT(call_with_keys(&f, "cba", "a").status, 200);
+        struct reply refused = call_with_keys(&f, "bc", "a");
+        CHECK(refused.error == ERR_UNREACHABLE && refused.is_key_refused);
+        CHECK(call_with_keys(&f, "a", "").is_key_refused);
+        CHECK(f.requests == 3 && f.peer_requests == 2);
+        fixture_close(&f);
+    }
+    identity_free(&identity);
+}
+
+TEST(the_public_name_of_a_key_is_not_enough)
+{
+    struct fixture f;
+    struct reply reply;
+    fixture_open(&f);
+    f.client_keys = f.server_keys = keys_of("a");
+    f.client_keys.items[0].key[0] ^= 1;
+    fixture_call(&f, &reply, HTTP_GET, "/", TEXT(""));
+    CHECK(reply.is_key_refused && f.requests == 0);
+    fixture_close(&f);
+}
+
+TEST(a_removed_key_stops_working_on_an_open_connection)
+{
+    struct fixture f;
+    fixture_open(&f);
+    f.is_persistent = true;
+    CHECK_INT(call_with_keys(&f, "a", "ba").status, 200);
+    CHECK_INT(call_with_keys(&f, "a", "b").status, 401);
+    CHECK_INT(call_with_keys(&f, "a", "a").status, 200);
+    CHECK(call_with_keys(&f, "b", "a").is_key_refused);
+    CHECK_INT(f.requests, 2);
+    fixture_close(&f);
+}
+
+TEST(a_shared_key_does_not_replace_certificates)
+{
+    struct identity identity;
+    struct fixture f;
+    identity_make(&identity);
+    struct http_server_options options = identity_server_options(&identity);
+    options.tls_client_ca_file = identity.cert;
+    fixture_open_with(&f, &(struct net_loop_options){.tls_ca_file = identity.cert}, options);
+    CHECK_STR(call_with_keys(&f, "a", "a").refusal, "the peer requires a client certificate");
+    (void)snprintf(f.base, sizeof f.base, "http://127.0.0.1:%u", http_server_port(f.server));
+    CHECK(strstr(call_with_keys(&f, "a", "a").refusal, "https://") != NULL);
+    CHECK_INT(f.requests, 0);
+    fixture_close(&f);
+    identity_free(&identity);
+}

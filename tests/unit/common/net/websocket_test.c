@@ -163,6 +163,16 @@ TEST(connection_failure_is_reported_once)
     fixture_close(&f);
 }
 
+TEST(a_proxy_in_the_environment_is_ignored)
+{
+    struct fixture f;
+    struct peer peer;
+    CHECK_INT(setenv("http_proxy", "http://127.0.0.1:1", 1), 0);
+    CHECK(open_pair(&f, &peer));
+    CHECK_INT(unsetenv("http_proxy"), 0);
+    fixture_close(&f);
+}
+
 TEST(a_full_queue_is_an_error)
 {
     struct fixture f;

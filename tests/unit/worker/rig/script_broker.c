@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "common/base/macros.h"
+#include "tests/unit/dead_host.h"
 
 #define POLL_MS 20
 #define BACKLOG_PAUSE_MS 2500
@@ -24,13 +25,6 @@ struct conn {
     size_t length; /* Body length of the last packet read. */
     bool is_v5;
 };
-void socket_drop_incoming(int fd, bool is_dropping)
-{
-    /* No packet has this TTL. Unlike a socket filter, the option needs no privileges. */
-    int ttl_min = is_dropping ? UINT8_MAX : 0;
-    int rc = setsockopt(fd, IPPROTO_IP, IP_MINTTL, &ttl_min, sizeof ttl_min);
-    INVARIANT(rc == 0);
-}
 /* Reads the next packet into `body` and returns its first header byte. Returns -1 if the client disconnects or the
  * connection must be closed. */
 static int conn_read_packet(struct conn *c, uint8_t body[256])

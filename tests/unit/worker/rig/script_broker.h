@@ -46,6 +46,3 @@ struct script_broker {
 void script_broker_open(struct script_broker *broker);
 void script_broker_set(struct script_broker *broker, enum script_kind kind, struct bytes bytes, bool is_closing_after);
 void script_broker_close(struct script_broker *broker);
-/* Turns a filter on or off that drops the socket's incoming packets before TCP acknowledges them. This simulates a dead
- * host. */
-void socket_drop_incoming(int fd, bool is_dropping);

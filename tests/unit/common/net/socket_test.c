@@ -9,14 +9,14 @@
 #include "common/base/clock.h"
 #include "common/base/macros.h"
 #include "tests/unit/test.h"
-#include "tests/unit/worker/rig/script_broker.h"
-#include "worker/connectors/api/tcp_silence.h"
+#include "tests/unit/dead_host.h"
+#include "common/net/socket.h"
 
 #define POLL_MS 5
 
 struct pair {
     int local, remote;
-    struct tcp_silence silence;
+    struct socket_silence silence;
     uint64_t written_ms;
 };
 static uint64_t now_ms(void)
@@ -42,7 +42,7 @@ static void pair_close(struct pair *pair)
 }
 static void poll_silence(struct pair *pair)
 {
-    tcp_silence_check(&pair->silence, pair->local, pair->written_ms, now_ms());
+    socket_silence_check(&pair->silence, pair->local, pair->written_ms, now_ms());
 }
 static void write_some(struct pair *pair)
 {

@@ -1,4 +1,4 @@
-/* Tests tcp_link on real sockets: read thresholds, TCP acknowledgements and dead peer detection. */
+/* Tests net_stream on real sockets: read thresholds, TCP acknowledgements and dead peer detection. */
 #include <arpa/inet.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -8,13 +8,13 @@
 #include "common/base/macros.h"
 #include "tests/unit/loop_until.h"
 #include "tests/unit/test.h"
-#include "tests/unit/worker/rig/script_broker.h"
-#include "worker/connectors/api/tcp_link.h"
+#include "tests/unit/dead_host.h"
+#include "common/net/stream.h"
 
-/* A tcp_link and the server side of its connection. */
+/* A net_stream and the server side of its connection. */
 struct wire {
     uv_loop_t loop;
-    struct tcp_link *link;
+    struct net_stream *link;
     int listener, fd;
     bool is_open, is_closed;
     size_t bytes, bytes_awaited;
@@ -36,10 +36,10 @@ static void on_end(void *self, const char *reason)
     struct wire *wire = self;
     (void)reason;
     wire->is_closed = true;
-    tcp_link_drop(wire->link);
+    net_stream_drop(wire->link);
     wire->link = NULL;
 }
-static const struct tcp_link_events wire_events = {
+static const struct net_stream_events wire_events = {
     .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end};
 
 static bool is_open(void *arg)
@@ -54,8 +54,9 @@ static void wire_open(struct wire *wire, uint32_t silence_ms)
     INVARIANT(bind(wire->listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(wire->listener, 1) == 0);
     INVARIANT(getsockname(wire->listener, (struct sockaddr *)&address, &length) == 0);
     INVARIANT(uv_loop_init(&wire->loop) == 0);
-    struct tcp_link_target target = {.host = "127.0.0.1", .port = ntohs(address.sin_port), .silence_ms = silence_ms};
-    wire->link = tcp_link_open(&wire->loop, &target, &wire_events, wire);
+    struct net_stream_target target = {
+        .host = "127.0.0.1", .port = ntohs(address.sin_port), .silence_ms = silence_ms, .has_prompt_acks = true};
+    wire->link = net_stream_open(&wire->loop, &target, &wire_events, wire);
     INVARIANT(loop_until(&wire->loop, is_open, wire, TEST_TIMEOUT_MS));
     wire->fd = accept(wire->listener, NULL, NULL);
 }
@@ -72,7 +73,7 @@ static bool wire_until(struct wire *wire, size_t bytes, uint64_t timeout_ms)
 }
 static void wire_close(struct wire *wire)
 {
-    tcp_link_drop(wire->link);
+    net_stream_drop(wire->link);
     (void)uv_run(&wire->loop, UV_RUN_DEFAULT);
     INVARIANT(uv_loop_close(&wire->loop) == 0);
     if (wire->fd >= 0) (void)close(wire->fd);
@@ -87,14 +88,14 @@ TEST(reads_wait_until_the_threshold_is_reached_or_lowered)
 {
     struct wire wire;
     wire_open(&wire, 0);
-    tcp_link_set_read_threshold(wire.link, 1000);
+    net_stream_set_read_threshold(wire.link, 1000);
     CHECK(wire_send(&wire, 999));
     CHECK(!wire_until(&wire, 1, 100));
     CHECK(wire_send(&wire, 1) && wire_until(&wire, 1, TEST_TIMEOUT_MS));
     CHECK_INT(wire.bytes, 1000);
     CHECK(wire_send(&wire, 1));
     CHECK(!wire_until(&wire, 1001, 100));
-    tcp_link_set_read_threshold(wire.link, 1);
+    net_stream_set_read_threshold(wire.link, 1);
     CHECK(wire_until(&wire, 1001, TEST_TIMEOUT_MS));
     CHECK(wire_send(&wire, 1) && wire_until(&wire, 1002, TEST_TIMEOUT_MS));
     wire_close(&wire);
@@ -103,7 +104,7 @@ TEST(close_is_detected_below_the_read_threshold)
 {
     struct wire wire;
     wire_open(&wire, 0);
-    tcp_link_set_read_threshold(wire.link, 1000);
+    net_stream_set_read_threshold(wire.link, 1000);
     CHECK(wire_send(&wire, 10));
     (void)close(wire.fd);
     wire.fd = -1;
@@ -161,10 +162,10 @@ TEST(live_peer_that_stops_reading_stays_connected)
     struct wire wire;
     size_t received = 0;
     wire_open(&wire, SILENCE_MS);
-    struct bytes_buffer *out = tcp_link_out(wire.link);
+    struct bytes_buffer *out = net_stream_out(wire.link);
     memset(bytes_buffer_reserve(out, MANY_BYTES), 0, MANY_BYTES);
     out->length = MANY_BYTES;
-    tcp_link_flush(wire.link);
+    net_stream_flush(wire.link);
     CHECK(!wire_until(&wire, SIZE_MAX, 7 * SILENCE_MS));
     while (received < MANY_BYTES && !wire.is_closed) {
         ssize_t got = recv(wire.fd, sink, sizeof sink, MSG_DONTWAIT);
