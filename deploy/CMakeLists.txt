@@ -6,6 +6,7 @@ install(FILES systemd/coordinator.yaml systemd/worker.yaml DESTINATION /etc/peru
 
 install(FILES ../README.md ../LICENSE ../CHANGELOG.md DESTINATION ${CMAKE_INSTALL_DOCDIR})
 install(FILES ${PERUN_DYGRAPHS_LICENSE} DESTINATION ${CMAKE_INSTALL_DOCDIR} RENAME LICENSE.dygraphs)
+install(FILES ${PERUN_RAFT_LICENSE} DESTINATION ${CMAKE_INSTALL_DOCDIR} RENAME LICENSE.libraft OPTIONAL)
 # `perun doctor` refers to the runbooks in docs/.
 install(DIRECTORY ../docs DESTINATION ${CMAKE_INSTALL_DOCDIR} FILES_MATCHING PATTERN "*.md")
 install(FILES ../docker/mosquitto.conf DESTINATION ${CMAKE_INSTALL_DOCDIR}/docker)
@@ -28,9 +29,7 @@ set(CPACK_DEBIAN_FILE_NAME DEB-DEFAULT)
 set(CPACK_DEBIAN_PACKAGE_SECTION net)
 string(JOIN ", " CPACK_DEBIAN_PACKAGE_DEPENDS
   libc6 libuv1 libwebsockets17 libwebsockets-evlib-uv libpaho-mqtt1.3 libcjson1 libyaml-0-2 libssl3 zlib1g libpcre2-8-0
-  libcurl4 libpq5 libnats3.4 librdkafka1 libcbor0.8 libprotobuf-c1 tzdata passwd
-  # Accept every Debian revision of the required libraft version.
-  "libraft2 (>= ${RAFT_VERSION})" "libraft2 (<< ${RAFT_VERSION}.1)")
+  libcurl4 libpq5 libnats3.4 librdkafka1 libcbor0.8 libprotobuf-c1 tzdata passwd)
 set(CPACK_DEBIAN_PACKAGE_CONTROL_EXTRA postinst prerm postrm conffiles)
 list(TRANSFORM CPACK_DEBIAN_PACKAGE_CONTROL_EXTRA PREPEND ${CMAKE_CURRENT_SOURCE_DIR}/debian/)
 include(CPack)

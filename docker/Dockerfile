@@ -15,10 +15,13 @@ ARG BINARIES=build
 
 FROM ${BASE_IMAGE} AS build
 RUN apt-get update && apt-get install -y --no-install-recommends -o "DPkg::Options::=--path-exclude=/usr/share/cmake-*/Help/*" \
-        cmake ninja-build pkg-config gcc libc6-dev libuv1-dev libwebsockets-dev libpaho-mqtt-dev libraft-dev libcjson-dev libyaml-dev libssl-dev zlib1g-dev libpcre2-dev \
+        cmake ninja-build pkg-config gcc libc6-dev libuv1-dev libwebsockets-dev libpaho-mqtt-dev libcjson-dev libyaml-dev libssl-dev zlib1g-dev libpcre2-dev \
         libnats-dev librdkafka-dev \
         libcurl4-openssl-dev libpq-dev libcbor-dev libprotobuf-c-dev protobuf-c-compiler libjs-dygraphs \
     && rm -rf /var/lib/apt/lists/*
+COPY .ci/libraft /src/.ci/
+COPY docker/mirror.sh /src/docker/
+RUN /src/.ci/libraft && rm -rf /var/lib/apt/lists/*
 COPY . /src
 ARG PERUN_COMMIT=
 RUN cd /src && cmake --preset release -DPERUN_TESTS=OFF -DCMAKE_C_FLAGS=-g0 && cmake --build build/release --target perun bench_load \
@@ -35,7 +38,7 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=4 CMD ["/usr
 # No init process is needed. As PID 1, perun reaps orphaned processes and shuts down gracefully on SIGTERM.
 ENTRYPOINT ["perun"]
 WORKDIR /data
-RUN apt-get update && apt-get install -y --no-install-recommends libuv1 libwebsockets17 libwebsockets-evlib-uv libpaho-mqtt1.3 libraft2 \
+RUN apt-get update && apt-get install -y --no-install-recommends libuv1 libwebsockets17 libwebsockets-evlib-uv libpaho-mqtt1.3 \
         libcjson1 libyaml-0-2 libpcre2-8-0 libssl3 zlib1g curl ca-certificates tzdata \
         libcurl4 libpq5 libnats3.4 librdkafka1 libcbor0.8 libprotobuf-c1 \
     && rm -rf /var/lib/apt/lists/* /var/cache/debconf/*-old \

@@ -1,1 +1,1 @@
-perun_library(raft_log . common_net PkgConfig::RAFT)
+perun_library(raft_log . common_net libraft)

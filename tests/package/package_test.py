@@ -13,7 +13,7 @@ from tests.harness.process import wait_until
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 IMAGE = """FROM debian:bookworm-slim
 RUN apt-get update && apt-get install -y --no-install-recommends systemd systemd-sysv man-db procps bash-completion mosquitto libuv1 libwebsockets17 \
-    libwebsockets-evlib-uv libpaho-mqtt1.3 libraft2 libcjson1 libyaml-0-2 libpcre2-8-0 libssl3 tzdata \
+    libwebsockets-evlib-uv libpaho-mqtt1.3 libcjson1 libyaml-0-2 libpcre2-8-0 libssl3 tzdata \
     libnats3.4 librdkafka1 \
     libcurl4 libpq5 libcbor0.8 libprotobuf-c1 && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
 CMD ["/lib/systemd/systemd"]
@@ -99,7 +99,7 @@ def make_package(folder, version):
         cwd=folder,
     )
     package = folder / f"perun_{version}_{run('dpkg', '--print-architecture').strip()}.deb"
-    assert "libraft2 (>= 0.15.0), libraft2 (<< 0.15.0.1)" in run("dpkg-deb", "--field", package, "Depends")
+    assert "libraft" not in run("dpkg-deb", "--field", package, "Depends")
     return package
 
 
