@@ -18,7 +18,6 @@
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 #include "raft/log_store.h"
-#include "raft/machine_glue.h"
 #include "raft/message_codec.h"
 #include "raft/transport.h"
 
@@ -32,12 +31,11 @@ static int write_entries(struct log_store *store, const struct log_loaded *old, 
     struct log_position before = {0};
     if (old->snapshot != NULL)
         before = (struct log_position){.term = old->snapshot->term, .index = old->snapshot->index};
-    size_t known = before.index + 1 > old->start_index ? before.index + 1 - old->start_index : 0;
+    size_t known = before.index > old->log.before.index ? before.index - old->log.before.index : 0;
     struct log_position last = before;
-    if (known < old->entries_count) {
-        last = (struct log_position){.term = old->entries[old->entries_count - 1].term,
-                                     .index = old->start_index + old->entries_count - 1};
-        log_files_add(&store->log, before, old->entries + known, (unsigned)(old->entries_count - known));
+    if (known < old->log.count) {
+        last = log_content_at(&old->log, old->log.before.index + old->log.count);
+        log_files_add(&store->log, before, old->log.entries + known, (unsigned)(old->log.count - known));
     }
     int rc = log_files_flush(&store->log, why);
     return rc == 0 ? vote_file_raise_mark(&store->vote, last, why) : rc;
@@ -81,12 +79,10 @@ static int load_read_only(const char *from, struct log_loaded *out, struct log_p
 static void append_sole_member(struct log_loaded *old, uint64_t node, const char *address)
 {
     struct raft_configuration alone = configuration_of_one(node, address);
-    struct bytes_buffer encoded = {0};
+    OWNED(bytes_buffer) encoded = {0};
     configuration_encode(&encoded, &alone);
     raft_configuration_close(&alone);
-    old->entries = mem_realloc_array(old->entries, old->entries_count + 1, sizeof *old->entries);
-    old->entries[old->entries_count++] = (struct raft_entry){
-        .term = old->term, .type = RAFT_CHANGE, .buf = {.base = encoded.data, .len = encoded.length}};
+    log_content_add(&old->log, old->term, RAFT_CHANGE, bytes_buffer_view(&encoded));
 }
 
 /* Copies the log in `from` to a new single-member log for `node` in `to`. If `to` is NULL, only reads the log. Sets

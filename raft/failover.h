@@ -18,22 +18,24 @@
 #include <stdint.h>
 #include <uv.h>
 
-struct log_io;
+#include "raft/core.h"
 
 struct failover {
     uv_timer_t timer; /* Closed by the owner of this struct. */
-    struct raft *raft; /* borrowed */
-    struct log_io *io; /* borrowed */
+    struct core *core; /* borrowed */
+    void (*on_step)(struct failover *failover); /* Called after the timer has changed the state of the core. */
     raft_id gone_id; /* The leader whose process exited, or 0. */
     uint64_t gone_ms; /* Loop time at which the exit was detected. */
+    raft_term gone_term;
     unsigned attempts;
     unsigned rank_delay_ms;
 };
 
-void failover_init(struct failover *failover, uv_loop_t *loop, struct raft *raft, struct log_io *io);
+void failover_init(struct failover *failover, uv_loop_t *loop, struct core *core,
+                   void (*on_step)(struct failover *failover));
 /* Handles the exit of `peer`'s process. Returns true if the peer was the leader and a failover has started. */
 bool failover_peer_gone(struct failover *failover, raft_id peer);
 /* Call when a connection to `peer` is established again. */
 void failover_peer_back(struct failover *failover, raft_id peer);
-/* Call before libraft handles a message. */
-void failover_on_message(struct failover *failover, const struct raft_message *message);
+/* Call before the core handles a message. `has_stalled` means that the leader's messages may still be unread. */
+void failover_on_message(struct failover *failover, const struct raft_message *message, bool has_stalled);

@@ -32,7 +32,7 @@ endif()
 # The sources include the generated header by a relative path, so they are compiled from a copy.
 set(raft_copy ${CMAKE_BINARY_DIR}/libraft)
 file(COPY ${PERUN_RAFT_SOURCE}/src DESTINATION ${raft_copy})
-set(enable_v0 yes) # As in Debian's package, so that both have the same header.
+set(enable_v0 yes) # As in Debian's package, so that both declare the same types.
 configure_file(${PERUN_RAFT_SOURCE}/include/raft.h.in ${raft_copy}/include/raft.h @ONLY)
 file(GLOB raft_sources ${raft_copy}/src/*.c)
 list(FILTER raft_sources EXCLUDE REGEX "/(uv[a-z_]*|fixture|compress|syscall)\\.c$")

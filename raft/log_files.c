@@ -214,7 +214,7 @@ struct found { /* A segment file found on disk. */
 
 void log_content_truncate(struct log_content *c, uint64_t from_index)
 {
-    while (c->count > 0 && c->before.index + c->count >= from_index) raft_free(c->entries[--c->count].buf.base);
+    while (c->count > 0 && c->before.index + c->count >= from_index) free(c->entries[--c->count].buf.base);
 }
 
 struct log_position log_content_at(const struct log_content *c, uint64_t index)
@@ -224,17 +224,31 @@ struct log_position log_content_at(const struct log_content *c, uint64_t index)
     return (struct log_position){.term = is_in ? c->entries[index - c->before.index - 1].term : 0, .index = index};
 }
 
-static void push(struct log_content *c, const struct record *record, const uint8_t *payload)
+void log_content_add(struct log_content *c, raft_term term, enum raft_entry_type type, struct bytes payload)
 {
     if (c->count == c->capacity) {
         c->capacity = c->capacity == 0 ? 1024 : 2 * c->capacity;
-        c->entries = raft_realloc(c->entries, c->capacity * sizeof *c->entries);
+        c->entries = mem_realloc_array(c->entries, c->capacity, sizeof *c->entries);
     }
-    void *copy = raft_malloc(record->length + 1u);
-    INVARIANT(c->entries != NULL && copy != NULL);
-    if (record->length > 0) memcpy(copy, payload, record->length);
-    c->entries[c->count++] = (struct raft_entry){
-        .term = record->term, .type = (unsigned short)record->type, .buf = {.base = copy, .len = record->length}};
+    void *copy = mem_alloc(payload.length + 1);
+    if (payload.length > 0) memcpy(copy, payload.data, payload.length);
+    c->entries[c->count++] = (struct raft_entry){.term = term, .type = type, .buf = {copy, payload.length}};
+}
+
+void log_content_drop(struct log_content *c, uint64_t index)
+{
+    size_t dropped = index - c->before.index;
+    c->before = log_content_at(c, index);
+    for (size_t i = 0; i < dropped; i++) free(c->entries[i].buf.base);
+    c->count -= dropped;
+    memmove(c->entries, c->entries + dropped, c->count * sizeof *c->entries);
+}
+
+void log_content_free(struct log_content *c)
+{
+    log_content_truncate(c, 0);
+    free(c->entries);
+    *c = (struct log_content){0};
 }
 
 static bool record_at(struct bytes file, size_t at, uint32_t seed, struct record *out)
@@ -270,7 +284,7 @@ static size_t read_records(struct bytes file, const char *name, const struct hea
     for (; record_at(file, at, header->seed, &record); at += sizeof record + padded(record.length)) {
         if (record.index <= out->before.index || record.index > out->before.index + out->count + 1) break;
         log_content_truncate(out, record.index);
-        push(out, &record, file.data + at + sizeof record);
+        log_content_add(out, record.term, record.type, bytes_of(file.data + at + sizeof record, record.length));
         batch = record.batch;
     }
     bool is_damaged = false;

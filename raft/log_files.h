@@ -48,7 +48,7 @@ struct log_files { /* Initialize with log_files_init. */
     uint64_t spare_number;
 };
 
-struct log_content { /* Entries read from disk. Allocated with raft_malloc so that libraft can take ownership. */
+struct log_content { /* Consecutive entries in memory. Owns their payloads. A zeroed struct is empty. */
     struct log_position before; /* Position that precedes entries[0]. */
     struct raft_entry *entries;
     size_t count, capacity;
@@ -69,7 +69,10 @@ MUST_CHECK int log_files_read(struct log_files *files, uint64_t snapshot_index, 
 void log_files_report_missing(const struct log_files *files, bool is_at_start, struct text_builder *problems);
 /* Returns the position of the entry at `index`. The term is 0 if the index is out of range. */
 struct log_position log_content_at(const struct log_content *content, uint64_t index);
+void log_content_add(struct log_content *content, raft_term term, enum raft_entry_type type, struct bytes payload);
 void log_content_truncate(struct log_content *content, uint64_t from_index);
+void log_content_drop(struct log_content *content, uint64_t index); /* Removes the entries up to `index`. */
+void log_content_free(struct log_content *content);
 
 /* Adds entries to the batch that the next flush writes. `before` is the position that precedes them. */
 void log_files_add(struct log_files *files, struct log_position before, const struct raft_entry *entries,

@@ -1,39 +1,22 @@
 #include "raft/log_io.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "common/base/clock.h"
 #include "common/base/err.h"
 #include "common/base/mem.h"
-#include "common/base/rng.h"
-#include "raft/core_rules.h"
-#include "raft/log_store.h"
-#include "raft/message_codec.h"
 
 #define SYNC_MARK_MS 50u /* Interval for syncing the last acknowledged position (see vote_file.h). */
 #define PREALLOCATE_RETRY_MS 1000u
 #define SNAPSHOTS_KEPT 2u
 #define RECHECK_MS 100u /* Interval between file checks while a repair is being verified. */
-#define LATE_TICKS 4u /* A tick is late if more than this many intervals have passed since the previous one. */
-/* The election timeout must cover this many synced writes. The candidate and a voter need two each. The rest is a
- * margin for competing candidates. */
-#define ELECTION_WRITES 8u
-#define ELECTION_MS_MAX 10000u
-
-/* Appending this many bytes triggers a snapshot, regardless of the entry count. */
-#define ENTRIES_BYTES_MAX (16u << 20)
-#define LARGE_ENTRIES_TRAILING 64u /* Entries kept for lagging followers after a snapshot triggered by size. */
 
 enum job_kind { JOB_APPEND, JOB_REPLACE, JOB_DROP, JOB_CHECK };
 
 struct job { /* One operation in a write batch. */
     struct job *next;
     enum job_kind kind;
-    int status; /* 0 or a RAFT_* error code. */
-    const struct raft_entry *entries; /* Borrowed from libraft until the append completes. */
-    unsigned count;
     /* The position that precedes the entries, and that of the last entry. For JOB_REPLACE, `last` is the snapshot
      * position. */
     struct log_position before, last;
@@ -41,7 +24,9 @@ struct job { /* One operation in a write batch. */
      * next segment on output. */
     uint64_t index;
     uint64_t started_ns; /* Submission time of a JOB_APPEND. */
-    void *req; /* A raft_io_append for JOB_APPEND, a struct put for JOB_REPLACE, otherwise NULL. */
+    struct put *put; /* The snapshot of a JOB_REPLACE. */
+    unsigned count;
+    struct raft_entry entries[]; /* Followed by their payloads. */
 };
 
 struct queue {
@@ -58,8 +43,8 @@ struct work {
 
 struct put {
     struct work work;
-    struct raft_io_snapshot_put *req;
-    const struct raft_snapshot *snapshot;
+    struct raft_snapshot *snapshot;
+    struct forked_child child;
     unsigned trailing;
     bool is_repair; /* This snapshot replaces damaged files, so older snapshots and segments are removed. */
     uint64_t oldest; /* Index of the oldest retained snapshot. */
@@ -69,50 +54,28 @@ struct put {
 
 struct get {
     struct work work;
-    struct raft_io_snapshot_get *req;
+    void (*done)(void *arg, struct raft_snapshot *snapshot);
+    void *arg;
     struct raft_snapshot *snapshot;
     struct text_builder damage;
-    int status;
-};
-
-struct async {
-    struct work work;
-    struct raft_io_async_work *req;
-    int status;
-};
-
-struct unsent { /* A message that could not be sent. */
-    struct raft_io_send *req;
-    struct unsent *next;
 };
 
 struct log_io {
-    struct raft_io io;
     struct log_io_options options;
     struct disk disk;
     struct log_store store; /* While a batch is being written, only the writer thread may use `store.log`. */
-    struct core_rules rules;
-    struct core_members members;
-    struct rng rng;
-    uv_timer_t tick_timer, mark_timer;
-    uint64_t offset_ms; /* Offset of libraft's clock from the loop time. */
-    uint64_t last_tick_ms;
-    unsigned tick_ms;
-    unsigned election_ms; /* Configured election timeout. */
-    uint64_t term_write_ns; /* Duration of the last write of the term. */
-    struct unsent *unsent; /* Failed sends. Their callbacks run on the next tick. */
-    struct job *failed_appends; /* newest first */
-    bool is_muted, is_late, has_failed;
-    char reason[RAFT_ERRMSG_BUF_SIZE + 128];
-    raft_io_tick_cb tick;
-    raft_io_recv_cb recv;
-    raft_io_close_cb on_closed;
-    unsigned open_handles, pending_tasks;
-    bool is_closing, is_ending, is_syncing_mark;
+    void (*on_closed)(void *arg);
+    void *on_closed_arg;
+    unsigned pending_tasks;
+    bool is_closing;
+    uv_timer_t mark_timer;
+    struct work mark_work;
+    int mark_status;
+    bool is_syncing_mark;
     struct queue todo; /* Jobs for the next batch. */
     struct job *batch; /* The batch being written, or NULL. */
     struct work batch_work;
-    char failure[RAFT_ERRMSG_BUF_SIZE]; /* Error message of a failed batch. Once set, no more batches are written. */
+    struct text_builder failure; /* Error message of a failed batch. Once set, no more batches are written. */
     /* Handle of a preallocated segment not yet passed to the writer. Negative if there is none. The thread pool owns
      * this field while is_making_spare is set. */
     int spare;
@@ -126,39 +89,15 @@ struct log_io {
     struct text_builder damage;
     uint64_t checked_segment; /* Number of the segment checked last, or 0 for the snapshots. */
     uint64_t check_due_ms;
-    unsigned snapshot_threshold; /* Configured value. libraft's copy is changed to force or postpone a snapshot. */
-    unsigned snapshot_trailing; /* Configured value. libraft's copy is lowered while entries are large. */
-    uint64_t entries_bytes; /* Bytes appended since the last snapshot started. */
     bool is_checking;
-    enum { FILES_INTACT, FILES_DAMAGED, FILES_REPLACED /* repair is being verified */ } files;
+    enum log_io_health health;
 };
 
-static struct log_io *log_of(struct raft_io *io)
+static void fail(struct log_io *log, const char *action, const struct text_builder *why)
 {
-    return container_of(io, struct log_io, io);
-}
-
-static int fail(struct log_io *log, struct text_builder *why)
-{
-    (void)snprintf(log->io.errmsg, sizeof log->io.errmsg, "%s", text_builder_cstr(why));
-    text_builder_free(why);
-    return RAFT_IOERR;
-}
-
-/* Records a nonzero disk status as a fatal failure. Returns `status`. */
-static int check_disk_status(struct log_io *log, const char *action, int status)
-{
-    if (status == 0 || log->has_failed || log->is_closing) return status;
-    const char *detail = log->io.errmsg[0] != '\0' ? log->io.errmsg : "no detail";
-    log->has_failed = true;
-    (void)snprintf(log->reason, sizeof log->reason, "%s failed: %s (%s)", action, detail, raft_strerror(status));
-    if (log->options.on_fail != NULL) log->options.on_fail(log->options.self);
-    return status;
-}
-
-void log_io_step(struct log_io *log)
-{
-    if (log->options.on_step != NULL) log->options.on_step(log->options.self);
+    OWNED(text_builder) reason = {0};
+    text_append_format(&reason, "%s failed: %s", action, text_builder_cstr(why));
+    if (!log->is_closing) log->options.on_fail(log->options.self, text_builder_cstr(&reason));
 }
 
 static void queue_push(struct queue *queue, struct job *job)
@@ -220,7 +159,7 @@ static void on_spare_made(struct work *work)
     bool has_disk_pressure = log->spare_error.length > 0, has_changed = has_disk_pressure != log->has_disk_pressure;
     log->has_disk_pressure = has_disk_pressure;
     log->spare_retry_ms = uv_now(log->options.loop) + (has_disk_pressure ? PREALLOCATE_RETRY_MS : 0);
-    if (has_changed && !log->is_closing && log->options.on_disk_pressure != NULL)
+    if (has_changed && !log->is_closing)
         log->options.on_disk_pressure(log->options.self,
                                       has_disk_pressure ? text_builder_cstr(&log->spare_error) : NULL);
 }
@@ -247,24 +186,15 @@ static int do_job(struct log_io *log, struct job *job, struct text_builder *why)
     return rc;
 }
 
-/* Runs in the thread pool. Consecutive appends are combined into one write. After an error, every job that is not yet
- * on disk fails. */
+/* Runs in the thread pool. Consecutive appends are combined into one write. */
 static void write_batch(struct work *work)
 {
     struct log_io *log = work->log;
-    struct text_builder why = {0};
-    struct job *unwritten = log->batch;
-    for (struct job *job = unwritten; job != NULL && log->failure[0] == '\0'; job = job->next) {
+    for (struct job *job = log->batch; job != NULL && log->failure.length == 0; job = job->next) {
         if (job->kind == JOB_APPEND) log_files_add(&log->store.log, job->before, job->entries, job->count);
         if (job->kind == JOB_APPEND && job->next != NULL) continue;
-        if (do_job(log, job, &why) != 0)
-            (void)snprintf(log->failure, sizeof log->failure, "%s", text_builder_cstr(&why));
-        else
-            unwritten = job->next;
+        if (do_job(log, job, &log->failure) != 0) INVARIANT(log->failure.length > 0);
     }
-    for (struct job *job = log->failure[0] == '\0' ? NULL : unwritten; job != NULL; job = job->next)
-        job->status = RAFT_IOERR;
-    text_builder_free(&why);
 }
 
 static void on_batch_written(struct work *work);
@@ -282,12 +212,34 @@ static void begin_batch(struct log_io *log)
     begin_work(log, &log->batch_work, write_batch, on_batch_written);
 }
 
-static void enqueue(struct log_io *log, const struct job *job)
+static struct job *job_new(enum job_kind kind, size_t extra_bytes)
 {
-    struct job *copy = mem_alloc(sizeof *copy);
-    *copy = *job;
-    queue_push(&log->todo, copy);
+    struct job *job = mem_alloc(sizeof *job + extra_bytes);
+    *job = (struct job){.kind = kind};
+    return job;
+}
+
+static void enqueue(struct log_io *log, struct job *job)
+{
+    queue_push(&log->todo, job);
     begin_batch(log);
+}
+
+void log_io_append(struct log_io *log, struct log_position before, const struct raft_entry *entries, unsigned count)
+{
+    size_t bytes = count * sizeof *entries;
+    for (unsigned i = 0; i < count; i++) bytes += entries[i].buf.len;
+    struct job *job = job_new(JOB_APPEND, bytes);
+    uint8_t *payload = (uint8_t *)(job->entries + count);
+    for (unsigned i = 0; i < count; payload += entries[i++].buf.len) {
+        job->entries[i] = entries[i];
+        job->entries[i].buf.base = memcpy(payload, entries[i].buf.base, entries[i].buf.len);
+    }
+    job->count = count;
+    job->before = before;
+    job->last = (struct log_position){.term = entries[count - 1].term, .index = before.index + count};
+    job->started_ns = clock_monotonic_ns();
+    enqueue(log, job);
 }
 
 /* ---- Background scrubbing: repeatedly verifies each closed segment, then the snapshots ---- */
@@ -301,18 +253,17 @@ static void scrub_next(struct work *work)
         log_files_check(&log->disk, log->store.log.node, log->checked_segment, &log->damage);
 }
 
-/* Forces a snapshot that makes the damaged file unnecessary. No data is lost because the state is still in memory. */
+/* The next snapshot makes the damaged file unnecessary. No data is lost because the state is still in memory. */
 static void begin_repair(struct log_io *log, const struct text_builder *damage)
 {
-    if (log->files == FILES_DAMAGED) return;
-    log->files = FILES_DAMAGED;
-    raft_set_snapshot_threshold(log->io.data, 1);
+    if (log->health == LOG_IO_DAMAGED) return;
+    log->health = LOG_IO_DAMAGED;
     log->options.on_damage(log->options.self, text_builder_cstr(damage));
 }
 
 static void end_repair(struct log_io *log)
 {
-    log->files = FILES_REPLACED;
+    log->health = LOG_IO_REPLACED;
     log->checked_segment = log->check_due_ms = 0;
 }
 
@@ -323,114 +274,161 @@ static void on_scrub_done(struct work *work)
     if (log->is_closing) return;
     if (log->damage.length > 0) {
         begin_repair(log, &log->damage);
-    } else if (log->checked_segment == 0 && log->files == FILES_REPLACED) {
-        log->files = FILES_INTACT;
+    } else if (log->checked_segment == 0 && log->health == LOG_IO_REPLACED) {
+        log->health = LOG_IO_INTACT;
         log->options.on_damage(log->options.self, NULL);
     }
     text_builder_clear(&log->damage);
-    log->check_due_ms = uv_now(log->options.loop) + (log->files == FILES_REPLACED ? RECHECK_MS : log->options.check_ms);
+    log->check_due_ms =
+        uv_now(log->options.loop) + (log->health == LOG_IO_REPLACED ? RECHECK_MS : log->options.check_ms);
 }
 
 /* Starts the next check if it is due. The segment is chosen by a batch job because only the writer may read the segment
  * list. */
 static void maybe_check(struct log_io *log)
 {
-    if (log->is_checking || log->files == FILES_DAMAGED || uv_now(log->options.loop) < log->check_due_ms) return;
+    if (log->is_checking || log->health == LOG_IO_DAMAGED || uv_now(log->options.loop) < log->check_due_ms) return;
     log->is_checking = true;
-    enqueue(log, &(struct job){.kind = JOB_CHECK, .index = log->checked_segment});
+    struct job *job = job_new(JOB_CHECK, 0);
+    job->index = log->checked_segment;
+    enqueue(log, job);
 }
 
-/* When an append fails, libraft truncates its log at that entry. It crashes if an earlier failure has already removed
- * the entry. Failures are therefore reported at close, newest first. */
-static void on_appended(struct log_io *log, const struct job *job)
-{
-    struct raft_io_append *req = job->req;
-    if (check_disk_status(log, "writing log entries", job->status) != 0) {
-        struct job *failed = mem_alloc(sizeof *failed);
-        *failed = *job;
-        failed->next = log->failed_appends;
-        log->failed_appends = failed;
-    } else {
-        log->store.last = job->last;
-        if (log->options.on_written != NULL)
-            log->options.on_written(log->options.self, (double)(clock_monotonic_ns() - job->started_ns) / 1e9);
-        core_rules_appended(&log->rules, job->last.term, req->cb, req);
-    }
-    log_io_step(log);
-}
+/* ---- Snapshots ---- */
 
-/* A failed snapshot is not fatal because the log still has the entries. The disk may be full, so wait for a whole
- * snapshot interval before retrying. */
-static void plan_next_snapshot(struct log_io *log, bool is_written)
+static void put_free(struct put *put)
 {
-    struct raft *raft = log->io.data;
-    unsigned since = (unsigned)(raft_last_applied(raft) - raft->log.snapshot.last_index);
-    raft_set_snapshot_threshold(raft, log->snapshot_threshold + (is_written ? 0 : since));
-    if (!is_written && log->options.on_disk_pressure != NULL)
-        log->options.on_disk_pressure(log->options.self, log->io.errmsg);
+    snapshot_files_free(put->snapshot);
+    text_builder_free(&put->why);
+    free(put);
 }
 
 static void end_put(struct put *put)
 {
     struct log_io *log = put->work.log;
-    struct raft_io_snapshot_put *req = put->req;
-    uint64_t index = put->snapshot->index, kept = put->is_repair          ? index
-                                                  : index > put->trailing ? index - put->trailing
-                                                                          : 0;
-    int status = put->status;
-    if (status == 0 && !log->is_closing)
-        enqueue(log, &(struct job){.kind = JOB_DROP, .index = put->oldest < kept ? put->oldest : kept});
-    if (status == 0 && put->is_repair) end_repair(log);
-    if (put->trailing > 0 && !log->is_closing) plan_next_snapshot(log, status == 0);
-    core_rules_stored(&log->rules);
-    /* A failure is fatal only for a snapshot from the leader, which replaces the log. */
-    if (put->trailing == 0) (void)check_disk_status(log, "storing a snapshot", status);
-    free(put);
-    req->cb(req, status);
-    if (!log->is_closing) raft_set_snapshot_trailing(log->io.data, log->snapshot_trailing);
-    log_io_step(log);
+    uint64_t index = put->snapshot->index, trailing = put->is_repair ? 0 : put->trailing;
+    uint64_t covered = index > trailing ? index - trailing : 0;
+    if (put->status == 0) {
+        struct job *job = job_new(JOB_DROP, 0);
+        job->index = put->oldest < covered ? put->oldest : covered;
+        enqueue(log, job);
+        if (put->is_repair) end_repair(log);
+    }
+    if (put->status == ERR_IO) log->options.on_disk_pressure(log->options.self, text_builder_cstr(&put->why));
+    log->options.on_snapshot_stored(log->options.self, put->snapshot, put->trailing, put->status);
 }
 
-static void on_replaced(struct log_io *log, const struct job *job)
+static void write_snapshot(struct work *work)
 {
-    struct put *put = job->req;
-    put->status = job->status;
-    if (job->status == 0) log->store.last = job->last;
-    end_put(put);
+    struct put *put = container_of(work, struct put, work);
+    const struct disk *disk = &work->log->disk;
+    if (put->child.process != 0) {
+        struct bytes_buffer state;
+        put->status = forked_child_finish(&put->child, &state) == 0 ? 0 : ERR_CLOSED;
+        if (put->status != 0) return;
+        put->snapshot->bufs[0] = (struct raft_buffer){.base = state.data, .len = state.length};
+    }
+    unsigned kept = put->trailing == 0 || put->is_repair ? 1 : SNAPSHOTS_KEPT;
+    put->status = snapshot_files_write(disk, put->snapshot, &put->why);
+    if (put->status == 0) put->status = snapshot_files_prune(disk, kept, &put->oldest, &put->why);
 }
+
+static void on_snapshot_written(struct work *work)
+{
+    struct put *put = container_of(work, struct put, work);
+    struct log_io *log = work->log;
+    if (put->trailing == 0 && put->status == 0) {
+        struct job *job = job_new(JOB_REPLACE, 0);
+        job->last = (struct log_position){.term = put->snapshot->term, .index = put->snapshot->index};
+        job->put = put;
+        enqueue(log, job);
+        return;
+    }
+    if (put->trailing == 0)
+        fail(log, "storing a snapshot", &put->why);
+    else if (!log->is_closing)
+        end_put(put);
+    put_free(put);
+}
+
+void log_io_store_snapshot(struct log_io *log, struct raft_snapshot *snapshot, struct forked_child child,
+                           unsigned trailing)
+{
+    struct put *put = mem_alloc(sizeof *put);
+    *put = (struct put){
+        .snapshot = snapshot, .child = child, .trailing = trailing, .is_repair = log->health == LOG_IO_DAMAGED};
+    begin_work(log, &put->work, write_snapshot, on_snapshot_written);
+}
+
+/* A read error is described in `damage` and leaves no snapshot. */
+static void read_snapshot(struct work *work)
+{
+    struct get *get = container_of(work, struct get, work);
+    (void)!snapshot_files_read(&work->log->disk, &get->snapshot, &get->damage);
+}
+
+static void on_snapshot_read(struct work *work)
+{
+    struct get *get = container_of(work, struct get, work);
+    if (get->damage.length > 0 && !work->log->is_closing) begin_repair(work->log, &get->damage);
+    get->done(get->arg, get->snapshot);
+    text_builder_free(&get->damage);
+    free(get);
+}
+
+void log_io_read_snapshot(struct log_io *log, void (*done)(void *arg, struct raft_snapshot *snapshot), void *arg)
+{
+    struct get *get = mem_alloc(sizeof *get);
+    *get = (struct get){.done = done, .arg = arg};
+    begin_work(log, &get->work, read_snapshot, on_snapshot_read);
+}
+
+/* ---- Completing a batch ---- */
 
 /* Records the batch's last position in the vote file. This must happen before any of its entries is acknowledged. */
-static int raise_mark(struct log_io *log, const struct job *jobs)
+static bool raise_mark(struct log_io *log, const struct job *jobs)
 {
-    struct text_builder why = {0};
     struct log_position highest = {0};
     for (const struct job *job = jobs; job != NULL; job = job->next)
-        if (job->status == 0 && (job->kind == JOB_APPEND || job->kind == JOB_REPLACE)) highest = job->last;
-    return highest.index == 0 || vote_file_raise_mark(&log->store.vote, highest, &why) == 0 ? 0 : fail(log, &why);
+        if (job->kind == JOB_APPEND || job->kind == JOB_REPLACE) highest = job->last;
+    return highest.index == 0 || vote_file_raise_mark(&log->store.vote, highest, &log->failure) == 0;
+}
+
+/* Consecutive appends are reported together, so that a follower acknowledges them with one message. */
+static void report_jobs(struct log_io *log, const struct job *jobs)
+{
+    unsigned appends = 0;
+    for (const struct job *job = jobs; job != NULL; job = job->next) {
+        if (job->kind == JOB_APPEND) {
+            log->options.on_written(log->options.self, (double)(clock_monotonic_ns() - job->started_ns) / 1e9);
+            appends++;
+            if (job->next != NULL && job->next->kind == JOB_APPEND) continue;
+            log->options.on_appended(log->options.self, appends, job->last.index);
+            appends = 0;
+        } else if (job->kind == JOB_REPLACE) {
+            end_put(job->put);
+        } else if (job->kind == JOB_CHECK) {
+            log->checked_segment = job->index;
+            begin_work(log, &log->check_work, scrub_next, on_scrub_done);
+        }
+    }
 }
 
 static void on_batch_written(struct work *work)
 {
     struct log_io *log = work->log;
     struct job *jobs = log->batch;
-    int marked = raise_mark(log, jobs);
+    bool is_written = log->failure.length == 0 && raise_mark(log, jobs);
+    if (!is_written) fail(log, "writing log entries", &log->failure);
     log->batch = NULL;
     log->is_spare_wanted = log->store.log.spare < 0;
     begin_batch(log);
+    if (is_written && !log->is_closing) report_jobs(log, jobs);
     while (jobs != NULL) {
-        struct job job = *jobs;
+        struct job *next = jobs->next;
+        if (jobs->put != NULL) put_free(jobs->put);
         free(jobs);
-        jobs = job.next;
-        if (job.status != 0)
-            (void)snprintf(log->io.errmsg, sizeof log->io.errmsg, "%s", log->failure);
-        else
-            job.status = marked;
-        if (job.kind == JOB_APPEND) on_appended(log, &job);
-        if (job.kind == JOB_REPLACE) on_replaced(log, &job);
-        if (job.kind == JOB_CHECK && job.status == 0 && !log->is_closing) {
-            log->checked_segment = job.index;
-            begin_work(log, &log->check_work, scrub_next, on_scrub_done);
-        }
+        jobs = next;
     }
     maybe_make_spare(log);
 }
@@ -439,15 +437,13 @@ static void on_batch_written(struct work *work)
 
 static void sync_mark(struct work *work)
 {
-    container_of(work, struct async, work)->status = vote_file_sync_mark(&work->log->store.vote);
+    work->log->mark_status = vote_file_sync_mark(&work->log->store.vote);
 }
 
 static void on_mark_synced(struct work *work)
 {
-    struct async *async = container_of(work, struct async, work);
     work->log->is_syncing_mark = false;
-    if (async->status != 0) work->log->store.vote.is_mark_synced = false;
-    free(async);
+    if (work->log->mark_status != 0) work->log->store.vote.is_mark_synced = false;
 }
 
 static void on_mark_timer(uv_timer_t *timer)
@@ -456,380 +452,21 @@ static void on_mark_timer(uv_timer_t *timer)
     maybe_make_spare(log);
     maybe_check(log);
     if (log->store.vote.is_mark_synced || log->is_syncing_mark) return;
-    struct async *async = mem_zalloc(sizeof *async);
     log->is_syncing_mark = log->store.vote.is_mark_synced = true;
-    begin_work(log, &async->work, sync_mark, on_mark_synced);
-}
-
-/* ---- Snapshots ---- */
-
-static void write_snapshot(struct work *work)
-{
-    struct put *put = container_of(work, struct put, work);
-    int rc = snapshot_files_write(&work->log->disk, put->snapshot, &put->why);
-    if (rc == 0)
-        rc = snapshot_files_prune(&work->log->disk, put->trailing == 0 || put->is_repair ? 1 : SNAPSHOTS_KEPT,
-                                  &put->oldest, &put->why);
-    put->status = rc;
-}
-
-static void on_snapshot_written(struct work *work)
-{
-    struct put *put = container_of(work, struct put, work);
-    struct log_io *log = work->log;
-    if (put->status != 0) put->status = fail(log, &put->why);
-    if (put->trailing == 0 && put->status == 0)
-        enqueue(log,
-                &(struct job){.kind = JOB_REPLACE, .last = {put->snapshot->term, put->snapshot->index}, .req = put});
-    else
-        end_put(put);
-}
-
-static int put_snapshot(struct raft_io *io, unsigned trailing, struct raft_io_snapshot_put *req,
-                        const struct raft_snapshot *snapshot, raft_io_snapshot_put_cb cb)
-{
-    struct log_io *log = log_of(io);
-    if (log->is_closing) return RAFT_CANCELED; /* A background snapshot may finish after raft_close. */
-    if (log->has_failed) return RAFT_IOERR;
-    log->entries_bytes = 0;
-    core_rules_store(&log->rules, trailing == 0);
-    if (trailing == 0) core_members_replace(&log->members, log->rules.raft, snapshot);
-    struct put *put = mem_zalloc(sizeof *put);
-    *put =
-        (struct put){.req = req, .snapshot = snapshot, .trailing = trailing, .is_repair = log->files == FILES_DAMAGED};
-    req->cb = cb;
-    if (trailing == 0) log_store_replace(&log->store, (struct log_position){snapshot->term, snapshot->index});
-    begin_work(log, &put->work, write_snapshot, on_snapshot_written);
-    return 0;
-}
-
-static void read_snapshot(struct work *work)
-{
-    struct get *get = container_of(work, struct get, work);
-    int rc = snapshot_files_read(&work->log->disk, &get->snapshot, &get->damage);
-    get->status = rc != 0 ? RAFT_IOERR : get->snapshot == NULL ? RAFT_NOTFOUND : 0;
-}
-
-static void on_snapshot_read(struct work *work)
-{
-    struct get *get = container_of(work, struct get, work);
-    struct log_io *log = work->log;
-    const struct raft *raft = log->io.data;
-    if (get->damage.length > 0 && !log->is_closing) begin_repair(log, &get->damage);
-    /* This snapshot is too old to send. The entries that follow it are no longer in memory. */
-    if (get->snapshot != NULL && get->snapshot->index < raft->log.snapshot.last_index) {
-        snapshot_files_free(get->snapshot);
-        get->snapshot = NULL;
-        get->status = RAFT_NOTFOUND;
-    }
-    get->req->cb(get->req, get->snapshot, get->status);
-    text_builder_free(&get->damage);
-    free(get);
-}
-
-static int get_snapshot(struct raft_io *io, struct raft_io_snapshot_get *req, raft_io_snapshot_get_cb cb)
-{
-    struct log_io *log = log_of(io);
-    if (log->is_closing) return RAFT_CANCELED;
-    struct get *get = mem_zalloc(sizeof *get);
-    get->req = req;
-    req->cb = cb;
-    begin_work(log, &get->work, read_snapshot, on_snapshot_read);
-    return 0;
-}
-
-/* ---- libraft's background tasks ---- */
-
-static void run_async(struct work *work)
-{
-    struct async *async = container_of(work, struct async, work);
-    async->status = async->req->work(async->req);
-}
-
-static void on_async_done(struct work *work)
-{
-    struct async *async = container_of(work, struct async, work);
-    async->req->cb(async->req, async->status);
-    free(async);
-}
-
-static int start_async_work(struct raft_io *io, struct raft_io_async_work *req, raft_io_async_work_cb cb)
-{
-    struct log_io *log = log_of(io);
-    if (log->is_closing) return RAFT_CANCELED;
-    struct async *async = mem_zalloc(sizeof *async);
-    async->req = req;
-    req->cb = cb;
-    begin_work(log, &async->work, run_async, on_async_done);
-    return 0;
-}
-
-/* ---- Log, term and vote ---- */
-
-/* Forces a snapshot once enough bytes have been appended. libraft only counts entries and keeps them in memory, so
- * large entries could exhaust it. */
-static void count_bytes(struct log_io *log, const struct raft_entry entries[], unsigned count)
-{
-    for (unsigned i = 0; i < count; i++) log->entries_bytes += entries[i].buf.len;
-    if (log->entries_bytes <= ENTRIES_BYTES_MAX) return;
-    raft_set_snapshot_threshold(log->io.data, 1);
-    if (log->snapshot_trailing > LARGE_ENTRIES_TRAILING)
-        raft_set_snapshot_trailing(log->io.data, LARGE_ENTRIES_TRAILING);
-}
-
-static int append(struct raft_io *io, struct raft_io_append *req, const struct raft_entry entries[], unsigned count,
-                  raft_io_append_cb cb)
-{
-    struct log_io *log = log_of(io);
-    if (log->has_failed) return RAFT_IOERR;
-    count_bytes(log, entries, count);
-    core_rules_append(&log->rules, count);
-    core_members_append(&log->members, log->rules.raft, raft_last_index(log->rules.raft) - count + 1, entries, count);
-    struct job job = {
-        .kind = JOB_APPEND, .entries = entries, .count = count, .req = req, .started_ns = clock_monotonic_ns()};
-    job.before = log_store_track(&log->store, entries, count);
-    job.last = (struct log_position){.term = entries[count - 1].term, .index = job.before.index + count};
-    req->cb = cb;
-    enqueue(log, &job);
-    return 0;
-}
-
-static int truncate_log(struct raft_io *io, raft_index index)
-{
-    core_rules_truncate(&log_of(io)->rules);
-    log_store_truncate(&log_of(io)->store, index);
-    return 0;
-}
-
-/* Scales the election timeout to the disk latency. If storing a vote took longer than the timeout, no election would
- * ever finish. The faster of the last two writes is used, to ignore occasional stalls. */
-static void fit_election_timeout(struct log_io *log, uint64_t vote_ns)
-{
-    struct raft *raft = log->io.data;
-    uint64_t needed_ms = ELECTION_WRITES * (log->term_write_ns < vote_ns ? log->term_write_ns : vote_ns) / 1000000;
-    if (needed_ms > ELECTION_MS_MAX) needed_ms = ELECTION_MS_MAX;
-    raft->election_timeout = needed_ms > log->election_ms ? (unsigned)needed_ms : log->election_ms;
-}
-
-static int set_term(struct raft_io *io, raft_term term)
-{
-    struct log_io *log = log_of(io);
-    struct text_builder why = {0};
-    uint64_t started_ns = clock_monotonic_ns();
-    int rc = vote_file_set(&log->store.vote, term, 0, &why) == 0 ? 0 : fail(log, &why);
-    log->term_write_ns = clock_monotonic_ns() - started_ns;
-    return check_disk_status(log, "storing the term", rc);
-}
-
-static int set_vote(struct raft_io *io, raft_id id)
-{
-    struct log_io *log = log_of(io);
-    struct text_builder why = {0};
-    uint64_t started_ns = clock_monotonic_ns();
-    int rc = vote_file_set(&log->store.vote, log->store.vote.vote.term, id, &why) == 0 ? 0 : fail(log, &why);
-    fit_election_timeout(log, clock_monotonic_ns() - started_ns);
-    return check_disk_status(log, "storing the vote", rc);
-}
-
-static int bootstrap(struct raft_io *io, const struct raft_configuration *initial_members)
-{
-    struct text_builder why = {0};
-    int rc = log_store_bootstrap(&log_of(io)->store, initial_members, &why);
-    if (rc == 0) return 0;
-    (void)fail(log_of(io), &why);
-    return rc == ERR_EXISTS ? RAFT_CANTBOOTSTRAP : RAFT_IOERR;
-}
-
-static int load(struct raft_io *io, raft_term *term, raft_id *voted_for, struct raft_snapshot **snapshot,
-                raft_index *start_index, struct raft_entry *entries[], size_t *count)
-{
-    struct log_io *log = log_of(io);
-    struct text_builder why = {0};
-    struct log_loaded loaded;
-    if (log_store_load(&log->store, &loaded, &why) != 0) return fail(log, &why);
-    *term = loaded.term;
-    *voted_for = loaded.vote;
-    *snapshot = loaded.snapshot;
-    *start_index = loaded.start_index;
-    *entries = loaded.entries;
-    *count = loaded.entries_count;
-    core_members_load(&log->members, *snapshot, *start_index, *entries, *count);
-    return 0;
-}
-
-/* ---- Messages ---- */
-
-/* Reports send failures asynchronously. On a synchronous error, libraft would double-free the response or shut down. */
-static void fail_unsent(struct log_io *log)
-{
-    struct unsent *unsent = log->unsent;
-    log->unsent = NULL;
-    while (unsent != NULL) {
-        struct unsent *next = unsent->next;
-        unsent->req->cb(unsent->req, RAFT_NOCONNECTION);
-        free(unsent);
-        unsent = next;
-    }
-}
-
-void log_io_send(struct log_io *log, struct raft_io_send *req, const struct raft_message *message, raft_io_send_cb cb)
-{
-    struct raft_message copy = *message;
-    req->cb = cb;
-    /* The address is NULL if libraft dropped its leader while the entries being acknowledged were written. */
-    bool is_silent = log->is_muted || log->has_failed || message->server_address == NULL;
-    if (!is_silent && core_rules_filter_response(&log->rules, &copy) &&
-        log->options.send(log->options.self, req, &copy))
-        return;
-    if (cb == NULL) return; /* Do not queue a request without a callback. It may be freed before the next tick. */
-    struct unsent *unsent = mem_alloc(sizeof *unsent);
-    *unsent = (struct unsent){.req = req, .next = log->unsent};
-    log->unsent = unsent;
-}
-
-static int send_message(struct raft_io *io, struct raft_io_send *req, const struct raft_message *message,
-                        raft_io_send_cb cb)
-{
-    log_io_send(log_of(io), req, message, cb);
-    return 0;
-}
-
-void log_io_receive(struct log_io *log, struct raft_message *message)
-{
-    bool is_open = !log->is_closing && log->recv != NULL && !log->has_failed;
-    if (is_open && log->options.on_message != NULL && log->options.on_message(log->options.self, message)) return;
-    if (!is_open || !core_rules_begin(&log->rules, message)) {
-        message_free_payload(message);
-        return;
-    }
-    if (message->type == RAFT_IO_APPEND_ENTRIES)
-        core_members_receive(&log->members, log->rules.raft, &message->append_entries);
-    log->recv(&log->io, message);
-    core_rules_end(&log->rules);
-    log_io_step(log);
-}
-
-/* ---- Time ---- */
-
-static raft_time time_of(struct raft_io *io)
-{
-    return uv_now(log_of(io)->options.loop) + log_of(io)->offset_ms;
-}
-
-static int random_between(struct raft_io *io, int min, int max)
-{
-    return max <= min ? min : min + (int)rng_below(&log_of(io)->rng, (uint64_t)(max - min));
-}
-
-static void on_tick(uv_timer_t *timer)
-{
-    struct log_io *log = timer->data;
-    fail_unsent(log);
-    if (log->has_failed) return;
-    uint64_t now_ms = uv_now(timer->loop);
-    bool was_late = log->is_late;
-    log->is_late = now_ms - log->last_tick_ms > (uint64_t)LATE_TICKS * log->tick_ms;
-    log->last_tick_ms = now_ms;
-    if ((log->is_late && !was_late) || !log_io_may_elect(log)) return;
-    log->tick(&log->io);
-    log_io_step(log);
-}
-
-void log_io_expire(struct log_io *log, bool is_muted)
-{
-    if (log->has_failed || log->is_closing || log->tick == NULL || !log_io_may_elect(log)) return;
-    log->offset_ms += 2 * (uint64_t)log->rules.raft->election_timeout + 1;
-    log->is_muted = is_muted;
-    log->tick(&log->io);
-    log->is_muted = false;
-}
-
-/* A sole voter becomes leader before raft_start returns, so this is the last chance to reject a log that lost entries.
- * If other members are configured, the lost entries may have added them, and the node starts as a non-voter instead. */
-static int start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick, raft_io_recv_cb recv)
-{
-    struct log_io *log = log_of(io);
-    bool is_sole = log_store_has_lost_entries(&log->store) && core_rules_voters(io->data) == 1;
-    if (is_sole && log->options.has_others) {
-        struct raft_configuration *members = &((struct raft *)io->data)->configuration;
-        for (unsigned i = 0; i < members->n; i++) members->servers[i].role = RAFT_STANDBY;
-    } else if (is_sole) {
-        struct text_builder why = {0};
-        log_store_explain(&log->store, &why);
-        (void)fail(log, &why);
-        return RAFT_CORRUPT;
-    }
-    log->tick = tick;
-    log->recv = recv;
-    log->tick_ms = msecs;
-    log->last_tick_ms = uv_now(log->options.loop);
-    log->election_ms = log->rules.raft->election_timeout;
-    if (log_store_has_lost_entries(&log->store)) log->rules.acknowledged = log->store.acknowledged;
-    core_members_start(&log->members, log->rules.raft);
-    log->snapshot_threshold = log->rules.raft->snapshot.threshold;
-    log->snapshot_trailing = log->rules.raft->snapshot.trailing;
-    log->check_due_ms = uv_now(log->options.loop) + log->options.check_ms;
-    log->is_spare_wanted = true;
-    maybe_make_spare(log);
-    (void)uv_timer_start(&log->mark_timer, on_mark_timer, SYNC_MARK_MS, SYNC_MARK_MS);
-    return uv_timer_start(&log->tick_timer, on_tick, msecs, msecs) == 0 ? 0 : RAFT_IOERR;
+    begin_work(log, &log->mark_work, sync_mark, on_mark_synced);
 }
 
 /* ---- Opening and closing ---- */
 
-static int init(struct raft_io *io, raft_id id, const char *address)
+static void log_io_free(struct log_io *log)
 {
-    struct log_io *log = log_of(io);
-    log->rules.raft = io->data;
-    struct text_builder why = {0};
-    (void)address;
-    int rc = log_store_open(&log->store, &log->disk, id, log->options.seed,
-                            log->options.is_new ? LOG_STORE_NEW : LOG_STORE_USED, &why);
-    if (rc != 0) {
-        (void)fail(log, &why);
-        return rc == ERR_IO ? RAFT_IOERR : RAFT_CORRUPT;
-    }
-    if (log->options.file_bytes > 0) log->store.log.size = log->options.file_bytes;
-    (void)uv_timer_init(log->options.loop, &log->tick_timer);
-    (void)uv_timer_init(log->options.loop, &log->mark_timer);
-    log->tick_timer.data = log->mark_timer.data = log;
-    log->open_handles = 2;
-    return 0;
-}
-
-static void on_handle_closed(uv_handle_t *handle)
-{
-    struct log_io *log = handle->data;
-    if (--log->open_handles > 0) return;
-    while (log->failed_appends != NULL) {
-        struct job failed = *log->failed_appends;
-        struct raft_io_append *req = failed.req;
-        free(log->failed_appends);
-        log->failed_appends = failed.next;
-        req->cb(req, failed.status);
-    }
-    fail_unsent(log);
-    core_members_free(&log->members);
-    log->on_closed(&log->io);
-}
-
-/* Finishes closing once no background task is in flight. */
-static void close_if_idle(struct log_io *log)
-{
-    if (!log->is_closing || log->is_ending || log->pending_tasks > 0) return;
-    log->is_ending = true;
-    uv_close((uv_handle_t *)&log->tick_timer, on_handle_closed);
-    uv_close((uv_handle_t *)&log->mark_timer, on_handle_closed);
-}
-
-static void close_io(struct raft_io *io, raft_io_close_cb cb)
-{
-    struct log_io *log = log_of(io);
-    log->is_closing = true;
-    log->on_closed = cb;
-    (void)uv_timer_stop(&log->tick_timer);
-    (void)uv_timer_stop(&log->mark_timer);
-    close_if_idle(log);
+    if (log->spare >= 0) log->disk.close(log->disk.self, log->spare);
+    log_store_close(&log->store);
+    text_builder_free(&log->failure);
+    text_builder_free(&log->spare_error);
+    text_builder_free(&log->damage);
+    disk_close(&log->disk);
+    free(log);
 }
 
 int log_io_open(struct log_io **out, const struct log_io_options *options, struct text_builder *why)
@@ -838,88 +475,59 @@ int log_io_open(struct log_io **out, const struct log_io_options *options, struc
     log->options = *options;
     log->options.directory = NULL;
     log->spare = -1;
-    rng_init(&log->rng, options->seed);
     queue_take_all(&log->todo);
     int rc = disk_open(&log->disk, options->directory, why);
+    if (rc == 0)
+        rc = log_store_open(&log->store, &log->disk, options->id, options->seed,
+                            options->is_new ? LOG_STORE_NEW : LOG_STORE_USED, why);
     if (rc != 0) {
-        free(log);
-        return rc;
+        log_io_free(log);
+        return rc == ERR_IO ? ERR_IO : ERR_CORRUPT;
     }
-    log->io = (struct raft_io){
-        .version = 2,
-        .init = init,
-        .close = close_io,
-        .load = load,
-        .start = start,
-        .bootstrap = bootstrap,
-        .set_term = set_term,
-        .set_vote = set_vote,
-        .send = send_message,
-        .append = append,
-        .truncate = truncate_log,
-        .snapshot_put = put_snapshot,
-        .snapshot_get = get_snapshot,
-        .time = time_of,
-        .random = random_between,
-        .async_work = start_async_work,
-    };
+    if (options->file_bytes > 0) log->store.log.size = options->file_bytes;
+    (void)uv_timer_init(options->loop, &log->mark_timer);
+    log->mark_timer.data = log;
     *out = log;
     return 0;
 }
 
-struct raft_io *log_io_raft_io(struct log_io *log)
+struct log_store *log_io_store(struct log_io *log)
 {
-    return &log->io;
+    return &log->store;
 }
 
-bool log_io_may_elect(struct log_io *log)
+void log_io_start(struct log_io *log)
 {
-    return core_rules_may_elect(&log->rules);
+    log->check_due_ms = uv_now(log->options.loop) + log->options.check_ms;
+    log->is_spare_wanted = true;
+    maybe_make_spare(log);
+    (void)uv_timer_start(&log->mark_timer, on_mark_timer, SYNC_MARK_MS, SYNC_MARK_MS);
 }
 
-bool log_io_is_late(const struct log_io *log)
+enum log_io_health log_io_health(const struct log_io *log)
 {
-    return log->is_late;
+    return log->health;
 }
 
-bool log_io_is_blank(const struct log_io *log)
+static void on_timer_closed(uv_handle_t *handle)
 {
-    return log->store.vote.vote.term == 0;
+    struct log_io *log = handle->data;
+    void (*on_closed)(void *arg) = log->on_closed;
+    void *arg = log->on_closed_arg;
+    log_io_free(log);
+    on_closed(arg);
 }
 
-bool log_io_is_damaged(const struct log_io *log)
+static void close_if_idle(struct log_io *log)
 {
-    return log->files != FILES_INTACT;
+    if (log->is_closing && log->pending_tasks == 0) uv_close((uv_handle_t *)&log->mark_timer, on_timer_closed);
 }
 
-bool log_io_explain(const struct log_io *log, struct text_builder *out)
+void log_io_close(struct log_io *log, void (*on_closed)(void *arg), void *arg)
 {
-    bool has_lost_entries = log_store_has_lost_entries(&log->store);
-    if (has_lost_entries)
-        log_store_explain(&log->store, out);
-    else
-        text_append(out, text_builder_view(&log->store.problems));
-    return !has_lost_entries;
-}
-
-void log_io_fail(struct log_io *log, const char *reason)
-{
-    if (log->reason[0] == '\0') (void)snprintf(log->reason, sizeof log->reason, "%s", reason);
-    log->has_failed = true;
-}
-
-const char *log_io_failure(const struct log_io *log)
-{
-    return log->reason;
-}
-
-void log_io_free(struct log_io *log)
-{
-    if (log == NULL) return;
-    if (log->spare >= 0) log->disk.close(log->disk.self, log->spare);
-    log_store_close(&log->store);
-    text_builder_free(&log->spare_error);
-    text_builder_free(&log->damage);
-    disk_close(&log->disk);
-    free(log);
+    log->is_closing = true;
+    log->on_closed = on_closed;
+    log->on_closed_arg = arg;
+    (void)uv_timer_stop(&log->mark_timer);
+    close_if_idle(log);
 }

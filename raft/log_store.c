@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "common/base/err.h"
-#include "common/base/mem.h"
 #include "raft/message_codec.h"
 
 /* ---- Opening ---- */
@@ -20,7 +19,7 @@ int log_store_open(struct log_store *s, const struct disk *disk, uint64_t node, 
                    struct text_builder *why)
 {
     bool has_files = false;
-    *s = (struct log_store){.disk = disk, .next_index = 1};
+    *s = (struct log_store){.disk = disk};
     int rc = vote_file_open(&s->vote, disk, node, mode == LOG_STORE_READ_ONLY, why);
     if (rc == ERR_NOT_FOUND) {
         int listed = disk->list(disk->self, on_any_name, &has_files);
@@ -40,47 +39,8 @@ void log_store_close(struct log_store *s)
     if (s->disk == NULL) return;
     vote_file_close(&s->vote);
     log_files_free(&s->log);
-    free(s->runs);
     text_builder_free(&s->problems);
     *s = (struct log_store){0};
-}
-
-/* ---- Position tracking ---- */
-
-static void add_run(struct log_store *s, struct log_position at)
-{
-    if (s->runs_count > 0 && s->runs[s->runs_count - 1].term == at.term) return;
-    s->runs = mem_realloc_array(s->runs, s->runs_count + 1, sizeof *s->runs);
-    s->runs[s->runs_count++] = at;
-}
-
-static struct log_position position_of(const struct log_store *s, uint64_t index)
-{
-    size_t i = s->runs_count;
-    while (i > 0 && s->runs[i - 1].index > index) i--;
-    return (struct log_position){.term = i == 0 ? 0 : s->runs[i - 1].term, .index = index};
-}
-
-struct log_position log_store_track(struct log_store *s, const struct raft_entry *entries, unsigned count)
-{
-    struct log_position before = position_of(s, s->next_index - 1);
-    for (unsigned i = 0; i < count; i++)
-        add_run(s, (struct log_position){.term = entries[i].term, .index = s->next_index + i});
-    s->next_index += count;
-    return before;
-}
-
-void log_store_truncate(struct log_store *s, uint64_t index)
-{
-    while (s->runs_count > 0 && s->runs[s->runs_count - 1].index >= index) s->runs_count--;
-    s->next_index = index;
-}
-
-void log_store_replace(struct log_store *s, struct log_position snapshot)
-{
-    s->runs_count = 0;
-    add_run(s, snapshot);
-    s->next_index = snapshot.index + 1;
 }
 
 /* ---- Loading ---- */
@@ -109,33 +69,23 @@ int log_store_load(struct log_store *s, struct log_loaded *out, struct text_buil
     if (rc == 0) rc = log_files_read(&s->log, snapshot.index, &content, &s->acknowledged, &s->problems);
     if (rc != 0) {
         text_append(why, text_builder_view(&s->problems));
-        log_content_truncate(&content, 0);
-        raft_free(content.entries);
+        log_content_free(&content);
         snapshot_files_free(out->snapshot);
+        out->snapshot = NULL;
         return rc;
     }
     bool has_gap = content.before.index > snapshot.index;
     align(s, &content, snapshot);
-    for (size_t i = 0; i <= content.count; i++) {
-        s->last = log_content_at(&content, content.before.index + i);
-        if (s->last.index > 0) add_run(s, s->last);
-    }
-    s->next_index = s->last.index + 1;
+    s->last = log_content_at(&content, content.before.index + content.count);
     if (log_store_has_lost_entries(s) && s->problems.length == 0)
         log_files_report_missing(&s->log, has_gap, &s->problems);
     if (s->last.term > s->vote.vote.term) { /* Assume that this node has already voted in the log's last term. */
         disk_append_problem(&s->problems, "vote", "is older than the log");
         rc = vote_file_set(&s->vote, s->last.term, s->vote.vote.node, why);
     }
-    if (content.count == 0) {
-        raft_free(content.entries);
-        content.entries = NULL;
-    }
     out->term = s->vote.vote.term;
     out->vote = s->vote.vote.vote;
-    out->start_index = content.before.index + 1;
-    out->entries = content.entries;
-    out->entries_count = content.count;
+    out->log = content;
     return rc;
 }
 

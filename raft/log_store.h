@@ -15,11 +15,7 @@ struct log_store { /* A zeroed struct is closed. */
     const struct disk *disk; /* borrowed */
     struct vote_file vote;
     struct log_files log;
-    /* First position of each term in the log. runs[0] may be the position that precedes the log. */
-    struct log_position *runs;
-    size_t runs_count;
-    uint64_t next_index; /* Index of the next entry to be appended. */
-    struct log_position last; /* Last entry on disk. */
+    struct log_position last; /* Last entry on disk when the log was loaded. */
     struct log_position acknowledged; /* Last entry acknowledged before this process started. */
     struct text_builder problems; /* Damage found while loading. */
 };
@@ -34,13 +30,11 @@ MUST_CHECK int log_store_open(struct log_store *store, const struct disk *disk, 
                               enum log_store_mode mode, struct text_builder *why);
 void log_store_close(struct log_store *store);
 
-struct log_loaded { /* Result of log_store_load. Ownership of the memory passes to libraft. */
+struct log_loaded { /* Result of log_store_load. The caller owns the snapshot and the log. */
     raft_term term;
     raft_id vote;
     struct raft_snapshot *snapshot; /* NULL if there is no snapshot. */
-    raft_index start_index;
-    struct raft_entry *entries;
-    size_t entries_count;
+    struct log_content log; /* It reaches at least the end of the snapshot. */
 };
 /* Loads the snapshot and the log. Call once, before any write. Returns 0 or ERR_IO. */
 MUST_CHECK int log_store_load(struct log_store *store, struct log_loaded *out, struct text_builder *why);
@@ -58,9 +52,3 @@ void log_store_explain(const struct log_store *store, struct text_builder *out);
  * already used. */
 MUST_CHECK int log_store_bootstrap(struct log_store *store, const struct raft_configuration *initial_members,
                                    struct text_builder *why);
-
-/* Assigns log positions to `entries` without writing them. Returns the position that precedes them. */
-struct log_position log_store_track(struct log_store *store, const struct raft_entry *entries, unsigned count);
-void log_store_truncate(struct log_store *store, uint64_t index);
-/* Resets position tracking after a snapshot has replaced the whole log. */
-void log_store_replace(struct log_store *store, struct log_position snapshot);

@@ -3,10 +3,13 @@
 #include <string.h>
 
 #include "common/base/err.h"
+#include "common/base/mem.h"
 
 #define INDEX_MAX (UINT64_MAX >> 2) /* Far above any real term or index. Prevents overflow in sums. */
 /* libraft's encoding is a format byte and a count, then each server's id, NUL-terminated address and role. */
 #define CONFIGURATION_FORMAT 1u
+
+enum { PHASE_PRE_VOTE = 1, PHASE_VOTE = 2 }; /* Stored in the flags of a vote result. A ping may have 0. */
 
 struct head { /* Header of every message. The meaning of a, b, c and d depends on the type. */
     uint8_t type, flags;
@@ -28,6 +31,16 @@ struct raft_configuration configuration_of_one(raft_id voter, const char *addres
     raft_configuration_init(&configuration);
     INVARIANT(raft_configuration_add(&configuration, voter, address, RAFT_VOTER) == 0);
     return configuration;
+}
+
+struct raft_configuration configuration_copy(const struct raft_configuration *from)
+{
+    struct raft_configuration copy = {0};
+    for (unsigned i = 0; i < from->n; i++) {
+        const struct raft_server *server = &from->servers[i];
+        INVARIANT(raft_configuration_add(&copy, server->id, server->address, server->role) == 0);
+    }
+    return copy;
 }
 
 void configuration_encode(struct bytes_buffer *out, const struct raft_configuration *configuration)
@@ -89,7 +102,7 @@ static struct head head_of_append_entries(const struct raft_append_entries *m, u
 void message_encode_snapshot_head(struct bytes_buffer *out, const struct raft_install_snapshot *m)
 {
     struct head head = {
-        .type = RAFT_IO_INSTALL_SNAPSHOT, .a = m->term, .b = m->last_index, .c = m->last_term, .d = m->conf_index};
+        .type = RAFT_INSTALL_SNAPSHOT, .a = m->term, .b = m->last_index, .c = m->last_term, .d = m->conf_index};
     size_t at = out->length;
     bytes_buffer_append(out, &head, sizeof head);
     configuration_encode(out, &m->conf);
@@ -100,33 +113,34 @@ void message_encode_snapshot_head(struct bytes_buffer *out, const struct raft_in
 void message_encode(struct bytes_buffer *out, const struct raft_message *message, unsigned from, unsigned to)
 {
     struct head head = {0};
-    if (message->type == RAFT_IO_INSTALL_SNAPSHOT) {
+    if (message->type == RAFT_INSTALL_SNAPSHOT) {
         message_encode_snapshot_head(out, &message->install_snapshot);
         bytes_buffer_append(out, message->install_snapshot.data.base, message->install_snapshot.data.len);
         return;
     }
-    if (message->type == RAFT_IO_APPEND_ENTRIES) {
+    if (message->type == RAFT_APPEND_ENTRIES) {
         head = head_of_append_entries(&message->append_entries, from, to);
-    } else if (message->type == RAFT_IO_APPEND_ENTRIES_RESULT) {
+    } else if (message->type == RAFT_APPEND_ENTRIES_RESULT) {
         const struct raft_append_entries_result *m = &message->append_entries_result;
         head = (struct head){.a = m->term, .b = m->rejected, .c = m->last_log_index};
-    } else if (message->type == RAFT_IO_REQUEST_VOTE) {
+    } else if (message->type == RAFT_REQUEST_VOTE) {
         const struct raft_request_vote *m = &message->request_vote;
         head = (struct head){.flags = (uint8_t)(m->disrupt_leader | m->pre_vote << 1),
                              .a = m->term,
                              .b = m->candidate_id,
                              .c = m->last_log_index,
                              .d = m->last_log_term};
-    } else if (message->type == RAFT_IO_REQUEST_VOTE_RESULT) {
+    } else if (message->type == RAFT_REQUEST_VOTE_RESULT) {
         const struct raft_request_vote_result *m = &message->request_vote_result;
-        head = (struct head){.flags = (uint8_t)(m->vote_granted | (unsigned)m->pre_vote << 1), .a = m->term};
+        head = (struct head){.flags = (uint8_t)(m->vote_granted | (m->pre_vote ? PHASE_PRE_VOTE : PHASE_VOTE) << 1),
+                             .a = m->term};
     } else {
         const struct raft_timeout_now *m = &message->timeout_now;
         head = (struct head){.a = m->term, .b = m->last_log_index, .c = m->last_log_term};
     }
     head.type = (uint8_t)message->type;
     bytes_buffer_append(out, &head, sizeof head);
-    if (message->type == RAFT_IO_APPEND_ENTRIES) encode_entries(out, message->append_entries.entries + from, to - from);
+    if (message->type == RAFT_APPEND_ENTRIES) encode_entries(out, message->append_entries.entries + from, to - from);
 }
 
 /* ---- Decoding ---- */
@@ -137,7 +151,7 @@ static bool is_entry_valid(const struct entry_head *head, raft_term term_before,
 {
     struct bytes payload;
     struct raft_configuration configuration;
-    if (head->term < term_before || head->term > term_of_leader || head->type < RAFT_COMMAND ||
+    if (head->term == 0 || head->term < term_before || head->term > term_of_leader || head->type < RAFT_COMMAND ||
         head->type > RAFT_CHANGE)
         return false;
     if (!bytes_cut(payloads, head->length, &payload)) return false;
@@ -160,14 +174,12 @@ static int decode_entries(struct raft_append_entries *m, struct bytes in)
         term = head.term;
     }
     if (payloads.length != 0) return ERR_PROTOCOL;
-    m->entries = raft_calloc(m->n_entries, sizeof *m->entries);
-    /* libraft requires a batch allocation even if all entries are empty. */
-    uint8_t *batch = raft_malloc(in.length + 1);
-    INVARIANT(m->entries != NULL && batch != NULL);
-    if (in.length > 0) memcpy(batch, in.data, in.length);
+    /* One allocation holds the entries, followed by their payloads. */
+    m->entries = mem_alloc(m->n_entries * sizeof *m->entries + in.length);
+    uint8_t *copy = (uint8_t *)(m->entries + m->n_entries);
+    if (in.length > 0) memcpy(copy, in.data, in.length);
     for (size_t i = 0, used = 0; bytes_take(&heads, &head, sizeof head); used += head.length, i++)
-        m->entries[i] = (struct raft_entry){
-            .term = head.term, .type = (unsigned short)head.type, .buf = {batch + used, head.length}, .batch = batch};
+        m->entries[i] = (struct raft_entry){.term = head.term, .type = head.type, .buf = {copy + used, head.length}};
     return 0;
 }
 
@@ -201,11 +213,11 @@ static int decode_snapshot(struct raft_install_snapshot *m, const struct head *h
 static int decode_plain(struct raft_message *out, const struct head *head)
 {
     switch (head->type) {
-    case RAFT_IO_APPEND_ENTRIES_RESULT:
+    case RAFT_APPEND_ENTRIES_RESULT:
         out->append_entries_result =
             (struct raft_append_entries_result){.term = head->a, .rejected = head->b, .last_log_index = head->c};
         return 0;
-    case RAFT_IO_REQUEST_VOTE:
+    case RAFT_REQUEST_VOTE:
         out->request_vote = (struct raft_request_vote){.term = head->a,
                                                        .candidate_id = head->b,
                                                        .last_log_index = head->c,
@@ -213,12 +225,15 @@ static int decode_plain(struct raft_message *out, const struct head *head)
                                                        .disrupt_leader = head->flags & 1,
                                                        .pre_vote = head->flags >> 1 & 1};
         return 0;
-    case RAFT_IO_REQUEST_VOTE_RESULT:
-        if (head->flags >> 1 > raft_tribool_false) return ERR_PROTOCOL;
-        out->request_vote_result = (struct raft_request_vote_result){
-            .term = head->a, .vote_granted = head->flags & 1, .pre_vote = (raft_tribool)(head->flags >> 1)};
+    case RAFT_REQUEST_VOTE_RESULT:
+        if (head->flags >> 1 > PHASE_VOTE) return ERR_PROTOCOL;
+        /* libraft ignores `pre_vote` before version 2, and would count a late pre-vote as a vote. */
+        out->request_vote_result = (struct raft_request_vote_result){.version = 2,
+                                                                     .term = head->a,
+                                                                     .vote_granted = head->flags & 1,
+                                                                     .pre_vote = head->flags >> 1 == PHASE_PRE_VOTE};
         return 0;
-    case RAFT_IO_TIMEOUT_NOW:
+    case RAFT_TIMEOUT_NOW:
         out->timeout_now =
             (struct raft_timeout_now){.term = head->a, .last_log_index = head->b, .last_log_term = head->c};
         return 0;
@@ -231,21 +246,20 @@ int message_decode(struct raft_message *out, struct bytes in)
     struct head head;
     if (!bytes_take(&in, &head, sizeof head)) return ERR_PROTOCOL;
     /* A vote result with term 0 is a ping (see replog_peers.c). */
-    bool has_term = head.a > 0 || head.type == RAFT_IO_REQUEST_VOTE_RESULT;
+    bool has_term = head.a > 0 || head.type == RAFT_REQUEST_VOTE_RESULT;
     if (!has_term || head.a > INDEX_MAX || head.b > INDEX_MAX || head.c > INDEX_MAX || head.d > INDEX_MAX)
         return ERR_PROTOCOL;
     out->type = head.type;
-    if (head.type == RAFT_IO_APPEND_ENTRIES) return decode_append_entries(&out->append_entries, &head, in);
-    if (head.type == RAFT_IO_INSTALL_SNAPSHOT) return decode_snapshot(&out->install_snapshot, &head, in);
+    if (head.type == RAFT_APPEND_ENTRIES) return decode_append_entries(&out->append_entries, &head, in);
+    if (head.type == RAFT_INSTALL_SNAPSHOT) return decode_snapshot(&out->install_snapshot, &head, in);
     return in.length == 0 && head.count == 0 ? decode_plain(out, &head) : ERR_PROTOCOL;
 }
 
 void message_free_payload(struct raft_message *message)
 {
-    if (message->type == RAFT_IO_APPEND_ENTRIES && message->append_entries.n_entries > 0) {
-        raft_free(message->append_entries.entries[0].batch);
-        raft_free(message->append_entries.entries);
-    } else if (message->type == RAFT_IO_INSTALL_SNAPSHOT) {
+    if (message->type == RAFT_APPEND_ENTRIES && message->append_entries.n_entries > 0) {
+        free(message->append_entries.entries);
+    } else if (message->type == RAFT_INSTALL_SNAPSHOT) {
         raft_configuration_close(&message->install_snapshot.conf);
         raft_free(message->install_snapshot.data.base);
     }

@@ -1,16 +1,23 @@
-/* Opens and closes the replicated log and notifies its owner of changes. Notifications run after libraft has returned,
+/* Opens and closes the replicated log and notifies its owner of changes. Notifications run after the core has returned,
  * so they may call any replog function. */
 #include "raft/replog.h"
 
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "raft/message_codec.h"
 #include "raft/replog_internal.h"
 
 #define CHECK_MS 600000u /* Each check reads one 8 MiB segment, so a typical log is verified within hours. */
+#define SNAPSHOT_THRESHOLD 4096u
+#define LATE_TICKS 4u /* A tick is late if more than this many intervals have passed since the previous one. */
+/* The election timeout must cover this many synced writes. The candidate and a voter need one each. The rest is a
+ * margin for competing candidates. */
+#define ELECTION_WRITES 8u
+#define ELECTION_MS_MAX 10000u
 #define PING_MS_MIN 50u
 #define PING_MS_MAX 500u
 /* Size of the libuv thread pool. Log writes must not queue behind DNS lookups, snapshots or preallocation. */
@@ -22,59 +29,46 @@
  * them. Wait up to one election timeout for all of them, because a bare majority cannot tolerate a failure. */
 static void check_bootstrap_complete(struct replog *log)
 {
-    unsigned voters = core_rules_voters(&log->raft);
+    unsigned voters = core_voters(&log->core);
     bool is_late = uv_now(log->loop) - log->waiting_since_ms > log->election_ms;
-    if (log->raft.configuration_uncommitted_index == 0 &&
+    if (log->core.members_index <= log->core.commit_index &&
         (voters >= log->bootstrap_size || (is_late && 2 * voters > log->bootstrap_size)))
         log->bootstrap_size = 0;
 }
 
+bool replog_has_applied_barrier(const struct replog *log)
+{
+    return log->core.state == RAFT_LEADER && log->applied_index >= log->core.barrier_index;
+}
+
 static bool is_announced(const struct replog *log)
 {
-    return log->raft.state == RAFT_LEADER && log->announced_term == log->raft.current_term && log->bootstrap_size == 0;
+    return replog_has_applied_barrier(log) && log->bootstrap_size == 0;
 }
 
 bool replog_is_leader(const struct replog *log)
 {
-    return is_announced(log) && log->raft.transfer == NULL;
+    return is_announced(log) && core_can_submit(&log->core);
 }
 
 static enum replog_role current_role(const struct replog *log)
 {
-    if (log->raft.state == RAFT_LEADER) return is_announced(log) ? REPLOG_LEADER : REPLOG_CANDIDATE;
-    if (log->raft.state == RAFT_CANDIDATE) return REPLOG_CANDIDATE;
-    const struct raft_server *own = core_rules_server(&log->raft, log->raft.id);
-    return own != NULL && own->role == RAFT_VOTER ? REPLOG_FOLLOWER : REPLOG_SPARE;
+    if (log->core.state == RAFT_LEADER) return is_announced(log) ? REPLOG_LEADER : REPLOG_CANDIDATE;
+    if (log->core.state == RAFT_CANDIDATE) return REPLOG_CANDIDATE;
+    return core_is_voter(&log->core, log->directory.node) ? REPLOG_FOLLOWER : REPLOG_SPARE;
 }
 
 static uint32_t current_leader(const struct replog *log)
 {
-    return current_role(log) == REPLOG_LEADER ? log->id : transport_number(core_rules_leader(&log->raft));
-}
-
-/* A new leader appends a barrier to commit the entries of earlier terms. libraft 0.15.0 does not do this itself. */
-static void on_leader_barrier(struct raft_barrier *req, int status)
-{
-    struct replog *log = container_of(req, struct replog, barrier);
-    log->is_barrier_pending = false;
-    if (status == 0) log->announced_term = log->barrier_term;
-}
-
-static void maybe_start_barrier(struct replog *log)
-{
-    bool is_new_leader = log->raft.state == RAFT_LEADER && log->barrier_term != log->raft.current_term;
-    if (!is_new_leader || log->is_barrier_pending || log->raft.transfer != NULL) return;
-    if (raft_barrier(&log->raft, &log->barrier, on_leader_barrier) != 0) return; /* Retried on the next step. */
-    log->is_barrier_pending = true;
-    log->barrier_term = log->raft.current_term;
+    return current_role(log) == REPLOG_LEADER ? log->id : transport_number(log->core.leader);
 }
 
 static void count_leader(struct replog *log, uint32_t leader_id)
 {
-    if (leader_id == 0 || (leader_id == log->counted_leader_id && log->raft.current_term == log->counted_term)) return;
+    if (leader_id == 0 || (leader_id == log->counted_leader_id && log->core.term == log->counted_term)) return;
     if (leader_id != log->counted_leader_id) log->previous_leader = log->counted_leader_id;
     log->counted_leader_id = leader_id;
-    log->counted_term = log->raft.current_term;
+    log->counted_term = log->core.term;
     log->leader_changes++;
 }
 
@@ -82,7 +76,7 @@ static bool has_changed(struct replog *log)
 {
     enum replog_role role = current_role(log);
     uint32_t leader_id = current_leader(log);
-    uint64_t term = log->raft.current_term;
+    uint64_t term = log->core.term;
     if (role == log->seen_role && leader_id == log->seen_leader_id && term == log->seen_term) return false;
     log->seen_role = role;
     log->seen_leader_id = leader_id;
@@ -91,40 +85,25 @@ static bool has_changed(struct replog *log)
     return true;
 }
 
-static uint64_t applied_index(const struct replog *log)
-{
-    uint64_t core = log->raft.last_applied;
-    return log->glue.applied_index > core ? log->glue.applied_index : core;
-}
-
 /* A leader's commit index is reliable only after it has committed an entry of its own term (Ongaro's dissertation,
  * section 6.4). This node must have applied such an entry. */
 static bool has_caught_up(const struct replog *log)
 {
-    uint64_t applied = log->raft.last_applied;
-    if (log->raft.state == RAFT_LEADER) return is_announced(log);
-    return core_rules_leader(&log->raft) != 0 && log->heard_term == log->raft.current_term &&
-           applied >= log->heard_commit && core_rules_term_of(&log->raft, applied) == log->raft.current_term;
+    uint64_t applied = log->applied_index;
+    if (log->core.state == RAFT_LEADER) return is_announced(log);
+    return log->core.leader != 0 && log->heard_term == log->core.term && applied >= log->heard_commit &&
+           core_term_at(&log->core, applied) == log->core.term;
 }
 
-/* ---- Processing after each call into libraft ---- */
+/* ---- Processing after each event ---- */
 
 void replog_fail(struct replog *log, const char *reason)
 {
     if (log->is_fatal || log->is_closing) return;
     log->is_fatal = true;
-    log_io_fail(log->io, reason);
+    log->failure = mem_strdup(reason);
+    (void)uv_timer_stop(&log->failover.timer);
     if (log->is_started) replog_arm(log, uv_now(log->loop));
-}
-
-static void check_failure(struct replog *log)
-{
-    if (log->is_fatal || log->is_closing || !log->is_started) return;
-    if (log->glue.failure != 0) {
-        replog_fail(log, "the state machine cannot read a log entry or snapshot");
-    } else if (log->raft.state == RAFT_UNAVAILABLE) {
-        replog_fail(log, log->raft.errmsg[0] != '\0' ? log->raft.errmsg : "the Raft core stopped after an error");
-    }
 }
 
 static void report_fatal(struct replog *log)
@@ -132,29 +111,35 @@ static void report_fatal(struct replog *log)
     if (log->is_fatal_reported) return;
     log->is_fatal_reported = true;
     OWNED(text_builder) reason = {0};
-    text_append_format(&reason, "the log in %s has failed: %s", log->directory.path, log_io_failure(log->io));
+    text_append_format(&reason, "the log in %s has failed: %s", log->directory.path, log->failure);
     if (log->on_fatal == NULL) panic_at(__FILE__, __LINE__, text_builder_cstr(&reason));
-    log->on_fatal(log->self, text_builder_cstr(&reason));
+    log->on_fatal(log->machine.self, text_builder_cstr(&reason));
 }
 
-void replog_step(void *self)
+/* Scales the election timeout to the disk latency. If storing a vote took longer than the timeout, no election would
+ * ever finish. The faster of the last two writes is used, to ignore occasional stalls. */
+static void fit_election_timeout(struct replog *log)
 {
-    struct replog *log = self;
-    if (!log->is_started || log->is_waiting) return;
-    check_failure(log);
-    if (log->is_fatal) {
-        replog_arm(log, uv_now(log->loop));
-        return;
-    }
-    if (!log->is_closing) maybe_start_barrier(log);
+    const uint64_t *write_ns = log->vote_write_ns;
+    uint64_t needed_ms = ELECTION_WRITES * (write_ns[0] < write_ns[1] ? write_ns[0] : write_ns[1]) / 1000000;
+    if (needed_ms > ELECTION_MS_MAX) needed_ms = ELECTION_MS_MAX;
+    core_set_election_timeout(&log->core, needed_ms > log->election_ms ? (unsigned)needed_ms : log->election_ms);
+}
+
+void replog_step(struct replog *log)
+{
+    if (!replog_is_running(log)) return;
+    fit_election_timeout(log);
+    replog_machine_apply(log);
+    if (log->is_fatal) return;
     replog_members_step(log);
     if (log->bootstrap_size > 0) check_bootstrap_complete(log);
     if (!log->is_caught_up) log->is_caught_up = has_caught_up(log);
-    uint64_t applied = applied_index(log);
+    uint64_t applied = log->applied_index;
     bool has_applied = applied != log->seen_applied;
     log->seen_applied = applied;
-    if (has_changed(log) && log->on_change != NULL) log->on_change(log->self);
-    if (has_applied && log->on_applied != NULL) log->on_applied(log->self);
+    if (has_changed(log) && log->on_change != NULL) log->on_change(log->machine.self);
+    if (has_applied && log->on_applied != NULL) log->on_applied(log->machine.self);
     replog_peers_notify_commit(log);
     replog_requests_deliver(log);
     replog_transfer_step(log, uv_now(log->loop));
@@ -201,12 +186,70 @@ static void on_ping_timer(uv_timer_t *timer)
     replog_members_step(log);
 }
 
-/* ---- Storage callbacks ---- */
+/* The first late tick is skipped, so that queued messages are read before a peer times out. */
+static void on_tick_timer(uv_timer_t *timer)
+{
+    struct replog *log = container_of(timer, struct replog, tick_timer);
+    bool was_late = log->is_tick_late;
+    log->is_tick_late = uv_now(log->loop) - log->last_tick_ms > (uint64_t)LATE_TICKS * log->heartbeat_ms;
+    log->last_tick_ms = uv_now(log->loop);
+    if (!replog_is_running(log) || (log->is_tick_late && !was_late)) return;
+    core_tick(&log->core);
+    replog_step(log);
+}
 
-static void on_io_failed(void *self)
+static void on_failover_step(struct failover *failover)
+{
+    replog_step(container_of(failover, struct replog, failover));
+}
+
+/* ---- Effects of the core ---- */
+
+static uint64_t loop_ms(void *self)
+{
+    return uv_now(((struct replog *)self)->loop);
+}
+
+static void store_vote(void *self, raft_term term, raft_id vote)
 {
     struct replog *log = self;
-    replog_fail(log, log_io_failure(log->io));
+    OWNED(text_builder) why = {0};
+    uint64_t started_ns = clock_monotonic_ns();
+    text_append_cstr(&why, "storing the vote failed: ");
+    if (vote_file_set(&log_io_store(log->io)->vote, term, vote, &why) != 0) replog_fail(log, text_builder_cstr(&why));
+    log->vote_write_ns[1] = log->vote_write_ns[0];
+    log->vote_write_ns[0] = clock_monotonic_ns() - started_ns;
+}
+
+static void append(void *self, struct log_position before, const struct raft_entry *entries, unsigned count)
+{
+    struct replog *log = self;
+    if (!log->is_fatal) log_io_append(log->io, before, entries, count);
+}
+
+void replog_send(void *self, const struct raft_message *message)
+{
+    struct replog *log = self;
+    if (!replog_is_running(log)) return;
+    if (message->type == RAFT_INSTALL_SNAPSHOT)
+        replog_machine_send_snapshot(log, message->server_id);
+    else
+        transport_send(log->transport, &(struct raft_io_send){0}, message);
+}
+
+static void on_failure(void *self, const char *reason)
+{
+    replog_fail(self, reason);
+}
+
+/* ---- Storage callbacks ---- */
+
+static void on_appended(void *self, unsigned count, raft_index index)
+{
+    struct replog *log = self;
+    if (!replog_is_running(log)) return;
+    core_appended(&log->core, count, index);
+    replog_step(log);
 }
 
 static void on_written(void *self, double seconds)
@@ -260,7 +303,12 @@ static struct replog *replog_new(uv_loop_t *loop, const struct replog_options *o
     log->loop = loop;
     log->id = o->id;
     log->election_ms = o->election_ms;
-    log->self = o->machine.self;
+    log->heartbeat_ms = o->heartbeat_ms;
+    log->seed = o->seed;
+    log->address = mem_strdup(own_address(o));
+    log->has_others = o->peers_count > 1 || o->is_joining;
+    log->snapshot_threshold = o->snapshot_threshold == 0 ? SNAPSHOT_THRESHOLD : o->snapshot_threshold;
+    log->machine = o->machine;
     log->on_change = o->on_change;
     log->on_applied = o->on_applied;
     log->on_peer_gone = o->on_peer_gone;
@@ -269,36 +317,6 @@ static struct replog *replog_new(uv_loop_t *loop, const struct replog_options *o
     log->seen_role = REPLOG_FOLLOWER;
     replog_requests_init(log);
     return log;
-}
-
-static bool on_send(void *self, struct raft_io_send *req, const struct raft_message *message)
-{
-    struct transport *transport = ((struct replog *)self)->transport;
-    if (transport != NULL) transport_send(transport, req, message);
-    return transport != NULL;
-}
-
-/* A follower rejects heartbeats while it receives a snapshot, which would make libraft restart the transfer. Alter the
- * rejection so that libraft ignores it as stale. Also reset the snapshot timeout while chunks are being sent. */
-static void keep_sending_snapshot(struct replog *log, struct raft_message *message)
-{
-    struct raft *raft = &log->raft;
-    if (raft->state != RAFT_LEADER || log->transport == NULL ||
-        !transport_is_sending_snapshot(log->transport, message->server_id))
-        return;
-    const struct raft_server *server = core_rules_server(raft, message->server_id);
-    if (server == NULL) return;
-    struct raft_progress *progress = &raft->leader_state.progress[server - raft->configuration.servers];
-    progress->snapshot_last_send = raft->io->time(raft->io);
-    if (message->append_entries_result.rejected == progress->snapshot_index) message->append_entries_result.rejected++;
-}
-
-static void on_transport_message(void *self, struct raft_message *message)
-{
-    struct replog *log = self;
-    if (message->type == RAFT_IO_APPEND_ENTRIES_RESULT && message->append_entries_result.rejected != 0)
-        keep_sending_snapshot(log, message);
-    log_io_receive(log->io, message);
 }
 
 static void on_refused(void *self, raft_id peer, const char *why)
@@ -315,7 +333,7 @@ static void on_disk_pressure(void *self, const char *why)
         log_event(EVENT_LOG_FILE_RECOVERED, "directory=%s", log_quote(log->directory.log_path));
     else
         log_event(EVENT_LOG_FILE_FAILED, "cause=%s", log_quote(why));
-    if (why != NULL && replog_is_leader(log) && log->raft.configuration.n > 1)
+    if (why != NULL && replog_is_running(log) && replog_is_leader(log) && log->core.members.n > 1)
         replog_transfer(log, 0, log->election_ms, NULL, NULL);
 }
 
@@ -337,7 +355,7 @@ static void open_transport(struct replog *log, const struct replog_options *o)
     struct transport_options options = {
         .loop = log->loop,
         .bind = o->bind,
-        .address = own_address(o),
+        .address = log->address,
         .id = log->directory.node,
         .keys = *o->keys,
         .certificates = o->certificates,
@@ -347,7 +365,7 @@ static void open_transport(struct replog *log, const struct replog_options *o)
         .greet = replog_members_greet,
         .on_greeting = replog_members_on_greeting,
         .on_response = replog_members_on_response,
-        .on_message = on_transport_message,
+        .on_message = replog_peers_on_message,
         .on_link = replog_peers_on_link,
         .on_gone = replog_peers_on_gone,
         .on_refused = on_refused,
@@ -368,76 +386,106 @@ int replog_listen(struct replog *log, struct text_builder *why)
     return transport_listen(log->transport, why);
 }
 
-static int open_core(struct replog *log, const struct replog_options *o, struct text_builder *why)
+static int open_storage(struct replog *log, const struct replog_options *o, struct text_builder *why)
 {
+    OWNED(text_builder) detail = {0};
     struct log_io_options io = {
         .loop = log->loop,
         .directory = log->directory.log_path,
+        .id = log->directory.node,
         .is_new = log->directory.is_new,
-        .has_others = o->peers_count > 1 || o->is_joining,
         .file_bytes = o->log_file_bytes,
         .check_ms = o->check_ms == 0 ? CHECK_MS : o->check_ms,
         .seed = o->seed,
         .self = log,
-        .send = on_send,
-        .on_message = replog_peers_on_message,
-        .on_step = replog_step,
-        .on_fail = on_io_failed,
+        .on_appended = on_appended,
         .on_written = on_written,
+        .on_snapshot_stored = replog_machine_on_snapshot_stored,
+        .on_fail = on_failure,
         .on_disk_pressure = on_disk_pressure,
         .on_damage = on_damage,
     };
-    int rc = log_io_open(&log->io, &io, why);
-    if (rc != 0) return rc;
-    machine_glue_init(&log->glue, &log->raft, &o->machine, &log->observer);
-    rc = raft_init(&log->raft, log_io_raft_io(log->io), &log->glue.fsm, log->directory.node, own_address(o));
-    if (rc != 0) {
-        text_append_format(why, "the log in %s cannot be opened: %s", log->directory.path, log->raft.io->errmsg);
-        if (rc == RAFT_CORRUPT && io.has_others)
-            text_append_cstr(why,
-                             "; empty the directory so that this coordinator can copy the log from the other members");
-        return rc == RAFT_CORRUPT || rc == RAFT_MALFORMED ? ERR_CORRUPT : ERR_IO;
-    }
-    raft_set_election_timeout(&log->raft, o->election_ms);
-    raft_set_heartbeat_timeout(&log->raft, o->heartbeat_ms);
-    raft_set_pre_vote(&log->raft, true);
-    raft_set_install_snapshot_timeout(&log->raft, REPLOG_INSTALL_TIMEOUT_MS);
-    uint32_t threshold = o->snapshot_threshold == 0 ? REPLOG_SNAPSHOT_THRESHOLD : o->snapshot_threshold;
-    raft_set_snapshot_threshold(&log->raft, threshold);
-    raft_set_snapshot_trailing(&log->raft, threshold < REPLOG_SNAPSHOT_TRAILING ? threshold : REPLOG_SNAPSHOT_TRAILING);
-    return 0;
+    int rc = log_io_open(&log->io, &io, &detail);
+    if (rc != 0)
+        text_append_format(why, "the log in %s cannot be opened: %s", log->directory.path, text_builder_cstr(&detail));
+    if (rc == ERR_CORRUPT && log->has_others)
+        text_append_cstr(why, "; empty the directory so that this coordinator can copy the log from the other members");
+    return rc;
 }
 
 /* Bootstraps a single-node cluster. The other initial members are added afterwards. */
 static int bootstrap_cluster(struct replog *log, struct text_builder *why)
 {
-    struct raft_configuration configuration = configuration_of_one(log->directory.node, log->raft.address);
-    int rc = raft_bootstrap(&log->raft, &configuration);
+    OWNED(text_builder) detail = {0};
+    struct raft_configuration configuration = configuration_of_one(log->directory.node, log->address);
+    int rc = log_store_bootstrap(log_io_store(log->io), &configuration, &detail);
     raft_configuration_close(&configuration);
     if (rc != 0)
-        text_append_format(why, "the log in %s cannot be initialized: %s", log->directory.path, log->raft.io->errmsg);
+        text_append_format(why, "the log in %s cannot be initialized: %s", log->directory.path,
+                           text_builder_cstr(&detail));
     for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++)
         log->bootstrap_size += log->wanted[number].is_wanted;
     return rc == 0 ? 0 : ERR_IO;
 }
 
+/* Loads the stored state into the core and the state machine. */
+static int load(struct replog *log, struct text_builder *why)
+{
+    struct log_store *store = log_io_store(log->io);
+    struct log_loaded loaded;
+    int rc = log_store_load(store, &loaded, why);
+    struct core_options options = {
+        .id = log->directory.node,
+        .heartbeat_ms = log->heartbeat_ms,
+        .election_ms = log->election_ms,
+        .seed = (unsigned)(log->seed ^ log->seed >> 32),
+        .acknowledged = store->acknowledged,
+        .io = {log, loop_ms, store_vote, append, replog_machine_install, replog_send, on_failure},
+    };
+    core_init(&log->core, &options, &loaded);
+    /* No other node can supply the lost entries of a sole voter, unless those entries added the other members. */
+    if (rc == 0 && log_store_has_lost_entries(store) && core_voters(&log->core) == 1 && !log->has_others) {
+        log_store_explain(store, why);
+        rc = ERR_CORRUPT;
+    }
+    if (rc == 0 && loaded.snapshot != NULL && !replog_machine_restore(log, loaded.snapshot)) {
+        text_append_cstr(why, "its snapshot is incompatible with this state machine");
+        rc = ERR_CORRUPT;
+    }
+    snapshot_files_free(loaded.snapshot);
+    return rc;
+}
+
 static int start(struct replog *log, struct text_builder *why)
 {
+    OWNED(text_builder) detail = {0};
     int rc = log->directory.is_new ? directory_mark_used(&log->directory, why) : 0;
     if (rc != 0) return rc;
-    rc = raft_start(&log->raft);
-    if (rc == 0 && !log->is_fatal) return 0;
-    const char *detail = log->raft.io->errmsg[0] != '\0' ? log->raft.io->errmsg : raft_strerror(rc);
-    if (log->glue.failure != 0) detail = "its snapshot is incompatible with this state machine";
-    text_append_format(why, "the log in %s is damaged and cannot be used: %s", log->directory.path, detail);
-    return rc == RAFT_CORRUPT || rc == RAFT_MALFORMED || log->glue.failure != 0 ? ERR_CORRUPT : ERR_IO;
+    rc = load(log, &detail);
+    if (rc == 0) {
+        log->is_waiting = false;
+        log_io_start(log->io);
+        core_start(&log->core);
+        replog_machine_apply(log);
+        if (!log->is_fatal) return 0;
+        text_append_cstr(&detail, log->failure);
+        rc = ERR_CORRUPT;
+    }
+    text_append_format(why, "the log in %s is damaged and cannot be used: %s", log->directory.path,
+                       text_builder_cstr(&detail));
+    return rc;
 }
 
 /* Logs any damage found at startup, and whether the node may vote before it has caught up. */
 static void log_startup_damage(struct replog *log)
 {
     OWNED(text_builder) reason = {0};
-    bool votes = log_io_explain(log->io, &reason);
+    const struct log_store *store = log_io_store(log->io);
+    bool votes = !log_store_has_lost_entries(store);
+    if (votes)
+        text_append(&reason, text_builder_view(&store->problems));
+    else
+        log_store_explain(store, &reason);
     if (reason.length > 0)
         log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=%s", log_quote(log->directory.log_path),
                   log_quote(text_builder_cstr(&reason)), votes ? "true" : "false");
@@ -449,22 +497,23 @@ static void start_timers(struct replog *log)
     if (ping_ms < PING_MS_MIN) ping_ms = PING_MS_MIN;
     if (ping_ms > PING_MS_MAX) ping_ms = PING_MS_MAX;
     (void)uv_timer_start(&log->ping_timer, on_ping_timer, 1, ping_ms);
+    (void)uv_timer_start(&log->tick_timer, on_tick_timer, log->heartbeat_ms, log->heartbeat_ms);
+    log->last_tick_ms = uv_now(log->loop);
     log->is_started = true;
-    log->seen_applied = applied_index(log);
+    log->seen_applied = log->applied_index;
     replog_arm(log, uv_now(log->loop));
 }
 
-/* Starts libraft with a new cluster if `should_bootstrap` is set, and otherwise with the stored configuration. A node
+/* Starts the core with a new cluster if `should_bootstrap` is set, and otherwise with the stored configuration. A node
  * without a configuration waits to be added. */
 static int start_core(struct replog *log, bool should_bootstrap, struct text_builder *why)
 {
     int rc = should_bootstrap ? bootstrap_cluster(log, why) : 0;
     if (rc == 0) rc = start(log, why);
     if (rc != 0) return rc;
-    log->is_waiting = false;
     log->waiting_since_ms = uv_now(log->loop);
     log_startup_damage(log);
-    return log->raft.configuration.n > 1 ? replog_listen(log, why) : 0;
+    return log->core.members.n > 1 ? replog_listen(log, why) : 0;
 }
 
 /* Only the initial member with the lowest number may bootstrap, which prevents two separate clusters. */
@@ -488,50 +537,18 @@ static void init_timers(struct replog *log)
 {
     (void)uv_timer_init(log->loop, &log->timer);
     (void)uv_timer_init(log->loop, &log->ping_timer);
-    failover_init(&log->failover, log->loop, &log->raft, log->io);
+    (void)uv_timer_init(log->loop, &log->tick_timer);
+    failover_init(&log->failover, log->loop, &log->core, on_failover_step);
 }
 
 static void replog_free(struct replog *log)
 {
-    log_io_free(log->io);
+    core_free(&log->core);
+    free(log->address);
+    free(log->failure);
     directory_close(&log->directory);
     for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++) free(log->wanted[number].address);
     free(log);
-}
-
-/* Allocator that zeroes memory for libraft. libraft leaves barriers and configuration padding uninitialized, which
- * would leak heap contents to disk and to peers. */
-static void *heap_malloc(void *data, size_t size)
-{
-    return (void)data, calloc(1, size);
-}
-static void heap_free(void *data, void *memory)
-{
-    (void)data, free(memory);
-}
-static void *heap_calloc(void *data, size_t count, size_t size)
-{
-    return (void)data, calloc(count, size);
-}
-static void *heap_realloc(void *data, void *memory, size_t size)
-{
-    return (void)data, realloc(memory, size);
-}
-static void *heap_aligned(void *data, size_t alignment, size_t size)
-{
-    return (void)data, aligned_alloc(alignment, size);
-}
-static void heap_aligned_free(void *data, size_t alignment, void *memory)
-{
-    (void)data, (void)alignment, free(memory);
-}
-
-/* Installs the allocator before main, because recovery and restore write a log without calling replog_open. */
-__attribute__((constructor)) static void install_zeroing_allocator(void)
-{
-    static struct raft_heap heap = {NULL,         heap_malloc,  heap_free,        heap_calloc,
-                                    heap_realloc, heap_aligned, heap_aligned_free};
-    raft_heap_set(&heap);
 }
 
 int replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options, struct text_builder *why)
@@ -542,11 +559,12 @@ int replog_open(struct replog **out, uv_loop_t *loop, const struct replog_option
     struct replog *log = replog_new(loop, options);
     rc = directory_open(&log->directory, options->directory, options->id, why);
     if (rc != 0) goto fail;
-    rc = open_core(log, options, why);
+    rc = open_storage(log, options, why);
     if (rc != 0) goto fail;
     init_timers(log);
     open_transport(log, options);
-    bool is_blank = log_io_is_blank(log->io), is_alone = options->peers_count == 1 && !options->is_joining;
+    /* Only a node that has never voted or followed a leader may bootstrap a cluster. */
+    bool is_blank = log_io_store(log->io)->vote.vote.term == 0, is_alone = !log->has_others;
     if (!is_alone) rc = replog_listen(log, why);
     log->is_waiting = is_blank && !is_alone && !options->is_joining && is_first(log);
     log->waiting_since_ms = uv_now(loop);
@@ -576,10 +594,11 @@ static void on_timer_closed(uv_handle_t *handle)
     if (on_closed != NULL) on_closed(arg);
 }
 
-static void on_core_closed(struct raft *raft)
+static void on_storage_closed(void *arg)
 {
-    struct replog *log = container_of(raft, struct replog, raft);
-    uv_timer_t *timers[] = {&log->timer, &log->ping_timer, &log->failover.timer};
+    struct replog *log = arg;
+    log->io = NULL;
+    uv_timer_t *timers[] = {&log->timer, &log->ping_timer, &log->tick_timer, &log->failover.timer};
     log->open_timers = ARRAY_COUNT(timers);
     for (size_t i = 0; i < ARRAY_COUNT(timers); i++) {
         timers[i]->data = log;
@@ -587,11 +606,10 @@ static void on_core_closed(struct raft *raft)
     }
 }
 
-/* libraft is closed after the transport because all of its send callbacks must have run first. */
 static void on_transport_closed(void *arg)
 {
     struct replog *log = arg;
-    raft_close(&log->raft, on_core_closed);
+    log_io_close(log->io, on_storage_closed, log);
 }
 
 static void close_now(struct replog *log)
@@ -601,13 +619,11 @@ static void close_now(struct replog *log)
     replog_requests_deliver(log);
     replog_transfer_step(log, uv_now(log->loop));
     (void)uv_timer_stop(&log->ping_timer);
-    (void)uv_timer_stop(&log->failover.timer);
+    (void)uv_timer_stop(&log->tick_timer);
     struct transport *transport = log->transport;
     log->transport = NULL;
-    if (transport == NULL)
-        on_transport_closed(log);
-    else
-        transport_close(transport, on_transport_closed, log);
+    /* This function runs again if a request arms the timer while the log is closing. */
+    if (transport != NULL) transport_close(transport, on_transport_closed, log);
 }
 
 void replog_close(struct replog *log, void (*on_closed)(void *arg), void *arg)
@@ -618,6 +634,7 @@ void replog_close(struct replog *log, void (*on_closed)(void *arg), void *arg)
     }
     INVARIANT(!log->is_closing);
     log->is_closing = true;
+    (void)uv_timer_stop(&log->failover.timer);
     log->on_closed = on_closed;
     log->on_closed_arg = arg;
     log->timer_due_ms = UINT64_MAX;
@@ -633,26 +650,24 @@ void replog_set_keys(struct replog *log, const struct tls_keys *keys)
 
 void replog_status(const struct replog *log, struct replog_status *out)
 {
-    /* libraft's getters take a non-const pointer but do not write. */
-    struct raft *raft = (struct raft *)(uintptr_t)&log->raft;
+    const struct core *core = &log->core;
     *out = (struct replog_status){
         .id = log->id,
         .role = current_role(log),
         .leader_id = current_leader(log),
-        .term = raft->current_term,
-        .commit_index = raft->commit_index,
-        .applied_index = applied_index(log),
-        .last_log_index = raft_last_index(raft),
-        .snapshot_index = raft->log.snapshot.last_index,
+        .term = core->term,
+        .commit_index = core->commit_index,
+        .applied_index = log->applied_index,
+        .last_log_index = core_last_index(core),
+        .snapshot_index = core->snapshot.index,
         .leader_changes = log->leader_changes,
         .is_caught_up = log->is_caught_up,
-        .is_damaged = log_io_is_damaged(log->io),
+        .is_damaged = log->io != NULL && log_io_health(log->io) != LOG_IO_INTACT,
     };
-    out->applied_term = core_rules_term_of(&log->raft, out->applied_index);
-    if (core_rules_leader(&log->raft) != 0)
-        out->leader_silent_ms = raft->io->time(raft->io) - raft->election_timer_start;
-    for (unsigned i = 0; i < raft->configuration.n && out->voters_count < LIMIT_RAFT_NODES_MAX; i++) {
-        if (raft->configuration.servers[i].role != RAFT_VOTER) continue;
-        out->voters[out->voters_count++] = transport_number(raft->configuration.servers[i].id);
+    out->applied_term = core_term_at(&log->core, out->applied_index);
+    if (log->core.leader != 0) out->leader_silent_ms = uv_now(log->loop) - core->leader_heard_ms;
+    for (unsigned i = 0; i < core->members.n && out->voters_count < LIMIT_RAFT_NODES_MAX; i++) {
+        if (core->members.servers[i].role != RAFT_VOTER) continue;
+        out->voters[out->voters_count++] = transport_number(core->members.servers[i].id);
     }
 }

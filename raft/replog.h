@@ -97,7 +97,7 @@ MUST_CHECK int replog_open(struct replog **out, uv_loop_t *loop, const struct re
 MUST_CHECK int replog_propose(struct replog *log, struct bytes command, uint32_t timeout_ms, replog_done_fn done,
                               void *arg);
 /* Confirms leadership and waits until all previously committed entries are applied locally. A read is linearizable once
- * `done` reports status 0. `done` may be NULL. Returns 0, ERR_NOT_LEADER, ERR_CLOSED or ERR_IO. */
+ * `done` reports status 0. `done` may be NULL. Returns 0, ERR_NOT_LEADER or ERR_CLOSED. */
 MUST_CHECK int replog_barrier(struct replog *log, uint32_t timeout_ms, replog_done_fn done, void *arg);
 
 void replog_status(const struct replog *log, struct replog_status *out);

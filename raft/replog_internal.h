@@ -8,11 +8,10 @@
 
 #include "common/base/list.h"
 #include "common/base/macros.h"
-#include "raft/failover.h"
-#include "raft/core_rules.h"
+#include "raft/core.h"
 #include "raft/directory.h"
+#include "raft/failover.h"
 #include "raft/log_io.h"
-#include "raft/machine_glue.h"
 #include "raft/replog.h"
 #include "raft/transport.h"
 
@@ -21,9 +20,14 @@
 /* Delay before bootstrapping once all initial members report that they have no cluster. This gives an existing cluster
  * that lists these nodes time to connect. */
 #define REPLOG_BOOTSTRAP_DELAY_MS 300u
-#define REPLOG_INSTALL_TIMEOUT_MS 5000u /* Time before a lost snapshot is resent. libraft's default is 30 s. */
-#define REPLOG_SNAPSHOT_THRESHOLD 4096u
-#define REPLOG_SNAPSHOT_TRAILING 1024u
+
+struct replog_snapshot_send { /* The transfer of a snapshot to another member. */
+    struct raft_io_send req;
+    struct replog *log;
+    raft_id to;
+    struct raft_snapshot *snapshot; /* Owned until the transport has sent it. */
+    uint64_t next_ms; /* Loop time at which the next transfer may start. UINT64_MAX during a transfer. */
+};
 
 struct replog_contact { /* Connection state of another member. */
     raft_id connected_id; /* Raft id from the peer's latest greeting. */
@@ -32,18 +36,14 @@ struct replog_contact { /* Connection state of another member. */
     uint64_t last_message_ms;
     bool is_up; /* The outgoing connection is open. */
     raft_index notified_index; /* Last commit index sent by replog_peers_notify_commit. */
-    bool is_notifying;
-    struct raft_io_send notification;
-    struct replog *log;
+    struct replog_snapshot_send snapshot;
 };
 
 struct replog_transfer {
-    struct raft_transfer req; /* Lives as long as the log because libraft may write to it after the callback. */
     replog_done_fn done; /* NULL if no transfer is in progress. */
     void *arg;
     uint64_t deadline_ms;
     uint32_t to; /* Target node number, or 0 for the most up-to-date follower. */
-    bool is_submitted; /* The request has been submitted to libraft. */
     bool is_refused;
 };
 
@@ -54,37 +54,43 @@ struct replog_wanted {
 
 struct replog {
     uv_loop_t *loop;
-    struct raft raft;
-    struct machine_glue glue;
+    struct core core;
     struct log_io *io;
     struct transport *transport; /* NULL once closed. */
     struct directory directory;
     struct failover failover;
     struct replog_contact contacts[LIMIT_RAFT_NODES_MAX + 1]; /* `contacts` and `wanted` are indexed by node number. */
     struct replog_wanted wanted[LIMIT_RAFT_NODES_MAX + 1];
-    struct raft_change change;
-    bool is_changing;
-    raft_index dialled_index; /* Identifies the configuration that was last applied to the transport. */
-    bool is_waiting; /* Waiting for the other initial members. libraft has not been started. */
+    uint64_t dialled_version; /* The version of the configuration that was last applied to the transport. */
+    bool is_waiting; /* Waiting for the other initial members. The core has not been started. */
     uint64_t waiting_since_ms;
     uint64_t all_blank_ms; /* Time at which all initial members had reported having no cluster, or 0. */
     /* Target size of the cluster being bootstrapped. Reset to 0 once enough members are voters. */
     uint32_t bootstrap_size;
     uv_timer_t timer; /* Handles deadlines and work deferred to the next loop iteration. */
-    uv_timer_t ping_timer;
+    uv_timer_t ping_timer, tick_timer;
+    uint64_t last_tick_ms;
+    bool is_tick_late; /* The last tick was late because the loop stalled. */
     unsigned open_timers;
     uint32_t id;
-    unsigned election_ms;
+    char *address; /* This node's Raft address. Owned. */
+    bool has_others; /* Other members are configured, even if a damaged log lists only this node. */
+    unsigned heartbeat_ms, election_ms; /* The configured values. */
+    uint64_t seed;
+    uint64_t vote_write_ns[2]; /* Durations of the last two writes of the vote file. */
 
-    struct list requests; /* Requests that libraft has not completed (struct request). */
+    struct replog_machine machine;
+    raft_index applied_index;
+    uint64_t applied_bytes; /* Size of the entries applied since the last snapshot started. */
+    unsigned snapshot_threshold;
+    raft_index snapshot_retry_index; /* After a failed snapshot, none is taken before this entry is applied. */
+    bool is_taking_snapshot;
+    bool has_child_died; /* The process that serialized the last snapshot died. */
+
+    struct list requests; /* Requests whose entry has not been applied, in log order (struct request). */
     struct list finished; /* Completed requests whose `done` callback has not run yet. */
     struct replog_transfer transfer;
     uint64_t timer_due_ms; /* UINT64_MAX if the timer is not armed. */
-
-    struct raft_barrier barrier; /* Appended when this node becomes leader. */
-    raft_term barrier_term; /* Term in which the barrier was appended, or 0. */
-    raft_term announced_term; /* Term whose barrier has been applied, or 0. */
-    bool is_barrier_pending;
 
     enum replog_role seen_role; /* The role last reported through on_change. */
     uint32_t seen_leader_id;
@@ -100,13 +106,14 @@ struct replog {
     bool is_caught_up;
 
     struct replog_observer observer;
-    void *self; /* Argument for the four callbacks below. */
+    /* These callbacks receive machine.self. */
     void (*on_change)(void *self);
     void (*on_applied)(void *self);
     void (*on_peer_gone)(void *self, uint32_t id);
     void (*on_fatal)(void *self, const char *reason);
     bool is_started; /* The owner's callbacks may run. */
     bool is_fatal;
+    char *failure; /* The reason for `is_fatal`. Owned. */
     bool is_fatal_reported;
     bool is_closing;
     void (*on_closed)(void *arg);
@@ -114,14 +121,32 @@ struct replog {
 };
 
 /* ---- replog.c ---- */
-/* Runs after each call into libraft. Completes requests, reports changes and detects fatal errors. */
-void replog_step(void *log);
+/* True if the core may handle events. */
+static inline bool replog_is_running(const struct replog *log)
+{
+    return !log->is_waiting && !log->is_fatal && !log->is_closing;
+}
+/* Runs after each event. Applies entries, completes requests and reports changes. */
+void replog_step(struct replog *log);
 void replog_fail(struct replog *log, const char *reason); /* Records a fatal error. The message is copied. */
 /* True if this node is the announced leader and is not transferring leadership. */
 bool replog_is_leader(const struct replog *log);
+/* True if this node leads and has applied its barrier, and thereby all entries of earlier terms. */
+bool replog_has_applied_barrier(const struct replog *log);
+void replog_send(void *log, const struct raft_message *message);
+
+/* ---- replog_machine.c ---- */
+void replog_machine_submit(struct replog *log, struct bytes command);
+/* Applies the committed entries, and starts a snapshot if one is due. */
+void replog_machine_apply(struct replog *log);
+MUST_CHECK bool replog_machine_restore(struct replog *log, const struct raft_snapshot *snapshot);
+void replog_machine_install(void *log, struct raft_snapshot *snapshot);
+void replog_machine_on_snapshot_stored(void *log, const struct raft_snapshot *snapshot, unsigned trailing, int status);
+void replog_machine_send_snapshot(struct replog *log, raft_id to);
 
 /* ---- replog_requests.c ---- */
 void replog_requests_init(struct replog *log);
+void replog_requests_applied(struct replog *log, struct log_position entry, int result);
 void replog_requests_deliver(struct replog *log);
 void replog_requests_expire(struct replog *log, uint64_t now_ms);
 void replog_transfer_step(struct replog *log, uint64_t now_ms);
@@ -142,7 +167,7 @@ raft_id replog_member_id(const struct replog *log, uint32_t number);
 /* ---- replog_peers.c ---- */
 /* Returns NULL if the peer's node number is out of range. */
 struct replog_contact *replog_contact(struct replog *log, raft_id peer);
-bool replog_peers_on_message(void *log, const struct raft_message *message);
+void replog_peers_on_message(void *log, struct raft_message *message);
 void replog_peers_on_link(void *log, raft_id peer, bool is_up);
 void replog_peers_ping(struct replog *log);
 /* Handles the apparent exit of a peer's process. If the peer was the leader, an election starts without waiting for the

@@ -8,6 +8,7 @@
 #include "common/base/mem.h"
 #include "common/base/version.h"
 #include "raft/member_change.h"
+#include "raft/message_codec.h"
 #include "raft/replog_internal.h"
 
 struct greeting {
@@ -17,14 +18,13 @@ struct greeting {
 
 static bool is_blank(const struct replog *log)
 {
-    return log->raft.configuration.n == 0;
+    return log->core.members.n == 0;
 }
 
 static const struct raft_server *server_of(const struct replog *log, uint32_t number)
 {
-    for (unsigned i = 0; i < log->raft.configuration.n; i++)
-        if (transport_number(log->raft.configuration.servers[i].id) == number)
-            return &log->raft.configuration.servers[i];
+    for (unsigned i = 0; i < log->core.members.n; i++)
+        if (transport_number(log->core.members.servers[i].id) == number) return &log->core.members.servers[i];
     return NULL;
 }
 
@@ -82,7 +82,7 @@ bool replog_members_on_greeting(void *self, raft_id peer, const char *address, s
         (void)snprintf(why, sizeof why,
                        "coordinator %u is not a member; add it with 'perun members add', or start it with --join",
                        number);
-    else if (!theirs.is_blank && log->raft.state == RAFT_LEADER && core_rules_server(&log->raft, peer) == NULL)
+    else if (!theirs.is_blank && log->core.state == RAFT_LEADER && core_server(&log->core, peer) == NULL)
         (void)snprintf(why, sizeof why,
                        "coordinator %u belongs to another cluster; empty its data directory to join this one", number);
     if (why[0] != '\0') {
@@ -139,13 +139,6 @@ enum replog_startup_action replog_members_startup_action(struct replog *log, uin
 
 /* ---- Membership changes ---- */
 
-static void on_changed(struct raft_change *req, int status)
-{
-    struct replog *log = container_of(req, struct replog, change);
-    log->is_changing = false;
-    (void)status; /* A failed change is retried on the next step. */
-}
-
 static struct member_view view_of(const struct replog *log, uint32_t number)
 {
     const struct replog_contact *contact = &log->contacts[number];
@@ -157,10 +150,9 @@ static struct member_view view_of(const struct replog *log, uint32_t number)
                                .is_removed = wanted->is_removed,
                                .is_spare = wanted->is_spare};
     if (server == NULL) return view;
-    const struct raft_progress *progress = &log->raft.leader_state.progress[server - log->raft.configuration.servers];
     view.id = server->id;
     view.role = server->role;
-    view.is_caught_up = progress->match_index >= log->raft.commit_index;
+    view.is_caught_up = core_match_index(&log->core, server->id) >= log->core.commit_index;
     return view;
 }
 
@@ -173,21 +165,30 @@ static const char *address_of(const struct replog *log, uint32_t number, char bu
     return buffer;
 }
 
-static int begin_change(struct replog *log, enum member_step step, uint32_t number)
+/* Appends the configuration that results from `step`. Returns false if the new member's address is already in use. */
+static bool submit_change(struct replog *log, enum member_step step, uint32_t number)
 {
+    OWNED(bytes_buffer) encoded = {0};
+    struct raft_configuration next = {0};
     char buffer[32];
-    raft_id id = replog_member_id(log, number);
-    switch (step) {
-    case MEMBER_STEP_NONE: return RAFT_INVALID;
-    case MEMBER_STEP_TRANSFER: return RAFT_INVALID;
-    case MEMBER_STEP_REMOVE: return raft_remove(&log->raft, &log->change, id, on_changed);
-    case MEMBER_STEP_ADD:
-        return raft_add(&log->raft, &log->change, log->contacts[number].connected_id, address_of(log, number, buffer),
-                        on_changed);
-    case MEMBER_STEP_REPLICATE: return raft_assign(&log->raft, &log->change, id, RAFT_STANDBY, on_changed);
-    case MEMBER_STEP_PROMOTE: return raft_assign(&log->raft, &log->change, id, RAFT_VOTER, on_changed);
+    int rc = 0;
+    for (unsigned i = 0; i < log->core.members.n && rc == 0; i++) {
+        struct raft_server server = log->core.members.servers[i];
+        if (transport_number(server.id) == number) {
+            if (step == MEMBER_STEP_REMOVE) continue;
+            server.role = step == MEMBER_STEP_PROMOTE ? RAFT_VOTER : RAFT_STANDBY;
+        }
+        rc = raft_configuration_add(&next, server.id, server.address, server.role);
     }
-    UNREACHABLE();
+    if (rc == 0 && step == MEMBER_STEP_ADD)
+        rc = raft_configuration_add(&next, log->contacts[number].connected_id, address_of(log, number, buffer),
+                                    RAFT_SPARE);
+    if (rc == 0) {
+        configuration_encode(&encoded, &next);
+        core_submit(&log->core, RAFT_CHANGE, bytes_buffer_view(&encoded));
+    }
+    raft_configuration_close(&next);
+    return rc == 0;
 }
 
 static void log_change(enum member_step step, uint32_t number)
@@ -205,13 +206,11 @@ static void log_change(enum member_step step, uint32_t number)
  * join. */
 static void follow_configuration(struct replog *log)
 {
-    if (log->transport == NULL ||
-        log->dialled_index == log->raft.configuration_index + log->raft.configuration_uncommitted_index)
-        return;
-    log->dialled_index = log->raft.configuration_index + log->raft.configuration_uncommitted_index;
-    for (unsigned i = 0; i < log->raft.configuration.n; i++) {
-        const struct raft_server *server = &log->raft.configuration.servers[i];
-        if (server->id != log->raft.id && !transport_has_peer(log->transport, server->id))
+    if (log->dialled_version == log->core.members_version) return;
+    log->dialled_version = log->core.members_version;
+    for (unsigned i = 0; i < log->core.members.n; i++) {
+        const struct raft_server *server = &log->core.members.servers[i];
+        if (server->id != log->directory.node && !transport_has_peer(log->transport, server->id))
             transport_add_peer(log->transport, server->id, server->address);
     }
     for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++)
@@ -223,24 +222,19 @@ void replog_members_step(struct replog *log)
 {
     struct member_view views[LIMIT_RAFT_NODES_MAX + 1] = {0};
     uint32_t number;
+    if (!replog_is_running(log)) return;
     follow_configuration(log);
-    if (log->is_closing || log->raft.state != RAFT_LEADER || log->is_changing || log->raft.transfer != NULL ||
-        log->transport == NULL)
+    /* Only one change may be uncommitted. A change made before the barrier commits could be rolled back. */
+    if (!core_can_submit(&log->core) || !replog_has_applied_barrier(log) ||
+        log->core.members_index > log->core.commit_index)
         return;
-    /* A change made before the barrier commits could be rolled back. */
-    if (log->announced_term != log->raft.current_term) return;
     for (uint32_t n = 1; n <= LIMIT_RAFT_NODES_MAX; n++) views[n] = view_of(log, n);
     enum member_step step = member_change_next(views, LIMIT_RAFT_NODES_MAX + 1, log->id, &number);
     if (step == MEMBER_STEP_TRANSFER && log->transfer.done == NULL && replog_is_leader(log))
         /* The next leader removes this node. A failed transfer is retried. */
         replog_transfer(log, 0, log->election_ms, NULL, NULL);
     if (step == MEMBER_STEP_NONE || step == MEMBER_STEP_TRANSFER) return;
-    log->is_changing = true;
-    int rc = begin_change(log, step, number);
-    if (rc == 0)
-        log_change(step, number);
-    else
-        log->is_changing = false; /* Retried on the next step. */
+    if (submit_change(log, step, number)) log_change(step, number); /* A failure is retried on the next step. */
 }
 
 static void set_desired_member(struct replog *log, uint32_t number, const struct replog_member *member)

@@ -1,12 +1,13 @@
 /* Tracks the reachability of the other members. Followers also ping each other. Otherwise a broken connection between
  * them would go unnoticed until an election. */
 #include "common/base/log.h"
+#include "raft/message_codec.h"
 #include "raft/replog_internal.h"
 
-/* A ping is encoded as a vote result with term 0. It is never passed to libraft. */
+/* A ping is encoded as a vote result with term 0. It is never passed to the core. */
 static bool is_ping(const struct raft_message *message)
 {
-    return message->type == RAFT_IO_REQUEST_VOTE_RESULT && message->request_vote_result.term == 0;
+    return message->type == RAFT_REQUEST_VOTE_RESULT && message->request_vote_result.term == 0;
 }
 
 struct replog_contact *replog_contact(struct replog *log, raft_id peer)
@@ -15,64 +16,56 @@ struct replog_contact *replog_contact(struct replog *log, raft_id peer)
     return number == 0 || number > LIMIT_RAFT_NODES_MAX ? NULL : &log->contacts[number];
 }
 
-bool replog_peers_on_message(void *self, const struct raft_message *message)
+void replog_peers_on_message(void *self, struct raft_message *message)
 {
     struct replog *log = self;
     struct replog_contact *contact = replog_contact(log, message->server_id);
     if (contact != NULL) contact->last_message_ms = uv_now(log->loop);
-    if (is_ping(message)) return true;
-    if (message->type == RAFT_IO_APPEND_ENTRIES && message->append_entries.term > log->heard_term) {
+    /* Only one snapshot is written at a time. The leader sends its snapshot again. */
+    bool is_blocked = message->type == RAFT_INSTALL_SNAPSHOT && log->is_taking_snapshot;
+    if (is_ping(message) || is_blocked || !replog_is_running(log)) {
+        message_free_payload(message);
+        return;
+    }
+    if (message->type == RAFT_APPEND_ENTRIES && message->append_entries.term > log->heard_term) {
         log->heard_term = message->append_entries.term;
         log->heard_commit = message->append_entries.leader_commit;
     }
-    failover_on_message(&log->failover, message);
-    return false;
+    failover_on_message(&log->failover, message, log->is_tick_late);
+    core_receive(&log->core, message);
+    replog_step(log);
 }
 
 void replog_peers_ping(struct replog *log)
 {
-    for (unsigned i = 0; i < log->raft.configuration.n; i++) {
-        const struct raft_server *server = &log->raft.configuration.servers[i];
-        struct raft_message ping = {
-            .type = RAFT_IO_REQUEST_VOTE_RESULT, .server_id = server->id, .server_address = server->address};
-        if (server->id != log->raft.id) log_io_send(log->io, &(struct raft_io_send){0}, &ping, NULL);
+    for (unsigned i = 0; i < log->core.members.n; i++) {
+        struct raft_message ping = {.type = RAFT_REQUEST_VOTE_RESULT, .server_id = log->core.members.servers[i].id};
+        if (ping.server_id != log->directory.node) replog_send(log, &ping);
     }
-}
-
-static void on_commit_notified(struct raft_io_send *req, int status)
-{
-    struct replog_contact *contact = container_of(req, struct replog_contact, notification);
-    contact->is_notifying = false;
-    if (status == 0) replog_peers_notify_commit(contact->log);
 }
 
 /* Sends a heartbeat, an empty AppendEntries message that carries the commit index (Ongaro's dissertation, section
  * 3.5). */
-static void notify_commit(struct replog *log, const struct raft_server *server)
+static void notify_commit(struct replog *log, raft_id peer)
 {
-    struct replog_contact *contact = replog_contact(log, server->id);
-    raft_index index = log->raft.commit_index;
-    if (contact == NULL || contact->is_notifying || contact->notified_index >= index || !contact->is_up) return;
-    struct raft_message message = {
-        .type = RAFT_IO_APPEND_ENTRIES, .server_id = server->id, .server_address = server->address};
-    message.append_entries = (struct raft_append_entries){.term = log->raft.current_term,
+    struct replog_contact *contact = replog_contact(log, peer);
+    raft_index index = log->core.commit_index;
+    if (contact == NULL || contact->notified_index >= index || !contact->is_up ||
+        core_match_index(&log->core, peer) < index)
+        return;
+    struct raft_message message = {.type = RAFT_APPEND_ENTRIES, .server_id = peer};
+    message.append_entries = (struct raft_append_entries){.term = log->core.term,
                                                           .prev_log_index = index,
-                                                          .prev_log_term = core_rules_term_of(&log->raft, index),
+                                                          .prev_log_term = core_term_at(&log->core, index),
                                                           .leader_commit = index};
-    contact->log = log;
     contact->notified_index = index;
-    contact->is_notifying = true;
-    log_io_send(log->io, &contact->notification, &message, on_commit_notified);
+    replog_send(log, &message);
 }
 
 void replog_peers_notify_commit(struct replog *log)
 {
-    if (log->is_closing || log->is_fatal || log->raft.state != RAFT_LEADER || !replog_is_leader(log)) return;
-    for (unsigned i = 0; i < log->raft.configuration.n; i++) {
-        const struct raft_server *server = &log->raft.configuration.servers[i];
-        bool has_entry = log->raft.leader_state.progress[i].match_index >= log->raft.commit_index;
-        if (server->id != log->raft.id && has_entry) notify_commit(log, server);
-    }
+    if (!replog_is_leader(log)) return;
+    for (unsigned i = 0; i < log->core.members.n; i++) notify_commit(log, log->core.members.servers[i].id);
 }
 
 /* A closed connection does not prove that the peer exited. The transport reconnects immediately and calls
@@ -99,22 +92,22 @@ void replog_peers_on_gone(void *self, raft_id peer)
     struct replog *log = self;
     if (log->is_closing || log->is_fatal) return;
     if (failover_peer_gone(&log->failover, peer)) replog_arm(log, uv_now(log->loop)); /* The timer calls on_change. */
-    if (log->on_peer_gone != NULL) log->on_peer_gone(log->self, transport_number(peer));
+    if (log->on_peer_gone != NULL) log->on_peer_gone(log->machine.self, transport_number(peer));
 }
 
 size_t replog_peers(const struct replog *log, struct replog_peer_status *out, size_t out_max)
 {
     size_t count = 0;
     uint64_t now_ms = uv_now(log->loop);
-    for (unsigned i = 0; i < log->raft.configuration.n && count < out_max; i++) {
-        const struct raft_server *server = &log->raft.configuration.servers[i];
-        if (server->id == log->raft.id) continue;
+    for (unsigned i = 0; i < log->core.members.n && count < out_max; i++) {
+        const struct raft_server *server = &log->core.members.servers[i];
+        if (server->id == log->directory.node) continue;
         const struct replog_contact *contact = replog_contact((struct replog *)(uintptr_t)log, server->id);
-        bool is_heard = contact != NULL && contact->last_message_ms != 0, is_leader = log->raft.state == RAFT_LEADER;
+        bool is_heard = contact != NULL && contact->last_message_ms != 0;
         uint64_t silent_ms = is_heard ? now_ms - contact->last_message_ms : UINT64_MAX;
         out[count++] = (struct replog_peer_status){
             .id = transport_number(server->id),
-            .match_index = is_leader ? log->raft.leader_state.progress[i].match_index : 0,
+            .match_index = core_match_index(&log->core, server->id),
             .last_contact_ms = silent_ms,
             .is_reachable = contact != NULL && contact->is_up && silent_ms < 4 * (uint64_t)log->election_ms,
             .is_voter = server->role == RAFT_VOTER,

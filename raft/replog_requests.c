@@ -1,5 +1,5 @@
 /* Proposals, barriers and leadership transfers. Each `done` callback runs exactly once on the loop, never inside
- * libraft or inside the call that made the request. */
+ * the core or inside the call that made the request. */
 #include <stdlib.h>
 
 #include "common/base/clock.h"
@@ -7,23 +7,14 @@
 #include "raft/replog_internal.h"
 
 struct request {
-    /* Links the request into `requests` or `finished`. A timed-out request is in neither list while libraft still
-     * references it. */
-    struct list node;
-    struct replog *log;
-    union {
-        struct raft_apply apply;
-        struct raft_barrier barrier;
-    };
+    struct list node; /* Links the request into `requests` or `finished`. */
+    struct log_position entry;
     replog_done_fn done;
     void *arg;
     uint64_t deadline_ms;
     uint64_t started_ns;
     int status;
     int result;
-    uint64_t index;
-    bool is_completed; /* libraft has released the request, so it may be freed. */
-    bool is_delivered;
 };
 
 void replog_requests_init(struct replog *log)
@@ -37,7 +28,6 @@ static struct request *request_new(struct replog *log, uint32_t timeout_ms, repl
 {
     struct request *request = mem_zalloc(sizeof *request);
     list_init(&request->node);
-    request->log = log;
     request->done = done;
     request->arg = arg;
     request->deadline_ms = uv_now(log->loop) + timeout_ms;
@@ -45,43 +35,33 @@ static struct request *request_new(struct replog *log, uint32_t timeout_ms, repl
     return request;
 }
 
-/* Queues libraft's result for replog_requests_deliver. Frees the request if the caller has already received
- * ERR_TIMEOUT. */
-static void request_complete(struct request *request, int status, uint64_t index, int result)
+/* Queues the result for replog_requests_deliver. */
+static void request_finish(struct replog *log, struct request *request, int status)
 {
-    request->is_completed = true;
-    if (request->is_delivered) {
-        free(request);
-        return;
-    }
-    /* After a loss of leadership the outcome is unknown, because the next leader may still commit the entry. */
-    request->status = status == 0 ? 0 : ERR_TIMEOUT;
-    request->index = index;
-    request->result = result;
+    request->status = status;
     list_remove(&request->node);
-    list_append(&request->log->finished, &request->node);
+    list_append(&log->finished, &request->node);
 }
 
-static void on_apply(struct raft_apply *req, int status, void *result)
+static struct request *first_of(struct list *requests)
 {
-    struct request *request = container_of(req, struct request, apply);
-    request_complete(request, status, req->index, status == 0 ? machine_glue_result(result) : 0);
+    return list_is_empty(requests) ? NULL : container_of(requests->next, struct request, node);
 }
 
-static void on_barrier(struct raft_barrier *req, int status)
+/* Waits for the entry that was just submitted. */
+static void request_track(struct replog *log, struct request *request)
 {
-    request_complete(container_of(req, struct request, barrier), status, req->index, 0);
-}
-
-static int request_submit(struct replog *log, struct request *request, int raft_status)
-{
-    if (raft_status != 0) {
-        free(request);
-        return raft_status == RAFT_NOTLEADER ? ERR_NOT_LEADER : ERR_IO;
-    }
+    request->entry = (struct log_position){.term = log->core.term, .index = core_last_index(&log->core)};
     list_append(&log->requests, &request->node);
     replog_arm(log, request->deadline_ms);
-    return 0;
+}
+
+void replog_requests_applied(struct replog *log, struct log_position entry, int result)
+{
+    struct request *request = first_of(&log->requests);
+    if (request == NULL || request->entry.index != entry.index || request->entry.term != entry.term) return;
+    request->result = result;
+    request_finish(log, request, 0);
 }
 
 static int check_can_lead(const struct replog *log)
@@ -96,12 +76,10 @@ int replog_propose(struct replog *log, struct bytes command, uint32_t timeout_ms
     if (command.length == 0) return ERR_INVALID;
     int rc = check_can_lead(log);
     if (rc != 0) return rc;
-    struct raft_buffer buffer;
-    machine_glue_encode(command, &buffer);
     struct request *request = request_new(log, timeout_ms, done, arg);
-    rc = raft_apply(&log->raft, &request->apply, &buffer, 1, on_apply);
-    if (rc != 0) raft_free(buffer.base);
-    return request_submit(log, request, rc);
+    replog_machine_submit(log, command);
+    request_track(log, request);
+    return 0;
 }
 
 static void ignore(void *arg, int status, uint64_t index, int result)
@@ -114,66 +92,58 @@ int replog_barrier(struct replog *log, uint32_t timeout_ms, replog_done_fn done,
     int rc = check_can_lead(log);
     if (rc != 0) return rc;
     struct request *request = request_new(log, timeout_ms, done == NULL ? ignore : done, arg);
-    return request_submit(log, request, raft_barrier(&log->raft, &request->barrier, on_barrier));
+    core_submit_barrier(&log->core);
+    request_track(log, request);
+    return 0;
 }
 
-static void request_deliver(struct request *request)
+static void request_deliver(struct replog *log, struct request *request)
 {
-    struct replog *log = request->log;
     list_remove(&request->node);
-    request->is_delivered = true;
     if (request->status == 0 && log->observer.on_commit != NULL)
         log->observer.on_commit(log->observer.self, (double)(clock_monotonic_ns() - request->started_ns) / 1e9);
-    replog_done_fn done = request->done;
-    void *arg = request->arg;
-    int status = request->status, result = request->result;
-    uint64_t index = request->index;
-    /* If libraft still references the request, request_complete frees it later. */
-    if (request->is_completed) free(request);
-    done(arg, status, index, result);
+    request->done(request->arg, request->status, request->status == 0 ? request->entry.index : 0, request->result);
+    free(request);
 }
 
 void replog_requests_deliver(struct replog *log)
 {
-    while (!list_is_empty(&log->finished)) request_deliver(container_of(log->finished.next, struct request, node));
+    /* After a loss of leadership the outcome is unknown, because the next leader may still commit the entry. */
+    if (log->core.state != RAFT_LEADER) replog_requests_expire(log, UINT64_MAX);
+    while (!list_is_empty(&log->finished)) request_deliver(log, first_of(&log->finished));
 }
 
 void replog_requests_expire(struct replog *log, uint64_t now_ms)
 {
     LIST_EACH (node, &log->requests) {
         struct request *request = container_of(node, struct request, node);
-        if (request->deadline_ms > now_ms) {
+        if (request->deadline_ms > now_ms)
             replog_arm(log, request->deadline_ms);
-            continue;
-        }
-        request->status = ERR_TIMEOUT;
-        list_remove(&request->node);
-        list_append(&log->finished, &request->node);
+        else
+            request_finish(log, request, ERR_TIMEOUT);
     }
 }
 
 /* ---- Transfer of leadership ---- */
 
-static void on_transferred(struct raft_transfer *req)
-{
-    container_of(req, struct replog_transfer, req)->is_submitted = false;
-}
-
 /* Returns the most up-to-date connected voter. The previous leader is a last resort because it may have stepped down
  * due to a problem. */
-static raft_id best_follower(const struct replog *log)
+static raft_id best_follower(struct replog *log)
 {
     raft_id best = 0;
     raft_index best_match = 0;
-    for (unsigned i = 0; i < log->raft.configuration.n; i++) {
-        const struct raft_server *server = &log->raft.configuration.servers[i];
-        const struct raft_progress *progress = &log->raft.leader_state.progress[i];
-        if (server->id == log->raft.id || server->role != RAFT_VOTER || !progress->recent_recv) continue;
+    for (unsigned i = 0; i < log->core.members.n; i++) {
+        const struct raft_server *server = &log->core.members.servers[i];
+        const struct replog_contact *contact = replog_contact(log, server->id);
+        if (contact == NULL || server->role != RAFT_VOTER || contact->last_message_ms == 0 ||
+            uv_now(log->loop) - contact->last_message_ms > log->election_ms)
+            continue;
+        raft_index match = core_match_index(&log->core, server->id);
         bool is_previous_leader = transport_number(best) == log->previous_leader;
         if (transport_number(server->id) == log->previous_leader && best != 0) continue;
-        if (best == 0 || is_previous_leader || progress->match_index > best_match) {
+        if (best == 0 || is_previous_leader || match > best_match) {
             best = server->id;
-            best_match = progress->match_index;
+            best_match = match;
         }
     }
     return best;
@@ -183,9 +153,7 @@ static void transfer_submit(struct replog *log)
 {
     struct replog_transfer *transfer = &log->transfer;
     raft_id to = transfer->to == 0 ? best_follower(log) : replog_member_id(log, transfer->to);
-    int rc = raft_transfer(&log->raft, &transfer->req, to, on_transferred);
-    transfer->is_submitted = rc == 0;
-    transfer->is_refused = rc == RAFT_BADID || rc == RAFT_NOTFOUND;
+    transfer->is_refused = !core_transfer(&log->core, to);
 }
 
 static void transfer_finish(struct replog *log, int status)
@@ -200,25 +168,21 @@ void replog_transfer_step(struct replog *log, uint64_t now_ms)
 {
     struct replog_transfer *transfer = &log->transfer;
     if (transfer->done == NULL) return;
-    raft_id leader = core_rules_leader(&log->raft);
-    if (leader != 0 && leader != log->raft.id) {
+    if (log->core.leader != 0) {
         transfer_finish(log, 0);
     } else if (transfer->is_refused) {
         transfer_finish(log, ERR_INVALID);
     } else if (now_ms >= transfer->deadline_ms) {
         transfer_finish(log, ERR_TIMEOUT);
     } else {
-        if (!transfer->is_submitted && log->raft.state == RAFT_LEADER) transfer_submit(log);
+        if (core_can_submit(&log->core)) transfer_submit(log);
         replog_arm(log, transfer->is_refused ? now_ms : transfer->deadline_ms);
     }
 }
 
 static void complete_later(struct replog *log, int status, replog_done_fn done, void *arg)
 {
-    struct request *request = request_new(log, 0, done, arg);
-    request->status = status;
-    request->is_completed = true;
-    list_append(&log->finished, &request->node);
+    request_finish(log, request_new(log, 0, done, arg), status);
     replog_arm(log, uv_now(log->loop));
 }
 
@@ -238,5 +202,5 @@ void replog_transfer(struct replog *log, uint32_t to_id, uint32_t timeout_ms, re
     transfer->to = to_id;
     transfer->deadline_ms = now_ms + timeout_ms;
     transfer->is_refused = false;
-    replog_arm(log, now_ms); /* Start from the timer because libraft may complete the transfer synchronously. */
+    replog_arm(log, now_ms); /* Start from the timer because the transfer may fail immediately. */
 }

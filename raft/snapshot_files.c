@@ -7,6 +7,7 @@
 
 #include "common/base/bytes.h"
 #include "common/base/err.h"
+#include "common/base/mem.h"
 #include "raft/message_codec.h"
 
 #define PREFIX "snap-"
@@ -77,13 +78,26 @@ int snapshot_files_write(const struct disk *disk, const struct raft_snapshot *sn
 
 /* ---- Reading ---- */
 
+struct raft_snapshot *snapshot_files_new(struct raft_snapshot_metadata metadata, struct raft_buffer data)
+{
+    struct raft_snapshot *snapshot = mem_alloc(sizeof *snapshot);
+    *snapshot = (struct raft_snapshot){.index = metadata.index,
+                                       .term = metadata.term,
+                                       .configuration = metadata.configuration,
+                                       .configuration_index = metadata.configuration_index,
+                                       .bufs = mem_alloc(sizeof data),
+                                       .n_bufs = 1};
+    snapshot->bufs[0] = data;
+    return snapshot;
+}
+
 void snapshot_files_free(struct raft_snapshot *snapshot)
 {
     if (snapshot == NULL) return;
     raft_configuration_close(&snapshot->configuration);
-    raft_free(snapshot->bufs[0].base);
-    raft_free(snapshot->bufs);
-    raft_free(snapshot);
+    free(snapshot->bufs[0].base);
+    free(snapshot->bufs);
+    free(snapshot);
 }
 
 /* Returns NULL if the snapshot is damaged. */
@@ -99,19 +113,10 @@ static struct raft_snapshot *decode(struct bytes in)
         !bytes_cut(&in, header.configuration_length, &configuration))
         return NULL;
     if (in.length != header.data_length || configuration_decode(&members, configuration) != 0) return NULL;
-    struct raft_snapshot *snapshot = raft_malloc(sizeof *snapshot);
-    struct raft_buffer *data = raft_malloc(sizeof *data);
-    void *copy = raft_malloc(in.length + 1);
-    INVARIANT(snapshot != NULL && data != NULL && copy != NULL);
-    if (in.length > 0) memcpy(copy, in.data, in.length);
-    *data = (struct raft_buffer){.base = copy, .len = in.length};
-    *snapshot = (struct raft_snapshot){.index = header.index,
-                                       .term = header.term,
-                                       .configuration = members,
-                                       .configuration_index = header.configuration_index,
-                                       .bufs = data,
-                                       .n_bufs = 1};
-    return snapshot;
+    struct raft_buffer data = {.base = mem_alloc(in.length + 1), .len = in.length};
+    if (in.length > 0) memcpy(data.base, in.data, in.length);
+    return snapshot_files_new(
+        (struct raft_snapshot_metadata){header.index, header.term, members, header.configuration_index}, data);
 }
 
 static int read_one(const struct disk *disk, uint64_t index, struct raft_snapshot **out, struct text_builder *problems)

@@ -310,7 +310,7 @@ static void send_snapshot(struct connection *c, struct raft_io_send *req, const 
 /* Queues a message. A large AppendEntries message is split into several smaller ones, which arrive in order. */
 static void send_message(struct connection *c, struct raft_io_send *req, const struct raft_message *message)
 {
-    unsigned count = message->type == RAFT_IO_APPEND_ENTRIES ? message->append_entries.n_entries : 0, from = 0;
+    unsigned count = message->type == RAFT_APPEND_ENTRIES ? message->append_entries.n_entries : 0, from = 0;
     do {
         unsigned to = from;
         for (size_t bytes = 0; to < count && bytes < SPLIT_BYTES; to++)
@@ -331,7 +331,7 @@ void transport_send(struct transport *t, struct raft_io_send *req, const struct 
                        net_stream_unsent_bytes(peer->out->stream) < QUEUE_BYTES_MAX;
     if (t->is_closing || !is_writable) {
         if (req != NULL) bytes_buffer_append(&t->unsent, &req, sizeof req);
-    } else if (message->type == RAFT_IO_INSTALL_SNAPSHOT) {
+    } else if (message->type == RAFT_INSTALL_SNAPSHOT) {
         send_snapshot(peer->out, req, &message->install_snapshot);
     } else {
         send_message(peer->out, req, message);

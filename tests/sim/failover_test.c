@@ -36,12 +36,12 @@ TEST(killed_worker_fails_over_within_250_ms)
     sim_kill_worker(cluster->sim, "w1");
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 1000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 250);
-    CHECK_TRACE(cluster->sim, "[1591] c1 worker_lost w1\n"
-                              "[1591] c1 migration_started p0 w1>w2@2 failover\n"
-                              "[1591] c1 migration_started p3 w1>w3@2 failover\n"
-                              "[1648] c1 migration_completed p3 w1>w3@2\n"
-                              "[1650] c1 migration_completed p0 w1>w2@2\n"
-                              "[1650] c1 worker_unhealthy w1\n");
+    CHECK_TRACE(cluster->sim, "[1542] c1 worker_lost w1\n"
+                              "[1542] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[1542] c1 migration_started p3 w1>w3@2 failover\n"
+                              "[1582] c1 migration_completed p0 w1>w2@2\n"
+                              "[1619] c1 migration_completed p3 w1>w3@2\n"
+                              "[1619] c1 worker_unhealthy w1\n");
     cluster_free(cluster);
 }
 
@@ -57,11 +57,11 @@ TEST(frozen_worker_times_out_and_rejoins_without_pipelines)
     sim_resume(cluster->sim, "w2");
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 2000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 2000);
-    CHECK_TRACE(cluster->sim, "[2550] c1 worker_lost w2\n"
-                              "[2550] c1 migration_started p1 w2>w1@2 failover\n"
-                              "[2609] c1 migration_completed p1 w2>w1@2\n"
-                              "[2609] c1 worker_unhealthy w2\n"
-                              "[3104] c1 worker_recovered w2\n");
+    CHECK_TRACE(cluster->sim, "[2484] c1 worker_lost w2\n"
+                              "[2484] c1 migration_started p1 w2>w1@2 failover\n"
+                              "[2537] c1 migration_completed p1 w2>w1@2\n"
+                              "[2537] c1 worker_unhealthy w2\n"
+                              "[3057] c1 worker_recovered w2\n");
     cluster_free(cluster);
 }
 
@@ -114,20 +114,20 @@ static struct cluster *killed_with_the_leader(const char *worker)
 TEST(new_leader_fails_over_a_worker_killed_with_the_old_leader)
 {
     struct cluster *cluster = killed_with_the_leader("w2");
-    CHECK_TRACE(cluster->sim, "[2630] c1 worker_lost w2\n"
-                              "[2630] c1 migration_started p1 w2>w1@2 failover\n"
-                              "[2676] c1 migration_completed p1 w2>w1@2\n"
-                              "[2676] c1 worker_unhealthy w2\n");
+    CHECK_TRACE(cluster->sim, "[2573] c1 worker_lost w2\n"
+                              "[2573] c1 migration_started p1 w2>w1@2 failover\n"
+                              "[2591] c1 migration_completed p1 w2>w1@2\n"
+                              "[2591] c1 worker_unhealthy w2\n");
     cluster_free(cluster);
 }
 
 TEST(worker_killed_with_its_coordinator_fails_over_after_the_grace_period)
 {
     struct cluster *cluster = killed_with_the_leader("w3");
-    CHECK_TRACE(cluster->sim, "[5704] c1 worker_lost w3\n"
-                              "[5704] c1 migration_started p2 w3>w1@2 failover\n"
-                              "[5738] c1 migration_completed p2 w3>w1@2\n"
-                              "[5738] c1 worker_unhealthy w3\n");
+    CHECK_TRACE(cluster->sim, "[5605] c1 worker_lost w3\n"
+                              "[5605] c1 migration_started p2 w3>w1@2 failover\n"
+                              "[5627] c1 migration_completed p2 w3>w1@2\n"
+                              "[5627] c1 worker_unhealthy w3\n");
     cluster_free(cluster);
 }
 
@@ -158,11 +158,11 @@ TEST(isolated_worker_fails_over_and_rejoins_without_pipelines)
     sim_run_ms(cluster->sim, 2000);
     sim_heal_all(cluster->sim);
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 3000));
-    CHECK_TRACE(cluster->sim, "[2545] c1 worker_lost w1\n"
-                              "[2545] c1 migration_started p0 w1>w2@2 failover\n"
-                              "[2580] c1 migration_completed p0 w1>w2@2\n"
-                              "[2580] c1 worker_unhealthy w1\n"
-                              "[3597] c1 worker_recovered w1\n");
+    CHECK_TRACE(cluster->sim, "[2478] c1 worker_lost w1\n"
+                              "[2478] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[2521] c1 migration_completed p0 w1>w2@2\n"
+                              "[2521] c1 worker_unhealthy w1\n"
+                              "[3554] c1 worker_recovered w1\n");
     cluster_free(cluster);
 }
 
@@ -240,10 +240,10 @@ TEST(drained_worker_hands_over_all_pipelines)
     CHECK(cluster_drain(cluster, "w1"));
     sim_run_ms(cluster->sim, 500);
     CHECK(cluster_is_converged(cluster));
-    CHECK_TRACE(cluster->sim, "[1589] c1 worker_draining w1\n"
-                              "[1593] c1 migration_started p0 w1>w2@2 drain\n"
-                              "[1674] c1 migration_completed p0 w1>w2@2\n"
-                              "[1674] c1 worker_drained w1\n");
+    CHECK_TRACE(cluster->sim, "[1543] c1 worker_draining w1\n"
+                              "[1547] c1 migration_started p0 w1>w2@2 drain\n"
+                              "[1641] c1 migration_completed p0 w1>w2@2\n"
+                              "[1641] c1 worker_drained w1\n");
     cluster_free(cluster);
 }
 
@@ -258,19 +258,19 @@ TEST(first_worker_to_return_after_a_total_outage_takes_over)
     uint64_t start_ms = sim_now_ms(cluster->sim);
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 2000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 500);
-    CHECK_TRACE(cluster->sim, "[1594] c1 worker_lost w1\n"
-                              "[1594] c1 migration_started p0 w1>w2@2 failover\n"
-                              "[1600] c1 worker_lost w2\n"
-                              "[1600] c1 migration_failed p0 w1>w2@2 the target worker was lost\n"
-                              "[1600] c1 placement_failed g/p0 w1@1\n"
-                              "[1600] c1 placement_failed g/p1 w2@1\n"
-                              "[6604] c1 worker_unhealthy w1\n"
-                              "[6606] c1 worker_unhealthy w2\n"
-                              "[7604] c1 worker_recovered w2\n"
-                              "[7608] c1 placement_assigned g/p0 w2@3\n"
-                              "[7608] c1 placement_assigned g/p1 w2@2\n"
-                              "[7671] c1 placement_running g/p1 w2@2\n"
-                              "[7684] c1 placement_running g/p0 w2@3\n");
+    CHECK_TRACE(cluster->sim, "[1545] c1 worker_lost w1\n"
+                              "[1545] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[1550] c1 worker_lost w2\n"
+                              "[1550] c1 migration_failed p0 w1>w2@2 the target worker was lost\n"
+                              "[1550] c1 placement_failed g/p0 w1@1\n"
+                              "[1550] c1 placement_failed g/p1 w2@1\n"
+                              "[6605] c1 worker_unhealthy w1\n"
+                              "[6605] c1 worker_unhealthy w2\n"
+                              "[7554] c1 worker_recovered w2\n"
+                              "[7558] c1 placement_assigned g/p0 w2@3\n"
+                              "[7558] c1 placement_assigned g/p1 w2@2\n"
+                              "[7590] c1 placement_running g/p1 w2@2\n"
+                              "[7606] c1 placement_running g/p0 w2@3\n");
     cluster_free(cluster);
 }
 

@@ -196,7 +196,6 @@ FOREIGN = {
     },
     "libwebsockets.h": {"common/net"},
     "raft.h": {"raft"},
-    "raft/fixture.h": {"raft", "tests/sim"},
     "librdkafka/rdkafka.h": {"worker/connectors/kafka"},
     "nats/nats.h": {"worker/connectors/nats"},
     "libpq-fe.h": {"worker/connectors/postgres"},

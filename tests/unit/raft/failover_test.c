@@ -99,22 +99,6 @@ TEST(a_closed_leader_is_replaced_long_before_the_election_timeout)
     cluster_free(&cluster);
 }
 
-TEST(node_votes_before_it_has_received_its_own_promotion)
-{
-    struct cluster cluster;
-    cluster_init(&cluster, 3);
-    settle(&cluster);
-    struct node *leader = cluster_leader(&cluster),
-                *late = leader == &cluster.nodes[0] ? &cluster.nodes[1] : &cluster.nodes[0];
-    struct raft_configuration *members = &late->log->raft.configuration;
-    for (unsigned i = 0; i < members->n; i++) /* Pretend that the entry that promotes this node is still in flight. */
-        if (members->servers[i].id == late->log->raft.id) members->servers[i].role = RAFT_STANDBY;
-    node_close(leader);
-    struct node *next = cluster_wait_leader(&cluster);
-    CHECK(next != leader && next != late);
-    cluster_free(&cluster);
-}
-
 TEST(false_failure_report_does_not_depose_the_leader)
 {
     struct cluster cluster;

@@ -49,19 +49,18 @@ static void initial_members(struct raft_configuration *out)
 
 /* ---- Store operations, as performed by log_io (each returns false if the disk failed) ---- */
 
-static bool append(struct session *s, uint64_t term, unsigned count)
+static bool append(struct session *s, uint64_t index, uint64_t term, unsigned count)
 {
     struct raft_entry entries[8];
     uint8_t payloads[8][128];
     struct text_builder why = {0};
-    uint64_t index = s->store.next_index;
     for (unsigned i = 0; i < count; i++) {
         size_t length = payload_of(payloads[i], term, index + i);
         entries[i] = (struct raft_entry){.term = term, .type = RAFT_COMMAND, .buf = {payloads[i], length}};
     }
     struct log_position last = {term, index + count - 1};
     s->pending = index;
-    log_files_add(&s->store.log, log_store_track(&s->store, entries, count), entries, count);
+    log_files_add(&s->store.log, (struct log_position){s->model.terms[index - 1], index - 1}, entries, count);
     bool is_good = log_files_flush(&s->store.log, &why) == 0 && vote_file_raise_mark(&s->store.vote, last, &why) == 0;
     text_builder_free(&why);
     if (!is_good) return false;
@@ -83,7 +82,6 @@ static bool take_snapshot(struct session *s, uint64_t index, bool replaces_log)
     if (rc == 0) s->model.snapshot = index;
     if (rc == 0) rc = snapshot_files_prune(&s->disk.disk, replaces_log ? 1 : 2, &oldest, &why);
     if (replaces_log) {
-        log_store_replace(&s->store, (struct log_position){term, index});
         if (rc == 0) rc = log_files_reset(&s->store.log, (struct log_position){term, index}, &why);
         if (rc == 0) rc = vote_file_raise_mark(&s->store.vote, (struct log_position){term, index}, &why);
     } else if (rc == 0) {
@@ -115,11 +113,10 @@ static bool step(struct session *s)
     case 1: /* A new leader replaces the uncommitted tail of the log. */
         if (s->model.last < s->model.snapshot + 3) return true;
         if (!vote(s, ++s->term, 0)) return false;
-        log_store_truncate(&s->store, s->model.last - 1);
-        return append(s, s->term, 1 + (unsigned)rng_below(&s->rng, 3));
+        return append(s, s->model.last - 1, s->term, 1 + (unsigned)rng_below(&s->rng, 3));
     case 2: return s->model.last < s->model.snapshot + 8 || take_snapshot(s, s->model.last - 2, false);
     case 3: return rng_below(&s->rng, 4) != 0 || take_snapshot(s, s->model.last + 5, true);
-    default: return append(s, s->term, 1 + (unsigned)rng_below(&s->rng, 6));
+    default: return append(s, s->model.last + 1, s->term, 1 + (unsigned)rng_below(&s->rng, 6));
     }
 }
 
@@ -127,8 +124,7 @@ static bool step(struct session *s)
 
 static void free_loaded(struct log_loaded *loaded)
 {
-    for (size_t i = 0; i < loaded->entries_count; i++) raft_free(loaded->entries[i].buf.base);
-    raft_free(loaded->entries);
+    log_content_free(&loaded->log);
     snapshot_files_free(loaded->snapshot);
     *loaded = (struct log_loaded){0};
 }
@@ -146,7 +142,7 @@ static const char *missing(const struct log_loaded *loaded, const struct log_sto
                            uint64_t pending)
 {
     static char text[96];
-    uint64_t first = loaded->start_index, covered = loaded->snapshot == NULL ? 0 : loaded->snapshot->index;
+    uint64_t first = loaded->log.before.index + 1, covered = loaded->snapshot == NULL ? 0 : loaded->snapshot->index;
     if (store->vote.vote.term < model->term ||
         (store->vote.vote.term == model->term && model->vote != 0 && store->vote.vote.vote != model->vote))
         return "a vote";
@@ -155,13 +151,13 @@ static const char *missing(const struct log_loaded *loaded, const struct log_sto
         uint8_t payload[128];
         size_t at = index - first, length = payload_of(payload, model->terms[index], index);
         bool is_present =
-            index >= first && at < loaded->entries_count && loaded->entries[at].term == model->terms[index];
+            index >= first && at < loaded->log.count && loaded->log.entries[at].term == model->terms[index];
         if (is_present && index > 1)
-            is_present =
-                loaded->entries[at].buf.len == length && memcmp(loaded->entries[at].buf.base, payload, length) == 0;
+            is_present = loaded->log.entries[at].buf.len == length &&
+                         memcmp(loaded->log.entries[at].buf.base, payload, length) == 0;
         if (is_present) continue;
-        if (index >= pending && index >= first && at < loaded->entries_count &&
-            loaded->entries[at].term > model->terms[index])
+        if (index >= pending && index >= first && at < loaded->log.count &&
+            loaded->log.entries[at].term > model->terms[index])
             break;
         (void)snprintf(text, sizeof text, "entry %llu of term %llu", (unsigned long long)index,
                        (unsigned long long)model->terms[index]);

@@ -312,6 +312,18 @@ TEST(follower_catches_up_from_a_snapshot_after_log_compaction)
     cluster_free(&cluster);
 }
 
+TEST(repeated_requests_for_a_snapshot_start_one_transfer)
+{
+    struct cluster cluster;
+    cluster_init(&cluster, 3);
+    struct node *leader = cluster_bootstrap(&cluster), *follower = cluster_follower(&cluster);
+    struct raft_message request = {.type = RAFT_INSTALL_SNAPSHOT, .server_id = follower->log->directory.node};
+    unsigned tasks = cluster.loop.active_reqs.count;
+    for (unsigned i = 0; i < 3; i++) replog_send(leader->log, &request);
+    CHECK_INT(cluster.loop.active_reqs.count, tasks + 1); /* Each transfer starts by reading the snapshot. */
+    cluster_free(&cluster);
+}
+
 TEST(restart_restores_the_latest_snapshot)
 {
     struct cluster cluster;
@@ -332,7 +344,7 @@ TEST(restart_restores_the_latest_snapshot)
 
 static bool writes_no_snapshot(void *node)
 {
-    return ((struct node *)node)->log->raft.snapshot.pending.term == 0;
+    return !((struct node *)node)->log->is_taking_snapshot;
 }
 
 /* The test waits for each snapshot to finish, so that the result does not depend on the speed of the machine. */
@@ -344,13 +356,12 @@ TEST(large_commands_trigger_early_snapshots)
     cluster_init(&cluster, 1);
     cluster_open_all(&cluster);
     struct node *node = cluster_wait_leader(&cluster);
-    struct raft *raft = &node->log->raft;
     for (unsigned proposed = 1; proposed <= 3 * BETWEEN_SNAPSHOTS; proposed++) {
         INVARIANT(node_propose(node, command, sizeof command, NULL) == 0);
         CHECK(cluster_wait(&cluster, writes_no_snapshot, node));
         CHECK((snapshot_index(node) > 0) == (proposed >= BETWEEN_SNAPSHOTS));
     }
-    CHECK_INT(raft_last_index(raft) - raft->log.offset, TRAILING);
+    CHECK_INT(node->log->core.log.count, TRAILING);
     cluster_free(&cluster);
 }
 

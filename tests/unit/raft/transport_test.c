@@ -37,11 +37,11 @@ static void on_message(void *self, struct raft_message *message)
     struct endpoint *endpoint = self;
     endpoint->messages++;
     endpoint->last = *message;
-    if (message->type == RAFT_IO_APPEND_ENTRIES) {
+    if (message->type == RAFT_APPEND_ENTRIES) {
         endpoint->entries += message->append_entries.n_entries;
         endpoint->heartbeat_was_first = endpoint->heartbeat_was_first || !endpoint->has_snapshot;
     }
-    if (message->type == RAFT_IO_INSTALL_SNAPSHOT) {
+    if (message->type == RAFT_INSTALL_SNAPSHOT) {
         const uint8_t *data = message->install_snapshot.data.base;
         endpoint->has_snapshot =
             message->install_snapshot.data.len == SNAPSHOT_BYTES && data[0] == 1 && data[SNAPSHOT_BYTES - 1] == 9;
@@ -169,7 +169,7 @@ static bool is_sent(void *arg)
 static struct raft_message heartbeat(void)
 {
     return (struct raft_message){
-        .type = RAFT_IO_APPEND_ENTRIES,
+        .type = RAFT_APPEND_ENTRIES,
         .append_entries = {.term = 3, .prev_log_index = 9, .prev_log_term = 2, .leader_commit = 9}};
 }
 
@@ -197,7 +197,7 @@ TEST(messages_arrive_as_they_were_sent)
     send_to_b(
         pair, &sent,
         (struct raft_message){
-            .type = RAFT_IO_REQUEST_VOTE,
+            .type = RAFT_REQUEST_VOTE,
             .request_vote = {.term = 4, .candidate_id = 1, .last_log_index = 7, .last_log_term = 3, .pre_vote = true}});
     CHECK(wait_for(pair, &pair->b.messages, 1));
     CHECK_INT(sent.status, 0);
@@ -206,7 +206,7 @@ TEST(messages_arrive_as_they_were_sent)
           vote->pre_vote && !vote->disrupt_leader);
     CHECK(pair->b.last.server_id == 1);
     send_to_b(pair, &sent,
-              (struct raft_message){.type = RAFT_IO_APPEND_ENTRIES_RESULT,
+              (struct raft_message){.type = RAFT_APPEND_ENTRIES_RESULT,
                                     .append_entries_result = {.term = 4, .rejected = 5, .last_log_index = 6}});
     CHECK(wait_for(pair, &pair->b.messages, 2));
     const struct raft_append_entries_result *result = &pair->b.last.append_entries_result;
@@ -260,7 +260,7 @@ TEST(large_snapshot_does_not_delay_heartbeats)
     struct sent snapshot, beat;
     uint8_t *data = mem_zalloc(SNAPSHOT_BYTES);
     struct raft_message message = {
-        .type = RAFT_IO_INSTALL_SNAPSHOT,
+        .type = RAFT_INSTALL_SNAPSHOT,
         .install_snapshot = {
             .term = 3, .last_index = 50, .last_term = 2, .conf_index = 1, .data = {data, SNAPSHOT_BYTES}}};
     raft_configuration_init(&message.install_snapshot.conf);
