@@ -338,12 +338,6 @@ void transport_send(struct transport *t, struct raft_io_send *req, const struct 
     }
 }
 
-bool transport_is_sending_snapshot(const struct transport *t, raft_id id)
-{
-    const struct peer *peer = peer_of((struct transport *)(uintptr_t)t, id);
-    return peer != NULL && peer->out != NULL && peer->out->snapshots != NULL;
-}
-
 /* ---- Reading ---- */
 
 static void report_refusal(struct transport *t, struct peer *peer, const char *why)

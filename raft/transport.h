@@ -82,7 +82,5 @@ void transport_set_keys(struct transport *transport, const struct tls_keys *keys
 /* Queues a message. req->cb, if set, always runs after this call has returned. It receives 0 once the kernel has
  * accepted the data, and RAFT_NOCONNECTION otherwise. */
 void transport_send(struct transport *transport, struct raft_io_send *req, const struct raft_message *message);
-/* True while snapshot chunks for this peer are waiting to be written. */
-bool transport_is_sending_snapshot(const struct transport *transport, raft_id peer);
 /* Closes and frees the transport. All pending send callbacks run before on_closed. */
 void transport_close(struct transport *transport, void (*on_closed)(void *arg), void *arg);

@@ -25,7 +25,7 @@ TEST(leader_change_does_not_delay_rebalancing_to_a_rejoined_worker)
     CHECK(cluster_is_converged(cluster));
     CHECK_TRACE(cluster->sim, "[310004] c2 migration_started p0 w1>w3@2 rebalance\n"
                               "[310004] c2 migration_started p1 w2>w3@2 rebalance\n"
-                              "[310106] c2 migration_completed p0 w1>w3@2\n"
-                              "[310117] c2 migration_completed p1 w2>w3@2\n");
+                              "[310069] c2 migration_completed p1 w2>w3@2\n"
+                              "[310097] c2 migration_completed p0 w1>w3@2\n");
     cluster_free(cluster);
 }

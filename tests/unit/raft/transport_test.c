@@ -269,12 +269,10 @@ TEST(large_snapshot_does_not_delay_heartbeats)
     data[SNAPSHOT_BYTES - 1] = 9;
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     send_to_b(pair, &snapshot, message);
-    CHECK(transport_is_sending_snapshot(pair->a.transport, 2));
     send_to_b(pair, &beat, heartbeat());
     CHECK(wait_for(pair, &pair->b.messages, 2));
     CHECK(pair->b.heartbeat_was_first && pair->b.has_snapshot);
     CHECK(loop_until(&pair->loop, is_sent, &snapshot, TEST_TIMEOUT_MS) && snapshot.status == 0 && beat.status == 0);
-    CHECK(!transport_is_sending_snapshot(pair->a.transport, 2));
     raft_configuration_close(&message.install_snapshot.conf);
     free(data);
     pair_free(pair);
