@@ -61,6 +61,8 @@ struct spec *api_read_spec(struct request *req, const struct json *body, const c
 /* Replaces "***" in the spec's programs with the passwords stored in `group`, so that a client can send back a program
  * that it read from the API. Does nothing if `group` is NULL. */
 void api_restore_secrets(struct spec *spec, const struct group *group);
+/* A deployed pipeline keeps its number of Kafka shards unless the spec divides it. `group` may be NULL. */
+void api_inherit_shards(struct spec *spec, const struct group *group);
 struct api_compiled { /* Owned by the request. */
     const struct plan_use *uses; /* The connectors that each pipeline uses. */
     const char **zones; /* One list per pipeline (zone_rules.h). */
@@ -70,8 +72,7 @@ struct api_compiled { /* Owned by the request. */
     const char *diagnostics; /* A JSON array. */
 };
 /* Compiles the spec of a write. On NULL the handler must return without touching req. The request then either fails, or
- * its handler runs again when the result is ready. On success, the spec has its reads, its feeds and its default
- * shards (default_shards.h). */
+ * its handler runs again when the result is ready. On success, the spec has its reads and its feeds. */
 const struct api_compiled *api_compile(struct request *req, struct spec *spec);
 /* Responds with the effect that a PUT of this spec would have. Call it only in a job (job.h). */
 void api_respond_dry_run(struct request *req, struct spec *spec, const struct group *group);

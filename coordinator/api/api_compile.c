@@ -1,20 +1,13 @@
 /* Compiles the programs of a deployment in a job (job.h). The replicated state can change while the job runs, so the
  * handler starts over afterwards and uses the result only if its inputs are unchanged. */
 #include "coordinator/api/api_common.h"
-#include "coordinator/api/inspect.h"
 #include "coordinator/control/state/sharing.h"
-
-#define PROBE_TIMEOUT_MS 3000u
 
 struct compilation { /* Allocated in the request's arena. */
     struct text spec; /* The group spec in normal form. */
     uint64_t inputs_hash; /* Hash of the replicated state that the job read. */
     struct api_compiled result;
     const char *reads; /* See spec_write_reads. */
-    const char **probes; /* See compiled.probes. */
-    uint32_t *partitions; /* The result of each probe, or 0. */
-    uint32_t probed; /* The number of pipelines that need no further probe. */
-    const char *probed_name; /* The pipeline whose probe is in flight. */
 };
 
 void api_fail_compile(struct request *req, struct compile_failure *why)
@@ -50,8 +43,8 @@ static uint64_t hash_inputs(const struct control *control, const struct spec *sp
 }
 
 /* The job's result is this header followed by compiled.shard_changes, compiled.has_alarms and NUL-terminated strings:
- * the diagnostics, the reads, and for each pipeline the names of its connectors, an empty string, its outline, its time
- * zones and its probe. */
+ * the diagnostics, the reads, and for each pipeline the names of its connectors, an empty string, its outline and its
+ * time zones. */
 struct result_header {
     uint64_t inputs_hash, pipelines_count;
 };
@@ -84,7 +77,6 @@ static void respond_compiled(struct request *req, const struct compiled *compile
         put_string(&out, "");
         put_string(&out, compiled->outlines[i]);
         put_string(&out, compiled->zones[i]);
-        put_string(&out, compiled->probes[i]);
     }
     request_respond_as(req, 200, "application/octet-stream", text_builder_view(&out));
 }
@@ -121,9 +113,6 @@ static void on_compiled(struct request *req, struct text body)
     struct plan_use *uses = arena_zalloc(&req->arena, (header.pipelines_count + 1) * sizeof *uses);
     const char **outlines = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *outlines);
     const char **zones = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *zones);
-    compilation->probes = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *compilation->probes);
-    compilation->partitions = arena_zalloc(&req->arena, (header.pipelines_count + 1) * sizeof(uint32_t));
-    compilation->probed = 0;
     compilation->inputs_hash = header.inputs_hash;
     compilation->result = (struct api_compiled){.uses = uses,
                                                 .outlines = outlines,
@@ -136,7 +125,6 @@ static void on_compiled(struct request *req, struct text body)
         uses[i] = take_use(&req->arena, &at);
         outlines[i] = take_string(&at);
         zones[i] = take_string(&at);
-        compilation->probes[i] = take_string(&at);
     }
     request_to_leader(req);
 }
@@ -161,78 +149,6 @@ static bool is_current(const struct compilation *compilation, const struct contr
            spec_parse_reads(spec, text_of(compilation->reads)) == 0 && can_demote_all(control, spec);
 }
 
-/* ---- Counting partitions ---- */
-
-static void warn_of_one_shard(struct request *req, const char *cause)
-{
-    OWNED(text_builder) list = {0}, message = {0};
-    struct compilation *compilation = req->compilation;
-    struct text before = text_of(compilation->result.diagnostics);
-    struct json_writer w = {.out = &list, .needs_comma = !text_is(before, "[]")};
-    text_append(&list, text_slice(before.data, before.length - 1));
-    text_append_format(&message, "the pipeline has only one shard, because its partitions could not be counted: %s",
-                       cause);
-    struct diag warning = {.severity = DIAG_WARNING,
-                           .line = 1,
-                           .column = 1,
-                           .message = message.data,
-                           .hint = (char[]){"set `shards` to the number of partitions"}};
-    json_put_diag(&w, &warning, "pipeline", compilation->probed_name);
-    text_append_char(&list, ']');
-    compilation->result.diagnostics = request_copy(req, text_builder_cstr(&list));
-}
-
-static void on_probed(void *arg, const struct http_response *response)
-{
-    struct request *req = arg;
-    OWNED(text_builder) why = {0};
-    struct json *reply = inspect_parse_reply(response, &why);
-    uint64_t count = json_u64_or(reply, "partitions", 0);
-    if (count == 0) warn_of_one_shard(req, json_text_or(reply, "error", text_builder_cstr(&why)));
-    req->compilation->partitions[req->compilation->probed++] =
-        count < LIMIT_SHARDS_MAX ? (uint32_t)count : LIMIT_SHARDS_MAX;
-    json_free(reply);
-    request_to_leader(req);
-}
-
-static const struct worker *eligible_worker(const struct control *control, const struct spec_pipeline *pipeline)
-{
-    MAP_EACH (entry, &control->workers) {
-        const struct worker *worker = entry->value;
-        if (worker->status == WORKER_READY && inspect_is_reachable(worker) &&
-            labels_match(&worker->labels, &pipeline->worker_selector))
-            return worker;
-    }
-    return NULL;
-}
-
-/* Returns false if it started a probe or failed the request. */
-static bool set_default_shards(struct request *req, struct spec *spec)
-{
-    struct compilation *compilation = req->compilation;
-    for (; compilation->probed < spec->pipelines.count; compilation->probed++) {
-        const struct spec_pipeline *pipeline = &spec->pipelines.items[compilation->probed];
-        struct text probe = text_of(compilation->probes[compilation->probed]);
-        if (probe.length == 0) continue;
-        compilation->probed_name = request_copy(req, pipeline->name);
-        const struct worker *worker = eligible_worker(backend_control(req->backend), pipeline);
-        if (worker != NULL && request_left_ms(req) > PROBE_TIMEOUT_MS) {
-            (void)inject_call_within(req, worker, NULL, "connectors/try", probe, PROBE_TIMEOUT_MS, on_probed, req);
-            return false;
-        }
-        warn_of_one_shard(req, worker == NULL ? "no eligible worker is ready" : "the request ran out of time");
-    }
-    uint32_t instances = spec_instances(spec);
-    for (uint32_t i = 0; i < spec->pipelines.count; i++)
-        if (compilation->partitions[i] > 1)
-            spec_set_partition_shards(&spec->pipelines.items[i], compilation->partitions[i]);
-    if (spec_instances(spec) == instances || spec_instances(spec) <= LIMIT_INSTANCES_PER_GROUP_MAX) return true;
-    request_fail(req, 422, "invalid_spec",
-                 "With one shard per partition, the group has more than %u instances. Set shards",
-                 LIMIT_INSTANCES_PER_GROUP_MAX);
-    return false;
-}
-
 const struct api_compiled *api_compile(struct request *req, struct spec *spec)
 {
     OWNED(text_builder) normal = {0};
@@ -241,8 +157,7 @@ const struct api_compiled *api_compile(struct request *req, struct spec *spec)
         req->compilation = arena_zalloc(&req->arena, sizeof *req->compilation);
         req->compilation->spec = arena_text(&req->arena, text_builder_view(&normal));
     }
-    if (is_current(req->compilation, backend_control(req->backend), spec))
-        return set_default_shards(req, spec) ? &req->compilation->result : NULL;
+    if (is_current(req->compilation, backend_control(req->backend), spec)) return &req->compilation->result;
     job_start(req, JOB_COMPILE, compile_in_sandbox, on_compiled);
     return NULL;
 }

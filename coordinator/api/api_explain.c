@@ -6,7 +6,6 @@
 #include "common/base/mem.h"
 #include "common/vpl/syntax/secrets.h"
 #include "coordinator/api/api_common.h"
-#include "coordinator/api/default_shards.h"
 #include "coordinator/api/zone_rules.h"
 #include "coordinator/control/state/instance_index.h"
 
@@ -282,7 +281,7 @@ void api_explain(struct request *req)
         neutralize_secrets(spec, group);
     else
         api_restore_secrets(spec, group);
-    default_shards_inherit(spec, group);
+    api_inherit_shards(spec, group);
     api_respond_dry_run(req, spec, group);
     spec_free(spec);
 }

@@ -11,7 +11,6 @@
 #include "common/catalog/shard.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/cluster_metrics.h"
-#include "coordinator/api/default_shards.h"
 #include "coordinator/api/zone_rules.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/sessions/telemetry.h"
@@ -267,11 +266,22 @@ void api_restore_secrets(struct spec *spec, const struct group *group)
     }
 }
 
+void api_inherit_shards(struct spec *spec, const struct group *group)
+{
+    for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
+        struct spec_pipeline *pipeline = &spec->pipelines.items[i];
+        const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(pipeline->name));
+        bool is_divided = pipeline->shards.count > 0 || pipeline->partition_shards > 0 || pipeline->replicas > 1 ||
+                          pipeline->partition_key != NULL;
+        if (stored != NULL && !is_divided) spec_set_partition_shards(pipeline, stored->partition_shards);
+    }
+}
+
 /* Adds the parts of a stored spec that clients do not send, so that the two specs can be compared. */
 static void complete_spec(struct spec *spec, const struct group *group)
 {
     api_restore_secrets(spec, group);
-    default_shards_inherit(spec, group);
+    api_inherit_shards(spec, group);
     for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
         const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(spec->pipelines.items[i].name));
         if (stored != NULL) zone_rules_refresh(&spec->pipelines.items[i], stored);

@@ -7,7 +7,6 @@
 #include "common/vpl/program/guarantee.h"
 #include "common/vpl/program/feedback.h"
 #include "common/vpl/program/program_key.h"
-#include "coordinator/api/default_shards.h"
 #include "coordinator/api/outline.h"
 #include "common/base/tzdata.h"
 #include "coordinator/api/zone_rules.h"
@@ -613,12 +612,6 @@ static void describe_update(struct compiled *out, const struct control *control,
     put_feed_note(&notes, group,
                   (struct feed_context){.is_declined = pipeline->declines_feed,
                                         .dead_letters = feed_find_connector(options, spec->dead_letter_connector)});
-    bool is_new = group == NULL || spec_pipeline_find(group->spec, text_of(pipeline->name)) == NULL;
-    out->probes[at] =
-        is_new ? default_shards_probe(&out->arena, pipeline, notes.program, options_for(pipeline, options, &out->arena))
-               : "";
-    if (out->probes[at][0] != '\0')
-        put_state_message(&notes, DIAG_INFO, TEXT(""), NULL, "`shards` defaults to one shard per partition, up to 64");
 }
 
 static int check_dead_letter(const struct control *control, const struct spec *spec, struct compile_failure *why)
@@ -673,7 +666,6 @@ int compile_group(struct compiled *out, const struct control *control, struct sp
     struct json_writer w = json_writer_of(&diagnostics);
     struct vpl_options options = compile_options(control, &out->arena);
     out->zones = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->zones);
-    out->probes = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->probes);
     out->uses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->uses);
     out->state_losses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->state_losses);
     out->has_alarms = arena_zalloc(&out->arena, spec->pipelines.count + 1);

@@ -22,7 +22,6 @@ struct compiled { /* Free with compiled_free. */
     struct plan_use *uses; /* The connectors that each pipeline uses. */
     const char **zones; /* One list per pipeline (zone_rules.h). */
     const char **outlines; /* One per pipeline (outline.h). */
-    const char **probes; /* For each pipeline, the result of default_shards_probe. */
     const char **state_losses; /* For each pipeline, a JSON array that describes the state that the update discards. */
     uint8_t *shard_changes; /* An enum shard_change for each pipeline. */
     bool *has_alarms; /* For each pipeline. */
