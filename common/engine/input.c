@@ -884,6 +884,11 @@ void pipeline_set_metadata(struct pipeline *p, const struct metadata *metadata)
     p->vm.metadata = p->input.metadata = metadata;
 }
 
+void pipeline_set_partition(struct pipeline *p, uint32_t index)
+{
+    p->input.partition = index;
+}
+
 void pipeline_batch_end(struct pipeline *p)
 {
     work_batch_end(&p->vm.work);

@@ -14,6 +14,7 @@
 #include "common/base/bytes.h"
 #include "common/base/output_traits.h"
 #include "common/base/diag.h"
+#include "common/base/partition_report.h"
 #include "common/base/metadata.h"
 #include "common/base/text.h"
 #include "common/catalog/shard.h"
@@ -203,6 +204,8 @@ struct pipeline_result {
 /* Sets the metadata of the following inputs and loaded rows, or clears it if `metadata` is NULL. The pipeline borrows
  * it until the next call. */
 void pipeline_set_metadata(struct pipeline *pipeline, const struct metadata *metadata);
+/* Sets the partition of the following inputs, as an index into the last pipeline_report_partitions() of their route. */
+void pipeline_set_partition(struct pipeline *pipeline, uint32_t index);
 /* Processes a message, or its first event if it contains several. This function cannot fail, and reports the outcome in
  * *result.
  *
@@ -277,6 +280,12 @@ bool pipeline_needs_listening(const struct pipeline *pipeline);
 /* Sets the state of a route from `now_ms` on, or from the last clock reading if that is later. Inputs do not change the
  * state. A route without sources is ignored. */
 void pipeline_set_listening(struct pipeline *pipeline, uint32_t route, enum pipeline_listening state, uint64_t now_ms);
+/* Returns false if the report would have no effect, so that the caller can omit it. */
+bool pipeline_needs_report(const struct pipeline *pipeline, uint32_t route, struct partition_report report);
+/* Replaces the route's list of partitions, and determines which of them are idle. Known partitions keep their progress.
+ */
+void pipeline_report_partitions(struct pipeline *pipeline, uint32_t route, struct partition_report report,
+                                uint64_t now_ms);
 /* Reports that the pipeline has been down since its last clock reading, and sets all routes to PIPELINE_NOT_LISTENING.
  * If `now_ms` is more than LIMIT_CLOCK_STEP_MS before that reading, applies a clock step and returns its negative size.
  * Otherwise returns 0. */
@@ -431,6 +440,10 @@ struct pipeline_time_progress { /* Zeroed if the program does not use event time
     int64_t watermark_ms; /* INT64_MIN until the first watermark. */
     uint64_t events; /* Grows when a source with event time accepts an event. */
     bool is_overdue; /* A timer would have fired if event time had followed the wall clock. */
+    /* The slowest partition, if the watermark waits for it. Otherwise the topic is empty. Borrowed from the program. */
+    struct text slowest_topic;
+    uint32_t slowest_partition;
+    uint64_t partition_idle_ms; /* That partition is ignored after this long without events. */
 };
 struct pipeline_time_progress pipeline_time_progress(const struct pipeline *pipeline);
 uint32_t pipeline_streams_count(const struct pipeline *pipeline);

@@ -3,6 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/engine/formats.h"
+#include "common/engine/time/partitions.h"
 #include "common/engine/time/wall_clock.h"
 
 /* ---- Sources and feeds ---- */
@@ -117,6 +118,8 @@ void routes_close(struct pipeline *p)
     value_watch_close(p);
     free(p->input.type_watch.entries);
     free(p->routes.sources);
+    partitions_clear(&p->watermark);
+    free(p->watermark.logs);
     free(p->watermark.connections);
     free(p->matched.sources);
     free(p->routes.source_of_input);

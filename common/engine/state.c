@@ -1,13 +1,14 @@
 /* Writes operator state to snapshots, and validates and restores them.
  *
  * A snapshot consists of the clocks, the partitioning id, the program's state manifest and one section per store.
- * The decoders, the point clock and the outages have further sections. */
+ * The decoders, the point clock, the outages and the partitions have further sections. */
 
 #include "common/base/condition.h"
 #include "common/base/mem.h"
 #include "common/engine/formats.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/time/ordering.h"
+#include "common/engine/time/partitions.h"
 #include "common/engine/time/wall_clock.h"
 
 #define STATE_MAGIC UINT64_C(0x3453445552455001) /* Identifies the snapshot format ("\1PERUDS4"). */
@@ -20,14 +21,15 @@ static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
                       strlen(p->options.partition_key));
 }
 
-/* Distinguishes an operator's stage from its helper stages. The last three roles belong to no operator. */
+/* Distinguishes an operator's stage from its helper stages. The last four roles belong to no operator. */
 enum role {
     ROLE_OPERATOR = 0,
     ROLE_KEY_CLOCKS = 1,
     ROLE_REORDER_BUFFER = 2,
     ROLE_DECODERS = 3,
     ROLE_POINT_CLOCK = 4,
-    ROLE_OUTAGES = 5
+    ROLE_OUTAGES = 5,
+    ROLE_PARTITIONS = 6
 };
 
 static enum role role_of(const struct stage *stage)
@@ -113,6 +115,15 @@ static void write_outages(const struct pipeline *p, struct bytes_buffer *out)
     bytes_buffer_append(out, saved.data, saved.length);
 }
 
+static void write_partitions(const struct pipeline *p, struct bytes_buffer *out)
+{
+    OWNED(bytes_buffer) saved = {0};
+    partitions_write(p, &saved);
+    if (saved.length == 0) return;
+    bytes_buffer_append(out, &(struct section){.bytes = saved.length, .role = ROLE_PARTITIONS}, sizeof(struct section));
+    bytes_buffer_append(out, saved.data, saved.length);
+}
+
 static void write_state(const struct pipeline *p, bool has_stores, struct bytes_buffer *out)
 {
     size_t begin = out->length;
@@ -125,6 +136,7 @@ static void write_state(const struct pipeline *p, bool has_stores, struct bytes_
     if (formats_are_stateful(p)) write_decoders(p, out);
     write_point_clock(&p->output.encoding.clock, out);
     write_outages(p, out);
+    write_partitions(p, out);
     bytes_buffer_append_crc(out, begin);
 }
 
@@ -199,7 +211,7 @@ static int import_stage_share(struct pipeline *p, struct stage *stage, int64_t p
 
 struct snapshot { /* A snapshot that is being restored. */
     struct saved_clocks clocks;
-    struct bytes point_clock;
+    struct bytes point_clock, partitions;
     struct outages outages;
     uint64_t partitioning_id;
     struct state_manifest manifest;
@@ -338,6 +350,10 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, struct te
         snapshot->point_clock = content;
         return 0;
     }
+    if (section.role == ROLE_PARTITIONS) {
+        snapshot->partitions = content;
+        return partitions_are_valid(content) ? 0 : ERR_CORRUPT;
+    }
     if (section.identity >= snapshot->manifest.count) return ERR_CORRUPT;
     return restore_stage(p, snapshot, section, content, NULL, reset_reason);
 }
@@ -378,6 +394,7 @@ static int restore(struct pipeline *p, struct bytes state, struct snapshot *snap
     point_clock_free(&p->output.encoding.clock);
     point_clock_merge(&p->output.encoding.clock, snapshot->point_clock);
     if (rc == 0 && snapshot->keeps_clock) wall_clock_restore(p, &snapshot->clocks);
+    if (rc == 0 && snapshot->keeps_clock) partitions_restore(p, snapshot->partitions);
     wall_clock_update_pauses(p);
     return rc;
 }
@@ -404,12 +421,13 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
         int64_t paused_ms;
     } *before = mem_zalloc_array(p->stages.stateful_count + 1, sizeof *before);
     OWNED(bytes_buffer) written_clocks = {0};
-    OWNED(bytes_buffer) decoders = {0};
+    OWNED(bytes_buffer) decoders = {0}, partitions = {0};
     struct point_clock point_clock = p->output.encoding.clock;
     struct outages outages = p->event_time == NULL ? (struct outages){0} : p->event_time->outages;
     p->output.encoding.clock = (struct point_clock){0};
     wall_clock_write(p, &written_clocks);
     formats_write_state(p, &decoders);
+    partitions_write(p, &partitions);
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
         before[i].store = p->stages.stateful[i]->store;
         before[i].paused_ms = p->stages.stateful[i]->paused_ms;
@@ -427,6 +445,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     if (rc != 0) p->output.encoding.clock = point_clock;
     if (rc != 0 && p->event_time != NULL) p->event_time->outages = outages;
     if (rc != 0) formats_read_state(p, bytes_buffer_view(&decoders));
+    if (rc != 0) partitions_restore(p, bytes_buffer_view(&partitions));
     struct bytes in = bytes_buffer_view(&written_clocks);
     struct saved_clocks clocks;
     if (rc != 0 && wall_clock_read(&in, &clocks)) wall_clock_restore(p, &clocks);

@@ -206,6 +206,7 @@ struct input_reader {
     struct event original; /* The current input event. An injected event uses a copy. */
     struct type_route *last_type_route; /* Caches the last type lookup. May be NULL. */
     const struct metadata *metadata; /* See pipeline_set_metadata(). */
+    uint32_t partition; /* See pipeline_set_partition(). */
     /* Unless this is TABLES_NONE, the current event only updates these tables and produces no output. */
     enum table_scope rows_only;
     uint32_t format; /* The format of the event that is being delivered. FORMAT_NATIVE between inputs. */
@@ -361,6 +362,7 @@ struct source {
     uint64_t id; /* Hash of the subscription. Stable across program versions. */
     uint32_t route; /* The route that delivers this source's messages. */
     struct watermark_connection *connection; /* The state of that route. */
+    struct watermark_log *log; /* The partitions of that route. */
     uint32_t broker; /* The first route to the same broker. */
     uint32_t previous_route; /* The route that delivered these messages to the previous program version. */
     /* Number of previous routes. Only if there was exactly one is it certain to have a copy of every message queued for

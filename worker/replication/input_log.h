@@ -79,6 +79,9 @@ enum input_kind {
     /* `payload` is a checkpoint that replaces the engine's state at the time `number`. The alarms first emit the
      * transitions that lead to it. */
     INPUT_CHECKPOINT = 33,
+    /* The struct partition_report of the channel's source. `payload` has its partitions, and `position.offset` its
+       time. */
+    INPUT_PARTITIONS = 34,
 };
 enum member_change {
     MEMBER_ADDED = 0, /* `topic` is its pipeline id. It is behind from the time `number` on. */
@@ -101,13 +104,13 @@ static inline bool input_kind_has_time(enum input_kind kind) /* True for the rec
     return kind == INPUT_MESSAGE || kind == INPUT_CLOCK || kind == INPUT_EVENT || kind == INPUT_LISTENING ||
            kind == INPUT_RESTART || kind == INPUT_CLOCK_STEP || kind == INPUT_ROWS || kind == INPUT_TABLE_LOADED ||
            kind == INPUT_ROWS_END || kind == INPUT_TABLES_STALE || kind == INPUT_GAP || kind == INPUT_RETAINED ||
-           kind == INPUT_ALARM_REMOVED || kind == INPUT_CHECKPOINT;
+           kind == INPUT_ALARM_REMOVED || kind == INPUT_CHECKPOINT || kind == INPUT_PARTITIONS;
 }
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */
     enum input_kind kind;
     /* The input is for all pipelines of the feed, and waits in the input backlog for those that are behind. Applies to
-     * clock readings, listening states, restarts and clock steps. A message always has this effect. */
+     * clock readings, listening states, partitions, restarts and clock steps. A message always has this effect. */
     bool is_broadcast;
     uint16_t member; /* The target of a record that is neither a message nor a broadcast. 0 is the feed's instance. */
     uint16_t channel; /* Channel index, for records that refer to a channel. */

@@ -70,6 +70,7 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     struct pipeline_result result;
     struct metadata metadata = {message->headers, message->is_retained};
     if (UNLIKELY(!metadata_is_empty(&metadata))) pipeline_set_metadata(pipeline, &metadata);
+    if (channel->class->log != NULL) pipeline_set_partition(pipeline, message->position.partition);
     instance->data->input = channel;
     instance->data->logged_ms = now_ms;
     activity_begin(&instance->data->owner);
@@ -174,6 +175,9 @@ static void apply_time(struct instance *instance, const struct input_record *rec
     if (record->kind == INPUT_LISTENING) {
         uint32_t channel = instance->is_member ? instance_source(instance)->index : record->channel;
         pipeline_set_listening(instance->pipeline, channel, record->subscription, record->number);
+    } else if (record->kind == INPUT_PARTITIONS) {
+        pipeline_report_partitions(instance->pipeline, record->channel,
+                                   (struct partition_report){record->payload, record->position.offset}, record->number);
     } else if (record->kind == INPUT_CLOCK_STEP) {
         pipeline_step_clock(instance->pipeline, record->position.offset, record->number);
         step_ms = (int64_t)record->number - (int64_t)record->position.offset;

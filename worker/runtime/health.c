@@ -276,11 +276,19 @@ static void check_watermark(struct instance *instance)
     if (health->watermark_idle_checks < SUSTAINED_CHECKS || health->watermark_input_checks < WATERMARK_INPUT_CHECKS)
         return;
     if (health->watermark_age_ms < 2 * health->watermark_step_ms) return;
+    /* A silent partition delays the watermark on purpose, until it is idle. */
+    uint64_t idle_ms = health->time.partition_idle_ms;
+    if (idle_ms > 0 && health->watermark_age_ms < idle_ms + SUSTAINED_CHECKS * CHECK_MS) return;
     const struct time_problem *unit = &instance->data->time_problems.of[TIME_WRONG_UNIT];
     if (unit->count > 0) condition_observe(instance, CONDITION_WATERMARK_STALLED, unit->fix, "%s", unit->cause);
     char at[CLOCK_RFC3339_BYTES] = "not set";
     if (clock_is_valid(health->time.watermark_ms)) clock_format_rfc3339(health->time.watermark_ms, at);
-    condition_observe(instance, CONDITION_WATERMARK_STALLED, NULL, "the watermark is %s", at);
+    if (idle_ms > 0)
+        condition_observe(instance, CONDITION_WATERMARK_STALLED, NULL,
+                          "the watermark is %s, and waits for partition %u of topic \"%.*s\"", at,
+                          health->time.slowest_partition, TEXT_ARGS(health->time.slowest_topic));
+    else
+        condition_observe(instance, CONDITION_WATERMARK_STALLED, NULL, "the watermark is %s", at);
 }
 
 /* ---- Inputs and state ---- */

@@ -492,6 +492,7 @@ static const struct connection_events channel_events = {
     .on_batch_end = channel_on_batch_end,
     .on_acks_confirmed = channel_on_acks_confirmed,
     .on_progress = channel_on_progress,
+    .on_partitions = timekeeping_on_partitions,
     .on_settled = on_settled,
     .on_positions = channel_on_positions,
     .on_refused = channel_on_refused,

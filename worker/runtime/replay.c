@@ -123,6 +123,7 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     case INPUT_CLOCK:
     case INPUT_GAP:
     case INPUT_LISTENING:
+    case INPUT_PARTITIONS:
     case INPUT_RESTART:
     case INPUT_CLOCK_STEP: return apply_input(instance, record);
     case INPUT_STAGED:

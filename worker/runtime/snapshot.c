@@ -43,7 +43,7 @@ struct section_head {
 struct suspended_head {
     struct pipeline_bookmark bookmark;
     uint64_t now_ms;
-    uint32_t unused, is_retained;
+    uint32_t partition, is_retained;
     uint32_t session_bytes, topic_bytes;
     uint64_t headers_bytes;
 };
@@ -107,7 +107,7 @@ static void write_suspended(struct bytes_buffer *out, const struct suspended_inp
     const char *session = input->channel->data->session.id;
     struct suspended_head head = {input->bookmark,
                                   input->now_ms,
-                                  0,
+                                  input->message.position.partition,
                                   input->message.is_retained,
                                   (uint32_t)strlen(session),
                                   (uint32_t)input->message.topic.length,
@@ -275,6 +275,7 @@ static bool read_suspended(struct instance *instance, struct bytes body)
     struct connection_message message = {.topic = text_slice((const char *)topic.data, topic.length),
                                          .headers = text_slice((const char *)headers.data, headers.length),
                                          .payload = body,
+                                         .position.partition = (uint16_t)head.partition,
                                          .is_retained = head.is_retained != 0};
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = instance->channels[i];

@@ -120,6 +120,22 @@ uint64_t timekeeping_observe(struct channel *channel, enum pipeline_listening st
     return wall_ms;
 }
 
+/* A pipeline that reads a log takes no inputs while it is behind, so its engine is up to date here. */
+void timekeeping_on_partitions(void *self, struct partition_report report)
+{
+    const struct channel *channel = self;
+    struct instance *instance = channel->instance;
+    if (!channel->data->listening.is_tracked || !accepts_changes(instance) ||
+        !pipeline_needs_report(instance->pipeline, channel->index, report))
+        return;
+    uint64_t wall_ms = timekeeping_read(instance);
+    submit(instance, (struct input_record){.kind = INPUT_PARTITIONS,
+                                           .channel = (uint16_t)channel->index,
+                                           .position.offset = report.observed_ms,
+                                           .number = wall_ms,
+                                           .payload = report.partitions});
+}
+
 void timekeeping_queue_clock(struct instance *instance)
 {
     uint64_t now_ms = timekeeping_peek(instance);

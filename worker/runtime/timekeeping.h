@@ -42,6 +42,8 @@ void timekeeping_stop(struct instance *instance);
 uint64_t timekeeping_read(struct instance *instance);
 /* Like timekeeping_read, but also records an input, an answered ping or a disconnect. */
 uint64_t timekeeping_observe(struct channel *channel, enum pipeline_listening state);
+void timekeeping_on_partitions(void *self,
+                               struct partition_report report); /* Implements connection_events.on_partitions. */
 /* Returns the engine's current wall-clock time without side effects. It excludes steps that are not yet applied. */
 uint64_t timekeeping_peek(const struct instance *instance);
 /* Makes the instance fall behind, and adds the current time to the input backlog. */

@@ -213,6 +213,7 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
         queue_report(t, message->topic, payload, now_ms, NULL);
     } else {
         pipeline_set_metadata(t->pipeline, &t->metadata);
+        pipeline_set_partition(t->pipeline, message->position.partition);
         pipeline_input(t->pipeline, channel->index, message->topic, message->payload, now_ms, &result);
         queue_report(t, message->topic, payload, now_ms, &result);
         /* Tracing cannot yield, so it explains only the first slice of an expensive array. */

@@ -7,6 +7,7 @@
 #include "common/json/number_short.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/time/ordering.h"
+#include "common/engine/time/partitions.h"
 #include "common/engine/time/time_field.h"
 
 /* The watermark is forced only if that can free one part in this many of the state budget. */
@@ -104,6 +105,7 @@ void event_time_reset(struct pipeline *p)
     }
     for (uint32_t i = 0; i < p->watermark.connections_count; i++)
         p->watermark.connections[i].newest_ms = WATERMARK_NONE;
+    partitions_reset_times(p);
     p->event_time->target_ms = WATERMARK_NONE;
     p->event_time->newest_ms = p->scheduler.clock_ms = p->scheduler.due_ms = 0;
     p->event_time->outages.count = 0;
@@ -144,7 +146,9 @@ static inline void record_progress(struct pipeline *p, const struct source *sour
 {
     struct event_time *time = p->event_time;
     if (UNLIKELY(time->has_element_times)) time->is_unsettled = time->must_wait = true;
-    if (!watermark_observe(&p->watermark, source->connection, time_ms)) return;
+    bool has_risen = watermark_observe(&p->watermark, source->connection, time_ms);
+    if (source->log->count > 0) has_risen |= partitions_observe(p, source, time_ms);
+    if (!has_risen) return;
     time->newest_ms = clock_later(time->newest_ms, time_ms);
     if (LIKELY(!time->is_unsettled)) event_time_advance(p);
 }

@@ -3,6 +3,7 @@
 #include "common/vpl/program/program_time.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/time/ordering.h"
+#include "common/engine/time/partitions.h"
 
 #define REVIEW_MS 60000 /* Cached pool memory is released after it has been unused for this long. */
 
@@ -191,6 +192,7 @@ struct pipeline_time_progress pipeline_time_progress(const struct pipeline *p)
         /* The watermark stands still on purpose after an outage. */
         progress.is_overdue &= p->watermark.wall_ms >= source->connection->grace_end_ms;
     }
+    partitions_describe(p, &progress);
     return progress;
 }
 

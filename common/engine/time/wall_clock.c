@@ -2,6 +2,7 @@
 #include "common/engine/time/wall_clock.h"
 
 #include "common/base/mem.h"
+#include "common/engine/time/partitions.h"
 
 /* ---- Connections ---- */
 void wall_clock_map_connections(struct pipeline *p)
@@ -9,6 +10,9 @@ void wall_clock_map_connections(struct pipeline *p)
     struct watermark *w = &p->watermark;
     uint32_t *routes = mem_zalloc_array(p->routes.sources_count + 1, sizeof *routes);
     w->connections = mem_realloc_array(w->connections, p->routes.sources_count + 1, sizeof *w->connections);
+    partitions_clear(w);
+    free(w->logs);
+    w->logs = mem_zalloc_array(p->routes.sources_count + 1, sizeof *w->logs);
     w->connections_count = 0;
     for (struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count; source++) {
         uint32_t i = 0;
@@ -18,6 +22,7 @@ void wall_clock_map_connections(struct pipeline *p)
                 .id = source->id, .newest_ms = WATERMARK_NONE, .listening = PIPELINE_LISTENING};
         routes[i] = source->route;
         source->connection = &w->connections[i];
+        source->log = &w->logs[i];
         source->connection->is_timed |= source->from->time.code.count > 0;
     }
     free(routes);

@@ -4,8 +4,19 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 
+static const struct watermark_log *log_of(const struct watermark *w, const struct watermark_connection *c)
+{
+    return &w->logs[c - w->connections];
+}
+
+static bool is_quiet(const struct watermark *w, const struct watermark_connection *c)
+{
+    return log_of(w, c)->count == 0 ? c->listening == PIPELINE_QUIET : log_of(w, c)->slowest == NULL;
+}
+
 static int64_t progress_of(const struct watermark *w, const struct watermark_connection *c)
 {
+    if (log_of(w, c)->slowest != NULL) return log_of(w, c)->slowest->newest_ms;
     if (LIKELY(w->idle_ms == 0) || c->newest_ms == WATERMARK_NONE) return c->newest_ms;
     int64_t idle_ms = w->wall_ms - c->raised_ms;
     return idle_ms < w->idle_ms ? c->newest_ms : clock_earlier(c->newest_ms + idle_ms, CLOCK_MS_MAX);
@@ -18,7 +29,7 @@ int64_t watermark_compute(struct watermark *w)
     for (const struct watermark_connection *c = w->connections, *end = c + w->connections_count; c < end; c++) {
         if (!c->is_timed) continue;
         if (c->listening == PIPELINE_NOT_LISTENING || w->wall_ms < c->grace_end_ms) return WATERMARK_NONE;
-        if (c->listening == PIPELINE_QUIET)
+        if (is_quiet(w, c))
             fastest_quiet = clock_later(fastest_quiet, progress_of(w, c));
         else
             slowest_busy = clock_earlier(slowest_busy, progress_of(w, c));
@@ -32,6 +43,7 @@ int64_t watermark_compute(struct watermark *w)
 /* Returns the wall-clock time at which the connection's progress reaches `progress_ms`, or INT64_MAX. */
 static int64_t progress_reaches_at(const struct watermark *w, const struct watermark_connection *c, int64_t progress_ms)
 {
+    if (log_of(w, c)->slowest != NULL) return log_of(w, c)->slowest->newest_ms >= progress_ms ? 0 : INT64_MAX;
     if (c->newest_ms >= progress_ms) return 0;
     if (w->idle_ms == 0 || c->newest_ms == WATERMARK_NONE || progress_ms > CLOCK_MS_MAX) return INT64_MAX;
     return c->raised_ms + clock_later(w->idle_ms, progress_ms - c->newest_ms);
@@ -46,7 +58,7 @@ int64_t watermark_reaches_at(const struct watermark *w, int64_t time_ms)
         if (!c->is_timed) continue;
         if (c->listening == PIPELINE_NOT_LISTENING) return INT64_MAX;
         at_ms = clock_later(at_ms, c->grace_end_ms);
-        if (c->listening == PIPELINE_QUIET)
+        if (is_quiet(w, c))
             fastest_quiet = clock_earlier(fastest_quiet, progress_reaches_at(w, c, progress_ms));
         else
             slowest_busy = clock_later(slowest_busy, progress_reaches_at(w, c, progress_ms));

@@ -4,6 +4,9 @@
  * are not quiet, or the highest progress if all are quiet. It is capped by the wall clock and then reduced by the
  * allowed lateness. It stands still during an outage of any connection and for a grace period afterwards.
  *
+ * The progress of a Kafka connection is that of its slowest partition that is not idle (partitions.h). Such a
+ * connection is quiet only if all its partitions are idle.
+ *
  * All times are milliseconds since the Unix epoch. The functions read no clock and do not allocate. */
 #pragma once
 
@@ -20,8 +23,20 @@ struct watermark_connection { /* Written to snapshots as it is, so it has no pad
     uint32_t listening; /* An enum pipeline_listening. */
     uint32_t is_timed; /* If 0, no source of the connection uses event time, and the watermark ignores it. */
 };
+struct watermark_log { /* The partitions of a connection. A zeroed struct has none. */
+    struct watermark_partition *items;
+    uint32_t count;
+    const struct watermark_partition *slowest; /* NULL if all partitions are idle. */
+};
+struct watermark_partition { /* Written to snapshots as it is, so it has no padding. */
+    struct partition_status reported;
+    int64_t newest_ms; /* The newest accepted event time, or WATERMARK_NONE. */
+    int64_t silent_ms; /* The observed time without events or a backlog, or PARTITION_JUST_ACTIVE. */
+    uint64_t is_timed; /* If 0, no source reads the topic with event time, and the watermark ignores it. */
+};
 struct watermark {
     struct watermark_connection *connections;
+    struct watermark_log *logs; /* One per connection. */
     uint32_t connections_count;
     int64_t lateness_ms;
     int64_t idle_ms; /* Progress follows the wall clock after this long without a newer event. 0 disables this. */

@@ -10,6 +10,7 @@
 
 #include "common/base/bytes.h"
 #include "common/base/err.h"
+#include "common/base/partition_report.h"
 #include "common/base/text.h"
 #include "worker/connectors/api/data_thread.h"
 #include "worker/connectors/api/probe.h"
@@ -105,6 +106,9 @@ struct connection_events {
     /* Replaces the progress with `saved`, in the format of progress_ops.save. A stateful pipeline requires can_take
      * before and on_batch_end afterwards. */
     void (*on_progress)(void *self, struct bytes saved);
+    /* Logs only. Precedes each batch, and is called about once per second without inputs. Like on_message, it requires
+     * can_take before and on_batch_end afterwards. */
+    void (*on_partitions)(void *self, struct partition_report report);
     /* Publications were acknowledged or discarded. See connection.settled. */
     void (*on_settled)(void *self, uint32_t failed);
     /* Stores the positions that the peer has confirmed in the pipeline's state. A change precedes the on_settled that

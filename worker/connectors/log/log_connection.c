@@ -242,7 +242,7 @@ static void on_sought(struct log *log)
     log->source = log->reader->is_started ? SOURCE_READING : is_waiting ? SOURCE_WAITING : SOURCE_RESEEKING;
     log->has_claimed |= log->reader->is_started;
     if (!is_waiting) report_seek(&log->queue.base, log->reader);
-    if (log->reader->is_started) log_inputs_start(&log->inputs, &log->reader->seek.positions);
+    if (log->reader->is_started) log_inputs_start(&log->inputs, log->reader);
     if (is_first && log->phase == PHASE_UP) owner->events->on_subscribed(owner->self, 0, "");
 }
 

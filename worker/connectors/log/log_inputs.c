@@ -3,6 +3,9 @@
 
 #include "common/base/clock.h"
 
+/* A longer time between two reports includes a pause or a stall, which must not make a partition idle. */
+#define OBSERVED_MS_MAX (LOG_CHECK_MS * 3 / 2)
+
 struct flight {
     uint64_t next;
     uint32_t partition;
@@ -43,17 +46,36 @@ void log_inputs_reset(struct log_inputs *inputs)
     inputs->is_pending = inputs->is_announced = false;
 }
 
-void log_inputs_start(struct log_inputs *inputs, const struct log_positions *positions)
+static void describe_partitions(struct log_inputs *inputs, const struct log_reader *reader)
 {
-    log_positions_assign(&inputs->acked, positions);
-    log_positions_assign(&inputs->taken, positions);
-    log_positions_assign(&inputs->after_batch, positions);
+    inputs->partitions.length = 0;
+    for (uint32_t i = 0; i < reader->seek.partitions.count; i++) {
+        const struct log_partition *partition = &reader->seek.partitions.items[i];
+        struct partition_status item = {.topic_hash = text_hash(BYTES_HASH_SEED, text_of(partition->filter)),
+                                            .number = partition->number,
+                                            .has_backlog = inputs->taken.items[i].mark.next < partition->previous_end};
+        bytes_buffer_append(&inputs->partitions, &item, sizeof item);
+    }
+    if (inputs->checked_ms != 0) inputs->observed_ms += reader->checked_ms - inputs->checked_ms;
+    if (inputs->observed_ms > OBSERVED_MS_MAX) inputs->observed_ms = OBSERVED_MS_MAX;
+    inputs->checked_ms = reader->checked_ms;
+}
+
+void log_inputs_start(struct log_inputs *inputs, const struct log_reader *reader)
+{
+    log_positions_assign(&inputs->acked, &reader->seek.positions);
+    log_positions_assign(&inputs->taken, &reader->seek.positions);
+    log_positions_assign(&inputs->after_batch, &reader->seek.positions);
     inputs->is_pending = true;
+    inputs->checked_ms = inputs->observed_ms = 0;
+    describe_partitions(inputs, reader);
 }
 
 bool log_inputs_refill(struct log_inputs *inputs, struct log_reader *reader)
 {
+    describe_partitions(inputs, reader);
     if (inputs->is_pending) return false;
+    inputs->is_pending = inputs->observed_ms > 0;
     struct log_batch empty = inputs->batch;
     inputs->batch = reader->batch;
     reader->batch = empty;
@@ -93,6 +115,9 @@ static bool can_deliver(const struct log_inputs *inputs, const struct connection
 bool log_inputs_deliver(struct log_inputs *inputs, const struct connection_options *owner)
 {
     if (!can_deliver(inputs, owner)) return false;
+    owner->events->on_partitions(owner->self,
+                                 (struct partition_report){bytes_buffer_view(&inputs->partitions), inputs->observed_ms});
+    inputs->observed_ms = 0;
     struct connection_message message = {.received_ns = clock_monotonic_ns(), .is_durable = true};
     uint32_t delivered = 0;
     for (; inputs->batch.count > 0 && can_deliver(inputs, owner); delivered++) {
@@ -110,6 +135,7 @@ bool log_inputs_deliver(struct log_inputs *inputs, const struct connection_optio
 void log_inputs_free(struct log_inputs *inputs)
 {
     bytes_buffer_free(&inputs->batch.records);
+    bytes_buffer_free(&inputs->partitions);
     bytes_buffer_free(&inputs->flights);
     log_positions_free(&inputs->acked);
     log_positions_free(&inputs->taken);

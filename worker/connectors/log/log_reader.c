@@ -188,6 +188,7 @@ static bool check(struct log_reader *reader)
         }
         log_partition_follow_first(partition, partition->first);
         partition->buffer->skipped = LOG_NO_OFFSET;
+        partition->previous_end = partition->buffer->checked_end;
         partition->buffer->checked_end = partition->end;
     }
     return reader->checked_ms - reader->counted_ms < COUNT_MS || check_counts(reader);
@@ -320,6 +321,7 @@ static bool start(struct log_reader *reader)
                                 .checked_end = p->end,
                                 .skipped = LOG_NO_OFFSET,
                                 .follows_first = p->next != p->committed && p->next == p->first && p->next < p->end};
+        p->previous_end = p->end;
         p->committed = p->next;
         p->committed_identity = p->identity;
     }

@@ -34,11 +34,12 @@ struct log_reader {
     struct log_batch batch;
     uint64_t lag_records; /* Excludes `batch`. */
     bool has_read_backlog; /* All records that existed at the start were put into batches. */
+    uint64_t checked_ms; /* The monotonic time at which the ends of the partitions were last queried, or 0. */
     /* The remaining fields are private. */
     struct log_buffer *buffers;
     struct text_builder headers;
     uint64_t epoch;
-    uint64_t checked_ms, counted_ms, verified_ms;
+    uint64_t counted_ms, verified_ms;
     int64_t checked_wall_ms;
     bool was_blocked; /* Some job could not fetch, because of backpressure or a pause. */
 };

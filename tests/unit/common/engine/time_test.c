@@ -16,11 +16,12 @@ struct twins {
     struct text_builder outputs[2];
 };
 struct action {
-    enum { SEND, WAIT, LISTEN, RESTART, STEP } kind;
+    enum { SEND, WAIT, LISTEN, RESTART, STEP, REPORT } kind;
     uint64_t at_s;
     uint32_t route;
-    uint64_t value; /* The event time, the listening state or the time after the step. */
-    uint32_t key;
+    uint64_t value; /* The event time, the listening state, the time after the step or the observed time. */
+    uint32_t key; /* Also the partition of an event. */
+    const char *partitions; /* For REPORT, one character per partition of the topic "a". A 'b' marks a backlog. */
 };
 
 static void on_output(void *self, const struct pipeline_output *output)
@@ -61,6 +62,17 @@ static void twins_free(struct twins *t)
     program_free(t->program);
 }
 
+static void report(struct pipeline *p, struct action a)
+{
+    OWNED(bytes_buffer) list = {0};
+    for (uint32_t i = 0; a.partitions[i] != '\0'; i++) {
+        struct partition_status item = {text_hash(BYTES_HASH_SEED, TEXT("a")), i, a.partitions[i] == 'b'};
+        bytes_buffer_append(&list, &item, sizeof item);
+    }
+    struct partition_report report = {bytes_buffer_view(&list), a.value * 1000};
+    if (pipeline_needs_report(p, a.route, report)) pipeline_report_partitions(p, a.route, report, a.at_s * 1000);
+}
+
 static void apply(struct pipeline *p, struct action a, struct text_builder *output)
 {
     OWNED(text_builder) json = {0};
@@ -69,7 +81,9 @@ static void apply(struct pipeline *p, struct action a, struct text_builder *outp
     text_builder_clear(output);
     text_append_format(&json, "{\"ts\":%" PRIu64 ",\"k\":%u}", a.value * 1000, a.key);
     switch (a.kind) {
+    case REPORT: report(p, a); break;
     case SEND:
+        pipeline_set_partition(p, a.key);
         pipeline_input(p, a.route, text_of(a.route == 0 ? "a" : "b"), bytes_of(json.data, json.length), now_ms,
                        &result);
         break;
@@ -126,6 +140,72 @@ TEST(the_slowest_busy_connection_holds_the_watermark)
     EXPECT("", WAIT, 101);
     EXPECT("", LISTEN, 101, 1, PIPELINE_QUIET);
     EXPECT("W@20{\"n\":1} ", WAIT, 101);
+}
+
+#define KAFKA(options) "connector K = kafka(brokers: \"h\")\nstream In = A.from(K, topic: \"a\", time: ts" options ")\n"
+
+TEST(the_slowest_partition_holds_the_watermark_until_it_is_idle)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KAFKA("") "stream W = In" COUNT);
+    EXPECT("", REPORT, 1000, .partitions = "..");
+    EXPECT("", SEND, 1000, 0, 25, 0);
+    EXPECT("", SEND, 1000, 0, 5, 1);
+    EXPECT("W@10{\"n\":1} ", SEND, 1000, 0, 15, 1);
+    EXPECT("", REPORT, 1001, 0, 1, .partitions = "..");
+    EXPECT("", REPORT, 1060, 0, 59, .partitions = "..");
+    EXPECT("", SEND, 1060, 0, 26, 0);
+    EXPECT("", WAIT, 2000); /* Only observed time counts. */
+    EXPECT("", REPORT, 2100, 0, 100, .partitions = ".b");
+    EXPECT("W@20{\"n\":1} ", REPORT, 2101, 0, 1, .partitions = "..");
+    EXPECT("late", SEND, 2102, 0, 16, 1);
+    EXPECT("", SEND, 2102, 0, 35, 0);
+    EXPECT("W@30{\"n\":2} ", SEND, 2102, 0, 31, 1);
+}
+
+TEST(added_partitions_and_backlogs_hold_the_watermark)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KAFKA("") "stream W = In" COUNT);
+    EXPECT("", SEND, 1000, 0, 5); /* Older journals have no reports. */
+    EXPECT("W@10{\"n\":1} ", SEND, 1000, 0, 15);
+    EXPECT("", REPORT, 1000, .partitions = ".");
+    EXPECT("", SEND, 1000, 0, 16, 0);
+    EXPECT("", REPORT, 1000, .partitions = "..");
+    EXPECT("", SEND, 1000, 0, 25, 0);
+    CHECK_INT(pipeline_time_progress(t.pipelines[0]).slowest_partition, 1);
+    EXPECT("W@20{\"n\":2} ", REPORT, 1060, 0, 60, .partitions = "..");
+    EXPECT("", REPORT, 1061, .partitions = ".b");
+    EXPECT("", SEND, 1061, 0, 35, 0);
+    EXPECT("", SEND, 1061, 0, 27, 1);
+    EXPECT("", REPORT, 1062, 0, 1, .partitions = "..");
+    EXPECT("W@30{\"n\":2} ", REPORT, 1122, 0, 60, .partitions = "..");
+    EXPECT_DUE(INT64_MAX);
+}
+
+TEST(idle_applies_to_partitions_before_the_wall_clock_takes_over)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KAFKA(", idle: 5s") "stream W = In" COUNT);
+    EXPECT("", REPORT, 1000, .partitions = ".b");
+    EXPECT("", SEND, 1000, 0, 1, 0);
+    EXPECT("", REPORT, 1001, 0, 1, .partitions = ".b");
+    EXPECT("", REPORT, 1020, 0, 19, .partitions = ".b");
+    EXPECT_DUE(INT64_MAX);
+    EXPECT("", REPORT, 1024, 0, 4, .partitions = "..");
+    EXPECT("W@10{\"n\":1} ", REPORT, 1025, 0, 1, .partitions = "..");
+}
+
+TEST(a_quiet_connection_holds_the_watermark_until_its_partitions_are_idle)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KAFKA("") "stream Other = B.from(M, topic: \"b\", time: ts)\nstream W = merge(In, Other)" COUNT);
+    EXPECT("", REPORT, 1000, .partitions = ".");
+    EXPECT("", SEND, 1000, 0, 5);
+    EXPECT("", LISTEN, 1001, 0, PIPELINE_QUIET);
+    EXPECT("", SEND, 1001, 1, 15);
+    EXPECT("", REPORT, 1001, 0, 1, .partitions = ".");
+    EXPECT("W@10{\"n\":1} ", REPORT, 1061, 0, 60, .partitions = ".");
 }
 
 TEST(the_watermark_waits_for_the_backlog_after_an_outage)
