@@ -49,13 +49,14 @@ struct kafka_fetcher {
     struct feed feeds[];
 };
 
-static rd_kafka_resp_err_t start_feed(struct kafka_fetcher *fetcher, const struct log_partition *partition)
+static rd_kafka_resp_err_t start_feed(struct kafka_fetcher *fetcher, const struct log_partition *partition,
+                                      uint64_t offset)
 {
     static const eventfd_t increment = 1;
     struct feed feed = {.topic = rd.rd_kafka_topic_new(fetcher->handle, partition->filter, NULL),
                         .partition = (int32_t)partition->number};
     if (feed.topic == NULL) return rd.rd_kafka_last_error();
-    if (rd.rd_kafka_consume_start(feed.topic, feed.partition, (int64_t)partition->next) != 0) {
+    if (rd.rd_kafka_consume_start(feed.topic, feed.partition, (int64_t)offset) != 0) {
         rd.rd_kafka_topic_destroy(feed.topic);
         return rd.rd_kafka_last_error();
     }
@@ -65,6 +66,7 @@ static rd_kafka_resp_err_t start_feed(struct kafka_fetcher *fetcher, const struc
     return 0;
 }
 
+/* A partition without a fingerprint starts one record early to obtain one. log_partition_add ignores that record. */
 bool kafka_fetcher_start(struct log_client *client, struct log_partitions partitions)
 {
     struct kafka *kafka = client->handle;
@@ -75,8 +77,10 @@ bool kafka_fetcher_start(struct log_client *client, struct log_partitions partit
         return log_fail(client, CONNECTION_BUSY, "%s; raise the limit of open files", uv_strerror(-errno));
     fetcher->handle = kafka_open_handle(kafka, RD_KAFKA_CONSUMER, settings);
     if (fetcher->handle == NULL) return false;
-    for (uint32_t i = 0; i < partitions.count; i++)
-        if (!kafka_check(kafka, start_feed(fetcher, &partitions.items[i]), partitions.items[i].filter)) return false;
+    for (const struct log_partition *p = partitions.items; p < partitions.items + partitions.count; p++) {
+        uint64_t offset = p->next - (p->fingerprint.next == 0 && p->next > p->first);
+        if (!kafka_check(kafka, start_feed(fetcher, p, offset), p->filter)) return false;
+    }
     return kafka_reach_broker(kafka, fetcher->handle);
 }
 
@@ -130,6 +134,12 @@ static void read_key_and_headers(struct kafka_fetcher *fetcher, const rd_kafka_m
     record->headers = headers;
 }
 
+static struct log_fingerprint fingerprint_of(const rd_kafka_message_t *message)
+{
+    return (struct log_fingerprint){(uint64_t)message->offset + 1, rd.rd_kafka_message_timestamp(message, NULL),
+                                    message->len};
+}
+
 static rd_kafka_resp_err_t add_message(const struct kafka *kafka, struct log_partition *partition,
                                        const rd_kafka_message_t *message)
 {
@@ -139,10 +149,11 @@ static rd_kafka_resp_err_t add_message(const struct kafka *kafka, struct log_par
         return 0;
     }
     if (message->err != 0) return message->err;
+    partition->fingerprint = fingerprint_of(message);
     struct log_record record = {.topic = text_of(partition->filter),
                                 .payload = bytes_of(message->payload, message->len),
                                 .offset = (uint64_t)message->offset,
-                                .time_ms = rd.rd_kafka_message_timestamp(message, NULL)};
+                                .time_ms = partition->fingerprint.time_ms};
     if (kafka->client->needs_headers) read_key_and_headers(kafka->fetcher, message, &record);
     log_partition_add(partition, &record);
     return 0;
@@ -202,4 +213,26 @@ bool kafka_fetcher_fetch(struct log_client *client, struct log_partitions partit
         while (is_ready(&fetcher->feeds[i], &partitions.items[i]))
             if (!take_batch(kafka, &fetcher->feeds[i], &partitions.items[i])) return false;
     return kafka_check_link(kafka, fetcher->handle);
+}
+
+static bool read_fingerprint(struct kafka *kafka, const struct feed *feed, struct log_partition *partition)
+{
+    rd_kafka_message_t *message;
+    if (rd.rd_kafka_consume_batch_queue(feed->queue, (int)kafka->client->timeout_ms, &message, 1) != 1)
+        return kafka_check(kafka, RD_KAFKA_RESP_ERR__TIMED_OUT, partition->filter);
+    rd_kafka_resp_err_t error = message->err;
+    partition->fingerprint = error == 0 ? fingerprint_of(message) : (struct log_fingerprint){0};
+    rd.rd_kafka_message_destroy(message);
+    return error == RD_KAFKA_RESP_ERR__PARTITION_EOF || kafka_check(kafka, error, partition->filter);
+}
+
+bool kafka_fetcher_fingerprint(struct log_client *client, struct log_partitions partitions)
+{
+    struct kafka *kafka = client->handle;
+    bool is_ok = kafka_fetcher_start(client, partitions);
+    for (uint32_t i = 0; is_ok && i < partitions.count; i++)
+        is_ok = read_fingerprint(kafka, &kafka->fetcher->feeds[i], &partitions.items[i]);
+    kafka_fetcher_free(kafka->fetcher);
+    kafka->fetcher = NULL;
+    return is_ok;
 }

@@ -152,7 +152,7 @@ static bool list_commits(struct log_client *client, const char *consumer, struct
     return kafka_check(kafka, error, partitions.items[0].filter);
 }
 
-/* A missing commit is the evidence that a topic was recreated, so it must not be overwritten. */
+/* A missing commit is the only sign that a topic may have been recreated, so only a seek may restore it. */
 static bool check_commits_exist(struct kafka *kafka, struct log_partitions partitions)
 {
     uint64_t *offsets = query_commits(kafka, partitions);
@@ -267,7 +267,6 @@ static bool append_address(const struct connector_params *params, struct text_bu
 }
 
 static const struct log_driver driver = {.id_header = "perun-id",
-                                         .deletes_commits = true,
                                          .explain_deleted_commits = explain_deleted_commits,
                                          .connect = kafka_connect,
                                          .disconnect = disconnect,
@@ -277,6 +276,7 @@ static const struct log_driver driver = {.id_header = "perun-id",
                                          .read_commits = read_commits,
                                          .commit = commit,
                                          .list_commits = list_commits,
+                                         .fingerprint = kafka_fetcher_fingerprint,
                                          .start = kafka_fetcher_start,
                                          .fetch = fetch,
                                          .send = kafka_producer_send};

@@ -67,6 +67,7 @@ struct log_partition {
     uint64_t unread; /* The number of records from `next` on. Leave it at LOG_NO_OFFSET if that is `end - next`. */
     uint64_t committed, committed_identity; /* The offset at which an owner without state resumes. */
     struct log_commit_stamp stamp; /* Stored with `committed`. */
+    struct log_fingerprint fingerprint; /* Of the latest record that the driver has seen. It may precede the start. */
     uint64_t removed; /* The unread offsets that were removed and are not reported yet. */
     bool allows_gaps, is_resumed;
     bool is_shared; /* Set by `describe` if some offsets can hold records of other filters. */
@@ -98,8 +99,6 @@ typedef void log_topic_visitor(void *self, struct text topic); /* Must not use t
 /* Operations return true, or the result of log_fail. */
 struct log_driver {
     const char *id_header; /* The header that carries the identity of an output. */
-    /* The server deletes commits together with their log, so a saved position without a commit counts as lost. */
-    bool deletes_commits;
     /* Appends why the commits of a consumer can be missing, and how to restore them. */
     void (*explain_deleted_commits)(const struct log_client *client, struct text_builder *cause,
                                     struct text_builder *fix);
@@ -119,6 +118,9 @@ struct log_driver {
     /* Fills the empty *out with another consumer's latest commits for any records of one filter's partitions. */
     bool (*list_commits)(struct log_client *client, const char *consumer, struct log_partitions partitions,
                          struct log_positions *out);
+    /* Only for a log without identities, whose server deletes the commits of a deleted topic. The reader calls it
+     * before `start` if commits are missing. Sets `fingerprint` to the first record from `next` on, or to zero. */
+    bool (*fingerprint)(struct log_client *client, struct log_partitions partitions);
 
     /* Starts reading at `next`. Called at most once per connection. The array stays valid until `disconnect`. */
     bool (*start)(struct log_client *client, struct log_partitions partitions);

@@ -52,8 +52,8 @@ static void describe_partitions(struct log_inputs *inputs, const struct log_read
     for (uint32_t i = 0; i < reader->seek.partitions.count; i++) {
         const struct log_partition *partition = &reader->seek.partitions.items[i];
         struct partition_status item = {.topic_hash = text_hash(BYTES_HASH_SEED, text_of(partition->filter)),
-                                            .number = partition->number,
-                                            .has_backlog = inputs->taken.items[i].mark.next < partition->previous_end};
+                                        .number = partition->number,
+                                        .has_backlog = inputs->taken.items[i].mark.next < partition->previous_end};
         bytes_buffer_append(&inputs->partitions, &item, sizeof item);
     }
     if (inputs->checked_ms != 0) inputs->observed_ms += reader->checked_ms - inputs->checked_ms;
@@ -71,6 +71,16 @@ void log_inputs_start(struct log_inputs *inputs, const struct log_reader *reader
     describe_partitions(inputs, reader);
 }
 
+/* New fingerprints cost a record in the input log, so they replace older ones only once per check. */
+static void update_fingerprint(struct log_inputs *inputs, uint32_t index, struct log_fingerprint latest)
+{
+    struct log_fingerprint *saved = &inputs->taken.items[index].fingerprint;
+    if (memcmp(saved, &latest, sizeof latest) == 0 || (saved->next > 0 && inputs->observed_ms == 0)) return;
+    *saved = inputs->acked.items[index].fingerprint = latest;
+    inputs->is_announced = false;
+    inputs->is_pending = true;
+}
+
 bool log_inputs_refill(struct log_inputs *inputs, struct log_reader *reader)
 {
     describe_partitions(inputs, reader);
@@ -82,6 +92,7 @@ bool log_inputs_refill(struct log_inputs *inputs, struct log_reader *reader)
     for (uint32_t i = 0; i < inputs->taken.count; i++) {
         inputs->after_batch.items[i].mark = reader->seek.positions.items[i].mark;
         inputs->is_pending |= inputs->after_batch.items[i].mark.next != inputs->taken.items[i].mark.next;
+        update_fingerprint(inputs, i, reader->seek.positions.items[i].fingerprint);
     }
     return true;
 }
@@ -115,8 +126,8 @@ static bool can_deliver(const struct log_inputs *inputs, const struct connection
 bool log_inputs_deliver(struct log_inputs *inputs, const struct connection_options *owner)
 {
     if (!can_deliver(inputs, owner)) return false;
-    owner->events->on_partitions(owner->self,
-                                 (struct partition_report){bytes_buffer_view(&inputs->partitions), inputs->observed_ms});
+    owner->events->on_partitions(
+        owner->self, (struct partition_report){bytes_buffer_view(&inputs->partitions), inputs->observed_ms});
     inputs->observed_ms = 0;
     struct connection_message message = {.received_ns = clock_monotonic_ns(), .is_durable = true};
     uint32_t delivered = 0;

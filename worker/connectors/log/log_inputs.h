@@ -11,7 +11,7 @@ struct log_inputs { /* A zeroed struct is empty. */
     struct log_positions acked; /* All earlier records are acknowledged. */
     /* The remaining fields are private. */
     struct log_positions taken, after_batch;
-    bool is_announced; /* The state has this connection's list of partitions. */
+    bool is_announced; /* The state has this connection's list of partitions, with the fingerprints in `taken`. */
     bool is_pending; /* The batch or the positions after it are not passed on yet. */
     struct bytes_buffer partitions; /* One struct partition_status per partition. */
     uint64_t checked_ms, observed_ms; /* The reader's last check, and the time that the next report covers. */

@@ -3,17 +3,22 @@
 
 #include "common/base/mem.h"
 
+#define HAS_FINGERPRINT (1u << 31) /* Set in the saved length of a filter if a struct log_fingerprint follows it. */
+
 void log_positions_add(struct log_positions *positions, struct text filter, struct log_mark mark)
 {
     positions->items = mem_realloc_array(positions->items, positions->count + 1, sizeof *positions->items);
-    positions->items[positions->count++] = (struct log_position){mem_strndup(filter.data, filter.length), mark};
+    positions->items[positions->count++] =
+        (struct log_position){.filter = mem_strndup(filter.data, filter.length), .mark = mark};
 }
 
 void log_positions_assign(struct log_positions *positions, const struct log_positions *from)
 {
     log_positions_free(positions);
-    for (uint32_t i = 0; i < from->count; i++)
+    for (uint32_t i = 0; i < from->count; i++) {
         log_positions_add(positions, text_of(from->items[i].filter), from->items[i].mark);
+        positions->items[i].fingerprint = from->items[i].fingerprint;
+    }
 }
 
 void log_positions_save(const struct log_positions *positions, struct bytes_buffer *out)
@@ -22,8 +27,10 @@ void log_positions_save(const struct log_positions *positions, struct bytes_buff
         const struct log_position *position = &positions->items[i];
         uint32_t length = (uint32_t)strlen(position->filter);
         bytes_buffer_append(out, &position->mark, sizeof position->mark);
-        bytes_buffer_append(out, &length, sizeof length);
+        bool has_fingerprint = position->fingerprint.next > 0;
+        bytes_buffer_append(out, &(uint32_t){length | (has_fingerprint ? HAS_FINGERPRINT : 0)}, sizeof length);
         bytes_buffer_append(out, position->filter, length);
+        if (has_fingerprint) bytes_buffer_append(out, &position->fingerprint, sizeof position->fingerprint);
     }
 }
 
@@ -77,9 +84,11 @@ static bool load(struct progress *progress, struct bytes saved)
         struct bytes filter;
         uint32_t length;
         if (!bytes_take(&saved, &mark, sizeof mark) || !bytes_take(&saved, &length, sizeof length) ||
-            !bytes_cut(&saved, length, &filter))
+            !bytes_cut(&saved, length & ~HAS_FINGERPRINT, &filter))
             return false;
         log_positions_add(positions, text_slice((const char *)filter.data, filter.length), mark);
+        struct log_fingerprint *fingerprint = &positions->items[positions->count - 1].fingerprint;
+        if ((length & HAS_FINGERPRINT) && !bytes_take(&saved, fingerprint, sizeof *fingerprint)) return false;
     }
     return true;
 }

@@ -10,10 +10,18 @@ struct log_mark { /* Snapshots contain this struct. */
     uint32_t number, total; /* The partition's number, and the number of partitions of its topic. */
 };
 
+/* Identifies one record of a partition. If the same offset later holds another record, the log was recreated. */
+struct log_fingerprint { /* Snapshots contain this struct. */
+    uint64_t next; /* The offset after the record, or 0 if no record is known. */
+    int64_t time_ms;
+    uint64_t payload_bytes;
+};
+
 struct log_positions { /* Owns its strings. A zeroed struct is empty. */
     struct log_position {
         char *filter;
         struct log_mark mark;
+        struct log_fingerprint fingerprint; /* Of a recent record. Set only with log_driver.fingerprint. */
     } * items;
     uint32_t count;
 };

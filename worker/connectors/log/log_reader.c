@@ -224,6 +224,7 @@ static void merge(struct log_reader *reader)
         partition->is_full = buffer->waiting.records.length >= BUFFER_BYTES;
         uint64_t next = buffer->waiting.count > 0 ? peek(&buffer->waiting).offset : partition->next;
         reader->seek.positions.items[i].mark.next = next;
+        reader->seek.positions.items[i].fingerprint = partition->fingerprint;
         reader->has_read_backlog &= next >= buffer->initial_end;
         buffer->follows_first &= next < buffer->initial_end;
     }
@@ -256,7 +257,11 @@ static bool verify_owner(struct log_reader *reader)
     struct log_partition first = reader->seek.partitions.items[0];
     bool is_due = reader->should_commit || clock_monotonic_ms() - reader->verified_ms >= VERIFY_MS;
     if (reader->request.purpose != LOG_CONSUME || !is_due) return true;
-    return client->driver->read_commits(client, (struct log_partitions){&first, 1}) && check_epoch(reader, &first);
+    if (!client->driver->read_commits(client, (struct log_partitions){&first, 1})) return false;
+    /* The next seek restores the commits, which a change of shards and a direct pipeline's successor need. */
+    if (first.committed == LOG_NO_OFFSET && client->driver->fingerprint != NULL)
+        return log_fail(client, CONNECTION_BUSY, "the committed offsets of topic \"%s\" were deleted", first.filter);
+    return check_epoch(reader, &first);
 }
 
 static bool commit(struct log_reader *reader)

@@ -22,6 +22,7 @@ struct topic { /* The partitions of one filter. */
     uint32_t total;
     bool inherits; /* See log_seek.inherits. */
     bool was_read; /* Some partition has a position, so those without one are new. */
+    bool lacks_commits; /* Some partition has a saved position but no commit. */
 };
 
 static struct log_partition new_partition(const char *filter, uint32_t number)
@@ -65,20 +66,55 @@ static bool shares_records(const struct log_position *position, const struct log
 }
 
 /* An edited filter continues at the lowest position of the filters that it replaces. */
-static void find_saved(const struct topic *topic, struct log_partition *partition)
+static void find_saved(struct topic *topic, struct log_partition *partition)
 {
     struct log_mark found = {.next = LOG_NO_OFFSET};
     for (uint32_t i = 0; i < topic->request->saved.count; i++) {
         const struct log_position *saved = &topic->request->saved.items[i];
         bool is_own = saved->mark.number == partition->number && strcmp(saved->filter, partition->filter) == 0;
         if (is_own || (shares_records(saved, partition) && saved->mark.next < found.next)) found = saved->mark;
+        if (is_own) partition->fingerprint = saved->fingerprint;
         if (is_own) break;
     }
     if (found.next == LOG_NO_OFFSET) return;
     if (found.total != topic->total) report_change(topic);
-    bool is_deleted = topic->client->driver->deletes_commits && partition->committed == LOG_NO_OFFSET;
+    topic->lacks_commits |= partition->committed == LOG_NO_OFFSET;
     partition->committed = found.next;
-    partition->committed_identity = is_deleted ? DELETED_IDENTITY : found.identity;
+    partition->committed_identity = found.identity;
+}
+
+/* A record that retention or compaction has removed proves nothing. */
+static bool compare_fingerprints(const struct topic *topic, bool *is_recreated)
+{
+    struct log_partition *known = topic->partitions.items;
+    struct log_partitions found = {mem_zalloc_array(topic->partitions.count, sizeof *found.items), 0};
+    for (const struct log_partition *p = known; p < known + topic->partitions.count; p++) {
+        if (p->fingerprint.next <= p->first) continue;
+        found.items[found.count] = *p;
+        found.items[found.count++].next = p->fingerprint.next - 1;
+    }
+    bool is_ok = found.count == 0 || topic->client->driver->fingerprint(topic->client, found);
+    for (const struct log_partition *p = found.items; is_ok && p < found.items + found.count; p++) {
+        while (known->number != p->number) known++;
+        *is_recreated |= p->fingerprint.next == known->fingerprint.next &&
+                         memcmp(&p->fingerprint, &known->fingerprint, sizeof p->fingerprint) != 0;
+    }
+    free(found.items);
+    return is_ok;
+}
+
+/* Commits disappear with their topic, but also with their consumer group. The saved positions stay valid unless the
+ * records show that the topic was recreated. */
+static bool verify_saved(const struct topic *topic)
+{
+    struct log_partition *begin = topic->partitions.items, *end = begin + topic->partitions.count;
+    bool is_recreated = false;
+    if (!topic->lacks_commits || topic->client->driver->fingerprint == NULL) return true;
+    for (const struct log_partition *p = begin; p < end; p++)
+        is_recreated |= (p->committed != LOG_NO_OFFSET && p->committed > p->end) || p->fingerprint.next > p->end;
+    if (!is_recreated && !compare_fingerprints(topic, &is_recreated)) return false;
+    for (struct log_partition *p = begin; is_recreated && p < end; p++) p->committed_identity = DELETED_IDENTITY;
+    return true;
 }
 
 static bool inherit_commit(const struct topic *topic, struct log_partition *partition)
@@ -151,7 +187,8 @@ static uint64_t covering_commit(const struct log_positions *commits, const struc
 
 static void continue_predecessors(const struct topic *topic, struct log_partition *partition)
 {
-    struct log_position own = {topic->filter->filter, {.next = LOG_NO_OFFSET, .number = partition->number}};
+    struct log_position own = {.filter = topic->filter->filter,
+                               .mark = {.next = LOG_NO_OFFSET, .number = partition->number}};
     struct log_mark lowest = lowest_overlapping(&topic->replaced, &own);
     if (partition->committed == LOG_NO_OFFSET && topic->filter->was_subscribed) return;
     bool is_unread = partition->stamp.epoch == 0 && lowest.next < partition->committed;
@@ -247,10 +284,10 @@ static void resume(const struct topic *topic, struct log_partition *partition)
     bool is_retained = is_same_log && partition->committed >= partition->first;
     partition->next = is_retained ? partition->committed : partition->first;
     partition->is_resumed = is_same_log;
+    if (!is_same_log) partition->fingerprint = (struct log_fingerprint){0};
     if (is_retained || partition->allows_gaps) return;
     if (is_same_log) topic->seek->lost_records += partition->first - partition->committed;
     topic->seek->is_reset |= !is_same_log;
-    if (partition->committed_identity == DELETED_IDENTITY) report_deleted_commits(topic);
     if (loss->length > 0) return;
     if (topic->total > 1) text_append_format(loss, "partition %u of ", partition->number);
     text_append_format(loss, "topic \"%s\" was read up to offset %" PRIu64, partition->filter, partition->committed);
@@ -305,11 +342,13 @@ static bool seek_topic(struct topic *topic)
         find_saved(topic, &topic->partitions.items[i]);
         topic->was_read |= topic->partitions.items[i].committed != LOG_NO_OFFSET;
     }
+    if (!verify_saved(topic)) return false;
     for (uint32_t i = 0; i < topic->partitions.count; i++) {
         struct log_partition *partition = &topic->partitions.items[i];
         if (!place(topic, partition)) return false;
         log_positions_add(&topic->seek->positions, text_of(partition->filter),
                           (struct log_mark){partition->next, partition->identity, partition->number, topic->total});
+        topic->seek->positions.items[topic->seek->positions.count - 1].fingerprint = partition->fingerprint;
     }
     return true;
 }
