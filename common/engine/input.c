@@ -1,6 +1,7 @@
 /* Processes one input message. Matches it to sources, splits it into events, determines their types and delivers them
  * to streams. */
 #include "common/base/partition.h"
+#include "common/codec/schema_registry.h"
 #include "common/engine/formats.h"
 #include "common/engine/diagnose/reason.h"
 #include "common/engine/value/sort.h"
@@ -400,6 +401,13 @@ struct element { /* One event of a message. */
     const struct codec_item *item; /* NULL for an element of a JSON array. It may be a rejection instead of an event. */
     int64_t time_ms;
 };
+/* Returns the JSON of a payload in the native format. */
+static struct text without_prefixes(struct text payload)
+{
+    struct text json = schema_registry_content(payload);
+    return text_starts_with(json, BYTE_ORDER_MARK) ? text_slice(json.data + 3, json.length - 3) : json;
+}
+
 static bool is_earlier(const void *a, const void *b)
 {
     return ((const struct element *)a)->time_ms < ((const struct element *)b)->time_ms;
@@ -494,14 +502,39 @@ static enum scan_status open_array(struct pipeline *p, struct text source)
     return SCAN_OK;
 }
 
-/* Handles a payload that did not scan as a JSON object. It may be an array of objects or start with a byte order mark.
- * Any other payload is rejected. */
+static bool is_from_kafka(const struct pipeline *p)
+{
+    return p->matched.route != PIPELINE_INJECTED && p->matched.sources_count > 0 &&
+           p->matched.sources[0]->from->has_keys;
+}
+
+/* Reads the JSON after a Schema Registry header. A rejected payload keeps its header in the dead letter. */
+static void read_after_header(struct pipeline *p, struct text payload, struct pipeline_result *result)
+{
+    struct text json = schema_registry_content(payload);
+    if (schema_registry_has_header(json)) /* Bounds the recursion. */
+        reject(p, SCAN_MALFORMED, json, result);
+    else
+        read_original_noinline(p, json, json, result);
+    if (result->outcome != PIPELINE_REJECTED || (const char *)result->rejected.data != json.data) return;
+    result->rejected = bytes_of(payload.data, payload.length);
+    if (is_from_kafka(p) && !text_starts_with(json, "{\""))
+        result->cause = "the record has a Schema Registry header but no JSON object. For Protobuf, set `format: "
+                        "\"protobuf\"`. " SCHEMA_REGISTRY_NO_AVRO;
+}
+
+/* Handles a payload that did not scan as a JSON object. It may be an array of objects, or start with a byte order mark
+ * or a Schema Registry header. Any other payload is rejected. */
 __attribute__((noinline)) static void read_non_object(struct pipeline *p, enum scan_status status, struct text source,
                                                       struct text payload, struct pipeline_result *result)
 {
     /* Skip a byte order mark only at the start of the payload. This also bounds the recursion. */
     if (status == SCAN_MALFORMED && source.data == payload.data && text_starts_with(source, BYTE_ORDER_MARK)) {
         read_original_noinline(p, text_slice(source.data + 3, source.length - 3), payload, result);
+        return;
+    }
+    if (status != SCAN_TOO_LARGE && source.data == payload.data && schema_registry_has_header(source)) {
+        read_after_header(p, source, result);
         return;
     }
     if (status == SCAN_NOT_OBJECT) status = open_array(p, source);
@@ -657,16 +690,10 @@ static bool reads_deletion(const struct source *source)
            !source->from->format.is_gzip && !source->from->is_table_only;
 }
 
-static bool has_tombstones(const struct pipeline *p)
-{
-    return p->matched.route != PIPELINE_INJECTED && p->matched.sources_count > 0 &&
-           p->matched.sources[0]->from->has_keys;
-}
-
 /* Returns the first format from `first` on in which a source reads the pending message, or PROGRAM_NONE. */
 static uint32_t next_format(struct pipeline *p, uint32_t first)
 {
-    bool is_deletion = p->input.pending.payload.length == 0 && (has_tombstones(p) || tables_match_message(p));
+    bool is_deletion = p->input.pending.payload.length == 0 && (is_from_kafka(p) || tables_match_message(p));
     uint32_t next = PROGRAM_NONE;
     for (uint32_t i = 0; i < p->matched.sources_count; i++) {
         const struct source *source = p->matched.sources[i];
@@ -787,12 +814,11 @@ bool pipeline_seek(struct pipeline *p, uint32_t route, struct text topic, struct
     if (first == PROGRAM_NONE) return false;
     while (format != PROGRAM_NONE && bookmark_id(p, format) != bookmark.format) format = next_format(p, format + 1);
     select_format(p, format == PROGRAM_NONE ? first : format); /* An update may have changed the schema. */
-    if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
     p->counters.last_event_ms = now_ms;
     if (pending->format != FORMAT_NATIVE)
         open_decoded(p, pending->payload, false);
     else
-        (void)open_array(p, source);
+        (void)open_array(p, without_prefixes(source));
     sort_elements(p);
     p->input.format = FORMAT_NATIVE;
     if (pending->elements_count > bookmark.elements_left) pending->elements_count = bookmark.elements_left;
@@ -839,7 +865,7 @@ static enum codec_status load_objects(struct pipeline *p, enum table_scope scope
     if (p->input.format != FORMAT_NATIVE) {
         open_decoded(p, source, false);
     } else {
-        if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
+        source = without_prefixes(source);
         enum scan_status status = load_object(p, scope, source, now_ms);
         if (status != SCAN_NOT_OBJECT || (status = open_array(p, source)) != SCAN_OK) return (enum codec_status)status;
     }

@@ -2,9 +2,12 @@
  *
  * The records of a field can be anywhere in a message. Each message is therefore first sorted into one list of values
  * per field, and then written. */
+#include <stdio.h>
+
 #include "common/base/mem.h"
 #include "common/codec/output.h"
 #include "common/codec/protobuf/schema.h"
+#include "common/codec/schema_registry.h"
 
 /* Limits the scratch memory for one payload. Absent fields need memory too, so this also limits the time. */
 #define SCRATCH_BYTES_MAX (32u << 20)
@@ -206,15 +209,63 @@ static bool put_message(struct protobuf *p, const struct proto_type *type, const
     return true;
 }
 
+/* ---- Schema Registry ---- */
+static bool read_index(struct bytes *in, uint64_t *out) /* Reads a zigzag varint that is not negative. */
+{
+    if (!proto_read_varint(in, out) || *out % 2 != 0) return false;
+    *out /= 2;
+    return true;
+}
+
+static const struct proto_type *nested_type(const struct proto_type *scope, uint64_t index)
+{
+    const struct proto_type *type = scope == NULL ? NULL : scope->first_nested;
+    for (; type != NULL && index > 0; index--) type = type->next_sibling;
+    return type;
+}
+
+/* Skips the message indexes, which are a counted path to the message's type within its file. The empty path stands for
+ * the first type. The registered file may have further types, so a path that selects none is accepted. */
+static bool skip_indexes(const struct protobuf *p, struct bytes *in)
+{
+    uint64_t count, index;
+    bool is_valid = read_index(in, &count);
+    const struct proto_type *type = count == 0 ? p->root->file->first_nested : p->root->file;
+    for (; is_valid && count > 0; count--) {
+        is_valid = read_index(in, &index);
+        type = nested_type(type, index);
+    }
+    if (!is_valid) return codec_reject(p->out, CODEC_MALFORMED, "Protobuf: invalid message indexes");
+    return type == NULL || type == p->root ||
+           codec_reject(p->out, CODEC_MALFORMED, "Protobuf: the message indexes select %.*s instead of %.*s",
+                        TEXT_ARGS(type->name), TEXT_ARGS(p->root->name));
+}
+
+/* Avro has the same header, and fails in any of the ways in which random bytes do. */
+static void mention_avro(struct codec_output *out)
+{
+    char cause[640];
+    if (out->count != 1 || out->items[0].status != CODEC_MALFORMED) return;
+    (void)snprintf(cause, sizeof cause, "%s", out->json.data + out->items[0].offset);
+    codec_reject(out, CODEC_MALFORMED, "%s. The record has a Schema Registry header. " SCHEMA_REGISTRY_NO_AVRO, cause);
+}
+
 /* ---- The codec ---- */
 static void decode(void *self, const struct codec_input *in, struct codec_output *out)
 {
     struct protobuf *p = self;
+    struct text payload = text_slice((const char *)in->payload.data, in->payload.length);
+    struct text content = schema_registry_content(payload);
+    struct bytes message = bytes_of(content.data, content.length);
+    bool has_header = schema_registry_has_header(payload);
     p->out = out;
     p->scratch_bytes = 0;
     codec_begin_document(out);
-    if (put_message(p, p->root, &(struct occurrence){.value = {in->payload.length, in->payload.data}}, 0))
+    if ((!has_header || skip_indexes(p, &message)) &&
+        put_message(p, p->root, &(struct occurrence){.value = {message.length, message.data}}, 0))
         codec_end_document(out);
+    else if (has_header)
+        mention_avro(out);
     (p->scratch_bytes > SCRATCH_BYTES_CACHED ? arena_free : arena_reset)(&p->scratch);
 }
 

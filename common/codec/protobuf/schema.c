@@ -61,8 +61,9 @@ static struct text get_text(struct loader *l, struct bytes descriptor, uint32_t 
 }
 
 /* Indexes the types in the field `number` of a file or message, and their nested types. */
-static void declare(struct loader *l, const struct declaration *scope, uint32_t number, bool is_enum)
+static void declare(struct loader *l, struct declaration *scope, uint32_t number, bool is_enum)
 {
+    const struct proto_type **link = &scope->type.first_nested;
     struct proto_value value;
     for (struct bytes rest = scope->descriptor; next_value(l, &rest, number, &value);) {
         struct text name = get_text(l, proto_bytes(value), NAME), prefix = scope->type.name;
@@ -73,11 +74,14 @@ static void declare(struct loader *l, const struct declaration *scope, uint32_t 
         text_append_format(&l->scratch, "%.*s%s%.*s", TEXT_ARGS(prefix), prefix.length > 0 ? "." : "", TEXT_ARGS(name));
         struct declaration *d = arena_alloc(l->arena, sizeof *d);
         *d = (struct declaration){.type.name = arena_text(l->arena, text_builder_view(&l->scratch)),
+                                  .type.file = scope->type.file,
                                   .descriptor = proto_bytes(value),
                                   .syntax = scope->syntax,
                                   .is_enum = is_enum};
         map_put(&l->declarations, d->type.name, d);
         if (is_enum) continue;
+        *link = &d->type;
+        link = &d->type.next_sibling;
         declare(l, d, MESSAGE_NESTED, false);
         declare(l, d, MESSAGE_ENUM, true);
     }
@@ -191,11 +195,12 @@ const struct proto_type *proto_schema_load(struct bytes descriptor_set, struct t
     struct loader l = {.arena = arena, .why = why};
     struct proto_value value;
     while (next_value(&l, &descriptor_set, SET_FILE, &value)) {
-        struct declaration file = {.descriptor = proto_bytes(value)};
-        file.type.name = get_text(&l, file.descriptor, FILE_PACKAGE);
-        file.syntax = get_text(&l, file.descriptor, FILE_SYNTAX);
-        declare(&l, &file, FILE_MESSAGE, false);
-        declare(&l, &file, FILE_ENUM, true);
+        struct declaration *file = arena_alloc(arena, sizeof *file);
+        *file = (struct declaration){.type.file = &file->type, .descriptor = proto_bytes(value)};
+        file->type.name = get_text(&l, file->descriptor, FILE_PACKAGE);
+        file->syntax = get_text(&l, file->descriptor, FILE_SYNTAX);
+        declare(&l, file, FILE_MESSAGE, false);
+        declare(&l, file, FILE_ENUM, true);
     }
     const struct proto_type *root = l.is_malformed ? NULL : require_type(&l, name, false);
     if (root == NULL && !l.is_malformed) list_messages(&l);

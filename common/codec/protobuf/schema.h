@@ -52,6 +52,8 @@ struct proto_type {
     enum proto_shape shape;
     struct proto_field *fields; /* Sorted by number. */
     uint32_t fields_count;
+    /* The declarations, in their order. A file is a type without fields. Only `name` is valid in an unused type. */
+    const struct proto_type *file, *first_nested, *next_sibling;
 };
 
 /* Returns the message type `name`, which `arena` owns. Returns NULL and appends the problem to `why` on failure. */

@@ -1,6 +1,7 @@
 /* Checks the parameters of .from that describe the payload format, and loads the schema file. */
 #include "common/base/base64.h"
 #include "common/codec/decoder.h"
+#include "common/codec/schema_registry.h"
 #include "common/vpl/check/check.h"
 
 #define SCHEMA_FIX "create the file with `protoc --include_imports --descriptor_set_out=FILE`"
@@ -23,6 +24,7 @@ static bool check_format_name(struct checker *c, const struct arg *arg, struct c
         for (uint32_t i = 0; i < codec_types_count; i++)
             hint = front_format(c->front, "%s%s \"%s\"", hint, i > 0 ? "," : "", codec_types[i].name);
         if (text_is(name, "gzip")) hint = "write `compression: \"gzip\"`, which works with every format";
+        if (text_is(name, "avro")) hint = SCHEMA_REGISTRY_NO_AVRO;
         report(c->front, E034, arg->value->at, hint, "invalid value for parameter `format`");
         return false;
     }

@@ -143,6 +143,21 @@ def test_protobuf_numbers_and_defaults(tmp_path):
     assert run.events == [values, dict.fromkeys(values, 0)]
 
 
+def test_protobuf_after_a_schema_registry_header(tmp_path):
+    """The message indexes are [1], then [7, 0], which the local file lacks, and then [0] in its short form."""
+    header, message = b"\0\0\0\0\7", protobuf("plant.Numbers", i32=5)
+    refused = [header + b"\0" + message, header + b"\x03", header + b"\x02\x02\xff"]
+    run = Run(tmp_path, schema("Numbers"), [header + b"\2\2" + message, header + b"\4\x0e\0" + message, *refused])
+    assert [event["i32"] for event in run.events] == [5, 5] and run.dead == refused
+    assert "select plant.Reading instead of plant.Numbers" in run.log and "Avro is not supported" in run.log
+    assert [event["battery"] for event in Run(tmp_path, schema("Reading"), [header + b"\0\x18\x09"]).events] == [9]
+
+
+def test_json_after_a_schema_registry_header_is_forwarded_without_it(tmp_path):
+    run = Run(tmp_path, 'format: "json"', [b'\0\0\0\0\7{"a":1}', b'\0\0\0\0\7{"a":'])
+    assert run.outputs == [("out", b'{"a":1}'), ("dead", b'\0\0\0\0\7{"a":')]
+
+
 def test_protobuf_merges_repeated_records_and_skips_unknown_fields(tmp_path):
     extra = {"a": [1.5, None, {"b": "c"}], "d": False}
     first = message_type("plant.Machine")(
