@@ -52,6 +52,7 @@ nav:
   - Operations:
       - operations/cluster.md
       - operations/security.md
+      - operations/reverse-proxy.md
       - operations/broker.md
       - operations/sizing.md
       - operations/backup.md

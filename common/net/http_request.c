@@ -232,6 +232,7 @@ void http_stream_begin(struct http_request *request, const struct http_header *h
     request->is_stream_muted = request->head.method == HTTP_HEAD;
     OWNED(text_builder) out = {0};
     append_head(&out, hc, 200, headers, headers_count, content_type);
+    append_header(&out, "x-accel-buffering", "no"); /* nginx would otherwise wait until a buffer is full. */
     if (request->is_chunked) append_header(&out, "transfer-encoding", "chunked");
     append_header(&out, "connection", request->is_chunked && should_keep_alive(request) ? "keep-alive" : "close");
     text_append_cstr(&out, "\r\n");

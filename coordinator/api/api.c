@@ -40,12 +40,19 @@ static struct site_policy current_sites(const struct api *api)
     return sites;
 }
 
+/* Browsers request modules with an Origin, which differs from Host behind a proxy that replaces Host. The scripts are
+ * public, so they need no check. */
+static bool is_dashboard_script(const struct request *req)
+{
+    return text_starts_with(text_of(req->path), "/ui/") && text_ends_with(text_of(req->path), ".js");
+}
+
 static bool is_site_ok(struct request *req)
 {
     OWNED(text_builder) why = {0};
     struct site_policy sites = current_sites(req->api);
     req->cors_origin = site_policy_cors_origin(&sites, req->received);
-    if (site_policy_admits(&sites, req->received, &why)) return true;
+    if (is_dashboard_script(req) || site_policy_admits(&sites, req->received, &why)) return true;
     request_fail(req, 403, "forbidden", "%s", text_builder_cstr(&why));
     return false;
 }
