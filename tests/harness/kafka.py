@@ -15,7 +15,7 @@ TIMEOUT = 30
 
 class KafkaLog(Log):
     kind, key, id_header = "kafka", "message_key()", "perun-id"
-    single_shard = {"shards": 1}
+    single_shard = {"shards": 1}  # An update without `shards` would keep the count.
 
     def connect(self, brokers):
         self.config = {"bootstrap.servers": brokers, "log_level": 0, "socket.nagle.disable": True}
@@ -86,6 +86,9 @@ class MockKafka(KafkaLog):
             self.mock.replace()
             self.create(name, partitions)
         self.connect(self.mock.direct_address)
+
+    def delete_commits(self, _name):
+        self.mock.delete_groups()
 
     def outage(self):
         return self.mock.outage()

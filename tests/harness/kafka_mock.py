@@ -1,8 +1,9 @@
 """librdkafka's mock cluster. A proxy in front of each broker adds the features that the mock lacks: TLS, SASL PLAIN,
-a size limit, offsets by time and new partitions."""
+a size limit, offsets by time, new partitions and the deletion of groups."""
 import collections
 import contextlib
 import ctypes
+import re
 import socket
 import struct
 import threading
@@ -14,6 +15,7 @@ PRODUCE, LIST_OFFSETS, METADATA, OFFSET_COMMIT, FIND_COORDINATOR = 0, 2, 3, 8, 1
 SASL_HANDSHAKE, API_VERSIONS, SASL_AUTHENTICATE = 17, 18, 36
 MESSAGE_TOO_LARGE, UNSUPPORTED_SASL_MECHANISM, SASL_AUTHENTICATION_FAILED = 10, 33, 58
 HOST = "127.0.0.1"
+GROUP = re.compile(rb"perun-([0-9a-f-]{36})")
 
 
 class Handle(ctypes.c_void_p):
@@ -62,6 +64,7 @@ class MockCluster(contextlib.ExitStack):
         self.tls, self.password, self.request_bytes_max = tls, password, request_bytes_max
         self.advertised_ports = self.ports = [free_port() for _ in range(brokers)]
         self.partitions, self.times, self.sockets = {}, collections.defaultdict(list), []
+        self.deletions = {}  # Counts the deletions of the group of each pipeline id.
         conf = library.rd_kafka_conf_new()
         library.rd_kafka_conf_set_log_cb(conf, None)
         self.owner = library.rd_kafka_new(0, conf, None, ctypes.c_size_t(0))
@@ -94,6 +97,15 @@ class MockCluster(contextlib.ExitStack):
     def rotate_leaders(self, name, shift):
         for n in range(self.partitions[name]):
             self.command("partition_set_leader", name, n, (n + shift) % len(self.ports) + 1)
+
+    def delete_groups(self):
+        """The proxy gives each known group a new name."""
+        for pipeline in list(self.deletions):
+            self.deletions[pipeline] += 1
+
+    def rename_group(self, match):
+        count = self.deletions.setdefault(match[1], 0)
+        return b"%05d-%s" % (count, match[1]) if count else match[0]
 
     def set_topic_error(self, name, code):
         self.command("topic_set_error", name, code)
@@ -172,7 +184,7 @@ class MockCluster(contextlib.ExitStack):
                     result = struct.pack(">hqqqi", MESSAGE_TOO_LARGE, -1, -1, -1, 0)
                     response = body[8:12] + string(name) + rest[:8] + result
                 else:
-                    mock.sendall(frame(request))
+                    mock.sendall(frame(request if api == PRODUCE else GROUP.sub(self.rename_group, request)))
                     response = self.amend(api, body, read_frame(responses)[4:])
                 client.sendall(frame(request[4:8] + response))
 

@@ -1,7 +1,9 @@
 """The behavior that only Kafka has. log_test.py and sink_contract_test.py cover the rest."""
+import base64
 import json
 import ssl
 import subprocess
+import time
 
 import confluent_kafka
 import pytest
@@ -140,8 +142,8 @@ def test_leader_changes_neither_repeat_nor_skip(scene):
         assert sorted(int(r.key) for r in wait_records(scene.log, out, scene.sent)) == list(range(scene.sent))
 
 
-def test_default_shards_read_each_record_once_even_from_an_added_partition(scene):
-    scene.settings = {}
+def test_shards_read_each_record_once_even_from_an_added_partition(scene):
+    scene.settings = {"shards": 3}
     scene.send(300)
     scene.deploy_program(scene.source(', start: "earliest"') + ".partition_by(message_key())" + COUNTER)
     assert len(scene.api.get(f"pipeline-groups/{scene.name}").json["placements"]) == 3
@@ -177,13 +179,17 @@ def test_fixes_for_a_topic_with_fewer_partitions_skip_no_record(scene):
     scene.expect(range(5))
 
 
-def test_an_update_keeps_the_default_shards_and_their_state(scene):
+def test_an_update_without_shards_keeps_them_and_their_state(scene):
     def plan(**fields):
         pipelines = [{"name": "p", "source": source, **fields}]
         return scene.api.put(f"pipeline-groups/{scene.name}?dry_run=true", {"pipelines": pipelines}).json
 
-    scene.settings, source = {}, scene.source(', start: "earliest"') + ".partition_by(message_key())" + COUNTER
+    source = scene.source(', start: "earliest"') + ".partition_by(message_key())" + COUNTER
+    assert [placement["pipeline_name"] for placement in plan()["placements"]] == ["p"]
+    scene.settings = {"shards": 3}
     scene.deploy_program(source)
+    scene.settings = {}
+    scene.update(source)
     scene.send(30)
     scene.expect(range(30))
     scene.update(f"{source}\nstream Never = Out.where(n < 0).to(web)")
@@ -195,15 +201,72 @@ def test_an_update_keeps_the_default_shards_and_their_state(scene):
     assert "replicas cannot divide a log" in plan(replicas=2, source=scene.source())["error"]
 
 
-def test_a_pipeline_that_cannot_be_sharded_runs_as_one_instance(scene):
-    missing = (
-        'stream Out = Reading.from(log, topic: "t")\nconnector log = kafka(brokers: "127.0.0.1:1", timeout_ms: 500)'
+def test_partition_becomes_idle_but_not_during_a_pause(scene):
+    """Partition 2 receives only records that are not events."""
+
+    def send(second, partition):
+        scene.log.produce(scene.name, [Record(b'{"at": %d}' % (1_700_000_000 + second), partition)])
+
+    def counts():
+        scene.log.produce(scene.name, [Record(None, 2)])
+        return [event["n"] for event in scene.web.events() if "n" in event]
+
+    scene.settings = {}
+    source = scene.source(", time: at, idle: 4s")
+    scene.deploy_program(f"{source}.to(web)\nstream Count = Out.window(1s).aggregate(n: count()).to(web)")
+    send(0, 0)
+    send(0, 1)
+    scene.wait_events(2)
+    for outputs, seconds in (3, 1.5), (4, 5):  # The first check after an event never counts.
+        scene.act("pause")
+        time.sleep(seconds)
+        scene.act("resume")
+        send(100 + outputs, 0)
+        scene.wait_events(outputs)
+    send(0, 1)
+    assert wait_until(counts, 60, "the first window", every=0.1)[0] == 3
+
+
+def test_schema_registry_headers_are_skipped_and_avro_is_explained(scene):
+    header, avro = b"\0\0\0\1\xf4", [b"\x02\x06abc", b"\0\0\0\0\0\0", b"{\x01", b"8", b""]
+    table = f"{scene.name}-table"
+    scene.log.create(table)
+    scene.log.produce(table, [Record(header + b'{"seq": 1, "label": "one"}')])
+    scene.deploy_program(
+        f'stream Rows = Row.from(log, topic: "{table}")\n'
+        f"{scene.source()}.lookup(Rows, seq).emit(seq, label: Rows.label).to(web)"
     )
-    pipelines = [{"name": "unkeyed", "source": scene.source() + COUNTER}, {"name": "unreachable", "source": missing}]
-    group = scene.api.put(f"pipeline-groups/{scene.name}?wait=0", {"pipelines": pipelines}).json
-    scene.callback(scene.api.discard_group, scene.name)
-    assert [placement["pipeline_name"] for placement in group["placements"]] == ["unkeyed", "unreachable"]
-    assert "partitions could not be counted" in group["diagnostics"][-1]["message"]
+    values = [*avro, b'{"seq": 0}', b'[{"seq": 1}, {"seq": 2}]']
+    scene.log.produce(scene.name, [Record(header + value) for value in values])
+    assert [(event["seq"], event.get("label")) for event in scene.wait_events(3)] == [(0, None), (1, "one"), (2, None)]
+    letters = scene.wait_letters(len(avro))
+    assert [base64.b64decode(letter["payload"]) for letter in letters] == [header + value for value in avro]
+    assert all("Avro is not supported" in letter["cause"] for letter in letters)
+
+
+@needs_mock
+@pytest.mark.parametrize("rule", [".to(web)", COUNTER], ids=["stateless", "stateful"])
+def test_deleted_group_neither_stops_a_running_pipeline_nor_repeats_records(scene, rule):
+    scene.send(3)
+    scene.configure(on_data_loss="continue" if rule == COUNTER else "stop")
+    scene.deploy_program(scene.source() + rule)
+    for _ in range(2):
+        scene.log.delete_commits(scene.name)
+        scene.send(4)
+        scene.expect(range(3, scene.sent))
+    assert not {"position_lost", "position_reset"} & set(scene.conditions())
+
+
+def test_recreated_topic_is_noticed_before_the_first_input(scene):
+    scene.send(3)
+    scene.deploy_program(scene.source() + COUNTER)
+    time.sleep(1)  # The source reads the record before its start, which has no visible effect.
+    worker = scene.cluster.workers[0].process
+    worker.freeze()
+    scene.log.recreate(scene.name)
+    scene.send(30)
+    worker.thaw()
+    assert "recreated" in scene.wait_condition("position_lost")["cause"]
 
 
 def test_recreated_topic_stays_lost_after_it_has_grown_past_the_position(scene):
@@ -217,9 +280,8 @@ def test_recreated_topic_stays_lost_after_it_has_grown_past_the_position(scene):
     scene.expect(range(33))
 
 
-@pytest.mark.parametrize("rule, offset", [(".to(web)", 1), (COUNTER, 0)], ids=["stateless", "stateful"])
-def test_pipeline_continues_once_its_missing_offsets_are_set(scene, rule, offset):
-    scene.deploy_program(scene.source() + rule)
+def test_direct_pipeline_continues_once_its_missing_offsets_are_set(scene):
+    scene.deploy_program(scene.source() + ".to(web)")
     scene.send(3)
     scene.expect(range(3))
     scene.configure(group_id="empty")
@@ -227,9 +289,7 @@ def test_pipeline_continues_once_its_missing_offsets_are_set(scene, rule, offset
     scene.send(3)
     consumer = confluent_kafka.Consumer({**scene.log.config, "group.id": group})
     scene.callback(consumer.close)
-    consumer.commit(
-        offsets=[confluent_kafka.TopicPartition(scene.name, n, offset) for n in range(3)], asynchronous=False
-    )
+    consumer.commit(offsets=[confluent_kafka.TopicPartition(scene.name, n, 1) for n in range(3)], asynchronous=False)
     scene.expect(range(6))
 
 

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from tests.harness.cluster import Cluster
-from tests.harness.kafka import Kafka
+from tests.harness.kafka import Kafka, MockKafka
 from tests.harness.logs import PARTITIONS, LogScene, Record
 from tests.harness.nats import JetStream
 from tests.harness.process import free_port, wait_until
@@ -127,7 +127,7 @@ def test_merge_waits_for_undelivered_outputs_and_survives_a_failover(scene, log)
     scene.expect(range(scene.sent))
 
 
-@pytest.mark.parametrize("log", [JetStream], indirect=True)  # The Kafka mock cannot delete the offsets of a group.
+@pytest.mark.parametrize("log", [JetStream], indirect=True)  # A running Kafka source would restore its commits.
 def test_shard_without_its_commits_does_not_return_to_those_of_its_predecessor(scene, log):
     scene.deploy_program(scene.source() + RELAY)
     scene.settings = split_of(scene)
@@ -310,6 +310,43 @@ def test_replay_of_uneven_partitions_makes_no_event_late(scene, log):
     assert [event["n"] for event in scene.wait_events(10)] == [902] * 10
 
 
+@pytest.mark.parametrize("log", [Kafka], indirect=True)
+def test_slower_partition_is_not_late_across_an_edit_a_failover_and_a_deleted_group(scene, log):
+    def outputs(field):
+        """The HTTP sink can repeat outputs after the failover."""
+        return sorted({(event["at"], event[field]) for event in scene.web.events() if field in event})
+
+    def counts():
+        return [count for _, count in outputs("n")]
+
+    def send(second, partitions):
+        values = {n: json.dumps({"at": 1_700_000_000 + second, "partition": n}).encode() for n in partitions}
+        log.produce(scene.name, [Record(value, n) for n, value in values.items()])
+        scene.sent += len(partitions)
+        wait_until(lambda: len(outputs("partition")) == scene.sent, 60, "the events")
+
+    program = scene.source(", time: at") + ".to(web)\n"
+    program += "stream Count = Out.window(1s).aggregate(at: min(at), n: count()).to(web)"
+    scene.deploy_program(program)
+    scene.wait_in_sync()
+    for second in range(5):
+        send(second, [0, 1])
+    faults = [
+        lambda: scene.update(f"{program}\nstream Never = Count.where(n < 0).to(web)"),
+        lambda: (log.delete_commits(scene.name) if Kafka is MockKafka else None, scene.kill_primary()),
+        lambda: None,
+    ]
+    for second, fault in enumerate(faults):
+        send(second, [2])
+        fault()
+    wait_until(lambda: len(counts()) >= 2, 60, "the windows that the slowest partition has passed")
+    for second in 3, 4:
+        send(second, [2])
+    send(9, range(PARTITIONS))
+    wait_until(lambda: len(counts()) >= 5, 60, "all windows")
+    assert counts() == [3] * 5 and "inputs_late" not in scene.conditions()
+
+
 def test_lag_counts_unprocessed_records(scene):
     scene.deploy_program(scene.source() + ".where(seq % 1000 == 0)" + RELAY)
     scene.act("pause")
@@ -381,6 +418,7 @@ def test_lost_position_stops_the_source_until_the_loss_is_accepted(scene, log, d
 def test_stateless_pipeline_without_its_commits_does_not_begin_at_start(scene, log):
     scene.deploy_program(scene.source() + RELAY)
     scene.act("pause")
+    scene.cluster.worker(scene.placement()["worker_id"]).process.freeze()  # It could restore the commits.
     log.delete_commits(scene.name)
     scene.send(6)
     scene.kill_primary()
