@@ -272,7 +272,7 @@ TEST(closed_server_releases_its_port_immediately)
     CHECK(strstr(text_builder_cstr(&why), "Address already in use") != NULL);
     text_builder_clear(&why);
     options.bind = "localhost";
-    CHECK_INT(http_server_open(&third, f.loop, &options, &f.handler, &why), ERR_IO);
+    CHECK_INT(http_server_open(&third, f.loop, &options, &f.handler, &why), ERR_INVALID);
     CHECK(strstr(text_builder_cstr(&why), "must be an IP address") != NULL);
     text_builder_free(&why);
     reply_free(&reply);
