@@ -86,7 +86,7 @@ def target(port):
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 400, "invalid_request"),
         (b"GET /%00 HTTP/1.1\r\n" + HOST + b"\r\n", 400, "invalid_request"),
         (b"GET / HTTP/1.1\r\n\r\n", 400, "invalid_request"),
-        (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + b"\x0a" * 100, 400, "invalid_request"),
+        (b"\x17\x03\x03\x02\x00\x01\x00\x01\xfc\x03\x03" + b"\x0a" * 100, 400, "invalid_request"),
     ],
     ids=range(11),
 )
@@ -181,9 +181,10 @@ def test_server_survives_descriptor_exhaustion_without_spinning(port):
     try:
         waiting = [port.connect() for _ in range(60)]
         cpu, started = cpu_s(), time.monotonic()
-        waiting[-1].settimeout(0.5)
-        with pytest.raises(socket.timeout):  # Measure CPU use for 0.5 s while the server cannot accept connections.
-            waiting[-1].recv(1)
+        assert waiting[-1].recv(1) == b""  # The server closes the connections that it cannot serve.
+        waiting[0].settimeout(0.5)
+        with pytest.raises(socket.timeout):  # Measure CPU use for 0.5 s while the server has no descriptor left.
+            waiting[0].recv(1)
         assert cpu_s() - cpu < 0.5 * (time.monotonic() - started)
     finally:
         resource.prlimit(pid, resource.RLIMIT_NOFILE, before)
