@@ -305,7 +305,7 @@ groups:
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline's lookup table failed to load."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline's lookup table lacks rows."
           runbook: docs/operations/runbooks.md#peruntableincomplete
       - alert: PerunTableEmpty
         expr: max by (group, pipeline) (perun_cluster_condition{type="table_empty"}) > 0

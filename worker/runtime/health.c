@@ -427,6 +427,12 @@ static void check_state(struct instance *instance)
         struct pipeline_table table = pipeline_table(pipeline, i);
         if (table.rows == 0)
             condition_observe(instance, CONDITION_TABLE_EMPTY, NULL, "table %.*s", TEXT_ARGS(table.name));
+        if (table.duplicates > 0)
+            condition_observe(instance, CONDITION_TABLE_INCOMPLETE,
+                              "make the query return one row per key, as with array_agg and GROUP BY, or add another "
+                              "key to the lookup",
+                              "table %.*s: the query returned duplicate keys, so %u of its rows were replaced",
+                              TEXT_ARGS(table.name), table.duplicates);
     }
 }
 

@@ -24,6 +24,10 @@ struct table {
     const struct program_lookup *lookup;
     bool *has_source; /* Indexed like pipeline.routes.sources. */
     struct topic_index topics;
+    /* The rows of a query that replaced a row of the same result, and the load that had them. Not part of the state. */
+    uint32_t duplicates;
+    int64_t duplicates_load_ms;
+    uint64_t duplicates_source_id;
     struct budget file_budget; /* A file does not count against the state budget. */
 };
 
@@ -165,12 +169,22 @@ static struct text row_address(const struct pipeline *p, const struct table *tab
     return text_slice((const char *)out->data, out->length);
 }
 
+static void count_duplicate(const struct pipeline *p, struct table *table)
+{
+    if (p->matched.sources_count == 0 || p->matched.sources[0]->from->query.length == 0) return;
+    if (table->duplicates_load_ms != p->input.load_ms) table->duplicates = 0;
+    table->duplicates_load_ms = p->input.load_ms;
+    table->duplicates_source_id = source_id_of(p, p->matched.sources[0]);
+    table->duplicates++;
+}
+
 /* Call before overwriting the row's topic. A message that is not stored leaves its topic's stored message in place. */
-static void record_origin(struct pipeline *p, const struct table *table, struct cell *cell, struct text address)
+static void record_origin(struct pipeline *p, struct table *table, struct cell *cell, struct text address)
 {
     struct row_origin *origin = cell_bytes(&table->stage->store, cell);
     struct value topic = retained_get(&cell->head[ROW_TOPIC], &p->vm.work);
     if (topic.kind != VALUE_STRING || !text_equal(value_text(topic), address)) origin->source_id = 0;
+    if (p->input.load_ms != 0 && origin->load_ms == p->input.load_ms) count_duplicate(p, table);
     if (p->input.load_ms != 0) origin->load_ms = p->input.load_ms;
     bool is_stored = p->input.load_ms != 0 || (p->input.metadata != NULL && p->input.metadata->is_retained);
     for (uint32_t i = 0; is_stored && i < p->routes.sources_count; i++)
@@ -312,7 +326,8 @@ uint32_t pipeline_tables_count(const struct pipeline *p)
 struct pipeline_table pipeline_table(const struct pipeline *p, uint32_t table)
 {
     return (struct pipeline_table){p->tables.items[table].lookup->table->name,
-                                   table_rows_count(&p->tables.items[table].stage->store)};
+                                   table_rows_count(&p->tables.items[table].stage->store),
+                                   p->tables.items[table].duplicates};
 }
 
 bool tables_have_rows_of(const struct pipeline *p, uint32_t source)
@@ -349,6 +364,8 @@ static uint64_t sweep_source(struct pipeline *p, struct table *table, struct row
     struct store *store = &table->stage->store;
     uint32_t count = store->count;
     bool has_rows = may_be_empty;
+    if (table->duplicates_source_id == loaded.source_id && table->duplicates_load_ms != loaded.load_ms)
+        table->duplicates = 0;
     for (uint32_t i = 0; !has_rows && i < store->cells_used; i++)
         has_rows = store->cells[i] != NULL && memcmp(cell_bytes(store, store->cells[i]), &loaded, sizeof loaded) == 0;
     for (uint32_t i = 0; has_rows && i < store->cells_used; i++) {

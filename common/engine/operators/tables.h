@@ -12,6 +12,7 @@ enum table_scope {
 struct pipeline_table {
     struct text name; /* Valid until pipeline_free(). */
     uint32_t rows;
+    uint32_t duplicates; /* The rows of the latest query result that replaced another row of that result. */
 };
 uint32_t pipeline_tables_count(const struct pipeline *pipeline);
 struct pipeline_table pipeline_table(const struct pipeline *pipeline, uint32_t table);
