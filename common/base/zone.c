@@ -223,3 +223,14 @@ int64_t zone_latest_local(const struct zone *zone, int64_t ms)
     }
     return latest_ms;
 }
+
+void zone_append_rules(struct text_builder *out, const struct zone *zone, int64_t from_ms, int64_t to_ms)
+{
+    for (struct zone_span span = zone_span_at(zone, from_ms);; span = zone_span_at(zone, span.until_ms)) {
+        long long seconds = (span.offset_ms < 0 ? -span.offset_ms : span.offset_ms) / 1000;
+        text_append_format(out, "LOC%s%lld", span.offset_ms > 0 ? "-" : "", seconds / 3600);
+        if (seconds % 3600 != 0) text_append_format(out, ":%02lld:%02lld", seconds / 60 % 60, seconds % 60);
+        if (span.until_ms > to_ms) return;
+        text_append_format(out, " %lld ", (long long)(span.until_ms / 1000));
+    }
+}

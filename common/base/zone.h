@@ -41,6 +41,8 @@ struct zone_span { /* An interval of instants with a constant UTC offset. `until
     struct text abbreviation; /* For example, "CEST". Borrowed from the zone. */
 };
 struct zone_span zone_span_at(const struct zone *zone, int64_t ms);
+/* Appends rules for zone_parse() that agree with `zone` between two instants within the years 1 to 9999. */
+void zone_append_rules(struct text_builder *out, const struct zone *zone, int64_t from_ms, int64_t to_ms);
 /* Returns the first instant at which the local clock shows `local_ms` or has passed it. */
 int64_t zone_instant(const struct zone *zone, int64_t local_ms);
 /* Returns the latest local time that the clock has shown up to the instant `ms`. The result is constant during the hour

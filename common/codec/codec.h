@@ -31,6 +31,8 @@ struct codec_layout { /* The fields that play each role in a point. Borrows its 
     } tags, fields, integers;
     struct codec_names omitted; /* If `fields` is empty, all fields are written except these and the tags. */
     bool has_window_time; /* The points are the results of time windows, so they keep their exact times. */
+    bool has_key_tags; /* `tags` was omitted, so the components of the key are the tags. */
+    bool copies_points; /* No argument changes the point, so one that was read in this format is written as it is. */
 };
 
 struct codec_event { /* An output to encode. Borrowed during the call. */
@@ -38,9 +40,14 @@ struct codec_event { /* An output to encode. Borrowed during the call. */
     struct text_builder *scratch; /* An empty buffer, in which the codec may reserve space. */
     /* The remaining members apply to CODEC_WRITES_POINTS. */
     const struct codec_layout *layout;
+    struct text_builder *path; /* A second buffer. */
     struct text measurement;
+    struct text key; /* With has_key_tags, a JSON object of the key's components. Empty if there is no key. */
+    struct text key_field; /* The field of `json` that holds the whole key, or empty. */
+    struct text source; /* With copies_points, the unchanged point from which `json` was decoded. Otherwise empty. */
     int64_t time_ns;
-    /* May be NULL. Adjusts the time of a valid point, given a hash of its series. Returns false if no time is free. */
+    /* May be NULL. Adjusts the time of a valid point, given a hash of its series. Returns false if no time is free.
+     * With has_window_time, only a point whose tags do not identify its key needs it. */
     bool (*make_unique)(void *self, uint64_t series, int64_t *time_ns);
     void *self;
 };

@@ -42,7 +42,7 @@ static bool read_time(const struct program_sink *sink, const struct point_source
     struct scan_value own = member_of(event, TEXT("_time"));
     if (own.kind == SCAN_NUMBER && sink->layout.tags.count > 0)
         return time_field_convert_ns(value_of_parsed(number_parse(own.text)), &event->time_ns);
-    if (!sink->layout.has_window_time) event->make_unique = make_unique;
+    event->make_unique = make_unique;
     return time_field_convert_ns(point->time, &event->time_ns);
 }
 
@@ -69,7 +69,11 @@ bool encoding_run(struct encoding *encoding, const struct program_sink *sink, co
     OWNED(text_builder) why = {0};
     struct codec_event event = {.json = text_slice((const char *)payload->data, payload->length),
                                 .scratch = &encoding->scratch,
+                                .path = &encoding->path,
                                 .layout = &sink->layout,
+                                .key = point->key,
+                                .key_field = point->key_field,
+                                .source = point->source,
                                 .self = &(struct unique_time){&encoding->clock, point}};
     if (codec_types[sink->format].traits & CODEC_WRITES_POINTS) {
         if (point->measurement.kind != VALUE_STRING) return fail(encoding, "`measurement` is missing or not a string");
@@ -90,6 +94,7 @@ void encoding_free(struct encoding *encoding)
     point_clock_free(&encoding->clock);
     text_builder_free(&encoding->payload);
     text_builder_free(&encoding->scratch);
+    text_builder_free(&encoding->path);
     text_builder_free(&encoding->measurement);
     text_builder_free(&encoding->error);
 }

@@ -10,12 +10,13 @@ bool encoding_uses_clock(const struct program *program);
 
 struct point_source { /* Only a format that writes points uses these. */
     struct value measurement, time; /* The arguments of .to, or else the event's type and time. */
+    struct text key, key_field, source; /* See struct codec_event. */
     uint32_t replica;
 };
 
 struct encoding { /* A zeroed struct is empty. */
     struct point_clock clock;
-    struct text_builder payload, scratch, measurement;
+    struct text_builder payload, scratch, path, measurement;
     struct text_builder error; /* The cause of the latest failure. */
 };
 

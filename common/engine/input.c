@@ -50,6 +50,7 @@ static void end_decoded_input(struct pipeline *p, struct pipeline_result *result
     end_input(p, result);
     p->input.format = FORMAT_NATIVE;
     p->input.raw = (struct bytes){0};
+    p->input.original.point = (struct text){0};
 }
 
 /* Postpones the watermark until the last event of the message has been delivered. */
@@ -461,7 +462,10 @@ static void read_decoded(struct pipeline *p, const struct element *element, stru
                                                            p->formats.decoded->payload.length);
     p->input.raw = element->item->raw;
     if (element->item->status == CODEC_OK) {
-        bool is_wrapper = p->formats.items[p->input.format].from->format.type->traits & CODEC_WRAPS;
+        unsigned traits = p->formats.items[p->input.format].from->format.type->traits;
+        bool is_wrapper = traits & CODEC_WRAPS;
+        if ((traits & CODEC_WRITES_POINTS) && p->program->copies_points)
+            p->input.original.point = text_slice((const char *)p->input.raw.data, p->input.raw.length);
         if (!is_wrapper) result->decoded = &element->json;
         read_original_noinline(p, json, is_wrapper ? payload : json, result);
     } else if (p->partition.is_active && !owns_partition(p, false)) {

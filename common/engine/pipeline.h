@@ -47,7 +47,7 @@ struct pipeline_output { /* Valid only during the callback. */
     struct text event_type;
     int64_t time_ms; /* The event time. */
     struct output_traits traits;
-    struct text headers; /* See struct metadata. Empty unless the sink is a log. */
+    struct text headers; /* See metadata.h. Empty unless the sink is a log or a database. */
     uint64_t expires_ms; /* The `expires` argument, or 0. */
     uint8_t delivery; /* The `qos` argument. */
     bool retain;

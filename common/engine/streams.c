@@ -202,16 +202,21 @@ static bool write_topic(struct pipeline *p, const struct event *event, const str
     return syntax->is_valid(*topic) || drop_output(p, "output topic is invalid or too long", PROGRAM_NONE);
 }
 
-/* The ordering key is the `key` argument, else a computed topic, else the partition key. */
+/* The ordering key is the `key` argument, else the event's key, else a computed path. The query of a path is left out,
+ * because it usually carries values. */
 __attribute__((noinline)) static struct output_traits keyed_traits(struct pipeline *p, const struct event *event,
                                                                    const struct program_sink *sink, struct text topic)
 {
     struct output_traits traits = {.has_computed_topic = sink->pieces_count > 1};
-    struct key key = p->current.key;
-    if (sink->key.code.count > 0)
+    struct key key = attributes_at(p, &sink->attributes).key;
+    struct text path, query;
+    if (sink->key.code.count > 0) {
         key = key_of(&p->vm.work, &p->output.key, stage_read(p, event, &sink->key.code, sink->key.path));
-    else if (traits.has_computed_topic)
-        key = (struct key){.data = topic.data, .length = (uint32_t)topic.length};
+    } else if (!key_is_set(key) && traits.has_computed_topic &&
+               !text_cut(sink->pieces[0].literal, '?', &path, &query)) {
+        (void)text_cut(topic, '?', &path, &query);
+        key = (struct key){.data = path.data, .length = (uint32_t)path.length};
+    }
     if (key_is_set(key))
         traits.key_hash = (uint16_t)(1 + bytes_hash(BYTES_HASH_SEED, key.data, key.length) % UINT16_MAX);
     return traits;
@@ -269,6 +274,27 @@ __attribute__((noinline)) static bool write_headers(struct pipeline *p, const st
            drop_output(p, "the key and headers of the output are too large", PROGRAM_NONE);
 }
 
+__attribute__((noinline)) static struct text write_time(struct pipeline *p, const struct event *event,
+                                                        const struct program_sink *sink)
+{
+    struct attributes attributes = attributes_at(p, &sink->attributes);
+    text_builder_clear(&p->output.headers);
+    attributes_add_time(&p->vm.work, &attributes, event->time_ms, &p->output.headers);
+    return text_builder_view(&p->output.headers);
+}
+
+/* Returns false if the key is too large. */
+static bool write_point_key(struct pipeline *p, const struct program_sink *sink, struct point_source *point)
+{
+    struct attributes attributes = attributes_at(p, &sink->attributes);
+    if (!sink->layout.has_key_tags || !key_is_set(attributes.key)) return true;
+    text_builder_clear(&p->output.key_json);
+    bool fits = attributes_append_key(&p->vm.work, &attributes, &p->output.key_json);
+    point->key = text_builder_view(&p->output.key_json);
+    if (sink->payload.code.count == 0) point->key_field = attributes.names->key_field;
+    return fits;
+}
+
 /* Writes the JSON that a codec receives. A point has its own places for the event's type and time. */
 static bool write_codec_input(struct pipeline *p, const struct event *event, const struct program_sink *sink,
                               struct bytes *json)
@@ -287,7 +313,10 @@ __attribute__((noinline)) static void publish_encoded(struct pipeline *p, const 
     struct point_source point = {.replica = p->options.replica};
     point.measurement = read_optional(p, event, &sink->measurement, value_string(event->type));
     point.time = read_optional(p, event, &sink->time, value_timestamp(event->time_ms));
-    if (!finish_payload(p, write_codec_input(p, event, sink, &output->payload), &output->payload)) return;
+    if (sink->layout.copies_points && event->kind == EVENT_ORIGINAL && !p->current.is_incomplete)
+        point.source = event->point;
+    bool is_written = write_point_key(p, sink, &point) && write_codec_input(p, event, sink, &output->payload);
+    if (!finish_payload(p, is_written, &output->payload)) return;
     if (!encoding_run(&p->output.encoding, sink, &point, &output->payload)) {
         p->counters.outputs_dropped_format++;
         (void)drop_output(p, text_builder_cstr(&p->output.encoding.error), PROGRAM_NONE);
@@ -315,6 +344,7 @@ __attribute__((noinline)) void stream_publish(struct pipeline *p, const struct e
         return;
     }
     if (UNLIKELY(sink->is_keyed)) output.traits = keyed_traits(p, event, sink, output.topic);
+    if (UNLIKELY(sink->has_time)) output.headers = write_time(p, event, sink);
     if (UNLIKELY(sink->format != CODEC_JSON)) {
         publish_encoded(p, event, sink, &output);
         return;
@@ -560,6 +590,15 @@ __attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, c
     work->floor = floor;
 }
 
+__attribute__((noinline)) static void deliver_with_attributes(struct pipeline *p, const struct program_stream *stream,
+                                                              const struct event *event)
+{
+    struct attributes before = p->current.inherited;
+    p->current.inherited = attributes_at(p, &stream->attributes);
+    deliver_to_consumers(p, stream, event);
+    p->current.inherited = before;
+}
+
 /* ---- Stateful operators ---- */
 void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const struct event *event)
 {
@@ -655,7 +694,11 @@ __attribute__((noinline)) static void run_lookup(struct pipeline *p, struct stag
 static inline void run_end(struct pipeline *p, const struct program_stream *stream, const struct event *event)
 {
     if (stream->is_terminal) run_terminal(p, event);
-    if (stream->consumers_count > 0) deliver_to_consumers(p, stream, event);
+    if (stream->consumers_count == 0) return;
+    if (UNLIKELY(p->program->reads_attributes))
+        deliver_with_attributes(p, stream, event);
+    else
+        deliver_to_consumers(p, stream, event);
 }
 
 __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t index, uint32_t first,
@@ -739,5 +782,6 @@ void output_writer_free(struct output_writer *output)
     text_builder_free(&output->topic);
     text_builder_free(&output->headers);
     bytes_buffer_free(&output->key);
+    text_builder_free(&output->key_json);
     encoding_free(&output->encoding);
 }

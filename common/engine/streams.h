@@ -5,6 +5,7 @@
 #include <stdatomic.h>
 
 #include "common/engine/diagnose/field_watch.h"
+#include "common/engine/attributes.h"
 #include "common/engine/budget.h"
 #include "common/engine/vm/build.h"
 #include "common/engine/encoding.h"
@@ -146,6 +147,8 @@ struct arrival { /* A received event in raw form. */
 /* streams.c: the context of the event that is passing through the operators. */
 struct current_event {
     struct key key; /* The partition key. The length is 0 if there is none. */
+    /* The attributes from the upstream stream or the join. Valid where program_attributes.inherits is set. */
+    struct attributes inherited;
     /* Identifies the input or timer that caused the event. The low bits number the elements of .unnest. */
     uint64_t number;
     int64_t window_end_ms; /* If the event is the result of a time window, its end. Otherwise STORE_NEVER. */
@@ -170,6 +173,7 @@ struct output_writer {
     struct text_builder topic;
     struct text_builder headers;
     struct bytes_buffer key; /* The ordering key of an output. */
+    struct text_builder key_json; /* The key of a point. */
     struct encoding encoding;
     uint64_t lines_second; /* The second to which lines_count applies, for rate-limiting log lines. */
     uint32_t lines_count;

@@ -12,12 +12,13 @@ static struct text json_of(const struct codec_output *out, uint32_t index)
 
 static void check_round_trip(struct decoder *decoder, struct text json)
 {
-    OWNED(text_builder) line = {0}, why = {0}, scratch = {0};
+    OWNED(text_builder) line = {0}, why = {0}, scratch = {0}, path = {0};
     OWNED(codec_output) decoded = {0};
     struct scan_value measurement = scan_member(json, TEXT("_measurement")), tag = scan_member(json, TEXT("t"));
     struct codec_layout layout = {.tags = {&TEXT("t"), 1}, .integers = {&TEXT("i"), 1}};
     struct codec_event event = {.json = json,
                                 .scratch = &scratch,
+                                .path = &path,
                                 .layout = &layout,
                                 .measurement = measurement.kind == SCAN_MISSING ? TEXT("m") : measurement.text,
                                 .time_ns = 42};

@@ -2,14 +2,21 @@
  * safe to resend a batch after a partial write. */
 #include <math.h>
 
+#include "common/base/limits.h"
 #include "common/base/restricted.h"
 #include "common/codec/influx/influx.h"
 #include "common/json/number.h"
 #include "common/json/scan.h"
 
+#define FLATTENED_ELEMENTS_MAX 64u /* A longer array is a series of samples, which should not become fields. */
+
 struct writer {
     const struct codec_event *event;
     struct text_builder *out, *why;
+    struct text_builder *path; /* The name of the current field, such as "meter.watts". */
+    char separator; /* Precedes the next field. */
+    bool omits_key; /* The fields that the tags repeat are left out. */
+    bool has_whole_key; /* Every component of the key is a tag. */
 };
 
 static bool fail_point(const struct writer *w, const char *problem)
@@ -25,10 +32,10 @@ static bool fail(const struct writer *w, const char *what, struct text name, con
     return false;
 }
 
-static bool is_listed(const struct codec_names *names, const struct scan_value *key)
+static bool is_listed(const struct codec_names *names, struct text name)
 {
     for (uint32_t i = 0; i < names->count; i++)
-        if (scan_text_equal(key, names->items[i])) return true;
+        if (text_equal(name, names->items[i])) return true;
     return false;
 }
 
@@ -44,27 +51,44 @@ static struct text plain_text(const struct writer *w, const struct scan_value *v
 
 /* Outside string fields, the protocol has no escape for a line break or for a backslash before a delimiter. */
 #define UNWRITABLE "is empty, or has a control character or a backslash that the line protocol cannot represent"
-static bool put_name(const struct writer *w, struct text name, const char *specials)
+static bool is_writable(struct text name)
 {
     for (size_t i = 0; i < name.length; i++) {
         char c = name.data[i];
         if ((uint8_t)c < ' ') return false;
         if (c == '\\' && (i + 1 == name.length || influx_is_special(name.data[i + 1], INFLUX_NAME_SPECIALS "\"")))
             return false;
-        if (influx_is_special(c, specials)) text_append_char(w->out, '\\');
-        text_append_char(w->out, c);
     }
     return name.length > 0;
 }
 
-static bool put_key(const struct writer *w, char separator, const struct scan_value *key)
+static bool put_name(const struct writer *w, struct text name, const char *specials)
 {
-    struct text name = plain_text(w, key);
+    if (!is_writable(name)) return false;
+    for (size_t i = 0; i < name.length; i++) {
+        if (influx_is_special(name.data[i], specials)) text_append_char(w->out, '\\');
+        text_append_char(w->out, name.data[i]);
+    }
+    return true;
+}
+
+static bool put_key(const struct writer *w, char separator, struct text name)
+{
     if (text_is(name, "time")) return fail(w, "the name", name, "is reserved; rename the field, or write `time: time`");
     text_append_char(w->out, separator);
-    if (!put_name(w, name, INFLUX_NAME_SPECIALS)) return fail(w, "the name", key->text, UNWRITABLE);
+    if (!put_name(w, name, INFLUX_NAME_SPECIALS)) return fail(w, "the name", name, UNWRITABLE);
     text_append_char(w->out, '=');
     return true;
+}
+
+/* ---- Tags ---- */
+
+/* Hashes the output after *from, and advances *from to its end. */
+static uint64_t hash_written(const struct text_builder *out, size_t *from)
+{
+    size_t begin = *from;
+    *from = out->length;
+    return begin == out->length ? 0 : bytes_hash(BYTES_HASH_SEED, out->data + begin, out->length - begin);
 }
 
 static bool put_tag(const struct writer *w, struct text name)
@@ -73,9 +97,45 @@ static bool put_tag(const struct writer *w, struct text name)
     if (value.kind == SCAN_MISSING || value.kind == SCAN_NULL || (value.kind == SCAN_STRING && value.text.length == 0))
         return true;
     if (value.kind == SCAN_ARRAY || value.kind == SCAN_OBJECT) return fail(w, "the tag", name, "is an array or a map");
-    if (!put_key(w, ',', &(struct scan_value){name, SCAN_STRING})) return false;
+    if (!put_key(w, ',', name)) return false;
     return put_name(w, plain_text(w, &value), INFLUX_NAME_SPECIALS) || fail(w, "the tag", name, UNWRITABLE);
 }
+
+static bool can_be_tag(const struct writer *w, struct text name, const struct scan_value *value)
+{
+    return value->kind != SCAN_NULL && !text_is(name, "time") && is_writable(name) && is_writable(plain_text(w, value));
+}
+
+/* Returns false if a component is left out because it is null, empty or unwritable. It then remains a field. */
+static bool put_key_tags(const struct writer *w, uint64_t *series)
+{
+    size_t hashed = w->out->length;
+    bool has_all = true;
+    struct scan_value name, value;
+    if (w->event->key.length == 0) return true;
+    for (struct scan_cursor cursor = scan_cursor_of(w->event->key); scan_next_member(&cursor, &name, &value);) {
+        has_all &= can_be_tag(w, name.text, &value) && put_key(w, ',', name.text) &&
+                   put_name(w, plain_text(w, &value), INFLUX_NAME_SPECIALS);
+        *series += hash_written(w->out, &hashed);
+    }
+    return has_all;
+}
+
+static bool is_same_value(struct scan_value a, struct scan_value b)
+{
+    double x, y;
+    if (a.kind != b.kind) return false;
+    if (a.kind == SCAN_TRUE || a.kind == SCAN_FALSE || text_equal(a.text, b.text)) return true;
+    return a.kind == SCAN_NUMBER && text_parse_f64(a.text, &x) == 0 && text_parse_f64(b.text, &y) == 0 && x == y;
+}
+
+static bool repeats_key_tag(const struct writer *w, struct text name, const struct scan_value *value)
+{
+    struct scan_value tag = scan_member(w->event->key, name);
+    return is_same_value(tag, *value) && can_be_tag(w, name, &tag);
+}
+
+/* ---- Fields ---- */
 
 /* A line break becomes `\n`, because many receivers split lines before they parse quotes. */
 static void put_quoted(const struct writer *w, struct text string)
@@ -107,13 +167,12 @@ static bool put_integer(const struct writer *w, const struct scan_value *value)
 
 /* Numbers are floats by default. The first point fixes a field's type, so a reading of 20 would otherwise make the
  * server reject a later 20.5. */
-static bool put_value(const struct writer *w, const struct scan_value *key, const struct scan_value *value)
+static bool put_value(const struct writer *w, struct text name, const struct scan_value *value)
 {
-    if (is_listed(&w->event->layout->integers, key))
-        return put_integer(w, value) ||
-               fail(w, "the field", key->text, "is listed in `integers` but is not an integer");
+    if (is_listed(&w->event->layout->integers, name))
+        return put_integer(w, value) || fail(w, "the field", name, "is listed in `integers` but is not an integer");
     if (value->kind == SCAN_NUMBER && number_parse(value->text).kind == NUMBER_OVERFLOW)
-        return fail(w, "the field", key->text, "is too large for a float");
+        return fail(w, "the field", name, "is too large for a float");
     if (value->kind == SCAN_NUMBER || value->kind == SCAN_TRUE || value->kind == SCAN_FALSE)
         text_append(w->out, plain_text(w, value));
     else
@@ -121,37 +180,117 @@ static bool put_value(const struct writer *w, const struct scan_value *key, cons
     return true;
 }
 
-static bool is_field(const struct codec_layout *layout, const struct scan_value *key)
+/* Devices quote the numbers that JSON lacks. As the first value of a field, such a string would fix the wrong type. */
+static bool is_missing_reading(const struct scan_value *value)
 {
-    if (layout->fields.count > 0) return is_listed(&layout->fields, key) || scan_text_equal(key, TEXT("_incomplete"));
-    return !is_listed(&layout->tags, key) && !is_listed(&layout->omitted, key) &&
-           !scan_text_equal(key, TEXT("_measurement")) && !scan_text_equal(key, TEXT("_time"));
+    static const char *const words[] = {"nan", "NaN", "NAN", "inf", "Inf", "Infinity"};
+    struct text word = value->text;
+    if (value->kind != SCAN_STRING) return value->kind == SCAN_NULL;
+    if (!text_consume(&word, '-')) (void)text_consume(&word, '+');
+    for (size_t i = 0; i < ARRAY_COUNT(words); i++)
+        if (text_is(word, words[i])) return true;
+    return false;
 }
 
-static bool put_fields(const struct writer *w)
+/* True for a map, and for a short array that is not a list of strings. Empty ones stay JSON strings. */
+static bool is_flattened(const struct scan_value *value)
 {
-    char separator = ' ';
-    struct scan_value key, value;
-    for (struct scan_cursor cursor = scan_cursor_of(w->event->json); scan_next_member(&cursor, &key, &value);) {
-        if (value.kind == SCAN_NULL || !is_field(w->event->layout, &key)) continue;
-        if (!put_key(w, separator, &key) || !put_value(w, &key, &value)) return false;
-        separator = ',';
+    struct scan_value key, item;
+    uint32_t count = 0;
+    if (value->kind != SCAN_OBJECT && value->kind != SCAN_ARRAY) return false;
+    struct scan_cursor cursor = scan_cursor_of(value->text);
+    if (value->kind == SCAN_OBJECT) return scan_next_member(&cursor, &key, &item);
+    while (scan_next_element(&cursor, &item)) {
+        bool is_string = item.kind == SCAN_STRING || item.kind == SCAN_ESCAPED;
+        if (++count > FLATTENED_ELEMENTS_MAX || (is_string && !is_missing_reading(&item))) return false;
     }
-    return separator == ',' || fail_point(w, "needs at least one field that is not null");
+    return count > 0;
 }
 
-/* Hashes the output after *from, and advances *from to its end. */
-static uint64_t hash_written(const struct text_builder *out, size_t *from)
+static bool is_omitted(const struct writer *w, struct text name, const struct scan_value *value)
 {
-    size_t begin = *from;
-    *from = out->length;
-    return begin == out->length ? 0 : bytes_hash(BYTES_HASH_SEED, out->data + begin, out->length - begin);
+    const struct codec_layout *layout = w->event->layout;
+    if (layout->fields.count > 0 || is_listed(&layout->integers, name)) return is_listed(&layout->tags, name);
+    bool is_key_field = w->has_whole_key && name.length > 0 && text_equal(name, w->event->key_field);
+    if (w->omits_key && (is_key_field || repeats_key_tag(w, name, value))) return true;
+    return is_listed(&layout->tags, name) || is_listed(&layout->omitted, name) || text_is(name, "_measurement") ||
+           text_is(name, "_time");
+}
+
+static bool put_members(struct writer *w, const struct scan_value *container, bool is_selected);
+
+/* Writes the value at w->path. `is_selected` is true if `fields` is omitted or lists a parent of the value. */
+static bool put_field(struct writer *w, const struct scan_value *value, bool is_selected)
+{
+    struct text name = text_builder_view(w->path);
+    if (is_missing_reading(value) || is_omitted(w, name, value)) return true;
+    is_selected |= is_listed(&w->event->layout->fields, name) || text_is(name, "_incomplete");
+    if (is_flattened(value)) {
+        text_append_char(w->path, '.');
+        return put_members(w, value, is_selected);
+    }
+    if (!is_selected) return true;
+    if (w->out->length > LIMIT_PAYLOAD_BYTES_MAX) return fail_point(w, "is too large");
+    if (!put_key(w, w->separator, name)) return false;
+    w->separator = ',';
+    return put_value(w, name, value);
+}
+
+static bool put_members(struct writer *w, const struct scan_value *container, bool is_selected)
+{
+    size_t prefix = w->path->length;
+    bool is_map = container->kind == SCAN_OBJECT;
+    struct scan_value key, value;
+    struct scan_cursor cursor = scan_cursor_of(container->text);
+    for (uint64_t i = 0; is_map ? scan_next_member(&cursor, &key, &value) : scan_next_element(&cursor, &value); i++) {
+        w->path->length = prefix;
+        if (is_map)
+            text_append(w->path, plain_text(w, &key));
+        else
+            text_append_u64(w->path, i);
+        if (!put_field(w, &value, is_selected)) return false;
+    }
+    return true;
+}
+
+/* A point needs a field, so one that has only its key keeps that as a field too. */
+static bool put_fields(struct writer *w)
+{
+    const struct scan_value event = {w->event->json, SCAN_OBJECT};
+    text_builder_clear(w->path);
+    if (!put_members(w, &event, w->event->layout->fields.count == 0)) return false;
+    if (w->separator == ',') return true;
+    if (!w->omits_key) return fail_point(w, "needs at least one field that is not null or NaN");
+    w->omits_key = false;
+    return put_fields(w);
+}
+
+/* ---- Points ---- */
+
+static bool put_time(const struct writer *w, uint64_t series, bool may_collide)
+{
+    const struct codec_event *event = w->event;
+    int64_t time_ns = event->time_ns;
+    if (may_collide && event->make_unique != NULL && !event->make_unique(event->self, series, &time_ns))
+        return fail_point(w, "shares its millisecond with too many points; add `tags` or set `time`");
+    text_append_char(w->out, ' ');
+    put_i64(w, time_ns);
+    return true;
+}
+
+/* The measurement stands in for the series, because the same tags can be written in any order. */
+static bool put_source(const struct writer *w)
+{
+    text_append(w->out, text_trim(w->event->source));
+    return scan_member(w->event->json, TEXT("_time")).kind == SCAN_NUMBER ||
+           put_time(w, text_hash(BYTES_HASH_SEED, w->event->measurement), true);
 }
 
 bool influx_encode(const struct codec_event *event, struct text_builder *out, struct text_builder *why)
 {
-    const struct writer w = {event, out, why};
+    struct writer w = {event, out, why, event->path, ' ', event->key.length > 0, false};
     size_t hashed = out->length;
+    if (event->source.length > 0) return put_source(&w);
     if (!text_starts_with(event->json, "{")) return fail(&w, "the argument", TEXT("payload"), "must be a map");
     if (text_starts_with(event->measurement, "#")) return fail_point(&w, "would be read as a comment");
     if (!put_name(&w, event->measurement, INFLUX_MEASUREMENT_SPECIALS))
@@ -161,11 +300,6 @@ bool influx_encode(const struct codec_event *event, struct text_builder *out, st
         if (!put_tag(&w, event->layout->tags.items[i])) return false;
         series += hash_written(out, &hashed);
     }
-    if (!put_fields(&w)) return false;
-    int64_t time_ns = event->time_ns;
-    if (event->make_unique != NULL && !event->make_unique(event->self, series, &time_ns))
-        return fail_point(&w, "shares its millisecond with too many points; add `tags` or set `time`");
-    text_append_char(out, ' ');
-    put_i64(&w, time_ns);
-    return true;
+    w.has_whole_key = put_key_tags(&w, &series);
+    return put_fields(&w) && put_time(&w, series, !event->layout->has_window_time || !w.has_whole_key);
 }

@@ -22,6 +22,8 @@ struct side { /* The raw bytes of the head hold one of these for each side. */
 struct join {
     struct event_slot *slots;
     struct retained *result; /* Borrowed copies of the captures of the combination that is being emitted. */
+    struct key key; /* The key of the cell that is being emitted, if the program reads attributes. */
+    struct bytes_buffer key_memory;
     bool has_rows;
 };
 
@@ -42,6 +44,7 @@ static void join_close(struct stage *stage)
     struct join *join = stage->context;
     free(join->slots);
     free(join->result);
+    bytes_buffer_free(&join->key_memory);
     free(join);
 }
 static struct stored_event *row_event(const struct stage *stage, const struct cell *cell, uint32_t index)
@@ -117,6 +120,22 @@ static void store_event(struct pipeline *p, struct stage *stage, struct cell *ce
 }
 
 /* ---- Emitting results ---- */
+/* Converts the cell's key to the form of a partition key, for the sinks. */
+static void select_key(struct pipeline *p, struct stage *stage, const struct cell *cell)
+{
+    struct join *join = stage->context;
+    uint32_t count = stage->op->join->keys_count;
+    if (!p->program->reads_attributes || count == 0) return;
+    struct key stored = cell_key(&stage->store, cell);
+    struct bytes in = bytes_of(stored.data, stored.length);
+    uint64_t steps_left = work_suspend(&p->vm.work);
+    struct value *items = work_alloc_uncharged(&p->vm.work, count * sizeof *items);
+    bool is_read = items != NULL;
+    for (uint32_t i = 0; is_read && i < count; i++) is_read = key_read_component(&in, &items[i]);
+    join->key = (struct key){0};
+    if (is_read) join->key = key_of(&p->vm.work, &join->key_memory, count == 1 ? items[0] : value_array(items, count));
+    work_resume(&p->vm.work, steps_left);
+}
 /* Emits the event that consists of the captures `values`, unless `condition` is given and is not true for it. */
 static bool emit_joined(struct pipeline *p, struct stage *stage, const struct retained *values,
                         const struct program_code *condition)
@@ -141,7 +160,10 @@ static bool emit_joined(struct pipeline *p, struct stage *stage, const struct re
         work_refill(&p->vm.work);
         if (!mistyped_is_true(&p->vm.work, stage_read(p, &joined, condition, PROGRAM_NONE))) return false;
     }
+    struct attributes before = p->current.inherited;
+    p->current.inherited = (struct attributes){.key = ((const struct join *)stage->context)->key};
     stage_emit(p, stage, (struct key){0}, &joined);
+    p->current.inherited = before;
     return true;
 }
 /* Copies the captures of one side into the result. If `values` is NULL, the side is missing. */
@@ -218,6 +240,7 @@ static bool join_on_event(struct pipeline *p, struct stage *stage, const struct 
     if (is_complete) store_event(p, stage, cell, event, is_row);
     for (uint32_t i = 0; i < join->sides_count; i++)
         is_complete &= sides[i].latest.expires_ms >= stage->now_ms || sides[i].last_row > 0;
+    if (is_complete) select_key(p, stage, cell);
     if (is_complete && ((const struct join *)stage->context)->has_rows)
         (void)emit_combinations(p, stage, cell, 0);
     else if (is_complete)
@@ -228,6 +251,7 @@ static bool join_on_event(struct pipeline *p, struct stage *stage, const struct 
 static void join_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     struct side *first = cell_bytes(&stage->store, cell);
+    if (stage->op->join->is_outer) select_key(p, stage, cell);
     struct work_mark mark = work_mark(&p->vm.work);
     (void)due_ms;
     if (first->latest.expires_ms < stage->now_ms) emit_if_unmatched(p, stage, &first->latest, cell->head);

@@ -8,9 +8,13 @@ static bool is_within(struct text part, struct text whole)
 }
 /* Returns the value for RETAINED_EVENT_SOURCE. An original event is normally parsed again from its payload. With
  * format: "value", the generated JSON text has to be stored as well. */
-static struct value source_of(const struct event *event)
+static struct value source_of(const struct event *event, struct value *scratch)
 {
     if (event->kind == EVENT_BUILT) return value_bool(event->has_parts);
+    if (event->kind == EVENT_ORIGINAL && event->point.length > 0) {
+        *scratch = value_string(event->point);
+        return value_array(scratch, 1);
+    }
     if (event->kind == EVENT_INJECTED || event->scan.is_envelope) return value_null();
     return is_within(event->scan.body, event->payload) ? value_bool(true) : value_string(event->scan.body);
 }
@@ -67,7 +71,7 @@ void retained_event_set(struct pipeline *p, struct stage *stage, struct retained
     retained_set(pool, &values[RETAINED_EVENT_TYPE], work, value_string(event->type));
     retained_set(pool, &values[RETAINED_EVENT_TIME], work, value_int(event->time_ms));
     retained_set(pool, &values[RETAINED_EVENT_TOPIC], work, encode_topic(p));
-    retained_set(pool, &values[RETAINED_EVENT_SOURCE], work, source_of(event));
+    retained_set(pool, &values[RETAINED_EVENT_SOURCE], work, source_of(event, &(struct value){0}));
     retained_set(pool, &values[RETAINED_EVENT_LOOKUPS], work, encode_lookups(p, event));
     work_resume(work, steps_left);
 }
@@ -79,6 +83,10 @@ static bool read_original(struct pipeline *p, const struct retained *values, str
     const struct retained *retained = &values[RETAINED_EVENT_SOURCE];
     struct text source = event->payload;
     if (retained->kind == VALUE_STRING) source = value_text(retained_get(retained, &p->vm.work));
+    if (retained->kind == VALUE_ARRAY) {
+        struct value point = value_index(&p->vm.work, retained_get(retained, &p->vm.work), value_int(0));
+        if (point.kind == VALUE_STRING) event->point = value_text(point);
+    }
     if (text_starts_with(source, "\xef\xbb\xbf")) source = text_slice(source.data + 3, source.length - 3);
     enum scan_status status = scan_event(p->scanner.keys, source, &event->scan, found);
     if (status == SCAN_OK && event->scan.is_envelope && retained->kind != VALUE_NULL) {

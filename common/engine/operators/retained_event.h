@@ -17,7 +17,8 @@ enum retained_event {
      * or sequence result (event.has_parts). If the event came from an input message:
      * - null means that the payload is an envelope, with the fields nested under "data".
      * - true means that the fields are at the top level of the payload.
-     * - A string is the JSON text to parse instead of the payload. */
+     * - A string is the JSON text to parse instead of the payload.
+     * - An array is like true, and its only element is event.point. */
     RETAINED_EVENT_SOURCE,
     RETAINED_EVENT_LOOKUPS, /* The event's lookup results. */
     RETAINED_EVENT_VALUES

@@ -43,6 +43,7 @@ struct event { /* An event owns no memory. Its pointers are valid at most until 
     const struct event_lookup_result *lookups; /* Lookup results, newest first. NULL if there are none. */
     /* Fields for original and injected events. */
     struct text payload;
+    struct text point; /* The line from which an original event was decoded, if the program copies points. */
     /* scan.body contains the event's fields. scan.timestamp is the envelope's timestamp, if any, and counts as an
      * additional last field. */
     struct scan_event scan;

@@ -82,6 +82,14 @@ struct result_flow { /* The window results that a stream's events can be. See ch
     bool is_sparkplug; /* The events can come from a Sparkplug source. */
 };
 
+struct attribute_flow { /* The key and zone of a stream's events. See check_attributes.c. */
+    struct program_attributes attributes;
+    struct key_holder *holders; /* Indexed like attributes.labels. */
+    bool has_own_key; /* The key is the stream's partition key. */
+    bool has_partitioned_window;
+    bool is_one_per_window; /* Each key has at most one event per time, which is the result of a time window. */
+};
+
 struct stream_info { /* Describes the output of a checked stream. Indexed like ast.streams. */
     const struct shape *shape; /* The fields of the output events, or NULL if unknown. */
     /* Bit set of the root types, which are the input event types that pass through unchanged. NULL if the stream builds
@@ -90,6 +98,7 @@ struct stream_info { /* Describes the output of a checked stream. Indexed like a
     const struct result_key *result_key; /* See scope.result_key. */
     struct part_list parts; /* The .lookup rows, which downstream streams can also read. */
     struct result_flow results;
+    struct attribute_flow attributes;
     uint32_t chain_operators; /* Operators on the longest path from a source to the end of this stream. */
 };
 
@@ -261,6 +270,7 @@ struct stream_state { /* The checker's state while it walks the operators of one
     uint32_t aggregates;
     struct expr *key; /* The key of the latest .partition_by, or NULL. */
     struct expr *group; /* The key of a .partition_by between the window and its .aggregate, or NULL. */
+    struct attribute_flow attributes;
     bool has_prev_filter; /* True after a .where that calls prev(). */
 };
 void check_streams(struct checker *c);
@@ -352,6 +362,11 @@ void check_alarm_sink(struct checker *c, const struct op *alarm, const struct op
 
 /* Checks rollups and the consumers of early results, after the stream's operators. Defined in check_results.c. */
 void check_results(struct checker *c, struct stream_decl *stream, struct result_flow *out);
+
+/* ---- The keys and zones of outputs (check_attributes.c) ---- */
+void check_attributes_begin(struct checker *c, struct stream_state *state); /* Call it after checking the source. */
+/* Call it after checking `op`. `has_prev` is true if the operator calls prev(). */
+void check_attributes_op(struct checker *c, struct stream_state *state, struct op *op, bool has_prev);
 
 /* ---- Batches (check_unnest.c) ---- */
 void check_unnest(struct checker *c, struct stream_state *state, struct op *op);

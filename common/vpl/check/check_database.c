@@ -94,6 +94,7 @@ void check_database_to(struct checker *c, const struct shape *shape, struct op *
         "to", {"table", "upsert"}, "usage: .to(db, table: \"hourly\", upsert: [\"machine\", \"hour\"])"};
     const struct expr *values[2] = {0};
     OWNED(text_builder) topic = {0};
+    op->sink.has_time = true;
     if (!read_arguments(c, &clause, &op->args, values)) return;
     text_append(&topic, string_of(c, values[0]));
     if (!is_name(text_builder_view(&topic)))

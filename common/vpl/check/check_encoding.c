@@ -58,7 +58,8 @@ static struct codec_names read_names(struct checker *c, struct scope *scope, con
                    "invalid value for parameter `%s`", param);
         items[names.count] = name;
     }
-    if (count == 0 || names.count < count)
+    bool may_be_empty = arg->value->kind == EXPR_ARRAY && strcmp(param, "tags") == 0;
+    if ((count == 0 && !may_be_empty) || names.count < count)
         report(c->front, E034, arg->value->at,
                "expected field names, such as [site, line]; compute values with `.emit`",
                "invalid value for parameter `%s`", param);
@@ -85,8 +86,14 @@ static void check_point(struct checker *c, struct stream_state *state, struct op
     sink->layout.tags = read_names(c, &state->scope, op, "tags");
     sink->layout.fields = read_names(c, &state->scope, op, "fields");
     sink->layout.integers = read_names(c, &state->scope, op, "integers");
+    sink->layout.has_key_tags = check_find_arg(&op->args, "tags") == NULL;
     sink->layout.has_window_time =
-        state->window != NULL && state->window->window.kind == PROGRAM_WINDOW_TIME && state->aggregates > 0;
+        sink->layout.has_key_tags
+            ? state->attributes.is_one_per_window
+            : state->window != NULL && state->window->window.kind == PROGRAM_WINDOW_TIME && state->aggregates > 0;
+    sink->layout.copies_points = sink->payload == NULL;
+    for (size_t i = 0; i < ARRAY_COUNT(point_params); i++)
+        sink->layout.copies_points &= check_find_arg(&op->args, point_params[i]) == NULL;
 }
 
 void check_encoding(struct checker *c, struct stream_state *state, struct op *op)

@@ -853,6 +853,7 @@ static void check_ops(struct checker *c, struct stream_state *state)
         check_op(c, state, op);
         check_partitioning_op(c, state, op, c->prev_calls > prevs);
         check_pitfalls(c, state, op, c->prev_calls > prevs);
+        check_attributes_op(c, state, op, c->prev_calls > prevs);
         if (state->alarm != NULL && op_is(op, OP_ID_TO)) check_alarm_sink(c, state->alarm, op);
     }
 }
@@ -954,12 +955,15 @@ static void check_stream(struct checker *c, uint32_t index)
     c->is_stateful = false;
     check_type_uses(c, stream);
     check_source(c, &state);
+    check_attributes_begin(c, &state);
     check_ops(c, &state);
+    stream->attributes = state.attributes.attributes;
     check_window_end(c, &state);
     if (state.alarm != NULL && c->front->errors == 0) check_alarm_absence(c, stream, state.alarm);
     check_table_role(c, stream, c->is_stateful);
     c->infos[index] = (struct stream_info){.shape = state.scope.shape,
                                            .result_key = state.scope.result_key,
+                                           .attributes = state.attributes,
                                            .roots = state.is_built ? NULL : state.scope.roots};
     check_results(c, stream, &c->infos[index].results);
     check_chain_length(c, stream, &c->infos[index]);

@@ -313,13 +313,22 @@ static struct codec_names emit_names(struct emitter *e, struct codec_names names
     return (struct codec_names){items, names.count};
 }
 
+static struct program_attributes emit_attributes(struct emitter *e, struct program_attributes attributes)
+{
+    attributes.labels = emit_names(e, (struct codec_names){attributes.labels, attributes.labels_count}).items;
+    attributes.key_field = emit_text(e, attributes.key_field);
+    if (attributes.zone != NULL) attributes.zone = program_zone_find(e->program, attributes.zone->name);
+    return attributes;
+}
+
 static void emit_encoding(struct emitter *e, const struct sink *sink, struct program_sink *out)
 {
+    e->program->copies_points |= sink->layout.copies_points;
     out->format = sink->format;
+    out->layout = sink->layout;
     out->layout.tags = emit_names(e, sink->layout.tags);
     out->layout.fields = emit_names(e, sink->layout.fields);
     out->layout.integers = emit_names(e, sink->layout.integers);
-    out->layout.has_window_time = sink->layout.has_window_time;
     out->layout.omitted = emit_names(e, sink->layout.omitted);
     if (sink->measurement != NULL) out->measurement = emit_argument(e, sink->measurement);
     if (sink->time != NULL) out->time = emit_argument(e, sink->time);
@@ -345,8 +354,11 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
                                  .delivery = sink->delivery,
                                  .is_keyed = sink->is_keyed,
                                  .has_headers = sink->has_headers,
+                                 .has_time = sink->has_time,
+                                 .attributes = emit_attributes(e, sink->attributes),
                                  .expires_ms = (uint64_t)sink->expires_ms,
                                  .is_retained = sink->is_retained};
+    e->program->reads_attributes |= sink->is_keyed || sink->has_time || sink->layout.has_key_tags;
     if (sink->format != CODEC_JSON) emit_encoding(e, sink, out);
     if (sink->headers != NULL) out->headers = emit_argument(e, sink->headers);
     if (sink->key != NULL) out->key = emit_argument(e, sink->key);
@@ -763,6 +775,7 @@ static void emit_stream(struct emitter *e, const struct stream_decl *decl, struc
     uint32_t sources_count = decl->matches.count + (decl->source == SOURCE_JOIN || decl->source == SOURCE_TIMER);
     for (uint32_t i = 0; i < sources_count; i++)
         operators[i].identity = e->program->manifest.operators[decl->first_identity + i];
+    out->attributes = emit_attributes(e, decl->attributes);
     out->head = decl->source_span;
     for (uint32_t i = 0; i < decl->ops.count && decl->ops.items[i].configures_source; i++)
         out->head = merge_spans(out->head, decl->ops.items[i].span);

@@ -219,6 +219,18 @@ struct program_piece {
     uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
 };
 
+/* Describes the key and the time zone of the events at one place of a stream. See common/engine/attributes.h. */
+struct program_attributes {
+    /* The names of the key's components. There are none if the events have no key, or if merged inputs disagree. */
+    const struct text *labels;
+    uint32_t labels_count;
+    bool is_array; /* The key is an array of the components. */
+    bool inherits; /* No operator has stored the event since it left the upstream stream or the join. */
+    struct text key_field; /* The field that holds the whole key, such as `_partition`, or empty. */
+    const struct zone *zone; /* The zone of the nearest upstream time window or timer, or NULL. */
+    int64_t period_ms; /* The nominal length of that window if the events are its results, otherwise 0. */
+};
+
 struct program_sink { /* The settings of a .to, with the connector's defaults applied. */
     uint32_t connector; /* index into connectors */
     const struct program_piece *pieces;
@@ -228,9 +240,11 @@ struct program_sink { /* The settings of a .to, with the connector's defaults ap
     struct program_argument headers; /* A map. The code is empty if it was omitted. */
     struct program_argument measurement, time; /* For a format that writes points. Both are optional. */
     struct codec_layout layout;
+    struct program_attributes attributes;
     uint8_t format; /* An index into codec_types. */
     bool is_keyed; /* The connector type uses ordering keys. */
     bool has_headers; /* The connector type sends headers, and the key if it has one. */
+    bool has_time; /* The connector type needs the time and zone of each output. */
     uint8_t delivery; /* The `qos` argument. */
     bool is_retained;
     uint64_t expires_ms; /* The age at which an unsent output is skipped, or 0. */
@@ -718,6 +732,7 @@ struct program_stream {
     uint32_t operators_count;
     const struct program_feed *consumers; /* in declaration order */
     uint32_t consumers_count;
+    struct program_attributes attributes; /* Those of the events that the consumers receive. */
     /* The paths read by this stream and the functions it calls, excluding downstream streams. */
     struct program_reads reads;
     uint32_t line, column; /* Position of the stream's name in the source. */
@@ -797,6 +812,8 @@ struct program {
     struct program_split_state split_state; /* The first such operator. It is an error with several replicas. */
     bool has_dotted_topics, has_slashed_topics; /* The separators of the sources' topic levels. */
     bool has_alarms;
+    bool reads_attributes; /* A sink uses the key or the zone of its outputs. */
+    bool copies_points; /* A sink has codec_layout.copies_points. */
     bool reads_metadata; /* The program needs the headers, keys or retain flags of its inputs. */
     uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
     struct arena arena; /* Owns all of the program's memory, including this struct. */

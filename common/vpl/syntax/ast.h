@@ -353,8 +353,9 @@ struct sink { /* The checked arguments of .to. */
     struct expr *payload; /* NULL if the whole event is published. */
     struct expr *key, *headers, *measurement, *time; /* NULL if omitted. */
     struct codec_layout layout;
+    struct program_attributes attributes;
     uint8_t format;
-    bool is_keyed, has_headers;
+    bool is_keyed, has_headers, has_time;
     uint8_t delivery;
     bool is_retained;
     int64_t expires_ms; /* 0 if omitted. */
@@ -470,6 +471,7 @@ struct stream_decl {
     struct program_from from; /* For SOURCE_FROM. from.connector is an index into ast.uses. */
     struct expr *time; /* The `time:` expression of .from, or NULL. */
     const struct program_from *element_source; /* The source whose time settings apply to .unnest, or NULL. */
+    struct program_attributes attributes; /* At the end of the stream. */
     struct period timer; /* The interval of timer(). */
     struct table_role { /* The stream's relation to lookup tables. */
         bool has_state; /* This stream or an upstream one is stateful. */

@@ -97,6 +97,35 @@ def test_event_data_is_stored_unchanged_or_becomes_a_dead_letter(scene, influx):
     assert wait_rows(influx, "odd, name", len(good)) == [{"time": e.pop("ts"), **e} for e in events[len(bad) :]]
 
 
+def test_window_results_of_different_keys_are_different_points(scene, influx):
+    scene.deploy_program(
+        f'stream Out = Reading.from(mq, topic: "{scene.name}", time: ts).partition_by(dev).window(1s)'
+        '.aggregate(t: avg(t)).emit(t).to(influx, format: "influx", measurement: "means")'
+    )
+    devices = [*(f"d{n}" for n in range(20)), 7, "", None]
+    scene.publish([{"dev": dev, "t": t, "ts": NS // 10**6} for t, dev in enumerate(devices)])
+    scene.publish({"dev": "later", "t": 0, "ts": NS // 10**6 + 60000})
+    rows = wait_rows(influx, "means", len(devices))
+    assert {row["t"]: row.get("dev") for row in rows} == {t: str(dev) if dev else None for t, dev in enumerate(devices)}
+    assert {row["time"] for row in rows if row.get("dev")} == {NS + 10**9}
+
+
+def test_nested_numbers_and_numbers_after_a_nan_are_numeric_fields(scene, influx):
+    scene.deploy('.to(influx, format: "influx", measurement: "plug", time: ts)')
+    scene.publish([{"ts": NS + n, "t": t, "meter": {"watts": 40, "amps": [1, 2]}} for n, t in enumerate(["nan", 20])])
+    meter = {"meter.watts": 40, "meter.amps.0": 1, "meter.amps.1": 2}
+    assert wait_rows(influx, "plug", 2) == [{"time": NS, **meter}, {"time": NS + 1, "t": 20, **meter}]
+
+
+def test_filtered_point_keeps_its_tags_types_and_time(scene, influx):
+    scene.deploy_program(
+        f'stream Out = Point.from(mq, topic: "{scene.name}", format: "influx").where(n > 0).to(influx, format: "influx")'
+    )
+    scene.publish("\n".join(f"relayed,host=h{n} n={n}i {NS}" for n in range(3)))
+    assert wait_rows(influx, "relayed", 2) == [{"time": NS, "host": f"h{n}", "n": n} for n in (1, 2)]
+    assert influx.query("SHOW FIELD KEYS FROM relayed") == [{"fieldKey": "n", "fieldType": "integer"}]
+
+
 @pytest.mark.parametrize("operators", ["", ".window(300)"])
 def test_points_that_arrive_together_are_all_stored(scene, influx, operators):
     scene.deploy(f'{operators}.to(influx, format: "influx", measurement: "{scene.name}")')

@@ -59,6 +59,6 @@ struct connection_publication { /* Valid only during the call. */
     struct output_id id;
     uint8_t reason; /* Why the publication is a dead letter, or 0. See dead_letter_reason_code. */
     struct output_traits traits;
-    struct text headers; /* See struct metadata. Only outputs to a log have headers. */
+    struct text headers; /* See metadata.h. Only outputs to a log or a database have headers. */
     uint64_t expires_at_ms; /* The wall-clock time from which the output must not be sent, or 0. */
 };
