@@ -83,6 +83,7 @@ static const char *noun_of(enum connector_value kind)
     case CONNECTOR_PATH: return "a path that begins with /";
     case CONNECTOR_RELATIVE: return "a path relative to the worker's --workdir, without `..`";
     case CONNECTOR_HOST: return "a host name or address";
+    case CONNECTOR_HOSTS: return "a host name or address, or a comma-separated list of them without empty entries";
     case CONNECTOR_TOPIC: return "a topic without the wildcards `+` and `#`";
     case CONNECTOR_URL: return "an http or https URL without credentials";
     case CONNECTOR_BROKER:
@@ -139,6 +140,16 @@ static bool is_host(struct text value)
            memchr(value.data, '/', value.length) == NULL;
 }
 
+static bool are_hosts(struct text value)
+{
+    struct text host;
+    for (bool has_more = true; has_more;) {
+        has_more = text_cut(value, ',', &host, &value);
+        if (!is_host(text_trim(host))) return false;
+    }
+    return true;
+}
+
 struct connector_url connector_url_inspect(struct text value, enum connector_value kind)
 {
     OWNED(text_builder) source = {0};
@@ -185,6 +196,7 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
     case CONNECTOR_PATH: return text_starts_with(value, "/");
     case CONNECTOR_RELATIVE: return is_relative_path(value);
     case CONNECTOR_HOST: return is_host(value);
+    case CONNECTOR_HOSTS: return are_hosts(value);
     case CONNECTOR_TOPIC: return topic_is_valid(value);
     case CONNECTOR_URL: return connector_url_inspect(value, CONNECTOR_URL).is_valid;
     case CONNECTOR_BROKER: return connector_url_inspect(value, CONNECTOR_BROKER).is_valid;

@@ -20,6 +20,7 @@ enum connector_value {
     CONNECTOR_PATH,
     CONNECTOR_RELATIVE,
     CONNECTOR_HOST,
+    CONNECTOR_HOSTS, /* One host, or several that are separated by commas. */
     CONNECTOR_TOPIC,
     CONNECTOR_URL,
     CONNECTOR_BROKER

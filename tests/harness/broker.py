@@ -179,16 +179,16 @@ def new_broker(folder):
 class Bridge:
     """A TCP proxy to the port `target`. cut() closes all connections and refuses new ones."""
 
-    def __init__(self, target):
-        self.target = target
-        self.port = free_port()
+    def __init__(self, target, host="127.0.0.1", port=None):
+        self.target, self.host = target, host
+        self.port = port or free_port()
         self.pairs = []
         self.to_target = (
             self.from_target
         ) = bytes  # Hooks that transform each chunk sent to and received from the target.
 
     def open(self):
-        self.listener = socket.create_server(("127.0.0.1", self.port))
+        self.listener = socket.create_server((self.host, self.port))
         self.acceptor = threading.Thread(target=self._accept, args=(self.listener,), daemon=True)
         self.acceptor.start()
         return self

@@ -1,8 +1,10 @@
 """Tests the PostgreSQL connector with a real server and cluster. See also sink_contract_test.py."""
 import base64
+import datetime
 import json
 import os
 import random
+import socket
 import subprocess
 import threading
 import time
@@ -15,7 +17,7 @@ from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.postgres import PASSWORD, Postgres, program
-from tests.harness.process import ROOT, wait_until
+from tests.harness.process import ROOT, free_port, wait_until
 from tests.harness.sink_scene import SinkScene
 
 KEY = "postgres-test-key-0123456789"
@@ -133,6 +135,8 @@ def test_fields_fill_columns_and_omitted_columns_get_defaults(scene, db):
     scene.publish([event for event, _ in cases])
     rows = db.wait_rows("SELECT to_json(t) FROM t ORDER BY id", len(cases))
     for number, ((row,), (_, expected)) in enumerate(zip(rows, cases, strict=True), 1):
+        if "time" not in expected:
+            assert abs(datetime.datetime.fromisoformat(row.pop("time")).timestamp() - time.time()) < 600
         assert row == {**dict.fromkeys(row), "id": number, "unit": "C", "note": "none", **expected}
 
 
@@ -193,7 +197,75 @@ def test_each_bad_row_becomes_one_row_of_the_dead_letter_table(scene, db):
     scene.check(len(bad))
 
 
+def test_bad_rows_share_the_transaction_of_their_batch(scene, db):
+    db.sql("CREATE TABLE t (seq int, v real, tx bigint DEFAULT txid_current())")
+    scene.put('.to(db, table: "t")')
+    scene.publish([{"seq": seq, "v": "n/a" if seq % 20 == 10 else 1} for seq in range(400)])
+    rows = db.wait_rows("SELECT seq, tx FROM t ORDER BY ctid", 380)
+    assert [seq for seq, _ in rows] == [seq for seq in range(400) if seq % 20 != 10]
+    assert len({tx for _, tx in rows}) < 10  # A slow search commits early. One per bad row would be 20.
+    assert [json.loads(base64.b64decode(e["payload"]))["seq"] for e in scene.wait_letters(20)] == [*range(10, 400, 20)]
+    assert db.sql("SELECT stored_rows, (SELECT count(*) FROM perun_rejected) FROM perun_progress") == [(380, 20)]
+
+
+def test_queued_rows_keep_their_time_and_local_date_through_a_takeover(scene, db):
+    db.sql(
+        "CREATE TABLE t (time timestamptz, seq int); CREATE TABLE days (site text, day date, time date, at timestamp)"
+    )
+    zones = {"Berlin": "Europe/Berlin", "Lima": "America/Lima"}
+    days = "".join(
+        f'stream {site} = In.window(1d, zone: "{zone}").aggregate(site: "{site}", day: window_start(), at: window_start())\n'
+        for site, zone in zones.items()
+    )
+    scene.deploy_program(
+        f'stream In = Reading.from(mq, topic: "{scene.name}", time: timestamp, time_unit: "s")\n{days}'
+        'stream Rows = In.where(seq < 2).to(db, table: "t")\nstream Days = merge(Berlin, Lima).to(db, table: "days")\n'
+        "stream Marks = In.where(seq == 2).to(letters)"
+    )
+    scene.wait_in_sync()
+    scene.bridge.cut()
+    noon = datetime.datetime(2025, 3, 30, 12, tzinfo=datetime.timezone.utc)  # Berlin changes its offset on that day.
+    times = [noon + datetime.timedelta(days=day) for day in (0, 1, 9)]
+    scene.publish([{"seq": seq, "timestamp": int(at.timestamp())} for seq, at in enumerate(times)])
+    scene.wait_letters(1)
+    scene.kill_primary()
+    scene.bridge.open()
+    assert db.wait_rows("SELECT time FROM t ORDER BY seq", 2) == [(at,) for at in times[:2]]
+    assert db.wait_rows("SELECT site, day::text, time::text, at::text FROM days ORDER BY 1, 2", 4) == [
+        ("Berlin", "2025-03-30", "2025-03-30", "2025-03-29 23:00:00"),
+        ("Berlin", "2025-03-31", "2025-03-31", "2025-03-30 22:00:00"),
+        ("Lima", "2025-03-30", "2025-03-30", "2025-03-30 05:00:00"),
+        ("Lima", "2025-03-31", "2025-03-31", "2025-03-31 05:00:00"),
+    ]
+
+
 # ---- Deployment ----
+
+
+def test_host_list_follows_the_writable_server(scene, db):
+    servers = {"127.0.0.2": db, "127.0.0.3": scene.enter_context(Postgres())}
+    port = free_port()
+    scene.enter_context(socket.create_server(("127.0.0.4", port)))  # It never responds.
+
+    def make_writable(host):
+        for name, server in servers.items():
+            server.admin(f"ALTER USER perun SET default_transaction_read_only = {name != host}")
+            server.admin("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'perun'")
+
+    for host, server in servers.items():
+        server.sql("CREATE TABLE t (seq int)")
+        scene.callback(Bridge(server.port, port=port, host=host).open().cut)
+    scene.callback(make_writable, "127.0.0.2")
+    make_writable("127.0.0.3")
+    scene.connect(host="127.0.0.4,127.0.0.2, 127.0.0.3", port=port, timeout_ms=500)
+    scene.put('.emit(seq).to(db, table: "t")')
+    for seq, host in enumerate(["127.0.0.3", "127.0.0.2"]):
+        make_writable(host)
+        scene.send([seq])
+        assert servers[host].wait_rows("SELECT seq FROM t", 1) == [(seq,)]
+    for hosts in ("a,,b", "a,", " ,a", "a:1,b:2"):
+        response = scene.api.post("connectors", {"name": "x", "connector_type": "postgres", "params": {"host": hosts}})
+        assert response.status == 400 and "without empty entries" in response.json["error"]
 
 
 def test_wrong_targets_are_reported_and_the_running_version_continues(scene, db):
@@ -599,6 +671,14 @@ def test_query_table_is_refreshed_and_survives_a_takeover_without_the_database(s
     db.sql("DELETE FROM assets")
     scene.bridge.open()
     wait_until(lambda: names(1, 2) == [None, None], 30, "the empty result", every=0.1)
+
+
+def test_duplicate_keys_of_a_query_are_reported_until_they_are_gone(scene, db):
+    db.sql("CREATE TABLE duty AS SELECT 1 AS seq, who FROM generate_series(1, 3) who")
+    scene.put('.lookup(D, seq).to(letters)\nstream D = Row.from(db, query: "SELECT * FROM duty", refresh: 1s)')
+    assert "duplicate keys, so 2 of its rows" in scene.wait_condition("table_incomplete")["cause"]
+    db.sql("DELETE FROM duty WHERE who > 1")
+    wait_until(lambda: "table_incomplete" not in str(scene.placement()["conditions"]), 30, "the condition to end")
 
 
 def test_inputs_wait_until_the_query_first_succeeds(scene, db):

@@ -169,8 +169,7 @@ bool pg_progress_read_rejected(const struct pg_progress *progress, struct pg_ses
                   PG_ARGS(series_name(progress->last.series).text, progress->connector, decimal(first).text));
 }
 
-void pg_progress_send(const struct pg_progress *progress, struct pg_session *session, uint64_t count, uint64_t rows,
-                      const char *rejection)
+void pg_progress_send(const struct pg_progress *progress, struct pg_session *session, uint64_t count, uint64_t rows)
 {
     struct number series = series_name(progress->last.series), next = decimal(count);
     /* If another instance has moved the position, or a restore has removed it, a CASE yields NULL. That violates the
@@ -182,10 +181,14 @@ void pg_progress_send(const struct pg_progress *progress, struct pg_session *ses
             " DO UPDATE SET count = CASE WHEN p.count = $6 THEN $3 END, stored_rows = $4, updated_at = now()",
             PG_ARGS(series.text, progress->connector, next.text, decimal(progress->rows + rows).text,
                     session->application_name, decimal(progress->last.count).text));
-    if (rejection == NULL) return;
+}
+
+void pg_progress_send_rejection(const struct pg_progress *progress, struct pg_session *session, uint64_t count,
+                                const char *reason)
+{
     /* A successor resends far fewer outputs than the list retains. */
     pg_send(session,
             "WITH old AS (DELETE FROM perun_rejected WHERE series = $1 AND connector = $2"
             " AND count < $3::bigint - 1000000) INSERT INTO perun_rejected VALUES ($1, $2, $3, $4)",
-            PG_ARGS(series.text, progress->connector, next.text, rejection));
+            PG_ARGS(series_name(progress->last.series).text, progress->connector, decimal(count).text, reason));
 }

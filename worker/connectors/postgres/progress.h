@@ -27,7 +27,8 @@ bool pg_progress_identify(struct pg_progress *progress, struct pg_session *sessi
 bool pg_progress_read(struct pg_progress *progress, struct pg_session *session, uint64_t series);
 /* Yields the count and the reason of each rejected output from `first` on, in order. */
 bool pg_progress_read_rejected(const struct pg_progress *progress, struct pg_session *session, uint64_t first);
-/* Queues the step to `count`. It fails the transaction if the stored position differs from progress->last. `rejection`
- * is NULL, or the reason why the output `count` is not stored. */
-void pg_progress_send(const struct pg_progress *progress, struct pg_session *session, uint64_t count, uint64_t rows,
-                      const char *rejection);
+/* Queues the step to `count`. It fails the transaction if the stored position differs from progress->last. */
+void pg_progress_send(const struct pg_progress *progress, struct pg_session *session, uint64_t count, uint64_t rows);
+/* Queues the reason why the output `count` is not stored. Call it after pg_progress_send. */
+void pg_progress_send_rejection(const struct pg_progress *progress, struct pg_session *session, uint64_t count,
+                                const char *reason);

@@ -2,13 +2,73 @@
 #include "worker/connectors/postgres/row.h"
 
 #include <inttypes.h>
+#include <math.h>
 
-#include "common/base/clock.h"
+#include "common/base/metadata.h"
 
 #define ESCAPED_NAME_BYTES_MAX 384u /* An identifier of 63 bytes, each written as a \u escape. */
 /* Unix times in seconds from 2001 to 2100. As milliseconds, they would lie in the first weeks of 1970. */
 #define UNIX_SECONDS_MIN 1e9
 #define UNIX_SECONDS_MAX 4.1e9
+
+void pg_binder_init(struct pg_binder *binder)
+{
+    *binder = (struct pg_binder){.keys = scan_keys_create(NULL, 0)};
+}
+
+void pg_binder_free(struct pg_binder *binder)
+{
+    scan_keys_free(binder->keys);
+    arena_free(&binder->arena);
+}
+
+/* ---- The time and zone of an output ---- */
+
+struct output_time {
+    bool is_known; /* False for a dead letter, and for an output that an earlier version has queued. */
+    bool ends_period;
+    int64_t ms;
+    const struct zone *zone;
+};
+
+static struct output_time read_time(struct pg_binder *binder, struct text headers)
+{
+    double ms;
+    if (headers.length == 0 || text_parse_f64(scan_member(headers, TEXT(METADATA_TIME)).text, &ms) != 0)
+        return (struct output_time){0};
+    struct text rules = scan_member(headers, TEXT(METADATA_ZONE)).text;
+    if (rules.length > 0 && (binder->zone == NULL || !text_equal(binder->zone->rules, rules))) {
+        arena_reset(&binder->arena);
+        binder->zone = zone_parse(&binder->arena, TEXT(""), rules);
+    }
+    return (struct output_time){true, scan_member(headers, TEXT(METADATA_ENDS_PERIOD)).kind != SCAN_MISSING,
+                                (int64_t)ms, rules.length > 0 ? binder->zone : NULL};
+}
+
+/* True if the value is the Unix time `ms` in another unit, as when `time:` has read it from that field. */
+static bool is_in_other_unit(struct scan_value value, int64_t ms)
+{
+    double number;
+    if (value.kind != SCAN_NUMBER || text_parse_f64(value.text, &number) != 0 || number < UNIX_SECONDS_MIN / 2)
+        return false;
+    return fabs(number * 1e3 - (double)ms) < 2 || fabs(number / 1e3 - (double)ms) < 2 ||
+           fabs(number / 1e6 - (double)ms) < 2;
+}
+
+/* Returns the value for the time column. `field` is the value that the payload has for it. */
+static struct scan_value time_value(const struct pg_column *column, struct pg_binder *binder, struct scan_value field,
+                                    struct output_time time)
+{
+    bool is_timestamp = column->conversion == PG_TIMESTAMP;
+    if (!time.is_known || !(is_timestamp || strcmp(column->type, "bigint") == 0 || strcmp(column->type, "text") == 0))
+        return field;
+    clock_format_rfc3339(time.ms, binder->time);
+    if (column->is_date && time.ends_period && text_is(field.text, binder->time))
+        clock_format_rfc3339(time.ms - 1, binder->time);
+    else if (field.kind != SCAN_MISSING && !(is_timestamp && is_in_other_unit(field, time.ms)))
+        return field;
+    return (struct scan_value){text_of(binder->time), SCAN_STRING};
+}
 
 /* ---- Matching ---- */
 
@@ -40,8 +100,11 @@ static bool bind_fields(struct pg_table *table, struct text object, struct scan_
     return true;
 }
 
-const char *pg_row_bind(struct pg_table *table, struct scan_keys *keys, struct text payload, struct text id)
+const char *pg_row_bind(struct pg_table *table, struct pg_binder *binder, struct text payload, struct text headers,
+                        struct text id)
 {
+    struct scan_keys *keys = binder->keys;
+    struct output_time output_time = read_time(binder, headers);
     struct scan_event event;
     struct scan_value object, time = {0};
     bool has_value = false;
@@ -54,6 +117,8 @@ const char *pg_row_bind(struct pg_table *table, struct scan_keys *keys, struct t
         return "the result is incomplete; add a boolean column \"_incomplete\" to store such rows";
     if (table->time != NULL && table->time->value.kind == SCAN_MISSING) set_value(table->time, time);
     for (uint32_t i = 0; i < table->columns_count; i++) has_value |= table->columns[i].value.kind != SCAN_MISSING;
+    if (table->time != NULL) table->time->value = time_value(table->time, binder, table->time->value, output_time);
+    table->zone = output_time.zone;
     set_value(pg_table_column(table, TEXT(PG_ID_COLUMN)),
               (struct scan_value){id, id.length > 0 ? SCAN_STRING : SCAN_MISSING});
     return has_value ? NULL : "no field of the event matches a column";
@@ -118,24 +183,47 @@ static void append_bytes(struct text_builder *out, struct text array)
     text_append_char(out, '"');
 }
 
-static void append_value(struct text_builder *out, enum pg_conversion conversion, struct scan_value value);
+/* Appends the local date of a timestamp. Returns false for other values, such as a string that is already a date. */
+static bool append_local_date(struct text_builder *out, const struct zone *zone, struct scan_value value)
+{
+    char local[CLOCK_RFC3339_BYTES];
+    double number;
+    int64_t ms;
+    if (value.kind == SCAN_NUMBER && text_parse_f64(value.text, &number) == 0 && number >= (double)CLOCK_MS_MIN &&
+        number <= (double)CLOCK_MS_MAX)
+        ms = (int64_t)number;
+    else if (value.kind != SCAN_STRING || !text_ends_with(value.text, "Z") || clock_parse_time(value.text, 0, &ms) != 0)
+        return false;
+    clock_format_rfc3339(ms + zone_span_at(zone, ms).offset_ms, local);
+    text_append_format(out, "\"%.10s\"", local);
+    return true;
+}
 
-static void append_array(struct text_builder *out, enum pg_conversion conversion, struct text array)
+struct target { /* The type to which a value is converted. */
+    enum pg_conversion conversion;
+    const struct zone *date_zone; /* Set for a date in a zone other than UTC. */
+};
+
+static void append_value(struct text_builder *out, struct target target, struct scan_value value);
+
+static void append_array(struct text_builder *out, struct target target, struct text array)
 {
     struct scan_value element;
     const char *separator = "";
     text_append_char(out, '[');
     for (struct scan_cursor cursor = scan_cursor_of(array); scan_next_element(&cursor, &element); separator = ",") {
         text_append_cstr(out, separator);
-        append_value(out, conversion, element);
+        append_value(out, target, element);
     }
     text_append_char(out, ']');
 }
 
-static void append_value(struct text_builder *out, enum pg_conversion conversion, struct scan_value value)
+static void append_value(struct text_builder *out, struct target target, struct scan_value value)
 {
+    enum pg_conversion conversion = target.conversion;
     struct text text = value.text;
     int64_t ms;
+    if (target.date_zone != NULL && append_local_date(out, target.date_zone, value)) return;
     switch (value.kind) {
     case SCAN_STRING:
     case SCAN_ESCAPED:
@@ -154,7 +242,7 @@ static void append_value(struct text_builder *out, enum pg_conversion conversion
         else if (conversion == PG_AS_IS)
             text_append(out, text);
         else
-            append_array(out, conversion, text);
+            append_array(out, target, text);
         return;
     case SCAN_OBJECT: text_append(out, text); return;
     case SCAN_TRUE: text_append_cstr(out, "true"); return;
@@ -174,10 +262,11 @@ void pg_row_append(struct text_builder *out, const struct pg_table *table)
         text_append_u64(out, i);
         text_append_cstr(out, "\":");
         const struct pg_column *column = &table->columns[i];
+        struct target target = {column->conversion, column->is_date ? table->zone : NULL};
         if (column->value.kind == SCAN_ARRAY && strcmp(column->type, "bytea[]") == 0)
-            append_array(out, column->conversion, column->value.text);
+            append_array(out, target, column->value.text);
         else
-            append_value(out, column->conversion, column->value);
+            append_value(out, target, column->value);
         separator = ",\"";
     }
     text_append_char(out, '}');

@@ -139,7 +139,8 @@ static bool wait_for(struct pg_session *session, short events, uint32_t timeout_
 
 /* Sets every credential explicitly. Otherwise libpq would take them from the worker's environment or home directory,
  * and send them to any host that a program names. */
-static void append_conninfo(struct text_builder *out, const struct pg_session *session)
+static void append_conninfo(struct text_builder *out, const struct pg_session *session, const char *host,
+                            bool must_be_writable)
 {
     const struct connector_params *params = &session->params;
     bool has_files =
@@ -147,7 +148,8 @@ static void append_conninfo(struct text_builder *out, const struct pg_session *s
     const char *mode = connector_param(params, "sslmode", has_files ? "verify-full" : "prefer");
     bool must_verify = text_starts_with(text_of(mode), "verify");
     const char *const settings[][2] = {
-        {"host", connector_param(params, "host", "")},
+        {"host", host},
+        {"target_session_attrs", must_be_writable ? "read-write" : "any"},
         {"port", connector_param_or_default(params, "postgres", "port")},
         {"dbname", connector_param(params, "database", "")},
         {"user", connector_param_or_default(params, "postgres", "username")},
@@ -176,15 +178,13 @@ static void ignore_notice(void *arg, const char *message)
     (void)message;
 }
 
-bool pg_connect(struct pg_session *session)
+static bool connect_to(struct pg_session *session, struct text host, bool must_be_writable)
 {
-    OWNED(text_builder) text = {0};
-    session->was_reached = false;
-    if (shared_library_load("libpq.so.5", PQ_FUNCTIONS(SHARED_LIBRARY_NAME), &pq, &text) != 0 ||
-        connector_params_check_files(&session->params, &text) != 0)
-        return pg_fail(session, "", "%s", text_builder_cstr(&text));
-    connector_params_reload(&session->params);
-    append_conninfo(&text, session);
+    OWNED(text_builder) name = {0}, text = {0};
+    /* libpq would connect to the worker's local socket. */
+    if (host.length == 0) return pg_fail(session, "", "parameter host has an empty entry; remove it");
+    text_append(&name, host);
+    append_conninfo(&text, session, text_builder_cstr(&name), must_be_writable);
     session->is_established = false;
     PGconn *connection = session->connection = pq.PQconnectStart(text_builder_cstr(&text));
     if (pq.PQstatus(connection) == CONNECTION_BAD) return lose_connection(session);
@@ -200,6 +200,38 @@ bool pg_connect(struct pg_session *session)
     return (pq.PQsetnonblocking(connection, 1) == 0 && pq.PQenterPipelineMode(connection)) || lose_connection(session);
 }
 
+/* libpq would wait forever for a silent host of a list, because its connect_timeout does not apply to PQconnectPoll.
+ * The search starts at the host that succeeded last. */
+static bool connect_to_any(struct pg_session *session, struct text list)
+{
+    OWNED(text_builder) errors = {0};
+    uint32_t count = 1;
+    bool was_reached = false;
+    for (size_t i = 0; i < list.length; i++) count += list.data[i] == ',';
+    for (uint32_t tried = 0; tried < count; tried++, session->host = (session->host + 1) % count) {
+        struct text rest = list, host;
+        for (uint32_t i = 0; i <= session->host; i++) (void)text_cut(rest, ',', &host, &rest);
+        if (connect_to(session, text_trim(host), count > 1 && session->targets.tables_count > 0)) return true;
+        if (count == 1) return false;
+        was_reached |= session->was_reached;
+        text_append_format(&errors, "%shost %.*s: %s", tried == 0 ? "" : "; ", TEXT_ARGS(text_trim(host)),
+                           text_builder_cstr(&session->error));
+    }
+    session->was_reached = was_reached;
+    return pg_fail(session, "", "%s", text_builder_cstr(&errors));
+}
+
+bool pg_connect(struct pg_session *session)
+{
+    OWNED(text_builder) why = {0};
+    session->was_reached = false;
+    if (shared_library_load("libpq.so.5", PQ_FUNCTIONS(SHARED_LIBRARY_NAME), &pq, &why) != 0 ||
+        connector_params_check_files(&session->params, &why) != 0)
+        return pg_fail(session, "", "%s", text_builder_cstr(&why));
+    connector_params_reload(&session->params);
+    return connect_to_any(session, text_of(connector_param(&session->params, "host", "")));
+}
+
 void pg_disconnect(struct pg_session *session)
 {
     if (session->connection == NULL) return;
@@ -207,6 +239,7 @@ void pg_disconnect(struct pg_session *session)
     pq.PQfinish(session->connection);
     session->result = NULL;
     session->connection = NULL;
+    session->has_savepoint = false;
     text_builder_clear(&session->prepared);
 }
 
@@ -227,7 +260,9 @@ static void send_statement(struct pg_session *session, const char *sql, const ch
 
 void pg_send(struct pg_session *session, const char *sql, const char *const *args)
 {
-    if (session->prepared.length == 0) {
+    if (session->prepared.length == 0 && session->has_savepoint) {
+        if (session->has_failed) send_statement(session, "ROLLBACK TO perun", NULL);
+    } else if (session->prepared.length == 0) {
         char timeout[16];
         (void)snprintf(timeout, sizeof timeout, "%u", session->timeout_ms);
         send_statement(session,
@@ -256,7 +291,8 @@ static bool await_result(struct pg_session *session)
  */
 bool pg_commit(struct pg_session *session)
 {
-    bool has_failed = false, was_null = false;
+    bool was_null = false;
+    session->has_failed = false;
     if (session->connection == NULL) return false;
     text_builder_clear(&session->prepared);
     if (!pq.PQpipelineSync(session->connection)) return lose_connection(session);
@@ -267,11 +303,11 @@ bool pg_commit(struct pg_session *session)
         was_null = result == NULL;
         if (was_null) continue;
         ExecStatusType status = pq.PQresultStatus(result);
-        if (status == PGRES_FATAL_ERROR && !has_failed) record_error(session, result);
-        has_failed |= status == PGRES_FATAL_ERROR;
+        if (status == PGRES_FATAL_ERROR && !session->has_failed) record_error(session, result);
+        session->has_failed |= status == PGRES_FATAL_ERROR;
         pq.PQclear(status == PGRES_TUPLES_OK ? session->result : result);
         if (status == PGRES_TUPLES_OK) session->result = result;
-        if (status == PGRES_PIPELINE_SYNC) return !has_failed;
+        if (status == PGRES_PIPELINE_SYNC) return !session->has_failed;
         if (status == PGRES_COPY_IN || status == PGRES_COPY_OUT || status == PGRES_COPY_BOTH)
             return lose_connection(session);
     }
@@ -282,6 +318,33 @@ bool pg_run(struct pg_session *session, const char *sql, const char *const *args
 {
     pg_send(session, sql, args);
     return pg_commit(session);
+}
+
+/* A deferred constraint would fail only the commit, which cannot tell which row has violated it. */
+bool pg_begin(struct pg_session *session)
+{
+    pg_send(session, "BEGIN", NULL);
+    pg_send(session, "SET CONSTRAINTS ALL IMMEDIATE", NULL);
+    session->has_savepoint = pg_run(session, "SAVEPOINT perun", NULL);
+    if (!session->has_savepoint) pg_disconnect(session);
+    return session->has_savepoint;
+}
+
+bool pg_keep(struct pg_session *session)
+{
+    pg_send(session, "RELEASE perun", NULL);
+    return pg_run(session, "SAVEPOINT perun", NULL);
+}
+
+bool pg_end(struct pg_session *session, bool commits)
+{
+    bool is_committed = commits && pg_run(session, "COMMIT", NULL);
+    if (!is_committed) {
+        send_statement(session, "ROLLBACK", NULL);
+        if (!pg_commit(session)) pg_disconnect(session);
+    }
+    session->has_savepoint = false;
+    return is_committed;
 }
 
 uint32_t pg_rows(const struct pg_session *session)

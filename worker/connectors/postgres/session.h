@@ -15,6 +15,9 @@ struct pg_session {
     uint32_t timeout_ms, connect_timeout_ms;
     int cancel_fd;
     PGconn *connection; /* NULL while disconnected. A network error or a timeout disconnects. */
+    uint32_t host; /* The index of the entry of the `host` list to try first. */
+    bool has_savepoint; /* Between pg_begin and pg_end. */
+    bool has_failed; /* The server has reported an error in the last round trip. */
     bool is_established; /* The latest connection attempt succeeded. */
     PGresult *result; /* The result of the last statement that returned rows. */
     struct text_builder prepared; /* The SQL of the last statement in the open transaction, or empty. */
@@ -32,7 +35,7 @@ void pg_session_free(struct pg_session *session);
 bool pg_append_address(const struct connector_params *params, struct text_builder *out); /* Always returns true. */
 
 /* The functions that return a bool return false after a failure. */
-bool pg_connect(struct pg_session *session);
+bool pg_connect(struct pg_session *session); /* A session with tables selects the writable host of a list. */
 void pg_disconnect(struct pg_session *session);
 
 #define PG_ARGS(...) ((const char *const[]){__VA_ARGS__, NULL})
@@ -40,6 +43,13 @@ void pg_disconnect(struct pg_session *session);
 void pg_send(struct pg_session *session, const char *sql, const char *const *args);
 bool pg_commit(struct pg_session *session); /* Runs the queued statements as one transaction, in one round trip. */
 bool pg_run(struct pg_session *session, const char *sql, const char *const *args); /* Sends and commits. */
+
+/* Opens a transaction that spans several round trips. Until pg_end, pg_commit only executes the queued statements, and
+ * a failure only undoes those since the last pg_keep. */
+bool pg_begin(struct pg_session *session);
+bool pg_keep(struct pg_session *session); /* Executes the queued statements, and sets a savepoint after them. */
+/* Returns true if the transaction has committed. A rollback leaves the last error in place. */
+bool pg_end(struct pg_session *session, bool commits);
 
 /* These read session->result. NULL reads as an empty string and as 0. */
 uint32_t pg_rows(const struct pg_session *session);

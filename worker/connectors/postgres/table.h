@@ -2,6 +2,7 @@
 #pragma once
 
 #include "common/base/map.h"
+#include "common/base/zone.h"
 #include "common/json/scan.h"
 #include "worker/connectors/postgres/session.h"
 
@@ -15,6 +16,7 @@ struct pg_column {
     char *identifier, *type; /* As SQL. */
     char *denied_sequence; /* A sequence that the default needs and the user may not use, or empty. */
     enum pg_conversion conversion;
+    bool is_date; /* A PG_TIMESTAMP column that stores only dates. */
     bool is_not_null, has_default, is_key;
     struct scan_value value; /* The value in the current row, or SCAN_MISSING. */
 };
@@ -25,7 +27,8 @@ struct pg_table {
     struct pg_column *columns; /* Only those that the user may write. */
     uint32_t columns_count;
     struct map by_name;
-    struct pg_column *time; /* Receives the field `timestamp`. May be NULL. */
+    struct pg_column *time; /* Receives the event's time. May be NULL. */
+    const struct zone *zone; /* The zone of the current row's dates. NULL means UTC. */
     bool is_upsert;
 };
 

@@ -5,7 +5,6 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/connectors/postgres/inserts.h"
-#include "worker/connectors/postgres/row.h"
 
 /* Cardinality, data, constraint and view violations, oversized values, and exceptions that a trigger raised. */
 #define ROW_ERRORS "21 22 23 44 54 P0"
@@ -19,13 +18,14 @@
 /* These functions of the server report a trigger's RAISE and a violated row-level security policy. */
 #define RAISE_ROUTINE "exec_stmt_raise"
 #define POLICY_ROUTINE "ExecWithCheckOptions"
+#define SEARCH_MS_MAX 2000u /* A search for bad rows commits its progress after this time, to release its locks. */
 
 /* ---- The batch ---- */
 
 void pg_writer_init(struct pg_writer *writer, const char *connector, struct bytes positions)
 {
-    *writer = (struct pg_writer){
-        .progress.connector = mem_strdup(connector), .keys = scan_keys_create(NULL, 0), .limit = PG_BATCH_ROWS_MAX};
+    *writer = (struct pg_writer){.progress.connector = mem_strdup(connector), .limit = PG_BATCH_ROWS_MAX};
+    pg_binder_init(&writer->binder);
     pg_confirmed_load(&writer->progress.confirmed, positions);
 }
 
@@ -44,7 +44,7 @@ void pg_writer_free(struct pg_writer *writer)
     free(writer->progress.connector);
     pg_confirmed_free(&writer->progress.confirmed);
     pg_tables_free(&writer->tables);
-    scan_keys_free(writer->keys);
+    pg_binder_free(&writer->binder);
 }
 
 void pg_writer_add(struct pg_writer *writer, const struct outbox_item *item)
@@ -59,10 +59,12 @@ void pg_writer_add(struct pg_writer *writer, const struct outbox_item *item)
                                                           .topic_at = writer->data.length,
                                                           .payload_at = writer->data.length + topic_bytes,
                                                           .payload_bytes = item->payload.length,
+                                                          .headers_bytes = item->headers.length,
                                                           .is_tracked = item->output_id.count > 0,
                                                           .is_dead_letter = item->reason != 0};
     bytes_buffer_append(&writer->data, item->topic, topic_bytes);
     bytes_buffer_append(&writer->data, item->payload.data, item->payload.length);
+    bytes_buffer_append(&writer->data, item->headers.data, item->headers.length);
 }
 
 static const char *string_at(const struct pg_writer *writer, size_t offset)
@@ -111,35 +113,35 @@ static bool skip_settled(struct pg_writer *writer, struct pg_session *session)
     return true;
 }
 
-struct transaction {
-    uint32_t size; /* It covers this many outputs from pg_writer.settled on. */
-    uint32_t tracked;
-    uint64_t last_count;
+struct range { /* Consecutive outputs of the batch. */
+    uint32_t from, size;
 };
 
-static struct transaction plan(const struct pg_writer *writer)
+/* Returns the outputs of the next transaction. */
+static struct range plan(const struct pg_writer *writer)
 {
-    struct transaction next = {.last_count = writer->progress.last.count};
-    for (; next.size < writer->limit && writer->settled + next.size < writer->count; next.size++) {
-        const struct pg_output *output = &writer->outputs[writer->settled + next.size];
+    struct range next = {.from = writer->settled};
+    uint64_t last_count = writer->progress.last.count;
+    for (; next.size < writer->limit && next.from + next.size < writer->count; next.size++) {
+        const struct pg_output *output = &writer->outputs[next.from + next.size];
         if (!output->is_tracked) continue;
-        if (output->id.series != writer->progress.last.series || output->id.count <= next.last_count) break;
-        next.last_count = output->id.count;
-        next.tracked++;
+        if (output->id.series != writer->progress.last.series || output->id.count <= last_count) break;
+        last_count = output->id.count;
     }
     return next;
 }
 
-static bool store(struct pg_writer *writer, struct pg_session *session, struct transaction next)
+static bool add_rows(struct pg_writer *writer, struct pg_session *session, struct range range,
+                     struct pg_inserts *inserts)
 {
-    OWNED(pg_inserts) inserts = {0};
-    for (uint32_t i = 0; i < next.size; i++) {
-        const struct pg_output *output = &writer->outputs[writer->settled + i];
+    for (uint32_t i = range.from; i < range.from + range.size; i++) {
+        const struct pg_output *output = &writer->outputs[i];
         struct pg_table *table = pg_tables_get(&writer->tables, session, string_at(writer, output->topic_at));
         if (table == NULL) return false;
         char id[OUTPUT_ID_BYTES_MAX];
         struct text payload = text_slice(string_at(writer, output->payload_at), output->payload_bytes);
-        const char *problem = pg_row_bind(table, writer->keys, payload, output_id_format(output->id, id));
+        struct text headers = text_slice(payload.data + payload.length, output->headers_bytes);
+        const char *problem = pg_row_bind(table, &writer->binder, payload, headers, output_id_format(output->id, id));
         if (problem != NULL) return pg_fail(session, INVALID_ROW, "%s", problem);
         const struct pg_column *column = pg_row_find_seconds(table);
         if (column != NULL)
@@ -147,44 +149,69 @@ static bool store(struct pg_writer *writer, struct pg_session *session, struct t
                 session, INVALID_ROW,
                 "column \"%s\" needs milliseconds, but the value appears to be in seconds; multiply it by 1000",
                 column->name);
-        pg_inserts_add(&inserts, table, output->is_dead_letter);
+        pg_inserts_add(inserts, table, output->is_dead_letter);
     }
-    if (next.tracked > 0) pg_progress_send(&writer->progress, session, next.last_count, next.tracked, NULL);
-    pg_inserts_send(&inserts, session);
-    if (!pg_commit(session)) return false;
-    writer->progress.last.count = next.last_count;
-    writer->progress.rows += next.tracked;
-    if (next.tracked > 0)
-        pg_confirmed_set(&writer->progress.confirmed, writer->progress.last.series, writer->progress.rows);
-    writer->settled += next.size;
-    if (writer->limit < PG_BATCH_ROWS_MAX) writer->limit *= 2;
     return true;
 }
 
-/* ---- Failures ---- */
+struct step { /* The change of the series' position by a transaction. */
+    uint64_t last_count, rows;
+};
 
-/* Returns NULL if the table of the next output could not be described. */
-static const struct pg_table *next_table(const struct pg_writer *writer)
+static struct step send_step(const struct pg_writer *writer, struct pg_session *session, struct range range)
 {
-    return map_get_cstr(&writer->tables.by_topic, string_at(writer, writer->outputs[writer->settled].topic_at));
+    const struct pg_output *first = &writer->outputs[range.from], *end = first + range.size;
+    struct step step = {.last_count = writer->progress.last.count};
+    for (const struct pg_output *output = first; output < end; output++) {
+        if (output->is_tracked) step.last_count = output->id.count;
+        step.rows += output->is_tracked && output->rejection == NULL;
+    }
+    if (step.last_count != writer->progress.last.count)
+        pg_progress_send(&writer->progress, session, step.last_count, step.rows);
+    for (const struct pg_output *output = first; output < end; output++)
+        if (output->is_tracked && output->rejection != NULL)
+            pg_progress_send_rejection(&writer->progress, session, output->id.count, output->rejection);
+    return step;
 }
 
-/* Settles the next output with the session's error, unless a change of its table may have caused that error. */
-static bool reject(struct pg_writer *writer, struct pg_session *session)
+static void settle(struct pg_writer *writer, struct range range, struct step step)
 {
-    OWNED(text_builder) reason = {0};
-    struct pg_output *output = &writer->outputs[writer->settled];
-    const struct pg_table *table = next_table(writer);
-    text_append(&reason, text_builder_view(&session->error));
-    if (table != NULL) {
-        if (strcmp(session->routine, POLICY_ROUTINE) == 0 && !pg_table_check_policies(table, session)) return false;
-        pg_table_send_guard(table, session);
-    }
-    if (output->is_tracked) pg_progress_send(&writer->progress, session, output->id.count, 0, reason.data);
+    writer->progress.last.count = step.last_count;
+    writer->progress.rows += step.rows;
+    if (step.rows > 0)
+        pg_confirmed_set(&writer->progress.confirmed, writer->progress.last.series, writer->progress.rows);
+    writer->settled += range.size;
+    if (writer->limit < PG_BATCH_ROWS_MAX) writer->limit *= 2;
+}
+
+/* Stores all outputs of the range in one round trip, or none. */
+static bool store(struct pg_writer *writer, struct pg_session *session, struct range range)
+{
+    OWNED(pg_inserts) inserts = {0};
+    if (!add_rows(writer, session, range, &inserts)) return false;
+    struct step step = send_step(writer, session, range);
+    pg_inserts_send(&inserts, session);
     if (!pg_commit(session)) return false;
-    if (output->is_tracked) writer->progress.last.count = output->id.count;
-    output->rejection = text_builder_take(&reason);
-    writer->settled++;
+    settle(writer, range, step);
+    return true;
+}
+
+/* ---- Bad rows ---- */
+
+/* Returns NULL if the table of the output could not be described. */
+static const struct pg_table *table_at(const struct pg_writer *writer, uint32_t index)
+{
+    return map_get_cstr(&writer->tables.by_topic, string_at(writer, writer->outputs[index].topic_at));
+}
+
+/* Gives the output the session's error. The guard fails later if a change of its table may have caused that error. */
+static bool reject(struct pg_writer *writer, struct pg_session *session, uint32_t index)
+{
+    const struct pg_table *table = table_at(writer, index);
+    writer->outputs[index].rejection = mem_strdup(text_builder_cstr(&session->error));
+    if (table == NULL) return true;
+    if (strcmp(session->routine, POLICY_ROUTINE) == 0 && !pg_table_check_policies(table, session)) return false;
+    pg_table_send_guard(table, session);
     return true;
 }
 
@@ -207,26 +234,82 @@ static bool is_unparsable(const struct pg_table *table, struct pg_session *sessi
 }
 
 /* The sink waits for a missing table, unless only an earlier version of the program used it. */
-static bool is_row_error(const struct pg_writer *writer, struct pg_session *session, struct transaction failed)
+static bool is_row_error(const struct pg_writer *writer, struct pg_session *session, struct range failed)
 {
     for (uint32_t i = 0; pg_failed_with(session, MISSING_OBJECTS) && i < failed.size; i++)
-        if (!is_target(session, string_at(writer, writer->outputs[writer->settled + i].topic_at))) return true;
+        if (!is_target(session, string_at(writer, writer->outputs[failed.from + i].topic_at))) return true;
     if (strcmp(session->routine, RAISE_ROUTINE) == 0) return !pg_failed_with(session, TRANSIENT_ERRORS);
     if (strcmp(session->routine, POLICY_ROUTINE) == 0) return true;
-    if (pg_failed_with(session, AMBIGUOUS_ERRORS)) return failed.size > 1 || is_unparsable(next_table(writer), session);
+    if (pg_failed_with(session, AMBIGUOUS_ERRORS))
+        return failed.size > 1 || is_unparsable(table_at(writer, failed.from), session);
     return pg_failed_with(session, ROW_ERRORS) && !pg_failed_with(session, SEQUENCE_EXHAUSTED);
 }
 
-/* Returns true if an output was settled or another attempt may succeed at once. */
-static bool recover(struct pg_writer *writer, struct pg_session *session, struct transaction failed)
+static bool try_rows(struct pg_writer *writer, struct pg_session *session, struct range range)
+{
+    OWNED(pg_inserts) inserts = {0};
+    if (!add_rows(writer, session, range, &inserts)) return false;
+    pg_inserts_send(&inserts, session);
+    return pg_keep(session);
+}
+
+/* Inserts the good rows and marks the bad ones. The number of rows per savepoint halves after a failure and doubles
+ * after a success. Shortens the range if the time runs out. */
+static bool search(struct pg_writer *writer, struct pg_session *session, struct range *range)
+{
+    uint64_t deadline_ms = clock_monotonic_ms() + SEARCH_MS_MAX;
+    uint32_t end = range->from + range->size;
+    struct range part = {range->from, (range->size + 1) / 2};
+    while (part.from < end && (part.from == range->from || clock_monotonic_ms() < deadline_ms)) {
+        if (part.size > end - part.from) part.size = end - part.from;
+        if (try_rows(writer, session, part)) {
+            part = (struct range){part.from + part.size, 2 * part.size};
+            continue;
+        }
+        if (!is_row_error(writer, session, part)) return false;
+        if (part.size > 1)
+            part.size /= 2;
+        else if (!reject(writer, session, part.from++))
+            return false;
+    }
+    range->size = part.from - range->from;
+    return true;
+}
+
+/* Stores the good rows of the range and the reasons for the bad ones in one transaction. */
+static bool store_around_bad_rows(struct pg_writer *writer, struct pg_session *session, struct range range)
+{
+    struct step step = {0};
+    if (!pg_begin(session)) return false;
+    bool is_searched = search(writer, session, &range);
+    if (is_searched) step = send_step(writer, session, range);
+    if (pg_end(session, is_searched)) {
+        settle(writer, range, step);
+        return true;
+    }
+    for (uint32_t i = range.from; i < range.from + range.size; i++) mem_replace(&writer->outputs[i].rejection, NULL);
+    return false;
+}
+
+/* ---- Attempts ---- */
+
+/* Returns true if another instance has moved the position, which appears as a constraint violation. */
+static bool was_overtaken(struct pg_writer *writer, struct pg_session *session)
 {
     uint64_t expected = writer->progress.last.count;
-    bool has_bad_row = is_row_error(writer, session, failed);
-    if (has_bad_row || pg_failed_with(session, PG_STATEMENT_TIMEOUT)) writer->limit = (failed.size + 1) / 2;
-    if (!has_bad_row) return false;
-    /* A moved position also appears as a constraint violation. */
-    if (pg_failed_with(session, "23502") && !reread_progress(writer, session)) return false;
-    return failed.size > 1 || writer->progress.last.count != expected || reject(writer, session);
+    return pg_failed_with(session, "23502") && reread_progress(writer, session) &&
+           (writer->progress.last.count != expected || writer->progress.lost_rows > 0);
+}
+
+/* Returns true if an output was settled or another attempt may succeed at once. */
+static bool recover(struct pg_writer *writer, struct pg_session *session, struct range failed)
+{
+    if (was_overtaken(writer, session)) return true;
+    if (is_row_error(writer, session, failed) &&
+        (store_around_bad_rows(writer, session, failed) || was_overtaken(writer, session)))
+        return true;
+    if (pg_failed_with(session, PG_STATEMENT_TIMEOUT)) writer->limit = (failed.size + 1) / 2;
+    return false;
 }
 
 static bool attempt(struct pg_writer *writer, struct pg_session *session)
@@ -235,7 +318,7 @@ static bool attempt(struct pg_writer *writer, struct pg_session *session)
     if (first->is_tracked && first->id.series != writer->progress.last.series)
         return pg_progress_read(&writer->progress, session, first->id.series);
     if (was_settled(writer, first)) return skip_settled(writer, session);
-    struct transaction next = plan(writer);
+    struct range next = plan(writer);
     return store(writer, session, next) || recover(writer, session, next);
 }
 

@@ -3,14 +3,14 @@
 
 #include "worker/connectors/api/outbox.h"
 #include "worker/connectors/postgres/progress.h"
-#include "worker/connectors/postgres/table.h"
+#include "worker/connectors/postgres/row.h"
 
 #define PG_BATCH_ROWS_MAX 5000u
 
 struct pg_output {
     uint64_t position; /* In the outbox. */
     struct output_id id;
-    size_t topic_at, payload_at, payload_bytes; /* In pg_writer.data. */
+    size_t topic_at, payload_at, payload_bytes, headers_bytes; /* In pg_writer.data. The headers follow the payload. */
     bool is_tracked; /* The output has an identity. */
     bool is_dead_letter;
     char *rejection; /* Why a settled output is not stored, or NULL. */
@@ -25,8 +25,8 @@ struct pg_writer {
     bool has_wrong_targets; /* The last connection failed its verification. */
     /* The remaining fields are private. */
     struct pg_tables tables;
-    struct scan_keys *keys;
-    uint32_t limit; /* Outputs per transaction. It halves after a bad row and doubles after a commit. */
+    struct pg_binder binder;
+    uint32_t limit; /* Outputs per transaction. It halves after a timeout and doubles after a commit. */
 };
 
 /* `positions` is from pg_confirmed_save, or empty. */
