@@ -1,4 +1,5 @@
-"""Compares the HTTP sink with the curl command, each with 32 parallel requests to a server that responds in 20 ms."""
+"""Compares the HTTP sink with the curl command, each with 32 parallel requests to a server that responds in 20 ms.
+Also measures the default settings."""
 import json
 import statistics
 import subprocess
@@ -10,6 +11,7 @@ from tests.harness.sink_scene import SinkScene
 from tests.harness.webhook import Webhook
 
 PARALLEL, DELAY_S, KEYS = 32, 0.02, 100
+DEFAULT_RATE_MIN = 7 * 44  # Serial requests reach 44 per second.
 
 
 def rate(server, count, command, stdin=""):
@@ -39,12 +41,18 @@ def run(quick):
         curl += ["--data", events.split("\n")[0], f"{server.url}/?[1-{count}]"]
         publish = ["mosquitto_pub", "-p", cluster.broker.port, "-t", scene.name, "-q", 1, "-l"]
         pairs = [(rate(server, count, curl), rate(server, count, publish, events)) for _ in range(rounds)]
+        with SinkScene(cluster) as plain:
+            plain.put_connector("plain", "http", {"url": server.url})
+            plain.deploy(".to(plain, key: device)")
+            publish = ["mosquitto_pub", "-p", cluster.broker.port, "-t", plain.name, "-q", 1, "-l"]
+            defaults = [rate(server, count, publish, events) for _ in range(rounds)]
 
     def row(name, values, unit, **gate):
-        return {"name": f"parallel_32.{name}", "value": statistics.median(values), "unit": unit, "n": rounds, **gate}
+        return {"name": name, "value": statistics.median(values), "unit": unit, "n": rounds, **gate}
 
     return [
-        row("libcurl", [base for base, _ in pairs], "requests/s"),
-        row("perun", [ours for _, ours in pairs], "requests/s"),
-        row("perun_to_libcurl", [ours / base for base, ours in pairs], "", gate_minimum=0.8),
+        row("parallel_32.libcurl", [base for base, _ in pairs], "requests/s"),
+        row("parallel_32.perun", [ours for _, ours in pairs], "requests/s"),
+        row("parallel_32.perun_to_libcurl", [ours / base for base, ours in pairs], "", gate_minimum=0.8),
+        row("default.perun", defaults, "requests/s", gate_minimum=DEFAULT_RATE_MIN),
     ]

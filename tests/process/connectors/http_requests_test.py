@@ -92,6 +92,7 @@ def test_event_data_stays_inside_its_part_of_the_url(scene):
         lambda request: 404 if "unknown" in request.path else 200,
         path="/api/?k=1",
         batch=10,
+        parallel=1,
     )
     scene.publish([{"name": name} for name in ["..", "../admin", "", "unknown", *names]])
     wait_events(server, len(names))
@@ -141,6 +142,88 @@ def test_parallel_requests_keep_each_key_in_order_through_failures(scene, operat
     scene.publish(events)
     by_key = sorted(wait_events(server, len(events)), key=lambda event: event["id"])
     assert [(e["id"], e["seq"]) for e in by_key] == sorted((e["id"], e["seq"]) for e in events)
+
+
+def by_key(events):
+    return sorted(((event["id"], event["seq"]) for event in events), key=lambda pair: pair[0])
+
+
+@pytest.mark.parametrize(
+    "operators",
+    [".to(hook, key: id)", '.partition_by(id)\nstream Next = Out.emit(seq).to(hook, path: "/${seq % 2}")'],
+)
+def test_different_keys_are_sent_in_parallel_by_default(scene, operators):
+    all_in_flight = threading.Barrier(16)
+    server = start(scene, operators, lambda request: all_in_flight.wait(30) * 0 + 200, timeout_ms=60000)
+    scene.publish([{"id": seq % 16, "seq": seq} for seq in range(32)])
+    assert sorted(event["seq"] for event in wait_events(server, 32)[:16]) == list(range(16))
+
+
+@pytest.mark.parametrize("operators", [".to(hook)", '.to(hook, path: "?n=${seq}")'])
+def test_outputs_without_a_key_are_sent_serially(scene, operators):
+    alone = threading.Lock()
+
+    def respond(_):
+        if not alone.acquire(blocking=False):
+            return 400
+        time.sleep(0.005)
+        alone.release()
+        return 200
+
+    server = start(scene, operators, respond)
+    scene.publish(numbered(40))
+    wait_until(lambda: len(server.requests) >= 40, 30, "all requests")
+    assert wait_events(server, 40) == numbered(40)
+
+
+def test_each_key_stays_in_order_through_a_takeover(scene):
+    events = [{"id": seq % 20, "seq": seq} for seq in range(400)]
+    is_released = threading.Event()
+    scene.callback(is_released.set)
+
+    def respond(request):
+        if request.events[0]["seq"] != 100 or is_released.is_set():
+            return 200
+        is_released.wait()
+        return 503
+
+    server = start(scene, ".to(hook, key: id)", respond, timeout_ms=60000)
+    scene.wait_in_sync()
+    scene.publish(events)
+    before = wait_events(server, 385)
+    server.respond = lambda request: 200
+    scene.kill_primary()
+    after = wait_events(server, 385 + 300)[385:]
+    assert by_key(before) == by_key(e for e in events if e["id"] != 0 or e["seq"] < 100)
+    assert by_key(after) == by_key(events[100:])
+
+
+def forbid_left(request):
+    return 403 if any(event["id"] == "left" for event in request.events) else 200
+
+
+def letter_numbers(scene, count):
+    return [json.loads(base64.b64decode(letter["payload"]))["seq"] for letter in scene.wait_letters(count)]
+
+
+@pytest.mark.parametrize("operators, blocked, batch", [(".to(hook, key: id)", 400, 8), (".to(hook)", 1, 1)])
+def test_forbidden_recipient_does_not_block_the_others(scene, operators, blocked, batch):
+    events = [{"id": "left" if seq < blocked else "abc"[seq % 3], "seq": seq} for seq in range(blocked + 30)]
+    server = start(scene, operators, forbid_left, batch=batch)
+    scene.publish(events)
+    assert by_key(wait_events(server, 30)) == by_key(events[blocked:])
+    assert letter_numbers(scene, blocked) == list(range(blocked))
+
+
+def test_nothing_is_discarded_while_every_request_is_forbidden(scene):
+    events = [{"id": seq % 5, "seq": seq} for seq in range(200)]
+    budget = iter(range(50))
+    server = start(scene, ".to(hook, key: id)", lambda request: 403 if next(budget, None) is None else 200)
+    scene.publish(events)
+    scene.wait_error("403")
+    wait_until(lambda: len(server.requests) >= 50 + 7 * 5, 30, "more attempts than a dead letter needs")
+    server.respond = lambda request: 200
+    assert by_key(wait_events(server, 200)) == by_key(events) and not scene.letters.requests
 
 
 def test_retry_after_delays_an_identical_request(scene):

@@ -6,7 +6,8 @@
 
 #define BATCH_BYTES_MAX 1000000u /* Below the default request limit of nginx. A larger output is sent alone. */
 #define ID_GAPS_MAX 200u /* Keeps the perun-id header below the 8 KB that servers commonly allow. */
-#define CANDIDATES_PER_REQUEST 16u /* Bounds the search for an output whose key is not in flight. */
+#define BLOCKED_MAX 10000u /* The sink looks past this many outputs of refused keys. */
+#define BLOCKED_BYTES_MAX (16u << 20)
 
 static void batch_append(struct batch *batch, struct batch_member member)
 {
@@ -26,21 +27,48 @@ static enum payload_kind kind_of(const struct outbox_item *item)
     return text_is_utf8_without_nul(payload) ? PAYLOAD_TEXT : PAYLOAD_BINARY;
 }
 
-static uint16_t key_of(const struct batcher *batcher, const struct outbox_item *item)
+static struct batch_member member_of(struct batcher *batcher, const struct outbox_item *item)
 {
-    if (batcher->parallel == 1) return 1;
-    return item->traits.key_hash == 0 ? 0 : (uint16_t)(1 + item->traits.key_hash % (BATCHER_KEYS - 1));
+    struct batch_member member = {.position = item->position, .kind = (uint8_t)kind_of(item), .is_ordered = true};
+    uint64_t hash = item->traits.key_hash;
+    if (batcher->parallel == 1 || (hash == 0 && !batcher->allows_any_order)) return member;
+    member.is_ordered = hash != 0 || item->traits.has_computed_topic;
+    if (hash == 0)
+        hash = member.is_ordered ? text_hash(BYTES_HASH_SEED, text_of(item->topic)) : batcher->unordered_count++;
+    member.key = (uint16_t)(1 + hash % (REFUSALS_KEYS - 1));
+    return member;
 }
 
-static void add_candidates(struct batcher *batcher)
+static size_t bytes_of_member(const struct batcher *batcher, struct batch_member member)
 {
     struct outbox_item item;
-    uint32_t count_max = batcher->batch_max + (batcher->parallel - 1) * CANDIDATES_PER_REQUEST;
-    while (batcher->candidates.count < count_max && batcher->candidate_bytes < BATCH_BYTES_MAX &&
+    outbox_get(batcher->outbox, member.position, &item);
+    return item.payload.length;
+}
+
+static bool is_refused(const struct batcher *batcher, struct batch_member member)
+{
+    return refusals_of(&batcher->refusals, member.key).count > 0;
+}
+
+void batcher_gather(struct batcher *batcher)
+{
+    struct batch *candidates = &batcher->candidates;
+    struct outbox_item item;
+    uint32_t count_max = batcher->batch_max + batcher->lookahead;
+    batcher->blocked = 0;
+    for (uint32_t i = 0; batcher->refusals.by_key != NULL && i < candidates->count; i++)
+        batcher->blocked += is_refused(batcher, candidates->members[i]);
+    while (candidates->count - batcher->blocked < count_max && batcher->blocked < BLOCKED_MAX &&
+           batcher->candidate_bytes < (batcher->blocked > 0 ? BLOCKED_BYTES_MAX : BATCH_BYTES_MAX) &&
            outbox_peek(batcher->outbox, &item)) {
-        batch_append(&batcher->candidates, (struct batch_member){.position = item.position,
-                                                                 .key = key_of(batcher, &item),
-                                                                 .kind = (uint8_t)kind_of(&item)});
+        /* An earlier version of the program may have given the same device another key, or none. */
+        if (item.output_id.series != batcher->series && batcher->outbox->sent > 0 && batcher->blocked == 0 &&
+            batcher->parallel > 1)
+            return;
+        batcher->series = item.output_id.series;
+        batch_append(candidates, member_of(batcher, &item));
+        batcher->blocked += is_refused(batcher, candidates->members[candidates->count - 1]);
         batcher->candidate_bytes += item.payload.length;
         outbox_sent(batcher->outbox);
     }
@@ -51,6 +79,7 @@ struct filling {
     struct outbox_item last;
     size_t bytes;
     uint32_t id_gaps;
+    bool is_closed;
 };
 
 static bool fits(const struct filling *filling, struct batch_member candidate, const struct outbox_item *item)
@@ -66,8 +95,10 @@ static bool try_add(const struct batcher *batcher, struct filling *filling, stru
 {
     struct outbox_item item;
     outbox_get(batcher->outbox, candidate.position, &item);
-    if (filling->batch->count > 0 && !fits(filling, candidate, &item)) return false;
+    bool is_alone = is_refused(batcher, candidate);
+    if (filling->batch->count > 0 && (is_alone || !fits(filling, candidate, &item))) return false;
     batch_append(filling->batch, candidate);
+    filling->is_closed = is_alone || filling->batch->count == batcher->batch_max;
     filling->id_gaps += item.output_id.count != 0 && item.output_id.count != filling->last.output_id.count + 1;
     filling->bytes += item.payload.length;
     filling->last = item;
@@ -76,20 +107,28 @@ static bool try_add(const struct batcher *batcher, struct filling *filling, stru
 
 static void set_held(struct batcher *batcher, const struct batch *batch, bool is_held)
 {
-    for (uint32_t i = 0; i < batch->count; i++) batcher->is_held[batch->members[i].key] = is_held;
+    for (uint32_t i = 0; i < batch->count; i++)
+        if (batch->members[i].is_ordered) batcher->is_held[batch->members[i].key] = is_held;
 }
 
-bool batcher_fill(struct batcher *batcher, struct batch *batch)
+static bool must_wait(const struct batcher *batcher, struct batch_member candidate, const bool *was_skipped)
+{
+    return candidate.is_ordered && (batcher->is_held[candidate.key] || was_skipped[candidate.key]);
+}
+
+bool batcher_fill(struct batcher *batcher, struct batch *batch, uint64_t now_ms)
 {
     struct batch *candidates = &batcher->candidates;
     struct filling filling = {.batch = batch};
-    bool was_skipped[BATCHER_KEYS] = {0};
+    bool was_skipped[REFUSALS_KEYS] = {0};
     uint32_t kept = 0;
-    add_candidates(batcher);
+    batcher_gather(batcher);
     for (uint32_t i = 0; i < candidates->count; i++) {
         struct batch_member candidate = candidates->members[i];
-        bool must_wait = candidate.key != 0 && (batcher->is_held[candidate.key] || was_skipped[candidate.key]);
-        if (!must_wait && batch->count < batcher->batch_max && try_add(batcher, &filling, candidate)) continue;
+        if (!filling.is_closed && !must_wait(batcher, candidate, was_skipped) &&
+            refusals_is_due(&batcher->refusals, candidate.key, candidate.position, now_ms) &&
+            try_add(batcher, &filling, candidate))
+            continue;
         was_skipped[candidate.key] = true;
         candidates->members[kept++] = candidate;
     }
@@ -100,11 +139,85 @@ bool batcher_fill(struct batcher *batcher, struct batch *batch)
     return batch->count > 0;
 }
 
+/* ---- Refused outputs ---- */
+
+/* Moves one candidate into the batch. Returns false if `candidate` is NULL. */
+static bool take(struct batcher *batcher, struct batch *batch, struct batch_member *candidate)
+{
+    struct batch *candidates = &batcher->candidates;
+    if (candidate == NULL) return false;
+    batch_append(batch, *candidate);
+    batch->to = 1;
+    set_held(batcher, batch, true);
+    batcher->candidate_bytes -= bytes_of_member(batcher, *candidate);
+    candidates->count--;
+    memmove(candidate, candidate + 1,
+            (size_t)(candidates->members + candidates->count - candidate) * sizeof *candidate);
+    return true;
+}
+
+bool batcher_pick(struct batcher *batcher, struct batch *batch, uint64_t since)
+{
+    struct batch_member *best = NULL;
+    bool was_skipped[REFUSALS_KEYS] = {0};
+    uint64_t limit = since + 1;
+    for (uint32_t i = 0; i < batcher->candidates.count; i++) {
+        struct batch_member *candidate = &batcher->candidates.members[i];
+        uint64_t request = refusals_of(&batcher->refusals, candidate->key).request;
+        if (request < limit && !must_wait(batcher, *candidate, was_skipped)) {
+            best = candidate;
+            limit = request;
+        }
+        was_skipped[candidate->key] = true;
+    }
+    return take(batcher, batch, best);
+}
+
+bool batcher_overtake(struct batcher *batcher, struct batch *batch)
+{
+    struct batch_member *next = NULL;
+    uint32_t seen = 0;
+    for (uint32_t i = 0; i < batcher->candidates.count; i++) {
+        struct batch_member *candidate = &batcher->candidates.members[i];
+        if (candidate->key != BATCHER_NO_KEY || seen++ == 0) continue;
+        if (next == NULL || candidate->position > batcher->overtaker_position) next = candidate;
+        if (candidate->position > batcher->overtaker_position) break;
+    }
+    if (next != NULL) batcher->overtaker_position = next->position;
+    return batch->overtakes = take(batcher, batch, next);
+}
+
+static void empty(struct batcher *batcher, struct batch *batch)
+{
+    set_held(batcher, batch, false);
+    batch->count = batch->from = batch->to = 0;
+    batch->overtakes = false;
+}
+
+static int compare_positions(const void *a, const void *b)
+{
+    const struct batch_member *x = a, *y = b;
+    return (x->position > y->position) - (x->position < y->position);
+}
+
+void batcher_put_back(struct batcher *batcher, struct batch *batch)
+{
+    struct batch *candidates = &batcher->candidates;
+    for (uint32_t i = batch->from; i < batch->count; i++) {
+        batch->members[i].ends_part = false;
+        batch_append(candidates, batch->members[i]);
+        batcher->candidate_bytes += bytes_of_member(batcher, batch->members[i]);
+    }
+    qsort(candidates->members, candidates->count, sizeof *candidates->members, compare_positions);
+    empty(batcher, batch);
+}
+
+/* ---- Parts ---- */
+
 void batcher_finish_part(struct batcher *batcher, struct batch *batch)
 {
     if (batch->to == batch->count) {
-        set_held(batcher, batch, false);
-        batch->count = batch->from = batch->to = 0;
+        empty(batcher, batch);
         return;
     }
     batch->from = batch->to++;
@@ -120,4 +233,10 @@ void batch_split_part(struct batch *batch)
 void batch_free(struct batch *batch)
 {
     free(batch->members);
+}
+
+void batcher_free(struct batcher *batcher)
+{
+    batch_free(&batcher->candidates);
+    refusals_free(&batcher->refusals);
 }

@@ -3,15 +3,17 @@
 #pragma once
 
 #include "worker/connectors/api/outbox.h"
+#include "worker/connectors/http/refusals.h"
 
-#define BATCHER_KEYS 4096u /* Keys with equal hashes modulo this number are ordered like a single key. */
+#define BATCHER_NO_KEY 0u /* The key of the outputs that have none and are sent serially. */
 
 enum payload_kind { PAYLOAD_JSON, PAYLOAD_TEXT, PAYLOAD_BINARY }; /* Binary payloads are sent one per request. */
 
 struct batch_member {
     uint64_t position; /* In the outbox. */
-    uint16_t key; /* Below BATCHER_KEYS. 0 if the output may be sent in any order. */
+    uint16_t key; /* Below REFUSALS_KEYS. */
     uint8_t kind; /* An enum payload_kind. */
+    bool is_ordered; /* If false, the key is arbitrary and the output may be sent at any time. */
     bool ends_part; /* The batch was split after this output. */
 };
 
@@ -20,18 +22,37 @@ struct batch {
     struct batch_member *members;
     uint32_t count, capacity;
     uint32_t from, to; /* The part to send next. The members before it are settled. */
+    bool overtakes; /* The only member is sent ahead of a refused output with the same key. */
 };
 
 struct batcher {
     struct outbox *outbox; /* Borrowed. Candidates and members count as sent. */
     uint32_t batch_max, parallel;
+    uint32_t lookahead; /* Bounds the search for an output whose key is not in flight. */
+    bool allows_any_order; /* Outputs without a key need not be sent serially. */
+    struct refusals refusals;
+    uint32_t blocked; /* The number of candidates whose key is refused, as of the last batcher_gather. */
+    /* The remaining fields are private. */
     struct batch candidates; /* Outputs that are in no batch yet, oldest first. */
     size_t candidate_bytes;
-    bool is_held[BATCHER_KEYS];
+    uint64_t series; /* That of the newest candidate. */
+    uint64_t overtaker_position; /* The last output that batcher_overtake selected. */
+    uint32_t unordered_count;
+    bool is_held[REFUSALS_KEYS];
 };
 
-/* Fills an empty batch with the oldest outputs that may be sent now. Returns false if there are none. */
-bool batcher_fill(struct batcher *batcher, struct batch *batch);
+/* Takes candidates from the outbox. Those of refused keys count against a separate, much higher limit. */
+void batcher_gather(struct batcher *batcher);
+/* These three fill an empty batch, and return false if they find no output. */
+/* Selects the oldest outputs that may be sent now. An output of a refused key is sent alone. */
+bool batcher_fill(struct batcher *batcher, struct batch *batch, uint64_t now_ms);
+/* Selects one output to test a server that has refused others. Prefers keys that were never refused, then those that
+ * were refused longest ago. Skips the keys that were refused after the request number `since`. */
+bool batcher_pick(struct batcher *batcher, struct batch *batch, uint64_t since);
+/* Selects an output without a key that waits behind a refused one. Successive calls take turns among them. */
+bool batcher_overtake(struct batcher *batcher, struct batch *batch);
+void batcher_put_back(struct batcher *batcher, struct batch *batch); /* Its unsettled members become candidates. */
+void batcher_free(struct batcher *batcher);
 /* Moves on to the batch's next part. After the last part, releases the keys and empties the batch. */
 void batcher_finish_part(struct batcher *batcher, struct batch *batch);
 void batch_split_part(struct batch *batch); /* Halves the current part, which must have several members. */

@@ -1,5 +1,7 @@
 /* The lifecycle of the HTTP sink. A failed request keeps its batch and takes the connection down. The runtime's next
- * connection attempt sends a single request. Parallel requests resume after that request succeeds. */
+ * connection attempt sends a single request. Parallel requests resume after that request succeeds.
+ *
+ * After a 403, an attempt tries several keys in turn, because the server may refuse only some (refusals.h). */
 #include "worker/connectors/http/http_sink.h"
 
 #include <stdatomic.h>
@@ -14,6 +16,9 @@
 
 #define WAITING_MAX 32u /* Queued outputs beyond one batch. The limit is small because a close drains the queue. */
 #define WAITING_MS 1000u /* The queue of a slow server is limited to this much work. */
+#define LOOKAHEAD_PER_REQUEST 16u
+#define PICKS_MAX 16u /* The number of requests after which a connection attempt fails with a 403. */
+#define BLOCKED_POLL_MS 250u
 
 enum http_phase {
     HTTP_DOWN, /* Requests in flight may complete, but none is started. */
@@ -32,7 +37,8 @@ struct http_sink {
     struct transfers transfers;
     struct sink_request *requests; /* One for each parallel request. */
     struct probe *probe;
-    uv_timer_t drain_timer; /* Ends a drain that makes no progress. */
+    uv_timer_t timer; /* Retries refused outputs, or ends a drain that makes no progress. */
+    uint64_t requests_before; /* The number of requests before the current connection attempt. */
     uint64_t drain_until_ms; /* The loop time after which a drain starts no request. */
 };
 
@@ -43,7 +49,7 @@ static struct http_sink *sink_of(struct connection *connection)
 
 static uint64_t now_ms(const struct http_sink *sink)
 {
-    return uv_now(sink->drain_timer.loop);
+    return uv_now(sink->timer.loop);
 }
 
 /* ---- Phases ---- */
@@ -65,7 +71,7 @@ static void sink_disconnect(struct connection *connection)
 static void finish(struct http_sink *sink)
 {
     sink_disconnect(&sink->queue.base);
-    (void)uv_timer_stop(&sink->drain_timer);
+    (void)uv_timer_stop(&sink->timer);
     sink->phase = HTTP_CLOSED;
     sink_queue_close(&sink->queue);
 }
@@ -126,6 +132,7 @@ static void start(struct http_sink *sink, struct sink_request *request)
     skip_expired(sink, &request->batch);
     if (request->batch.count == 0) return;
     request->started_ms = now_ms(sink);
+    request->number = ++sink->batcher.refusals.requests;
     sink_request_prepare(request, &sink->context);
     transfers_start(&sink->transfers, &request->transfer);
 }
@@ -144,10 +151,23 @@ static void on_probe_result(void *self, const char *error)
 
 static void start_probe(struct http_sink *sink)
 {
-    sink->probe = http_probe_ops.open(&(struct probe_request){.loop = sink->drain_timer.loop,
+    sink->probe = http_probe_ops.open(&(struct probe_request){.loop = sink->timer.loop,
                                                               .params = &sink->context.settings.params,
                                                               .on_result = on_probe_result,
                                                               .self = sink});
+}
+
+static bool select_outputs(struct http_sink *sink, struct batch *batch)
+{
+    if (sink->phase == HTTP_CONNECTING && sink->batcher.blocked > 0 &&
+        batcher_pick(&sink->batcher, batch, sink->requests_before))
+        return true;
+    return batcher_fill(&sink->batcher, batch, now_ms(sink));
+}
+
+static void on_retry_timer(uv_timer_t *timer)
+{
+    sink_queue_wake(&container_of(timer, struct http_sink, timer)->queue);
 }
 
 /* Continues the unfinished batches before starting new ones. */
@@ -155,10 +175,19 @@ static void on_wake(struct sink_queue *queue)
 {
     struct http_sink *sink = sink_of(&queue->base);
     const struct sink_request *end = sink->requests + sink->batcher.parallel;
+    if (sink->batcher.refusals.by_key != NULL) batcher_gather(&sink->batcher);
     for (struct sink_request *request = sink->requests; request < end && may_start(sink); request++)
         if (request->batch.count > 0 && !request->transfer.is_running) start(sink, request);
-    for (struct sink_request *request = sink->requests; request < end && may_start(sink); request++)
-        while (request->batch.count == 0 && batcher_fill(&sink->batcher, &request->batch)) start(sink, request);
+    for (struct sink_request *request = sink->requests; request < end && may_start(sink);) {
+        if (request->batch.count > 0)
+            request++;
+        else if (select_outputs(sink, &request->batch))
+            start(sink, request);
+        else
+            break;
+    }
+    if (sink->phase == HTTP_UP && sink->batcher.blocked > 0)
+        (void)uv_timer_start(&sink->timer, on_retry_timer, BLOCKED_POLL_MS, 0);
     /* All outputs have expired, so no request will complete the attempt. */
     if (sink->phase == HTTP_CONNECTING && may_start(sink)) start_probe(sink);
     if (sink->phase == HTTP_DRAINING && sink->transfers.running == 0) finish(sink);
@@ -166,9 +195,13 @@ static void on_wake(struct sink_queue *queue)
 
 /* ---- Results ---- */
 
-static void on_delivered(struct http_sink *sink, struct batch *batch)
+static void on_delivered(struct http_sink *sink, struct sink_request *request)
 {
-    for (uint32_t i = batch->from; i < batch->to; i++) sink_queue_deliver(&sink->queue, batch->members[i].position);
+    struct batch *batch = &request->batch;
+    for (const struct batch_member *at = batch->members + batch->from; at < batch->members + batch->to; at++) {
+        refusals_on_accepted(&sink->batcher.refusals, at->key, at->position, request->number, batch->overtakes);
+        sink_queue_deliver(&sink->queue, at->position);
+    }
     batcher_finish_part(&sink->batcher, batch);
 }
 
@@ -187,6 +220,7 @@ static void on_rejected(struct http_sink *sink, struct batch *batch, const char 
 static const char *fix_for(enum request_outcome outcome)
 {
     if (outcome == REQUEST_REFUSED) return "correct the connector's URL or credentials";
+    if (outcome == REQUEST_FORBIDDEN) return "correct the connector's credentials, or the recipient's permissions";
     if (outcome == REQUEST_THROTTLED) return "send fewer requests with `batch` or `.throttle`, or raise the rate limit";
     return "repair the server; if one event causes the error, add the status to `reject_status`";
 }
@@ -196,7 +230,8 @@ static void on_failed(struct http_sink *sink, struct sink_request *request, stru
 {
     struct connection *connection = &sink->queue.base;
     bool was_retry = request->is_retry;
-    request->is_retry = true;
+    if (request->batch.overtakes) batcher_put_back(&sink->batcher, &request->batch);
+    request->is_retry = request->batch.count > 0;
     /* A single failure, such as that of one server behind a load balancer, does not stop the other requests. */
     if (result.outcome == REQUEST_FAILED && !was_retry && sink->phase == HTTP_UP) return;
     transfer_free(&sink->transfers, &request->transfer); /* The retry may use other credentials. */
@@ -213,11 +248,51 @@ static void on_failed(struct http_sink *sink, struct sink_request *request, stru
              text_builder_cstr(&reason));
 }
 
+/* Continues a connection attempt with another output. Returns false if the attempt has failed. An output overtakes only
+ * directly after a refusal, so that the server has had almost no time to recover. */
+static bool try_other_output(struct http_sink *sink, struct sink_request *request, bool may_overtake)
+{
+    struct batcher *batcher = &sink->batcher;
+    if (sink->phase != HTTP_CONNECTING || batcher->refusals.requests - sink->requests_before >= PICKS_MAX) return false;
+    batcher_gather(batcher);
+    if (!(may_overtake && batcher_overtake(batcher, &request->batch)) &&
+        !batcher_pick(batcher, &request->batch, sink->requests_before))
+        return false;
+    start(sink, request);
+    return true;
+}
+
+/* Returns true if the output has become a dead letter. */
+static bool on_forbidden(struct http_sink *sink, struct sink_request *request, const char *reason)
+{
+    struct refusals *refusals = &sink->batcher.refusals;
+    struct batch *batch = &request->batch;
+    struct batch_member member = batch->members[batch->from];
+    request->is_retry = false;
+    if (batch->to - batch->from > 1) {
+        batch_split_part(batch);
+        return false;
+    }
+    bool is_oldest = !batch->overtakes, is_serial = member.key == BATCHER_NO_KEY;
+    if (is_oldest && refusals_on_refused(refusals, member.key, member.position, request->number, now_ms(sink))) {
+        if (is_serial || !member.is_ordered) refusals_clear(refusals, member.key); /* The key names no recipient. */
+        on_rejected(sink, batch, reason);
+        return true;
+    }
+    batcher_put_back(&sink->batcher, batch);
+    if (sink->phase == HTTP_UP && refusals_is_singled_out(refusals, member.position)) return false;
+    if (!try_other_output(sink, request, is_oldest && is_serial && refusals_is_persistent(refusals, member.key)))
+        on_failed(sink, request, (struct request_result){.outcome = REQUEST_FORBIDDEN, .has_response = true}, reason);
+    return false;
+}
+
 /* A successor starts about 3 s after a close has begun, and repeats the inputs that are still unacknowledged. */
 static void adapt_queue_limit(struct http_sink *sink, const struct sink_request *finished)
 {
     uint64_t count = (sink->transfers.running + 1ull) * WAITING_MS / (now_ms(sink) - finished->started_ms + 1);
     sink->queue_ops.waiting_max = sink->batcher.batch_max + (count < WAITING_MAX ? (uint32_t)count : WAITING_MAX);
+    uint32_t others = sink->batcher.parallel - 1, lookahead_max = others * LOOKAHEAD_PER_REQUEST;
+    sink->batcher.lookahead = others + count < lookahead_max ? others + (uint32_t)count : lookahead_max;
     sink_queue_wake(&sink->queue); /* The limit has changed. */
 }
 
@@ -227,11 +302,14 @@ static void on_transfer_done(struct transfers *set, struct transfer *transfer, C
     struct sink_request *request = container_of(transfer, struct sink_request, transfer);
     OWNED(text_builder) reason = {0};
     struct request_result result = sink_request_result(request, &sink->context, code, &reason);
-    if (sink->phase == HTTP_DRAINING) (void)uv_timer_again(&sink->drain_timer);
+    if (sink->phase == HTTP_DRAINING) (void)uv_timer_again(&sink->timer);
     sink_queue_wake(&sink->queue);
     switch (result.outcome) {
-    case REQUEST_DELIVERED: on_delivered(sink, &request->batch); break;
+    case REQUEST_DELIVERED: on_delivered(sink, request); break;
     case REQUEST_REJECTED: on_rejected(sink, &request->batch, text_builder_cstr(&reason)); break;
+    case REQUEST_FORBIDDEN:
+        if (!on_forbidden(sink, request, text_builder_cstr(&reason))) return;
+        break;
     case REQUEST_FAILED:
     case REQUEST_THROTTLED:
     case REQUEST_REFUSED: on_failed(sink, request, result, text_builder_cstr(&reason)); return;
@@ -253,7 +331,8 @@ static int sink_publish(struct connection *connection, const struct connection_p
 static void sink_flush(struct connection *connection)
 {
     struct http_sink *sink = sink_of(connection);
-    if (sink->queue.outbox.waiting > 0 && sink->transfers.running < sink->batcher.parallel && may_start(sink))
+    bool has_idle_request = sink->transfers.running < sink->batcher.parallel && may_start(sink);
+    if (sink->queue.outbox.waiting > 0 && (has_idle_request || sink->batcher.blocked > 0))
         sink_queue_wake(&sink->queue);
 }
 
@@ -267,13 +346,14 @@ static void sink_connect(struct connection *connection)
         connection->was_reached = false;
     }
     sink->phase = HTTP_CONNECTING;
+    sink->requests_before = sink->batcher.refusals.requests;
     if (outbox_is_empty(&sink->queue.outbox)) start_probe(sink);
     sink_queue_wake(&sink->queue);
 }
 
 static void on_drain_timeout(uv_timer_t *timer)
 {
-    finish(container_of(timer, struct http_sink, drain_timer));
+    finish(container_of(timer, struct http_sink, timer));
 }
 
 static void sink_close(struct connection *connection, enum connection_close how, uint32_t timeout_ms)
@@ -286,7 +366,7 @@ static void sink_close(struct connection *connection, enum connection_close how,
     /* One window can queue thousands of outputs, which would delay the successor for minutes. */
     sink->drain_until_ms = connection->has_successor ? now_ms(sink) + timeout_ms / 2 : UINT64_MAX;
     sink->phase = HTTP_DRAINING;
-    (void)uv_timer_start(&sink->drain_timer, on_drain_timeout, timeout_ms, timeout_ms);
+    (void)uv_timer_start(&sink->timer, on_drain_timeout, timeout_ms, timeout_ms);
     sink_queue_wake(&sink->queue);
 }
 
@@ -294,10 +374,10 @@ static void sink_close(struct connection *connection, enum connection_close how,
 
 static void on_timer_closed(uv_handle_t *handle)
 {
-    struct http_sink *sink = container_of((uv_timer_t *)handle, struct http_sink, drain_timer);
+    struct http_sink *sink = container_of((uv_timer_t *)handle, struct http_sink, timer);
     for (uint32_t i = 0; i < sink->batcher.parallel; i++) sink_request_free(&sink->requests[i]);
     free(sink->requests);
-    batch_free(&sink->batcher.candidates);
+    batcher_free(&sink->batcher);
     http_settings_free(&sink->context.settings);
     free(sink->context.alerts_origin);
     sink_queue_free(&sink->queue, sink);
@@ -305,7 +385,7 @@ static void on_timer_closed(uv_handle_t *handle)
 
 static void on_transfers_closed(struct transfers *set)
 {
-    uv_close((uv_handle_t *)&container_of(set, struct http_sink, transfers)->drain_timer, on_timer_closed);
+    uv_close((uv_handle_t *)&container_of(set, struct http_sink, transfers)->timer, on_timer_closed);
 }
 
 static void on_close(struct sink_queue *queue)
@@ -319,19 +399,26 @@ static int sink_open(struct connection **out, const struct connection_options *o
     int rc = http_settings_init(&settings, options->params, why);
     if (rc != 0) return rc;
     bool sends_alerts = options->class == &alertmanager_class;
-    if (sends_alerts) settings.batch = ALERTMANAGER_BATCH;
+    if (sends_alerts) {
+        settings.batch = ALERTMANAGER_BATCH;
+        settings.parallel = 1;
+    }
     struct http_sink *sink = mem_alloc(sizeof *sink);
     *sink = (struct http_sink){
         .queue_ops = {.waiting_max = settings.batch + WAITING_MAX, .on_wake = on_wake, .on_close = on_close},
         .context = {.settings = settings, .connection = &sink->queue.base, .series = rng_next(&options->thread->rng)},
-        .batcher = {.outbox = &sink->queue.outbox, .batch_max = settings.batch, .parallel = settings.parallel},
+        .batcher = {.outbox = &sink->queue.outbox,
+                    .batch_max = settings.batch,
+                    .parallel = settings.parallel,
+                    .lookahead = settings.parallel - 1,
+                    .allows_any_order = connector_param(options->params, "parallel", NULL) != NULL},
         .transfers = {.on_done = on_transfer_done, .on_closed = on_transfers_closed},
         .requests = mem_zalloc_array(settings.parallel, sizeof *sink->requests),
     };
     if (sends_alerts) sink->context.alerts_origin = mem_strdup(options->label);
     sink_queue_init(&sink->queue, sends_alerts ? &alertmanager_class : &http_class, options, &sink->queue_ops);
     transfers_open(&sink->transfers, &options->thread->loop, settings.parallel);
-    (void)uv_timer_init(&options->thread->loop, &sink->drain_timer);
+    (void)uv_timer_init(&options->thread->loop, &sink->timer);
     *out = &sink->queue.base;
     return 0;
 }

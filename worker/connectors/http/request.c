@@ -225,6 +225,9 @@ static enum request_outcome outcome_of(const struct sink_request *request, const
         return REQUEST_THROTTLED;
     if (is_rejection(request, context, status)) return REQUEST_REJECTED;
     if (status == 408 || status == 425 || status == 429) return REQUEST_THROTTLED;
+    if (status == 403 && context->alerts_origin == NULL &&
+        connector_param(&context->settings.params, "reject_status", NULL) == NULL)
+        return REQUEST_FORBIDDEN;
     return status >= 500 ? REQUEST_FAILED : REQUEST_REFUSED;
 }
 

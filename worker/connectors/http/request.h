@@ -16,6 +16,7 @@ struct sink_request { /* A zeroed struct is idle. The buffers are reused. */
     struct batch batch;
     uint64_t in_progress_until_ms; /* Until this monotonic time, the server may be processing an earlier attempt. */
     uint64_t started_ms; /* Loop time. */
+    uint64_t number; /* See struct refusals. */
     bool is_retry; /* The current part has failed before. */
     struct text_builder url, headers, body, response;
     struct bytes_buffer header_list; /* The struct curl_slist nodes for `headers`. */
@@ -28,6 +29,7 @@ enum request_outcome {
     REQUEST_FAILED, /* The network or the server failed. */
     REQUEST_THROTTLED, /* The server is too slow or has requested a pause. */
     REQUEST_REFUSED, /* The URL or the credentials are wrong. */
+    REQUEST_FORBIDDEN, /* Either the credentials are wrong, or the server refuses one of the outputs. */
 };
 struct request_result {
     enum request_outcome outcome;
