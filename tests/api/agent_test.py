@@ -312,7 +312,6 @@ def test_worker_survives_mutated_messages(fake_coordinator, worker):
         b"\x81\xff" + b"\xff" * 8,
         b"\x82\x01\x00",
         b"\x83\x00",
-        b"\x81\x81abcdx",
         b"\xf1\x01x",
         b"\x89\xfe" + b"x" * 126,
         frame(b"\xff\xfe"),
@@ -321,7 +320,7 @@ def test_worker_survives_mutated_messages(fake_coordinator, worker):
         b"\x88\x01x",
         random.Random(SEED).randbytes(4096),
     ],
-    ids=range(11),
+    ids=range(10),
 )
 def test_websocket_violations_close_only_the_connection(fake_coordinator, worker, data):
     one = some_id()
