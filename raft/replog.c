@@ -234,7 +234,7 @@ void replog_send(void *self, const struct raft_message *message)
     if (message->type == RAFT_INSTALL_SNAPSHOT)
         replog_machine_send_snapshot(log, message->server_id);
     else
-        transport_send(log->transport, &(struct raft_io_send){0}, message);
+        transport_send(log->transport, message);
 }
 
 static void on_failure(void *self, const char *reason)

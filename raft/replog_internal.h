@@ -22,11 +22,9 @@
 #define REPLOG_BOOTSTRAP_DELAY_MS 300u
 
 struct replog_snapshot_send { /* The transfer of a snapshot to another member. */
-    struct raft_io_send req;
     struct replog *log;
     raft_id to;
-    struct raft_snapshot *snapshot; /* Owned until the transport has sent it. */
-    uint64_t next_ms; /* Loop time at which the next transfer may start. UINT64_MAX during a transfer. */
+    uint64_t next_ms; /* Loop time at which the next transfer may start. UINT64_MAX while reading the file. */
 };
 
 struct replog_contact { /* Connection state of another member. */

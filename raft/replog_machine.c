@@ -134,11 +134,8 @@ void replog_machine_on_snapshot_stored(void *self, const struct raft_snapshot *s
 
 /* ---- Sending snapshots ---- */
 
-static void on_snapshot_sent(struct raft_io_send *req, int status UNUSED)
+static void delay_next_transfer(struct replog_snapshot_send *send)
 {
-    struct replog_snapshot_send *send = container_of(req, struct replog_snapshot_send, req);
-    snapshot_files_free(send->snapshot);
-    send->snapshot = NULL;
     send->next_ms = uv_now(send->log->loop) + RESEND_HEARTBEATS * (uint64_t)send->log->heartbeat_ms;
 }
 
@@ -146,21 +143,13 @@ static void on_snapshot_read(void *arg, struct raft_snapshot *snapshot)
 {
     struct replog_snapshot_send *send = arg;
     struct replog *log = send->log;
-    send->snapshot = snapshot;
+    delay_next_transfer(send);
     /* An older snapshot is useless because the entries that follow it are no longer in memory. */
-    if (snapshot == NULL || snapshot->index < log->core.snapshot.index || !replog_is_running(log) ||
-        log->core.state != RAFT_LEADER) {
-        on_snapshot_sent(&send->req, RAFT_CANCELED);
-        return;
-    }
-    struct raft_message message = {.type = RAFT_INSTALL_SNAPSHOT, .server_id = send->to};
-    message.install_snapshot = (struct raft_install_snapshot){.term = log->core.term,
-                                                              .last_index = snapshot->index,
-                                                              .last_term = snapshot->term,
-                                                              .conf = snapshot->configuration,
-                                                              .conf_index = snapshot->configuration_index,
-                                                              .data = snapshot->bufs[0]};
-    transport_send(log->transport, &send->req, &message);
+    bool is_useful = snapshot != NULL && snapshot->index >= log->core.snapshot.index;
+    if (is_useful && replog_is_running(log) && log->core.state == RAFT_LEADER)
+        transport_send_snapshot(log->transport, send->to, log->core.term, snapshot);
+    else
+        snapshot_files_free(snapshot);
 }
 
 /* A follower rejects heartbeats until it has the whole snapshot, and libraft requests a new transfer for each
@@ -168,8 +157,9 @@ static void on_snapshot_read(void *arg, struct raft_snapshot *snapshot)
 void replog_machine_send_snapshot(struct replog *log, raft_id to)
 {
     struct replog_contact *contact = replog_contact(log, to);
-    if (contact == NULL || uv_now(log->loop) < contact->snapshot.next_ms) return;
-    contact->snapshot =
-        (struct replog_snapshot_send){.req = {.cb = on_snapshot_sent}, .log = log, .to = to, .next_ms = UINT64_MAX};
+    if (contact == NULL) return;
+    if (transport_is_sending_snapshot(log->transport, to)) delay_next_transfer(&contact->snapshot);
+    if (uv_now(log->loop) < contact->snapshot.next_ms) return;
+    contact->snapshot = (struct replog_snapshot_send){.log = log, .to = to, .next_ms = UINT64_MAX};
     log_io_read_snapshot(log->io, on_snapshot_read, &contact->snapshot);
 }

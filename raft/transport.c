@@ -10,6 +10,7 @@
 #include "common/base/url.h"
 #include "common/net/stream.h"
 #include "raft/message_codec.h"
+#include "raft/snapshot_files.h"
 
 #define PROTOCOL "perun-raft/2" /* Version 1 was libraft's own transport. */
 #define CHECK_MS 50u /* Interval between deadline checks. */
@@ -45,14 +46,6 @@ struct identity { /* The start of the TLS greeting. It is followed by the client
 
 enum stage { STAGE_CONNECTING, STAGE_HANDSHAKE, STAGE_RESPONSE, STAGE_OPEN, STAGE_REFUSED };
 
-struct snapshot_sending {
-    struct snapshot_sending *next;
-    struct raft_io_send *req;
-    struct bytes_buffer head;
-    struct bytes data; /* Borrowed until req->cb runs. */
-    size_t sent; /* Bytes of `data` sent so far, not counting `head`. */
-};
-
 struct connection {
     struct net_stream *stream; /* NULL once the connection is dropped. */
     struct transport *transport;
@@ -64,8 +57,9 @@ struct connection {
     bool uses_certificates; /* Certificates authenticate this connection instead of the pre-shared key. */
     uint64_t since_ms, received_ms, sent_ms;
     struct bytes_buffer in; /* Input that has not been processed yet. */
-    struct bytes_buffer pending_sends; /* Array of raft_io_send pointers to complete when the output has drained. */
-    struct snapshot_sending *snapshots; /* Queue of outgoing snapshots. */
+    struct raft_snapshot *snapshot; /* The outgoing snapshot, or NULL. Owned. */
+    size_t snapshot_sent; /* Bytes of its data that have been queued. */
+    struct bytes_buffer snapshot_head; /* Its encoded header, until the first chunk is queued. */
     struct bytes_buffer chunks; /* Chunks of the incoming snapshot. */
 };
 
@@ -93,7 +87,6 @@ struct transport {
     struct peer *peers;
     struct connection *connections;
     struct connection *dropped; /* Freed before the loop polls, because a caller may still refer to them. */
-    struct bytes_buffer sent, unsent; /* Arrays of raft_io_send pointers whose callbacks run before the loop polls. */
     uint64_t due_ms; /* Loop time at which `timer` fires. */
     bool is_ipv6; /* This node listens on an IPv6 address. Otherwise peers are reached over IPv4. */
     bool is_closing;
@@ -126,12 +119,6 @@ static struct peer *peer_of(struct transport *t, raft_id id)
 
 static void wake_within(struct transport *t, unsigned delay_ms);
 
-static void move(struct bytes_buffer *to, struct bytes_buffer *from)
-{
-    bytes_buffer_append(to, from->data, from->length);
-    from->length = 0;
-}
-
 static struct connection *new_connection(struct transport *t, bool is_inbound)
 {
     struct connection *c = mem_zalloc(sizeof *c);
@@ -149,20 +136,10 @@ static void free_dropped(struct transport *t)
         struct connection *c = t->dropped;
         t->dropped = c->next_dropped;
         bytes_buffer_free(&c->in);
-        bytes_buffer_free(&c->pending_sends);
+        snapshot_files_free(c->snapshot);
+        bytes_buffer_free(&c->snapshot_head);
         bytes_buffer_free(&c->chunks);
         free(c);
-    }
-}
-
-static void drop_snapshots(struct connection *c)
-{
-    while (c->snapshots != NULL) {
-        struct snapshot_sending *sending = c->snapshots;
-        c->snapshots = sending->next;
-        bytes_buffer_append(&c->pending_sends, &sending->req, sizeof sending->req);
-        bytes_buffer_free(&sending->head);
-        free(sending);
     }
 }
 
@@ -192,8 +169,6 @@ static void drop(struct connection *c)
     struct connection **at = &t->connections;
     while (*at != c) at = &(*at)->next;
     *at = c->next;
-    drop_snapshots(c);
-    move(&t->unsent, &c->pending_sends);
     bool was_open = !c->is_inbound && c->stage == STAGE_OPEN;
     struct peer *peer = c->peer;
     if (peer != NULL && peer->in == c) peer->in = NULL;
@@ -206,24 +181,44 @@ static void drop(struct connection *c)
 
 /* ---- Writing ---- */
 
-static void pump_snapshot(struct connection *c);
-
-static void complete_sends(struct bytes_buffer *pending_sends, int status)
+static size_t begin_frame(struct bytes_buffer *out)
 {
-    struct bytes_buffer all = *pending_sends; /* Detach the list first because a callback may send another message. */
-    *pending_sends = (struct bytes_buffer){0};
-    for (size_t at = 0; at < all.length; at += sizeof(struct raft_io_send *)) {
-        struct raft_io_send *req;
-        memcpy(&req, all.data + at, sizeof req);
-        req->cb(req, status);
-    }
-    bytes_buffer_free(&all);
+    size_t at = out->length;
+    (void)bytes_buffer_reserve(out, sizeof(struct frame));
+    out->length += sizeof(struct frame);
+    return at;
 }
 
-static void on_drained(void *self)
+static void end_frame(struct connection *c, size_t at, enum frame_kind kind)
 {
-    struct connection *c = self;
-    move(&c->transport->sent, &c->pending_sends);
+    struct bytes_buffer *out = net_stream_out(c->stream);
+    struct frame frame = {.length = (uint32_t)(out->length - at - sizeof frame), .kind = kind};
+    memcpy(out->data + at, &frame, sizeof frame);
+}
+
+static void write_frame(struct connection *c, enum frame_kind kind, struct bytes content)
+{
+    struct bytes_buffer *out = net_stream_out(c->stream);
+    size_t at = begin_frame(out);
+    bytes_buffer_append(out, content.data, content.length);
+    end_frame(c, at, kind);
+}
+
+/* Queues the next snapshot chunk once the previous one is written, so other messages wait for at most one chunk. */
+static void pump_snapshot(struct connection *c)
+{
+    struct bytes_buffer *out = net_stream_out(c->stream);
+    if (c->snapshot == NULL || net_stream_unsent_bytes(c->stream) > out->length) return;
+    const struct raft_buffer *data = &c->snapshot->bufs[0];
+    size_t at = begin_frame(out), left = data->len - c->snapshot_sent, length = left < CHUNK_BYTES ? left : CHUNK_BYTES;
+    bytes_buffer_append(out, c->snapshot_head.data, c->snapshot_head.length);
+    bytes_buffer_free(&c->snapshot_head);
+    if (length > 0) bytes_buffer_append(out, (const uint8_t *)data->base + c->snapshot_sent, length);
+    c->snapshot_sent += length;
+    end_frame(c, at, length < left ? FRAME_CHUNK : FRAME_LAST_CHUNK);
+    if (length < left) return;
+    snapshot_files_free(c->snapshot);
+    c->snapshot = NULL;
 }
 
 /* Writes the queued frames and at most one snapshot chunk. The timer keeps the loop from waiting before the next. */
@@ -233,83 +228,29 @@ static void flush(struct connection *c)
     if (net_stream_out(c->stream)->length == 0) return;
     c->sent_ms = now_of(c->transport);
     net_stream_flush(c->stream);
-    if (net_stream_unsent_bytes(c->stream) > 0) return;
-    on_drained(c);
-    if (c->snapshots != NULL) wake_within(c->transport, 0);
+    if (c->snapshot != NULL && net_stream_unsent_bytes(c->stream) == 0) wake_within(c->transport, 0);
 }
 
 static void on_before_poll(uv_prepare_t *prepare)
 {
     struct transport *t = prepare->data;
-    bool has_completed;
-    do {
-        for (struct connection *c = t->connections; c != NULL; c = c->next) flush(c);
-        has_completed = t->sent.length + t->unsent.length > 0;
-        complete_sends(&t->unsent, RAFT_NOCONNECTION);
-        complete_sends(&t->sent, 0);
-    } while (has_completed);
+    for (struct connection *c = t->connections; c != NULL; c = c->next) flush(c);
     free_dropped(t);
 }
 
-static size_t begin_frame(struct bytes_buffer *out)
+/* Returns the outgoing connection to a peer, or NULL if it is not open or its write queue is full. */
+static struct connection *writable_connection(struct transport *t, raft_id id)
 {
-    size_t at = out->length;
-    (void)bytes_buffer_reserve(out, sizeof(struct frame));
-    out->length += sizeof(struct frame);
-    return at;
+    struct peer *peer = peer_of(t, id);
+    struct connection *c = peer == NULL ? NULL : peer->out;
+    bool is_open = c != NULL && c->stage == STAGE_OPEN && c->id == id;
+    return is_open && net_stream_unsent_bytes(c->stream) < QUEUE_BYTES_MAX ? c : NULL;
 }
 
-static void end_frame(struct connection *c, size_t at, enum frame_kind kind, struct raft_io_send *req)
+void transport_send(struct transport *t, const struct raft_message *message)
 {
-    struct bytes_buffer *out = net_stream_out(c->stream);
-    struct frame frame = {.length = (uint32_t)(out->length - at - sizeof frame), .kind = kind};
-    memcpy(out->data + at, &frame, sizeof frame);
-    if (req != NULL) bytes_buffer_append(&c->pending_sends, &req, sizeof req);
-}
-
-static void write_frame(struct connection *c, enum frame_kind kind, struct bytes content)
-{
-    struct bytes_buffer *out = net_stream_out(c->stream);
-    size_t at = begin_frame(out);
-    bytes_buffer_append(out, content.data, content.length);
-    end_frame(c, at, kind, NULL);
-}
-
-/* Queues the next snapshot chunk once the previous one is written, so other messages wait for at most one chunk. */
-static void pump_snapshot(struct connection *c)
-{
-    struct snapshot_sending *sending = c->snapshots;
-    struct bytes_buffer *out = net_stream_out(c->stream);
-    if (sending == NULL || net_stream_unsent_bytes(c->stream) > out->length) return;
-    size_t at = begin_frame(out), left = sending->data.length - sending->sent,
-           length = left < CHUNK_BYTES ? left : CHUNK_BYTES;
-    if (sending->sent == 0) bytes_buffer_append(out, sending->head.data, sending->head.length);
-    if (length > 0) bytes_buffer_append(out, sending->data.data + sending->sent, length);
-    sending->sent += length;
-    if (length < left) {
-        end_frame(c, at, FRAME_CHUNK, NULL);
-        return;
-    }
-    c->snapshots = sending->next;
-    end_frame(c, at, FRAME_LAST_CHUNK, sending->req);
-    bytes_buffer_free(&sending->head);
-    free(sending);
-}
-
-static void send_snapshot(struct connection *c, struct raft_io_send *req, const struct raft_install_snapshot *snapshot)
-{
-    struct snapshot_sending *sending = mem_zalloc(sizeof *sending), **end = &c->snapshots;
-    sending->req = req;
-    sending->data = bytes_of(snapshot->data.base, snapshot->data.len);
-    message_encode_snapshot_head(&sending->head, snapshot);
-    while (*end != NULL) end = &(*end)->next;
-    *end = sending;
-    pump_snapshot(c); /* A small snapshot stays in order with the messages that follow. */
-}
-
-/* Queues a message. A large AppendEntries message is split into several smaller ones, which arrive in order. */
-static void send_message(struct connection *c, struct raft_io_send *req, const struct raft_message *message)
-{
+    struct connection *c = writable_connection(t, message->server_id);
+    if (c == NULL) return;
     unsigned count = message->type == RAFT_APPEND_ENTRIES ? message->append_entries.n_entries : 0, from = 0;
     do {
         unsigned to = from;
@@ -317,25 +258,33 @@ static void send_message(struct connection *c, struct raft_io_send *req, const s
             bytes += message->append_entries.entries[to].buf.len + 16;
         size_t at = begin_frame(net_stream_out(c->stream));
         message_encode(net_stream_out(c->stream), message, from, to);
-        end_frame(c, at, FRAME_MESSAGE, to == count ? req : NULL);
+        end_frame(c, at, FRAME_MESSAGE);
         from = to;
     } while (from < count);
 }
 
-void transport_send(struct transport *t, struct raft_io_send *req, const struct raft_message *message)
+void transport_send_snapshot(struct transport *t, raft_id to, raft_term term, struct raft_snapshot *snapshot)
 {
-    struct peer *peer = peer_of(t, message->server_id);
-    if (req->cb == NULL) req = NULL; /* A request without a callback may be freed before the write completes. */
-    bool is_writable = peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN &&
-                       peer->out->id == message->server_id &&
-                       net_stream_unsent_bytes(peer->out->stream) < QUEUE_BYTES_MAX;
-    if (t->is_closing || !is_writable) {
-        if (req != NULL) bytes_buffer_append(&t->unsent, &req, sizeof req);
-    } else if (message->type == RAFT_INSTALL_SNAPSHOT) {
-        send_snapshot(peer->out, req, &message->install_snapshot);
-    } else {
-        send_message(peer->out, req, message);
+    struct connection *c = writable_connection(t, to);
+    if (c == NULL || c->snapshot != NULL) {
+        snapshot_files_free(snapshot);
+        return;
     }
+    struct raft_install_snapshot head = {.term = term,
+                                         .last_index = snapshot->index,
+                                         .last_term = snapshot->term,
+                                         .conf = snapshot->configuration,
+                                         .conf_index = snapshot->configuration_index};
+    message_encode_snapshot_head(&c->snapshot_head, &head);
+    c->snapshot = snapshot;
+    c->snapshot_sent = 0;
+    pump_snapshot(c); /* A small snapshot stays in order with the messages that follow. */
+}
+
+bool transport_is_sending_snapshot(struct transport *t, raft_id id)
+{
+    const struct peer *peer = peer_of(t, id);
+    return peer != NULL && peer->out != NULL && peer->out->snapshot != NULL;
 }
 
 /* ---- Reading ---- */
@@ -592,8 +541,7 @@ static void on_open(void *self)
     if (c->is_inbound) respond_to_greeting(c);
 }
 
-static const struct net_stream_events stream_events = {
-    .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end};
+static const struct net_stream_events stream_events = {.on_open = on_open, .on_bytes = on_bytes, .on_end = on_end};
 
 /* Connects to a peer, alternating between its configured and advertised addresses if they differ. */
 static void dial(struct transport *t, struct peer *peer)
@@ -786,8 +734,6 @@ void transport_close(struct transport *t, void (*on_closed)(void *arg), void *ar
     t->on_closed_arg = arg;
     t->is_closing = true;
     while (t->connections != NULL) drop(t->connections);
-    complete_sends(&t->unsent, RAFT_NOCONNECTION);
-    complete_sends(&t->sent, 0);
     net_listener_close(t->listener);
     t->listener = NULL;
     uv_close((uv_handle_t *)&t->timer, on_handle_closed);

@@ -79,8 +79,12 @@ bool transport_has_peer(const struct transport *transport, raft_id peer);
 /* Returns the peer's advertised address, or else its configured address, or "". The string is borrowed. */
 const char *transport_address(const struct transport *transport, raft_id peer);
 void transport_set_keys(struct transport *transport, const struct tls_keys *keys);
-/* Queues a message. req->cb, if set, always runs after this call has returned. It receives 0 once the kernel has
- * accepted the data, and RAFT_NOCONNECTION otherwise. */
-void transport_send(struct transport *transport, struct raft_io_send *req, const struct raft_message *message);
-/* Closes and frees the transport. All pending send callbacks run before on_closed. */
+/* Queues a borrowed message. It is dropped if the peer is disconnected or its write queue is full. A large
+ * AppendEntries message is split into several smaller ones, which arrive in order. */
+void transport_send(struct transport *transport, const struct raft_message *message);
+/* Takes a snapshot and sends it in an InstallSnapshot message of `term`. It is dropped like any other message, and also
+ * while another snapshot is being sent to the peer. */
+void transport_send_snapshot(struct transport *transport, raft_id peer, raft_term term, struct raft_snapshot *snapshot);
+bool transport_is_sending_snapshot(struct transport *transport, raft_id peer);
+/* Closes and frees the transport. */
 void transport_close(struct transport *transport, void (*on_closed)(void *arg), void *arg);

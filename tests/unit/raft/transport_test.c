@@ -11,6 +11,7 @@
 
 #include "common/base/mem.h"
 #include "raft/message_codec.h"
+#include "raft/snapshot_files.h"
 #include "raft/transport.h"
 #include "tests/unit/common/net/identity.h"
 #include "tests/unit/loop_until.h"
@@ -139,31 +140,10 @@ static bool is_linked(void *arg)
     return ((struct pair *)arg)->a.is_up && ((struct pair *)arg)->b.is_up;
 }
 
-struct sent {
-    struct raft_io_send req;
-    unsigned calls;
-    int status;
-};
-
-static void on_sent(struct raft_io_send *req, int status)
-{
-    struct sent *sent = container_of(req, struct sent, req);
-    sent->calls++;
-    sent->status = status;
-}
-
-static void send_to_b(struct pair *pair, struct sent *sent, struct raft_message message)
+static void send_to_b(struct pair *pair, struct raft_message message)
 {
     message.server_id = 2;
-    message.server_address = pair->b.address;
-    *sent = (struct sent){.req = {.cb = on_sent}};
-    transport_send(pair->a.transport, &sent->req, &message);
-    INVARIANT(sent->calls == 0); /* The callback must not run synchronously. */
-}
-
-static bool is_sent(void *arg)
-{
-    return ((struct sent *)arg)->calls > 0;
+    transport_send(pair->a.transport, &message);
 }
 
 static struct raft_message heartbeat(void)
@@ -192,22 +172,18 @@ static bool wait_for(struct pair *pair, const unsigned *value, unsigned wanted)
 TEST(messages_arrive_as_they_were_sent)
 {
     struct pair *pair = pair_new(&key_a);
-    struct sent sent;
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
-    send_to_b(
-        pair, &sent,
-        (struct raft_message){
-            .type = RAFT_REQUEST_VOTE,
-            .request_vote = {.term = 4, .candidate_id = 1, .last_log_index = 7, .last_log_term = 3, .pre_vote = true}});
+    send_to_b(pair, (struct raft_message){
+                        .type = RAFT_REQUEST_VOTE,
+                        .request_vote = {
+                            .term = 4, .candidate_id = 1, .last_log_index = 7, .last_log_term = 3, .pre_vote = true}});
     CHECK(wait_for(pair, &pair->b.messages, 1));
-    CHECK_INT(sent.status, 0);
     const struct raft_request_vote *vote = &pair->b.last.request_vote;
     CHECK(vote->term == 4 && vote->candidate_id == 1 && vote->last_log_index == 7 && vote->last_log_term == 3 &&
           vote->pre_vote && !vote->disrupt_leader);
     CHECK(pair->b.last.server_id == 1);
-    send_to_b(pair, &sent,
-              (struct raft_message){.type = RAFT_APPEND_ENTRIES_RESULT,
-                                    .append_entries_result = {.term = 4, .rejected = 5, .last_log_index = 6}});
+    send_to_b(pair, (struct raft_message){.type = RAFT_APPEND_ENTRIES_RESULT,
+                                          .append_entries_result = {.term = 4, .rejected = 5, .last_log_index = 6}});
     CHECK(wait_for(pair, &pair->b.messages, 2));
     const struct raft_append_entries_result *result = &pair->b.last.append_entries_result;
     CHECK(result->term == 4 && result->rejected == 5 && result->last_log_index == 6);
@@ -219,12 +195,11 @@ TEST(messages_arrive_as_they_were_sent)
 TEST(unrelated_openssl_errors_do_not_close_connections)
 {
     struct pair *pair = pair_new(&key_a);
-    struct sent sent;
     ERR_raise(ERR_LIB_SSL, ERR_R_INTERNAL_ERROR);
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     for (unsigned i = 1; i <= 3; i++) {
         ERR_raise(ERR_LIB_SSL, ERR_R_INTERNAL_ERROR);
-        send_to_b(pair, &sent, heartbeat());
+        send_to_b(pair, heartbeat());
         CHECK(wait_for(pair, &pair->b.messages, i));
     }
     CHECK(pair->a.links == 1 && pair->b.links == 1);
@@ -237,7 +212,6 @@ TEST(large_append_is_split_and_its_commit_index_is_capped)
 {
     struct pair *pair = pair_new(&key_a);
     struct raft_entry entries[8];
-    struct sent sent;
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     for (unsigned i = 0; i < ARRAY_COUNT(entries); i++)
         entries[i] = (struct raft_entry){.term = 3, .type = RAFT_COMMAND, .buf = {mem_zalloc(700000), 700000}};
@@ -245,11 +219,10 @@ TEST(large_append_is_split_and_its_commit_index_is_capped)
     message.append_entries.entries = entries;
     message.append_entries.n_entries = ARRAY_COUNT(entries);
     message.append_entries.leader_commit = 100;
-    send_to_b(pair, &sent, message);
+    send_to_b(pair, message);
     CHECK(wait_for(pair, &pair->b.entries, ARRAY_COUNT(entries)));
     CHECK_INT(pair->b.messages, 4);
     CHECK_INT(pair->b.last.append_entries.leader_commit, 9 + ARRAY_COUNT(entries));
-    CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_TIMEOUT_MS) && sent.status == 0);
     for (unsigned i = 0; i < ARRAY_COUNT(entries); i++) free(entries[i].buf.base);
     pair_free(pair);
 }
@@ -257,36 +230,19 @@ TEST(large_append_is_split_and_its_commit_index_is_capped)
 TEST(large_snapshot_does_not_delay_heartbeats)
 {
     struct pair *pair = pair_new(&key_a);
-    struct sent snapshot, beat;
     uint8_t *data = mem_zalloc(SNAPSHOT_BYTES);
-    struct raft_message message = {
-        .type = RAFT_INSTALL_SNAPSHOT,
-        .install_snapshot = {
-            .term = 3, .last_index = 50, .last_term = 2, .conf_index = 1, .data = {data, SNAPSHOT_BYTES}}};
-    raft_configuration_init(&message.install_snapshot.conf);
-    INVARIANT(raft_configuration_add(&message.install_snapshot.conf, 1, "one:1", RAFT_VOTER) == 0);
+    struct raft_snapshot_metadata metadata = {
+        .index = 50, .term = 2, .configuration = configuration_of_one(1, "one:1"), .configuration_index = 1};
     data[0] = 1;
     data[SNAPSHOT_BYTES - 1] = 9;
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
-    send_to_b(pair, &snapshot, message);
-    send_to_b(pair, &beat, heartbeat());
+    transport_send_snapshot(pair->a.transport, 2, 3,
+                            snapshot_files_new(metadata, (struct raft_buffer){data, SNAPSHOT_BYTES}));
+    CHECK(transport_is_sending_snapshot(pair->a.transport, 2));
+    send_to_b(pair, heartbeat());
     CHECK(wait_for(pair, &pair->b.messages, 2));
     CHECK(pair->b.heartbeat_was_first && pair->b.has_snapshot);
-    CHECK(loop_until(&pair->loop, is_sent, &snapshot, TEST_TIMEOUT_MS) && snapshot.status == 0 && beat.status == 0);
-    raft_configuration_close(&message.install_snapshot.conf);
-    free(data);
-    pair_free(pair);
-}
-
-TEST(send_to_a_disconnected_peer_fails_asynchronously)
-{
-    struct pair *pair = pair_new(&key_a);
-    struct sent sent;
-    endpoint_close(&pair->b);
-    send_to_b(pair, &sent, heartbeat());
-    CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_TIMEOUT_MS));
-    CHECK_INT(sent.status, RAFT_NOCONNECTION);
-    CHECK_INT(sent.calls, 1);
+    CHECK(!transport_is_sending_snapshot(pair->a.transport, 2));
     pair_free(pair);
 }
 
@@ -385,7 +341,6 @@ TEST(unauthenticated_clients_are_disconnected_without_affecting_peers)
     uint64_t libraft_message[] = {1, 1, 24, 0, 0, 0, 1, 40, UINT64_MAX, 0, 0, 0, 0};
     uint8_t noise[3000];
     int silent[100];
-    struct sent sent;
     for (size_t i = 0; i < sizeof noise; i++) noise[i] = (uint8_t)(i * 31 + 7);
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     for (unsigned i = 0; i < ARRAY_COUNT(silent); i++) silent[i] = dial(&pair->b);
@@ -402,7 +357,7 @@ TEST(unauthenticated_clients_are_disconnected_without_affecting_peers)
     }
     CHECK(pair->a.links == 1 && pair->b.links == 1 && is_linked(pair));
     CHECK_INT(pair->b.messages, 0);
-    send_to_b(pair, &sent, heartbeat());
+    send_to_b(pair, heartbeat());
     CHECK(wait_for(pair, &pair->b.messages, 1));
     pair_free(pair);
 }
@@ -506,7 +461,6 @@ TEST(corrupted_byte_closes_only_the_affected_connection)
     char address[32];
     struct relay relay = {.listener = listen_at(address), .to = &pair->b};
     pthread_t thread;
-    struct sent sent;
     CHECK_INT(uv_loop_init(&pair->loop), 0);
     endpoint_open(&pair->a, &pair->loop, 1, &key_a);
     endpoint_open(&pair->b, &pair->loop, 2, &key_a);
@@ -514,14 +468,12 @@ TEST(corrupted_byte_closes_only_the_affected_connection)
     transport_add_peer(pair->b.transport, 1, "");
     transport_add_peer(pair->a.transport, 2, address);
     while (!is_linked(pair)) { /* The nodes eventually exchange their real addresses and bypass the relay. */
-        send_to_b(pair, &sent, heartbeat());
-        CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_TIMEOUT_MS));
+        send_to_b(pair, heartbeat());
         (void)loop_until(&pair->loop, NULL, NULL, 2);
     }
     CHECK(relay.connections >= 5);
     while (pair->b.messages == 0) { /* Retry, because the latest connection may still use the relay. */
-        send_to_b(pair, &sent, heartbeat());
-        CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_TIMEOUT_MS));
+        send_to_b(pair, heartbeat());
         (void)loop_until(&pair->loop, NULL, NULL, 5);
     }
     CHECK(pair->b.last.append_entries.prev_log_index == 9);
