@@ -345,6 +345,15 @@ TEST(nonvoter_rejects_a_candidate_with_an_older_log)
     rig_free(rig);
 }
 
+TEST(nonvoter_does_not_vote_while_installing_a_snapshot)
+{
+    struct rig *rig = rig_new(2, "1:svv");
+    receive_snapshot(rig);
+    core_dismiss_leader(&rig->core);
+    CHECK(!grants(rig, 3, 3, false));
+    rig_free(rig);
+}
+
 TEST(late_pre_vote_is_not_counted_as_a_vote)
 {
     struct rig *rig = rig_new(2, "1:vvv");
@@ -566,6 +575,19 @@ TEST(write_of_a_truncated_entry_acknowledges_nothing)
     rig_free(rig);
 }
 
+TEST(second_truncation_also_invalidates_the_older_writes)
+{
+    struct rig *rig = rig_new(2, "1:vvv 2");
+    receive_entries(rig, 2, 2, 2, 1, "2 2");
+    receive_entries(rig, 3, 3, 2, 1, "3"); /* Replaces entry 4. */
+    receive_entries(rig, 4, 1, 1, 1, "4 4 4"); /* Replaces all but entry 1. */
+    for (raft_index i = 0; i < 3; i++) {
+        complete_write(rig);
+        CHECK_INT(rig->core.stored_index, i < 2 ? 1 : 4);
+    }
+    rig_free(rig);
+}
+
 TEST(response_to_a_deposed_leader_acknowledges_nothing)
 {
     struct rig *rig = rig_new(3, "1:vvv");
@@ -656,6 +678,17 @@ TEST(membership_change_inside_a_message_is_rolled_back)
     receive_entries(rig, 2, 1, 1, 1, "2 2:vvv");
     receive_entries(rig, 3, 2, 2, 1, "3");
     CHECK(!core_is_voter(&rig->core, 1));
+    CHECK(!campaigns(rig));
+    rig_free(rig);
+}
+
+TEST(repeated_or_rejected_membership_change_does_not_commit_the_pending_change)
+{
+    struct rig *rig = rig_new(2, "1:svv");
+    receive_entries(rig, 2, 1, 1, 1, "2:vvv");
+    receive_entries(rig, 2, 1, 1, 1, "2:vvv");
+    receive_entries(rig, 3, 2, 3, 1, "3:svvs"); /* This leader has a different entry 2. */
+    receive_entries(rig, 3, 1, 1, 1, "3");
     CHECK(!campaigns(rig));
     rig_free(rig);
 }

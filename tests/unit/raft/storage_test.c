@@ -11,6 +11,7 @@
 
 #include "common/base/mem.h"
 #include "raft/disk.h"
+#include "raft/message_codec.h"
 #include "raft/replog_internal.h"
 #include "tests/unit/raft/cluster.h"
 #include "tests/unit/test.h"
@@ -324,6 +325,51 @@ TEST(repeated_requests_for_a_snapshot_start_one_transfer)
     cluster_free(&cluster);
 }
 
+static bool has_read_snapshot(void *send)
+{
+    return ((struct replog_snapshot_send *)send)->next_ms != UINT64_MAX;
+}
+
+/* The snapshot would carry the term of the new leader, and libraft aborts on a second leader in its term. */
+TEST(node_that_is_deposed_while_reading_a_snapshot_does_not_send_it)
+{
+    struct cluster cluster;
+    cluster_init(&cluster, 3);
+    cluster.snapshot_threshold = 16;
+    struct node *leader = cluster_bootstrap(&cluster), *deposed = cluster_follower(&cluster);
+    (void)propose_until_snapshots(leader, 1);
+    replog_machine_send_snapshot(deposed->log, leader->log->directory.node);
+    CHECK(cluster_wait(&cluster, has_read_snapshot, &deposed->log->contacts[leader->id].snapshot));
+    CHECK_INT(node_propose(leader, "x", 1, NULL), 0);
+    CHECK(cluster_wait_equal(&cluster));
+    cluster_free(&cluster);
+}
+
+TEST(committed_entry_is_not_applied_before_it_is_on_the_local_disk)
+{
+    struct cluster cluster;
+    cluster_init(&cluster, 3);
+    struct node *leader = cluster_bootstrap(&cluster), *follower = cluster_follower(&cluster);
+    CHECK_INT(node_propose(leader, "x", 1, NULL), 0);
+    CHECK(cluster_wait_equal(&cluster));
+    const struct core *core = &follower->log->core;
+    raft_index last = core_last_index(core);
+    struct raft_entry *barrier = mem_zalloc(sizeof *barrier + 8);
+    *barrier = (struct raft_entry){.term = core->term, .type = RAFT_BARRIER, .buf = {barrier + 1, 8}};
+    struct raft_message message = {.type = RAFT_APPEND_ENTRIES,
+                                   .server_id = leader->log->directory.node,
+                                   .append_entries = {.term = core->term,
+                                                      .prev_log_index = last,
+                                                      .prev_log_term = core_term_at(core, last),
+                                                      .leader_commit = last + 1,
+                                                      .entries = barrier,
+                                                      .n_entries = 1}};
+    replog_peers_on_message(follower->log, &message);
+    CHECK_INT(core->commit_index, last + 1);
+    CHECK(follower->log->applied_index <= last);
+    cluster_free(&cluster);
+}
+
 TEST(restart_restores_the_latest_snapshot)
 {
     struct cluster cluster;
@@ -399,6 +445,30 @@ TEST(commands_are_applied_while_a_snapshot_is_being_written)
     CHECK_INT(node->restores, 1);
     CHECK_INT(node->commands, 100);
     CHECK(node->hash == hash);
+    cluster_free(&cluster);
+}
+
+TEST(snapshot_from_the_leader_is_ignored_while_another_is_being_written)
+{
+    struct cluster cluster;
+    cluster_init(&cluster, 3);
+    cluster.snapshot_threshold = 16;
+    struct node *leader = cluster_bootstrap(&cluster), *follower = cluster_follower(&cluster);
+    sem_t *gate = follower->gate = gate_new();
+    while (!follower->log->is_taking_snapshot) INVARIANT(node_propose(leader, "x", 1, NULL) == 0);
+    const struct core *core = &follower->log->core;
+    struct raft_message message = {.type = RAFT_INSTALL_SNAPSHOT,
+                                   .server_id = leader->log->directory.node,
+                                   .install_snapshot = {.term = core->term,
+                                                        .last_index = 1000,
+                                                        .last_term = core->term,
+                                                        .conf = configuration_copy(&core->members),
+                                                        .conf_index = core->members_index,
+                                                        .data = {mem_zalloc(24), 24}}};
+    replog_peers_on_message(follower->log, &message);
+    CHECK(!core->is_installing);
+    follower->gate = NULL;
+    CHECK_INT(sem_post(gate), 0);
     cluster_free(&cluster);
 }
 
