@@ -553,7 +553,7 @@ bool net_stream_is_connected(const struct net_stream *s)
 }
 
 /* ---- Accepting ---- */
-/* If descriptors run out, libuv closes the waiting connections and reports an error. */
+/* If descriptors run out, libuv closes the waiting connections without calling this function. */
 static void on_connection(uv_stream_t *handle, int status)
 {
     struct net_listener *listener = handle->data;

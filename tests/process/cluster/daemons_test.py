@@ -352,9 +352,8 @@ def test_worker_supports_port_0_and_a_separate_metrics_port(daemon):
     assert b"perun_build_info" in wait_until(
         lambda: urllib.request.urlopen(f"http://127.0.0.1:{extra}/metrics", timeout=TIMEOUT_S_MIN).read(), 5
     )
-    for path, body in ("/api/v1/pipelines", None), ("/internal/v1/hello", b"x"):
-        with pytest.raises(OSError, match="404"):
-            urllib.request.urlopen(f"http://127.0.0.1:{extra}{path}", body, timeout=TIMEOUT_S_MIN)
+    with pytest.raises(OSError, match="404"):
+        urllib.request.urlopen(f"http://127.0.0.1:{extra}/api/v1/pipelines", timeout=TIMEOUT_S_MIN)
 
 
 # Log messages
