@@ -216,7 +216,8 @@ static void pass_input(struct websocket_codec *c, struct bytes data, struct byte
 static struct websocket_codec *codec_new(struct websocket_library *library)
 {
     struct websocket_codec *c = mem_zalloc(sizeof *c);
-    *c = (struct websocket_codec){.library = library, .fd = -1};
+    c->library = library;
+    c->fd = -1;
     return c;
 }
 
