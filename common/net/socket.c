@@ -46,6 +46,13 @@ void socket_close(int fd)
     (void)close(fd);
 }
 
+bool socket_took_last_descriptor(int fd)
+{
+    int spare = socket_duplicate(fd);
+    if (spare >= 0) socket_close(spare);
+    return spare < 0;
+}
+
 static struct tcp_info info_of(int fd)
 {
     struct tcp_info info = {0};

@@ -16,6 +16,7 @@ ssize_t socket_read(int fd, void *buffer, size_t bytes_max); /* Like read(2). */
 void socket_shut_down_output(int fd);
 int socket_duplicate(int fd); /* Returns -1 if no descriptor is available. */
 void socket_close(int fd);
+bool socket_took_last_descriptor(int fd); /* True if the process cannot open another file. */
 uint64_t socket_acked_bytes(int fd); /* The total that the peer has acknowledged. */
 uint32_t socket_min_rtt_us(int fd); /* The shortest recent round-trip time, or 0 if it is unknown. */
 

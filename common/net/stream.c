@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <sys/socket.h>
 
+#include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
 #include "common/net/socket.h"
@@ -18,6 +19,7 @@
 #define TLS_REPLIES_BYTES_MAX (1u << 20) /* Limits the TLS messages that a peer can trigger without reading them. */
 #define SILENCE_CHECKS 4u /* Checks per silence_ms while data is in flight. */
 #define LINGER_MS 1000u
+#define WARNING_REPEAT_MS 10000u
 #define LISTEN_BACKLOG 1024
 
 _Static_assert(NET_ADDRESS_BYTES == SOCKET_ADDRESS_BYTES, "addresses are written by socket_address");
@@ -66,6 +68,7 @@ struct net_listener {
     uv_tcp_t tcp;
     net_accept_fn on_accept;
     void *self;
+    uint64_t next_warning_ms;
 };
 
 static _Thread_local uint8_t read_buffer[READ_BYTES];
@@ -553,7 +556,15 @@ bool net_stream_is_connected(const struct net_stream *s)
 }
 
 /* ---- Accepting ---- */
-/* If descriptors run out, libuv closes the waiting connections without calling this function. */
+/* Without a free descriptor, libuv closes new connections and reports nothing. */
+static void warn_if_full(struct net_listener *listener, const struct net_stream *accepted)
+{
+    uint64_t now_ms = uv_now(listener->tcp.loop);
+    if (now_ms < listener->next_warning_ms || !socket_took_last_descriptor(fd_of(accepted))) return;
+    listener->next_warning_ms = now_ms + WARNING_REPEAT_MS;
+    log_event_at(LOG_WARN, EVENT_HTTP_REFUSED, "port=%u reason=%s", net_listener_port(listener),
+                 log_quote("no file descriptors left; raise the limit of open files"));
+}
 static void on_connection(uv_stream_t *handle, int status)
 {
     struct net_listener *listener = handle->data;
@@ -564,6 +575,7 @@ static void on_connection(uv_stream_t *handle, int status)
         return;
     }
     set_connected(s);
+    warn_if_full(listener, s);
     listener->on_accept(listener->self, s);
 }
 int net_listener_open(struct net_listener **out, uv_loop_t *loop, const char *address, uint16_t port,

@@ -182,6 +182,7 @@ def test_server_survives_descriptor_exhaustion_without_spinning(port):
         waiting = [port.connect() for _ in range(60)]
         cpu, started = cpu_s(), time.monotonic()
         assert waiting[-1].recv(1) == b""  # The server closes the connections that it cannot serve.
+        port.process.wait_line("no file descriptors left")
         waiting[0].settimeout(0.5)
         with pytest.raises(socket.timeout):  # Measure CPU use for 0.5 s while the server has no descriptor left.
             waiting[0].recv(1)

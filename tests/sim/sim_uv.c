@@ -422,6 +422,11 @@ void socket_close(int fd)
     wire_close(stream_of(fd));
 }
 
+bool socket_took_last_descriptor(int fd UNUSED)
+{
+    return false;
+}
+
 uint64_t socket_acked_bytes(int fd UNUSED)
 {
     return 0;
