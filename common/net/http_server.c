@@ -225,10 +225,12 @@ void http_server_socket_removed(struct http_server *server, struct list *node)
 }
 
 /* Sends a best-effort 503 without reading the request. If the client has already sent data, the kernel resets the
- * connection and the response may be lost. */
+ * connection and the response may be lost. The stream is dropped at once, because one loop iteration may accept more
+ * connections than there are free descriptors. */
 static void refuse_connection(const struct http_server *server, struct net_stream *stream, const char *peer,
                               const char *text)
 {
+    static const struct net_stream_events no_events = {0};
     OWNED(text_builder) body = {0}, response = {0};
     text_append_format(&body, "{\"error\":\"%s\",\"code\":\"overloaded\",\"request_id\":\"-\"}", text);
     text_append_format(&response,
@@ -236,7 +238,9 @@ static void refuse_connection(const struct http_server *server, struct net_strea
                        "content-length: %zu\r\nretry-after: 1\r\nconnection: close\r\n\r\n%s",
                        body.length, text_builder_cstr(&body));
     if (server->tls == NULL) bytes_buffer_append(net_stream_out(stream), response.data, response.length);
-    net_stream_finish_and_drop(stream, 0);
+    net_stream_set_owner(stream, &no_events, NULL);
+    net_stream_finish(stream, 0);
+    net_stream_drop(stream);
     log_event(EVENT_HTTP_REFUSED, "peer=%s status=503 code=overloaded", peer);
 }
 
@@ -327,6 +331,8 @@ static void on_end(void *self, const char *reason UNUSED)
     struct http_connection *hc = self;
     const struct http_handler *handler = hc->server->handler;
     hc->is_closing = true;
+    if (hc->is_keyed && !tls_is_open(net_stream_tls(hc->stream)))
+        log_event(EVENT_HTTP_REFUSED, "peer=%s text=%s", hc->peer, log_quote("TLS without a valid shared key"));
     if (hc->request != NULL) {
         if (hc->state >= HTTP_RESPONDING && handler->on_gone != NULL) handler->on_gone(handler->self, hc->request);
         http_request_free(hc->request);

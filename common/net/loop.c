@@ -17,6 +17,7 @@
 
 #define DESCRIPTORS_RESERVE 192u /* Reserved for files, brokers and peers. */
 #define DIALS_RESERVE 2048u
+#define DESCRIPTORS_PER_CONNECTION (1 + WEBSOCKET_CODEC_DESCRIPTORS) /* Any client may upgrade to a WebSocket. */
 
 struct net_timer {
     uv_timer_t uv;
@@ -127,13 +128,14 @@ static uint32_t reserve_descriptors(uint32_t connections_max)
 {
     struct rlimit limit;
     if (getrlimit(RLIMIT_NOFILE, &limit) != 0) return connections_max;
-    rlim_t wanted = connections_max * (1 + WEBSOCKET_CODEC_DESCRIPTORS) + DIALS_RESERVE + DESCRIPTORS_RESERVE;
+    rlim_t wanted = connections_max * DESCRIPTORS_PER_CONNECTION + DIALS_RESERVE + DESCRIPTORS_RESERVE;
     if (limit.rlim_cur < wanted) {
         limit.rlim_cur = wanted < limit.rlim_max ? wanted : limit.rlim_max;
         (void)setrlimit(RLIMIT_NOFILE, &limit);
     }
     rlim_t usable = limit.rlim_cur > DESCRIPTORS_RESERVE ? limit.rlim_cur - DESCRIPTORS_RESERVE : limit.rlim_cur / 2;
-    return usable < connections_max ? (uint32_t)usable : connections_max;
+    rlim_t fitting = usable / DESCRIPTORS_PER_CONNECTION;
+    return fitting < connections_max ? (uint32_t)fitting : connections_max;
 }
 
 int net_loop_open(struct net_loop **out, const struct net_loop_options *options)

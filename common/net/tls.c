@@ -197,9 +197,12 @@ bool tls_is_open(const struct tls *tls)
     return tls->is_open;
 }
 
+/* Once the inner session is open, an alert in the outer one cannot be trusted. It may come from a proxy that lacks the
+ * key, and would make a request that has arrived count as not sent. */
 const char *tls_auth_error(const struct tls *tls)
 {
-    return tls->auth_error == NULL && tls->outer != NULL ? tls_auth_error(tls->outer) : tls->auth_error;
+    bool is_from_outer = tls->auth_error == NULL && tls->outer != NULL && !tls->is_open;
+    return is_from_outer ? tls_auth_error(tls->outer) : tls->auth_error;
 }
 
 bool tls_is_key_refused(const struct tls *tls)

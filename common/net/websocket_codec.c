@@ -141,6 +141,8 @@ struct websocket_library *websocket_library_open(uint32_t codecs_max)
         .port = CONTEXT_PORT_NO_LISTEN_SERVER,
         .protocols = protocols,
         .pt_serv_buf_size = 2 * PIECE_BYTES,
+        /* The library stores the request's URL and the response's headers here. Its default is 4 KiB. */
+        .max_http_header_data = 2 * LIMIT_HEADERS_BYTES_MAX,
         /* By default, the library allocates tables for the whole open file limit. */
         .fd_limit_per_thread = codecs_max + OWN_DESCRIPTORS,
         /* Port 0 disables the proxy, which the library would otherwise take from the environment. */

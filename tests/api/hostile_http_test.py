@@ -8,6 +8,7 @@ import fcntl
 import json
 import os
 import re
+import resource
 import signal
 import socket
 import struct
@@ -531,8 +532,6 @@ def test_per_address_limit_excludes_websockets():
 
 
 def test_server_survives_descriptor_exhaustion_without_spinning():
-    import resource
-
     starved = Server(preexec=lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64)))
     socks = [starved.connect() for _ in range(150)]
     assert_idle(starved)
@@ -559,6 +558,24 @@ def test_half_closed_and_reset_connections_are_cleaned_up(server):
         sock.sendall(get())
         sock.shutdown(socket.SHUT_WR)
         assert Reader(sock).read_response().status == 200
+
+
+def test_a_flood_of_connections_leaves_descriptors_for_files():
+    limited = Server(preexec=lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (300, 300)))
+    socks, status = [], 101
+    while status == 101:
+        socks.append(limited.connect())
+        socks[-1].sendall(handshake())
+        status = Reader(socks[-1]).read_response(has_body=False).status
+    assert status == 503 and len(os.listdir(f"/proc/{limited.process.pid}/fd")) < 150
+    # The server accepts these connections in one loop iteration. It can refuse all only if it closes each at once.
+    limited.process.send_signal(signal.SIGSTOP)
+    queued = [limited.connect() for _ in range(300)]
+    limited.process.send_signal(signal.SIGCONT)
+    assert {Reader(sock).read_response().status for sock in queued} == {503}
+    for sock in socks + queued:
+        sock.close()
+    limited.stop()
 
 
 # WebSocket framing.

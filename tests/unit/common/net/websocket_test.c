@@ -1,4 +1,5 @@
 /* Tests WebSocket connections between a client and a server. */
+#include "common/net/websocket_codec.h"
 #include "tests/unit/common/net/fixture.h"
 
 #include <signal.h>
@@ -171,6 +172,27 @@ TEST(a_proxy_in_the_environment_is_ignored)
     CHECK(open_pair(&f, &peer));
     CHECK_INT(unsetenv("http_proxy"), 0);
     fixture_close(&f);
+}
+
+TEST(a_proxy_may_add_large_headers_to_the_handshake_response)
+{
+    struct websocket_library *library = websocket_library_open(2);
+    OWNED(bytes_buffer) request = {0}, response = {0}, ignored = {0};
+    OWNED(text_builder) headers = {0};
+    struct websocket_codec *client =
+        websocket_codec_connect(library, &(struct websocket_request){.authority = "h", .target = "/"}, &request);
+    struct http_head head;
+    struct http_problem why;
+    CHECK(http_head_read_request((char *)request.data, request.length, &head, &why));
+    struct websocket_codec *server =
+        websocket_codec_accept(library, http_head_value(&head, "sec-websocket-key"), &response);
+    text_append_format(&headers, "set-cookie: %08000d\r\ncontent-security-policy: %08000d\r\n\r\n", 0, 0);
+    websocket_codec_receive(client, bytes_of(response.data, response.length - 2), &ignored);
+    websocket_codec_receive(client, bytes_of(headers.data, headers.length), &ignored);
+    CHECK(websocket_codec_status(client)->is_open);
+    websocket_codec_free(client);
+    websocket_codec_free(server);
+    websocket_library_close(library);
 }
 
 TEST(a_full_queue_is_an_error)
