@@ -108,7 +108,7 @@ static void check_no_timeouts(const struct net_loop_options *loop_options, struc
         .self = &clients, .on_open = on_open, .on_message = on_message, .on_close = on_close};
     char url[FIXTURE_TEXT_BYTES];
     fixture_open_with(&f, loop_options, server_options);
-    snprintf(url, sizeof url, "ws%s/ws", f.base + 4);
+    snprintf(url, sizeof url, "ws%.60s/ws", f.base + 4);
     CHECK_INT(websocket_connect(&clients.socket, f.loop, url, NULL, 0, TEST_TIMEOUT_MS / 2, &handler), 0);
     CHECK(fixture_wait(&f, &clients.is_open));
     snprintf(url, sizeof url, "%s/stream", f.base);

@@ -214,7 +214,7 @@ TEST(websockets_work_over_tls)
     identity_make(&identity);
     fixture_open_with(&f, &(struct net_loop_options){.tls_ca_file = identity.cert}, identity_server_options(&identity));
     char url[FIXTURE_TEXT_BYTES];
-    snprintf(url, sizeof url, "wss%s/ws", f.base + 5);
+    snprintf(url, sizeof url, "wss%.59s/ws", f.base + 5);
     CHECK_INT(websocket_connect(&socket, f.loop, url, NULL, 0, TEST_TIMEOUT_MS / 2, &handler), 0);
     CHECK(fixture_wait(&f, &peer.is_closed));
     CHECK_INT(peer.code, 4002);
