@@ -26,6 +26,7 @@ struct tls_context {
     struct file_stamp stamps[3]; /* File metadata at the last load attempt, successful or not. */
     uint64_t expires_ms; /* Expiry of the local certificate, or 0 if there is none. */
     bool is_expiry_logged; /* The expiry has already been logged. */
+    uint8_t alpn[256]; /* A length byte and a protocol name. The length is 0 without ALPN. */
 };
 
 void tls_log_error(const char *action)
@@ -182,10 +183,17 @@ static SSL_CTX *read_files(struct tls_context *context, const char **why)
     return NULL;
 }
 
+static void apply_alpn(const struct tls_context *context)
+{
+    if (context->alpn[0] > 0)
+        INVARIANT(SSL_CTX_set_alpn_protos(context->ssl, context->alpn, 1u + context->alpn[0]) == 0);
+}
+
 static void activate(struct tls_context *context, SSL_CTX *ssl)
 {
     SSL_CTX_free(context->ssl); /* The SSL_CTX is reference-counted, so existing sessions can still use it. */
     context->ssl = ssl;
+    apply_alpn(context);
     context->expires_ms = expiry_of(ssl);
     context->is_expiry_logged = false;
 }
@@ -213,6 +221,15 @@ int tls_context_open(struct tls_context **out, enum tls_role role, const struct 
     activate(context, ssl);
     *out = context;
     return 0;
+}
+
+void tls_context_set_alpn(struct tls_context *context, const char *protocol)
+{
+    size_t length = strlen(protocol);
+    INVARIANT(length > 0 && length < sizeof context->alpn);
+    context->alpn[0] = (uint8_t)length;
+    memcpy(context->alpn + 1, protocol, length);
+    apply_alpn(context);
 }
 
 void tls_context_close(struct tls_context *context)
