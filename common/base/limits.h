@@ -193,6 +193,8 @@
 #define LIMIT_PAYLOAD_DEPTH_MAX 64u
 #define LIMIT_PAYLOAD_FIELDS_MAX 1024u
 #define LIMIT_PAYLOAD_EVENTS_MAX 10000u /* Events in one JSON array payload. */
+/* Events in one Sparkplug message. It is higher, because a node cannot split its birth into several messages. */
+#define LIMIT_SPARKPLUG_EVENTS_MAX 100000u
 #define LIMIT_EXPRESSION_BYTES_MAX (64u << 10) /* Size of a string built by an expression. */
 #define LIMIT_EXPRESSION_ELEMENTS_MAX 10000u
 #define LIMIT_CALL_DEPTH_MAX 32u

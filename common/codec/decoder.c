@@ -60,6 +60,7 @@ void decoder_run(struct decoder *decoder, struct codec_input in, struct codec_ou
     struct bytes received = in.payload.length > 0 ? in.payload : bytes_of("", 0);
     out->json.length = out->reply_topic.length = out->reply.length = out->count = out->extreme_floats = 0;
     out->payload = received;
+    out->events_max = LIMIT_PAYLOAD_EVENTS_MAX;
     if (received.length > LIMIT_PAYLOAD_BYTES_MAX) {
         codec_reject(out, CODEC_TOO_LARGE, "the payload exceeds %u MiB", LIMIT_PAYLOAD_BYTES_MAX >> 20);
         return;
@@ -72,7 +73,7 @@ void decoder_run(struct decoder *decoder, struct codec_input in, struct codec_ou
                      CODEC_EXTREME_FLOATS_MAX);
     else if (codec_is_full(out))
         codec_reject(out, CODEC_TOO_LARGE, "the message has more than %u events or needs more than %u MiB as JSON",
-                     LIMIT_PAYLOAD_EVENTS_MAX, CODEC_OUTPUT_BYTES_MAX >> 20);
+                     out->events_max, CODEC_OUTPUT_BYTES_MAX >> 20);
     /* The dead letter of a whole message stays compressed, so that it can be published again. */
     for (uint32_t i = 0; decoder->inflater != NULL && i < out->count; i++)
         if (out->items[i].raw.length == out->payload.length && out->items[i].raw.data != NULL)

@@ -30,6 +30,7 @@ struct codec_output { /* Owns its buffers, which are reused for the next message
     struct text_builder json;
     struct codec_item *items;
     uint32_t count, capacity;
+    uint32_t events_max; /* The decoder sets this for each message. A codec may raise it. */
     uint32_t extreme_floats;
     struct bytes payload; /* The message after decompression. */
     struct text_builder reply_topic; /* Empty unless the codec has a request for the sender. */
@@ -62,7 +63,7 @@ static inline bool codec_check_depth(struct codec_output *out, uint32_t depth)
 /* A codec must stop once this is true. The decoder then rejects the message. */
 static inline bool codec_is_full(const struct codec_output *out)
 {
-    return out->json.length > CODEC_OUTPUT_BYTES_MAX || out->count > LIMIT_PAYLOAD_EVENTS_MAX ||
+    return out->json.length > CODEC_OUTPUT_BYTES_MAX || out->count > out->events_max ||
            out->extreme_floats > CODEC_EXTREME_FLOATS_MAX;
 }
 

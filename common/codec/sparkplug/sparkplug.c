@@ -359,6 +359,7 @@ static void decode(void *self, const struct codec_input *in, struct codec_output
     struct sparkplug *codec = self;
     struct message m = {.codec = codec, .in = in, .out = out, .reader = {.out = out, .arena = &codec->arena}};
     struct text levels = after_namespace(in->topic), first, host;
+    out->events_max = LIMIT_SPARKPLUG_EVENTS_MAX;
     if (parse_topic(&m, levels)) {
         if (m.verb != COMMAND) read_message(&m);
     } else if (text_cut(levels.length > 0 ? levels : in->topic, '/', &first, &host) && text_is(first, "STATE")) {

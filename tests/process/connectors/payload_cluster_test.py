@@ -90,6 +90,29 @@ def test_trial_reads_headers_and_shows_binary_outputs(plant):
     assert [result["payloads"] for result in results] == [["base64:AP8="], []]
 
 
+def test_birth_with_12000_metrics_is_decoded_and_survives_a_failover(plant):
+    names = {alias: f"Line {alias % 40}/Motor {alias}/Temperature" for alias in range(1, 12001)}
+    source = """stream S = Metric.from(mq, topic: "large/spBv1.0/#", format: "sparkplug")
+        .where(value != null).window(12000).aggregate(total: sum(value), name: last(name))
+        .to(mq, topic: "out/large", qos: 2, payload: [total, name])"""
+    plant.cluster.deploy("large", {"p": source})
+
+    def check(path, metrics):
+        topic, payload = sparkplug(path, *metrics)
+        plant.publish((f"large/{topic}", payload))
+        wanted = [sum(metric["int"] for metric in metrics), names[metrics[-1]["alias"]]]
+        assert list(map(json.loads, plant.take("out/large", 1))) == [wanted]
+
+    check("NBIRTH/n", [{"name": name, "alias": a, "datatype": INT16, "int": a} for a, name in names.items()])
+    plant.cluster.wait_standbys("large")
+    primary = plant.cluster.worker(plant.cluster.placements()["large/p"][0])
+    primary.kill()
+    check("NDATA/n", [{"alias": alias, "int": 2 * alias} for alias in reversed(names)])
+    primary.start()
+    plant.cluster.api().delete("pipeline-groups/large").require_success()
+    plant.cluster.wait_workers_ready()
+
+
 def test_sparkplug_aliases_survive_failover_edits_restarts_and_rescaling(plant):
     plant.deploy(RULE)
     with Tracing(plant.cluster, "g", "p", "--output", "json") as trace:
