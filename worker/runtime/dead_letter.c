@@ -10,6 +10,7 @@
 #include "common/base/restricted.h"
 #include "common/json/value.h"
 #include "common/base/base64.h"
+#include "common/catalog/connector_type.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/tail.h"
 #include "worker/runtime/trace_delivery.h"
@@ -145,10 +146,15 @@ void instance_log_refused(struct instance *instance, struct text connector, stru
     instance->data->last_refusal_ms = now_ms;
     instance->data->refusals_skipped = 0;
 }
-static void count_output(const struct channel *channel, enum condition_type type, const char *reason)
+static void count_output(const struct channel *channel, enum condition_type type, struct text topic, const char *reason)
 {
-    if (condition_count(channel->instance, type, 1))
+    if (!condition_count(channel->instance, type, 1)) return;
+    const struct topic_syntax *syntax = connector_type_find(text_of(channel->class->type))->topics;
+    if (topic.length == 0 || syntax == NULL || syntax->is_optional || channel->targets.tables_count > 0)
         condition_observe(channel->instance, type, NULL, "connector %s: %s", channel->name, reason);
+    else
+        condition_observe(channel->instance, type, NULL, "connector %s: %s (%s %.*s)", channel->name, reason,
+                          syntax->argument, TEXT_ARGS(text_prefix(topic, SHOWN_TOPIC_BYTES)));
 }
 
 static void report_refusal(struct channel *channel, const struct connection_publication *output, const char *cause,
@@ -158,8 +164,8 @@ static void report_refusal(struct channel *channel, const struct connection_publ
     instance_log_refused(instance, text_of(channel->name), output->topic, cause);
     if (tail_is_active(instance->tail)) tail_on_refused(channel, output, cause);
     instance->data->refused_lost += is_lost;
-    count_output(channel, CONDITION_OUTPUTS_REJECTED, cause);
-    if (is_lost) count_output(channel, CONDITION_OUTPUTS_LOST, cause);
+    count_output(channel, CONDITION_OUTPUTS_REJECTED, output->topic, cause);
+    if (is_lost) count_output(channel, CONDITION_OUTPUTS_LOST, output->topic, cause);
 }
 
 /* The result borrows `buffer`. */
