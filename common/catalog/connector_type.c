@@ -39,13 +39,15 @@ static bool has_tls_conflict(const struct connector_param_source *params, bool h
 
 static bool has_broker_conflict(const struct connector_param_source *params, struct connector_conflict *out)
 {
-    struct text url;
+    struct text url, alpn;
     bool has_url = params->get(params->self, "url", &url);
     struct connector_url info = has_url ? connector_url_inspect(url, CONNECTOR_BROKER) : (struct connector_url){0};
     if (has_url && has(params, "host")) return set_conflict(out, "host", "omitted when url is set");
     if (has_url && has(params, "port"))
         return set_conflict(out, "port", "specified in the URL, as in mqtt://host:port");
-    return has_tls_conflict(params, info.is_tls, out);
+    if (!params->get(params->self, "alpn", &alpn)) return has_tls_conflict(params, info.is_tls, out);
+    if (alpn.length == 0 || alpn.length > UINT8_MAX) return set_conflict(out, "alpn", "a name of 1 to 255 bytes");
+    return has_tls_conflict(params, true, out) && set_conflict(out, "tls", "true or omitted when alpn is set");
 }
 
 /* Returns an empty string if the parameter is missing or its value is not known here. */
@@ -218,7 +220,8 @@ static const struct connector_type types[] = {
      .from_args = PARAMS("topic", "qos", "share"),
      .to_args = PARAMS("topic", "qos", "retain", "expires"),
      .required = PARAMS("host", "url"),
-     .endpoint = PARAMS("host", "port", "url", "tls", "ca", "ca_file", "cert_file", "key_file", "client", "websocket"),
+     .endpoint =
+         PARAMS("host", "port", "url", "tls", "ca", "ca_file", "cert_file", "key_file", "client", "websocket", "alpn"),
      .param_capabilities = mqtt_capabilities,
      .has_conflict = has_broker_conflict},
     {.name = "http",

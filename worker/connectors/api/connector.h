@@ -237,6 +237,8 @@ struct connection { /* The first member of each implementation's struct. */
     /* Set by the owner. Buffered messages may be passed to on_lookahead this many messages early. 0 disables
      * lookahead. */
     uint32_t lookahead;
+    uint32_t probed_traits; /* Set by the owner in on_connected. See common/catalog/broker_traits.h. */
+    uint32_t announced_traits; /* Those that the broker has revealed on this connection. Valid with delivery_max. */
     uint8_t delivery_max; /* Highest enum delivery that the peer grants. Valid in on_subscribed. */
     /* Set by the owner before the first connect. A previous owner may have sent other outputs with the next numbers. */
     bool may_reuse_numbers;
@@ -245,6 +247,7 @@ struct connection { /* The first member of each implementation's struct. */
     /* Set by the class in `open`. The owner must delay the acknowledgement of an input until `responded` has passed
      * the input's outputs on this connection. */
     bool awaits_responses;
+    bool is_negotiating; /* The attempt takes long, although the peer responds. It is not reported as slow. */
     bool was_reached; /* The latest attempt reached the peer, so a failover would not help. */
     bool has_successor; /* Set before `close` if the next instance will publish the undelivered outputs. */
 };

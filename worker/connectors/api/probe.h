@@ -16,6 +16,7 @@ struct probe { /* The first member of each implementation's struct. */
     void (*drop)(struct probe *probe);
     uint32_t partitions; /* The number of partitions of probe_request.topic, or 0. Valid in on_result. */
     const char *refusal; /* Why the peer refuses probe_request.filter, or NULL. Static, and valid in on_result. */
+    const char *capabilities; /* A JSON object if probe_request.scratch_topic was used, or NULL. Valid in on_result. */
 };
 
 struct probe_request {
@@ -23,6 +24,9 @@ struct probe_request {
     uv_loop_t *loop;
     const char *topic; /* A log verifies that this topic exists. Borrowed for the call, and may be NULL. */
     const char *filter; /* An MQTT probe also subscribes to this. Borrowed for the call, and may be NULL. */
+    /* An MQTT probe also tests the broker's capabilities with messages on this topic, for up to 8.5 s in total.
+     * Borrowed for the call, and may be NULL. */
+    const char *scratch_topic;
     const struct connector_params *params; /* Borrowed until probe_drop. */
     const struct targets *targets; /* The probe verifies these. Borrowed for the call, and may be NULL. */
     const char *session_id;

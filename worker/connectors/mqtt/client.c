@@ -353,6 +353,9 @@ static void client_drop_link(struct mqtt_client *c)
 {
     net_stream_drop(c->link);
     c->link = NULL;
+    probe_drop(c->version_probe);
+    c->version_probe = NULL;
+    c->subscriptions.unsent.length = 0;
     c->acks.generation++;
     c->buffer.rx.length = 0;
     spill_free(&c->buffer.spill);
@@ -607,6 +610,10 @@ void client_set_pace(struct mqtt_client *c)
     else if (!uv_is_active((uv_handle_t *)&c->pace_timer))
         (void)uv_timer_start(&c->pace_timer, on_pace_timer, PACE_TICK_MS, PACE_TICK_MS);
 }
+static void on_v5_ignored(struct connection *connection)
+{
+    (void)client_try_other_version(client_of(connection));
+}
 static void on_link_open(void *self)
 {
     struct mqtt_client *c = self;
@@ -620,6 +627,8 @@ static void on_link_open(void *self)
                                    .session_expiry_s = c->mqtt.session_expiry_s,
                                    .receive_max = (uint16_t)c->mqtt.inflight};
     mqtt_connect_write(net_stream_out(c->link), &connect);
+    if (c->is_v5 && !c->has_spoken_v5 && !is_deleting_session)
+        c->version_probe = mqtt_probe_version(&c->base, on_v5_ignored);
     c->liveness.sent_ms = client_now_ms(c);
     net_stream_flush(c->link);
 }
@@ -705,7 +714,20 @@ static struct mqtt_filter filter_of(const struct connection_filter *filter)
                                 .skips_retained = filter->skips_stored,
                                 .has_read_retained = filter->has_read_stored};
 }
-static void client_write_subscribe(struct mqtt_client *c, const struct connection_filter *filters, size_t count)
+void client_send_requests(struct mqtt_client *c)
+{
+    struct client_subscriptions *s = &c->subscriptions;
+    struct mqtt_frame frame;
+    while (mqtt_frame_read(bytes_buffer_view(&s->unsent), &frame) == 0) {
+        bool *is_pending = mqtt_frame_type(&frame) == MQTT_SUBSCRIBE ? &s->is_subscribing : &s->is_unsubscribing;
+        if (*is_pending) return;
+        *is_pending = true;
+        bytes_buffer_append(net_stream_out(c->link), s->unsent.data, frame.head_bytes + frame.body_bytes);
+        bytes_buffer_consume(&s->unsent, frame.head_bytes + frame.body_bytes);
+        c->liveness.awaiting_since_ms = 0; /* Restart the response timeout for this request. */
+    }
+}
+static void client_queue_subscribe(struct mqtt_client *c, const struct connection_filter *filters, size_t count)
 {
     struct mqtt_filter *list = mem_zalloc_array(count + 1, sizeof *list);
     c->subscriptions.qos_requested = 0;
@@ -718,11 +740,13 @@ static void client_write_subscribe(struct mqtt_client *c, const struct connectio
     c->subscriptions.is_probing_qos_2 =
         !c->is_v5 && (c->qos2.outputs != NULL || c->subscriptions.is_sharing) && c->subscriptions.qos_requested < 2;
     if (c->subscriptions.is_probing_qos_2) list[count++] = (struct mqtt_filter){.filter = QOS_2_FILTER, .qos = 2};
-    mqtt_subscribe_write(net_stream_out(c->link),
-                         &(struct mqtt_subscribe){.id = CLIENT_SUBSCRIBE_ID, .filters = list, .count = count},
-                         c->is_v5);
+    for (size_t at = 0; at < count; at += MQTT_FILTERS_PER_REQUEST) {
+        struct mqtt_subscribe request = {
+            .id = CLIENT_SUBSCRIBE_ID, .filters = list + at, .count = mqtt_request_size(count - at)};
+        mqtt_subscribe_write(&c->subscriptions.unsent, &request, c->is_v5);
+    }
     free(list);
-    c->subscriptions.is_subscribing = true;
+    c->subscriptions.codes.length = 0;
     c->subscriptions.filters_count = (uint32_t)count;
 }
 /* True if `added` is unshared, has QoS 1 or 2, and overlaps one of filters->previous. */
@@ -738,12 +762,15 @@ static bool replaces_filter(const struct connection_filters *filters, const stru
  * filters and lowers the old ones to QoS 0 in one packet, so the client can recognize the extra copies and discard
  * them. A broker that sends only one copy must use the highest QoS (MQTT 5, section 3.3.4).
  *
+ * The packet cannot be split. If a connection has ended before the response to a long one, the broker may limit the
+ * filters per request, so the next connection does without an exchange.
+ *
  * The caller must unsubscribe from the old filters, and then subscribe as usual to clear the identifier's flag. */
 static bool client_write_exchange(struct mqtt_client *c, const struct connection_filters *filters)
 {
     bool is_needed = false;
     for (size_t i = 0; i < filters->count; i++) is_needed |= replaces_filter(filters, &filters->items[i]);
-    if (!is_needed || !c->subscriptions.has_subscription_ids) return false;
+    if (!is_needed || !c->subscriptions.has_subscription_ids || c->subscriptions.is_long_exchange) return false;
     struct mqtt_filter *list = mem_zalloc_array(filters->count + filters->previous_count, sizeof *list);
     struct mqtt_subscribe request = {
         .id = CLIENT_EXCHANGE_ID, .subscription = MQTT_SUBSCRIPTION_EXCHANGE, .filters = list};
@@ -752,6 +779,7 @@ static bool client_write_exchange(struct mqtt_client *c, const struct connection
         if (!text_starts_with(text_of(filters->previous[i]), "$share/"))
             list[request.count++] = (struct mqtt_filter){.filter = filters->previous[i], .has_read_retained = true};
     mqtt_subscribe_write(net_stream_out(c->link), &request, true);
+    c->subscriptions.is_long_exchange = request.count > MQTT_FILTERS_PER_REQUEST;
     free(list);
     return true;
 }
@@ -761,14 +789,13 @@ static void client_subscribe(struct connection *connection, const struct connect
     if (c->phase != CLIENT_UP) return;
     c->subscriptions.refused = 0;
     c->base.has_exchanged_filters = client_write_exchange(c, filters);
-    if (filters->count > 0 && !c->base.has_exchanged_filters) client_write_subscribe(c, filters->items, filters->count);
-    if (filters->previous_count > 0) {
-        mqtt_unsubscribe_write(net_stream_out(c->link), CLIENT_UNSUBSCRIBE_ID, (const char *const *)filters->previous,
-                               filters->previous_count, c->is_v5);
-        c->subscriptions.is_unsubscribing = true;
-    }
-    if (c->base.has_exchanged_filters) client_write_subscribe(c, filters->items, filters->count);
-    c->liveness.awaiting_since_ms = 0; /* Restart the response timeout for this request. */
+    if (filters->count > 0 && !c->base.has_exchanged_filters) client_queue_subscribe(c, filters->items, filters->count);
+    for (size_t at = 0; at < filters->previous_count; at += MQTT_FILTERS_PER_REQUEST)
+        mqtt_unsubscribe_write(&c->subscriptions.unsent, CLIENT_UNSUBSCRIBE_ID,
+                               (const char *const *)filters->previous + at,
+                               mqtt_request_size(filters->previous_count - at), c->is_v5);
+    if (c->base.has_exchanged_filters) client_queue_subscribe(c, filters->items, filters->count);
+    client_send_requests(c);
     client_flush(connection);
 }
 static void client_drain(struct connection *connection)
@@ -855,6 +882,8 @@ static void on_timers_closed(uv_handle_t *handle)
     bytes_buffer_free(&c->buffer.rx);
     text_builder_free(&c->inputs.headers);
     bytes_buffer_free(&c->acks.waiting);
+    bytes_buffer_free(&c->subscriptions.unsent);
+    bytes_buffer_free(&c->subscriptions.codes);
     qos2_free(&c->qos2);
     mqtt_options_free(&c->mqtt);
     tls_context_close(c->tls);
@@ -882,10 +911,7 @@ static void on_wake(struct thread_task *task)
 }
 static int client_open_tls(struct mqtt_client *c, struct text_builder *why)
 {
-    const struct mqtt_options *o = &c->mqtt;
-    int rc = tls_context_open(&c->tls, TLS_CLIENT,
-                              &(struct tls_files){.ca = o->ca_file, .cert = o->cert_file, .key = o->key_file});
-    if (rc == 0) return 0;
+    if (mqtt_tls_open(&c->tls, &c->mqtt) == 0) return 0;
     text_append_cstr(why, "cannot load ca_file, cert_file or key_file; see the worker log for details");
     mqtt_options_free(&c->mqtt);
     return ERR_INVALID;
@@ -903,7 +929,7 @@ static int client_open(struct connection **out, const struct connection_options 
 {
     struct mqtt_client *c = mem_zalloc(sizeof *c);
     int rc = mqtt_options_read(&c->mqtt, options->params, why);
-    if (rc == 0 && c->mqtt.is_tls) rc = client_open_tls(c, why);
+    if (rc == 0) rc = client_open_tls(c, why);
     if (rc != 0) {
         free(c);
         return rc;

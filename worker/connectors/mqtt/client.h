@@ -4,6 +4,7 @@
 
 #include <stdatomic.h>
 
+#include "common/catalog/broker_traits.h"
 #include "worker/connectors/api/connector.h"
 #include "worker/connectors/mqtt/mqtt_outbox.h"
 #include "worker/connectors/api/spill.h"
@@ -84,11 +85,16 @@ struct client_eviction {
      * connection flags them as duplicates. RabbitMQ sends 10. */
     uint64_t fresh[32];
 };
-struct client_subscriptions { /* The latest source_ops.subscribe. */
+/* The latest source_ops.subscribe. It is split into requests of MQTT_FILTERS_PER_REQUEST filters. Requests of one kind
+ * share a packet id, so each waits for the response to the previous one. */
+struct client_subscriptions {
+    struct bytes_buffer unsent; /* Encoded SUBSCRIBE and UNSUBSCRIBE packets. */
+    struct bytes_buffer codes; /* The reason codes of the SUBACKs so far. */
+    bool is_long_exchange; /* A filter exchange exceeds the size of a request, and is not complete. */
     bool is_subscribing; /* A SUBACK is expected. */
     bool is_unsubscribing; /* An UNSUBACK is expected. */
     uint8_t refused; /* First failure code in the SUBACK, or 0. */
-    uint32_t filters_count; /* Number of reason codes expected in the SUBACK. */
+    uint32_t filters_count; /* Number of reason codes expected in all SUBACKs. */
     uint8_t qos_requested; /* Highest QoS among the requested filters. */
     bool is_probing_qos_2; /* The last filter only tests whether the broker supports QoS 2. */
     bool is_sharing; /* At least one filter is a shared subscription. */
@@ -122,6 +128,7 @@ struct client_inputs { /* The inputs that were passed to the owner. */
     uint64_t sampled_ms, sampled_count; /* The last call of has_backlog, and the QoS 1 and 2 inputs since then. */
     uint64_t consecutive_fresh; /* The QoS 1 and 2 inputs since the last one with the DUP flag. */
     bool has_fresh; /* A QoS 1 or 2 input without the DUP flag has arrived on this connection. */
+    bool infers_duplicates; /* See client_restore_dup. */
     bool is_flow_controlled; /* A QoS 1 or 2 input has arrived, so the `inflight` window limits the broker. */
     bool has_new_ids; /* The broker appears to assign new packet ids on each connection, as RabbitMQ does. */
 };
@@ -166,6 +173,8 @@ struct mqtt_client {
     enum client_phase phase;
     bool is_v5; /* The current or next attempt uses MQTT 5. */
     bool has_connack;
+    bool has_spoken_v5; /* The broker has responded to an MQTT 5 CONNECT of this client. */
+    struct probe *version_probe; /* See mqtt_probe_version. May be NULL. */
     enum connection_close how;
     uint32_t close_ticks; /* Elapsed ticks of the close timeout. */
     struct client_eviction eviction;
@@ -231,6 +240,7 @@ bool client_try_other_version(struct mqtt_client *c);
 /* Call when CONNACK reports an existing session. Returns true if this connection is used only for eviction. */
 bool client_evict(struct mqtt_client *c);
 void client_finish(struct mqtt_client *c);
+void client_send_requests(struct mqtt_client *c); /* Buffers the subscription requests that need not wait. */
 void client_ping(struct mqtt_client *c); /* Buffers a PINGREQ without flushing. */
 void client_release(void *self, uint16_t id); /* Buffers the PUBREL of an output. */
 void client_on_done(struct mqtt_client *c, uint64_t position);

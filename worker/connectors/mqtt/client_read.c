@@ -21,6 +21,9 @@ static void client_reset_ids(struct mqtt_client *c)
 static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *connack)
 {
     c->has_connack = true;
+    c->has_spoken_v5 |= c->is_v5 && connack->code == 0;
+    probe_drop(c->version_probe);
+    c->version_probe = NULL;
     if (connack->code != 0) {
         bool is_version = mqtt_is_version_refusal(connack->code);
         if (is_version && client_try_other_version(c)) return;
@@ -41,6 +44,11 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
         client_now_ms(c));
     c->subscriptions.has_subscription_ids = connack->has_subscription_ids;
     c->base.delivery_max = connack->qos_max;
+    c->base.announced_traits =
+        broker_traits_of_qos(connack->qos_max) |
+        broker_traits_of_expiry(connack->session_expiry_s, c->mqtt.is_clean ? 0 : c->mqtt.session_expiry_s);
+    c->inputs.infers_duplicates =
+        connack->has_session && c->base.options.is_stateful && c->base.options.progress != NULL;
     client_reset_ids(c);
     c->commits.has_recovered |= !connack->has_session;
     if (!connack->has_session) mqtt_outbox_requeue_released(&c->outbox);
@@ -55,11 +63,13 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     client_arm_timer(c);
     c->base.options.events->on_connected(c->base.options.self, connack->has_session);
 }
-/* Calls on_subscribed once no SUBACK or UNSUBACK is outstanding. */
-static void client_report_subscribed(struct mqtt_client *c)
+/* Sends the next requests, or calls on_subscribed if all of them have a response. */
+static void client_continue_subscribing(struct mqtt_client *c)
 {
     OWNED(text_builder) reason = {0};
+    client_send_requests(c);
     if (client_is_subscription_pending(c)) return;
+    c->subscriptions.is_long_exchange = false;
     if (c->subscriptions.refused != 0) {
         mqtt_append_broker(&reason, &c->mqtt);
         text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(c->subscriptions.refused));
@@ -81,17 +91,17 @@ static bool client_may_skip_filter(const struct mqtt_client *c, size_t index, ui
     return !mqtt_is_overload(code) && options->events->on_filter_refused != NULL &&
            options->events->on_filter_refused(options->self, index, mqtt_reason_text(code));
 }
-static void client_on_suback(struct mqtt_client *c, const struct mqtt_suback *suback)
+/* Handles the reason codes of all filters. */
+static void client_on_granted(struct mqtt_client *c, struct bytes codes)
 {
-    c->subscriptions.is_subscribing = false;
     if (c->outbox.withheld > 0 && c->liveness.pings == 0)
         client_ping(c); /* The PINGRESP will mark the end of redelivery. */
     uint8_t granted = 0;
-    size_t count = suback->codes.length - (c->subscriptions.is_probing_qos_2 ? 1 : 0);
-    if (c->subscriptions.is_probing_qos_2 && suback->codes.data[count] < 2)
-        c->publish_limits.broker.qos_max = suback->codes.data[count];
+    size_t count = codes.length - (c->subscriptions.is_probing_qos_2 ? 1 : 0);
+    if (c->subscriptions.is_probing_qos_2 && codes.data[count] < 2)
+        c->publish_limits.broker.qos_max = codes.data[count];
     for (size_t i = 0; i < count && c->subscriptions.refused == 0; i++) {
-        uint8_t code = suback->codes.data[i];
+        uint8_t code = codes.data[i];
         if (code >= 0x80 && client_may_skip_filter(c, i, code)) code = c->subscriptions.qos_requested;
         if (code >= 0x80)
             c->subscriptions.refused = code;
@@ -102,14 +112,14 @@ static void client_on_suback(struct mqtt_client *c, const struct mqtt_suback *su
         c->base.delivery_max = c->publish_limits.broker.qos_max = granted;
     if (c->subscriptions.is_sharing && client_is_old_rabbit(c) && c->subscriptions.refused == 0)
         c->subscriptions.refused = REASON_NOT_SHARED;
-    client_report_subscribed(c);
+    c->base.announced_traits |= broker_traits_of_qos(c->publish_limits.broker.qos_max);
 }
 /* The reason codes are ignored. All filters are considered unsubscribed. */
 static int client_take_unsuback(struct mqtt_client *c)
 {
     if (!c->subscriptions.is_unsubscribing) return 0;
     c->subscriptions.is_unsubscribing = false;
-    client_report_subscribed(c);
+    client_continue_subscribing(c);
     return 0;
 }
 static int client_take_suback(struct mqtt_client *c, struct bytes body)
@@ -117,10 +127,14 @@ static int client_take_suback(struct mqtt_client *c, struct bytes body)
     struct mqtt_suback suback;
     if (mqtt_suback_read(body, c->is_v5, &suback) != 0) return ERR_PROTOCOL;
     if (suback.id == CLIENT_EXCHANGE_ID) return 0; /* The SUBSCRIBE that follows reports any refusal. */
-    if (suback.id != CLIENT_SUBSCRIBE_ID || !c->subscriptions.is_subscribing ||
-        suback.codes.length != c->subscriptions.filters_count)
+    struct client_subscriptions *s = &c->subscriptions;
+    size_t left = s->filters_count - s->codes.length;
+    if (suback.id != CLIENT_SUBSCRIBE_ID || !s->is_subscribing || suback.codes.length != mqtt_request_size(left))
         return ERR_PROTOCOL;
-    client_on_suback(c, &suback);
+    s->is_subscribing = false;
+    bytes_buffer_append(&s->codes, suback.codes.data, suback.codes.length);
+    if (s->codes.length == s->filters_count) client_on_granted(c, bytes_buffer_view(&s->codes));
+    client_continue_subscribing(c);
     return 0;
 }
 /* Returns the outbox position of the unacknowledged publication with this packet id, or UINT64_MAX. */
@@ -242,6 +256,15 @@ static void client_check_order(struct mqtt_client *c, const struct mqtt_publish 
     else if (c->inputs.has_fresh && c->base.options.is_stateful)
         atomic_fetch_add_explicit(&c->base.options.stats->late_redeliveries, 1, memory_order_relaxed);
 }
+/* Sets the DUP flag for a broker that omits it, such as FlashMQ. Redeliveries come first on a resumed session, so the
+ * first unknown input ends them. A new message can have the same content, so this requires a probe to have shown that
+ * the broker does not reuse packet ids. */
+static void client_restore_dup(struct mqtt_client *c, struct mqtt_publish *publish)
+{
+    if (publish->qos == 0 || publish->is_duplicate) return;
+    c->inputs.infers_duplicates = publish->is_duplicate =
+        (c->base.probed_traits & BROKER_OMITS_DUP) && mqtt_progress_has_recent(c->base.options.progress, publish);
+}
 /* Counts an input. Some brokers exceed the Receive Maximum after a reconnect, which is tolerated and counted in
  * window_exceeded. Returns ERR_PROTOCOL if more inputs are unacknowledged than there are packet ids. */
 static int client_note_input(struct mqtt_client *c, const struct mqtt_publish *publish)
@@ -362,6 +385,7 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
         return 0;
     case MQTT_PUBLISH:
         if (!is_up || mqtt_publish_read(frame->first, body, c->is_v5, &publish) != 0) return ERR_PROTOCOL;
+        if (UNLIKELY(c->inputs.infers_duplicates)) client_restore_dup(c, &publish);
         if (client_note_input(c, &publish) != 0) return ERR_PROTOCOL;
         client_on_publish(c, &publish);
         return 0;

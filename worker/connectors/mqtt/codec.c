@@ -78,7 +78,7 @@ int mqtt_frame_read(struct bytes in, struct mqtt_frame *out)
 /* The MQTT 5 properties that the client uses. All others are skipped. */
 struct properties {
     uint32_t receive_max, packet_bytes_max, keepalive_s, qos_max, has_retain, has_subscription_ids;
-    uint32_t subscription;
+    uint32_t session_expiry_s, subscription;
     struct bytes encoded; /* The whole block. */
 };
 
@@ -135,6 +135,7 @@ static void read_property(struct reader *r, struct properties *out)
     if (id == 0x21) out->receive_max = value;
     if (id == 0x27) out->packet_bytes_max = value;
     if (id == 0x13) out->keepalive_s = value;
+    if (id == 0x11) out->session_expiry_s = value;
     if (id == 0x24) out->qos_max = value;
     if (id == 0x25) out->has_retain = value;
     if (id == 0x29) out->has_subscription_ids = value;
@@ -159,6 +160,7 @@ int mqtt_connack_read(struct bytes body, bool is_v5, struct mqtt_connack *out)
     struct reader r = reader_of(body);
     struct properties p = {.receive_max = UINT16_MAX,
                            .packet_bytes_max = UINT32_MAX,
+                           .session_expiry_s = UINT32_MAX,
                            .qos_max = 2,
                            .has_retain = 1,
                            .has_subscription_ids = is_v5};
@@ -171,6 +173,7 @@ int mqtt_connack_read(struct bytes body, bool is_v5, struct mqtt_connack *out)
                                  .receive_max = (uint16_t)p.receive_max,
                                  .packet_bytes_max = p.packet_bytes_max,
                                  .keepalive_s = (uint16_t)p.keepalive_s,
+                                 .session_expiry_s = p.session_expiry_s,
                                  .qos_max = (uint8_t)p.qos_max,
                                  .has_retain = p.has_retain != 0,
                                  .has_subscription_ids = p.has_subscription_ids != 0};

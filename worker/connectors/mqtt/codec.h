@@ -50,6 +50,7 @@ struct mqtt_connack {
     uint16_t receive_max; /* Defaults to 65535. */
     uint32_t packet_bytes_max; /* Defaults to UINT32_MAX. */
     uint16_t keepalive_s; /* Server Keep Alive, or 0 to use the client's value. */
+    uint32_t session_expiry_s; /* UINT32_MAX unless the broker overrides the client's value. */
     uint8_t qos_max; /* Defaults to 2. */
     bool has_retain; /* Retained messages are supported. Defaults to true. */
     bool has_subscription_ids; /* Defaults to true in MQTT 5. */

@@ -6,6 +6,7 @@
 
 #define SIZE_FIRST 256u
 #define SIZE_KEPT 4096u /* A larger ring shrinks again after a burst. */
+#define RECENT_INPUTS 60000u /* The packet id of an older input may have been assigned again after 65,535. */
 
 static uint64_t fingerprint_of(uint16_t id, struct text topic, struct bytes payload)
 {
@@ -15,22 +16,23 @@ static uint64_t *at(const struct dedup_window *dedup, uint32_t position)
 {
     return &dedup->inputs[position & (dedup->size - 1)];
 }
-/* True if the window contains the input. Packet ids are reused after acknowledgement, so the search stops at the newest
- * input with the same id. */
+/* Returns the age of the input that a redelivery would repeat, where the newest input has the age 1, or else 0. Packet
+ * ids are reused after acknowledgement, so the search stops at the newest input with the same id. */
+static uint32_t find_age(const struct dedup_window *dedup, uint64_t fingerprint)
+{
+    uint32_t expected_age = dedup->next - dedup->expected;
+    if (expected_age >= 1 && expected_age <= dedup->count && *at(dedup, dedup->expected) == fingerprint)
+        return expected_age;
+    for (uint32_t age = 1; age <= dedup->count; age++)
+        if ((uint16_t)*at(dedup, dedup->next - age) == (uint16_t)fingerprint) return age;
+    return 0;
+}
 static bool contains(struct dedup_window *dedup, uint64_t fingerprint)
 {
-    uint32_t expected_back = dedup->next - dedup->expected;
-    if (expected_back >= 1 && expected_back <= dedup->count && *at(dedup, dedup->expected) == fingerprint) {
-        dedup->expected++;
-        return true;
-    }
-    for (uint32_t i = 1; i <= dedup->count; i++) {
-        uint64_t stored = *at(dedup, dedup->next - i);
-        if ((uint16_t)stored != (uint16_t)fingerprint) continue;
-        dedup->expected = dedup->next - i + 1;
-        return stored == fingerprint;
-    }
-    return false;
+    uint32_t age = find_age(dedup, fingerprint);
+    if (age == 0) return false;
+    dedup->expected = dedup->next - age + 1;
+    return *at(dedup, dedup->next - age) == fingerprint;
 }
 static void resize(struct dedup_window *dedup, uint32_t size)
 {
@@ -55,6 +57,12 @@ bool dedup_window_check_and_add(struct dedup_window *dedup, uint16_t id, struct 
     if (is_duplicate && contains(dedup, fingerprint)) return true;
     append(dedup, fingerprint);
     return false;
+}
+bool dedup_window_has_recent(const struct dedup_window *dedup, uint16_t id, struct text topic, struct bytes payload)
+{
+    uint64_t fingerprint = fingerprint_of(id, topic, payload);
+    uint32_t age = find_age(dedup, fingerprint);
+    return age > 0 && age <= RECENT_INPUTS && *at(dedup, dedup->next - age) == fingerprint;
 }
 void dedup_window_on_connected(struct dedup_window *dedup)
 {

@@ -28,6 +28,8 @@ struct dedup_window { /* A zeroed struct is empty. */
 /* Returns true if the input is a duplicate. Otherwise adds it to the window and returns false. */
 bool dedup_window_check_and_add(struct dedup_window *dedup, uint16_t id, struct text topic, struct bytes payload,
                                 bool is_duplicate);
+/* True if the window contains the input, and a broker that counts its packet ids upwards cannot have reused its id. */
+bool dedup_window_has_recent(const struct dedup_window *dedup, uint16_t id, struct text topic, struct bytes payload);
 /* Marks the start of a new connection's inputs. */
 void dedup_window_on_connected(struct dedup_window *dedup);
 /* Detects a duplicate by its content, for brokers such as RabbitMQ that renumber redeliveries. The input must match the

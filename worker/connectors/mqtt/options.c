@@ -87,11 +87,12 @@ int mqtt_options_read(struct mqtt_options *out, const struct connector_params *p
     struct mqtt_options o = {.ca_file = connector_param(params, "ca_file", connector_param(params, "ca", NULL)),
                              .cert_file = connector_param(params, "cert_file", NULL),
                              .key_file = connector_param(params, "key_file", NULL),
+                             .alpn = connector_param(params, "alpn", NULL),
                              .window = WINDOW_DEFAULT,
                              .inflight = INFLIGHT_DEFAULT};
     uint16_t url_port = 0;
     int rc = read_address(&o, params, &url_port, why);
-    bool implies_tls = o.is_tls || o.ca_file != NULL || o.cert_file != NULL || o.key_file != NULL;
+    bool implies_tls = o.is_tls || o.ca_file != NULL || o.cert_file != NULL || o.key_file != NULL || o.alpn != NULL;
     if (rc == 0) rc = connector_param_bool(params, "mqtt", "tls", &o.is_tls, why);
     o.is_tls |= implies_tls; /* An explicit `false` is reported as a conflict below. */
     if (rc == 0) rc = read_websocket(&o, params, why);
@@ -126,6 +127,14 @@ void mqtt_options_free(struct mqtt_options *options)
     free(options->url_username);
     free(options->url_password);
     options->host = options->address = options->websocket_path = options->url_username = options->url_password = NULL;
+}
+int mqtt_tls_open(struct tls_context **out, const struct mqtt_options *o)
+{
+    if (!o->is_tls) return 0;
+    int rc = tls_context_open(out, TLS_CLIENT,
+                              &(struct tls_files){.ca = o->ca_file, .cert = o->cert_file, .key = o->key_file});
+    if (rc == 0 && o->alpn != NULL) tls_context_set_alpn(*out, o->alpn);
+    return rc;
 }
 struct net_stream_target mqtt_link_target(const struct mqtt_options *options, struct tls_context *tls)
 {

@@ -7,6 +7,12 @@
 #include "worker/connectors/api/connector.h"
 #include "common/net/stream.h"
 
+#define MQTT_FILTERS_PER_REQUEST 8u /* The limit of AWS IoT Core for one SUBSCRIBE or UNSUBSCRIBE. */
+static inline size_t mqtt_request_size(size_t filters_left)
+{
+    return filters_left < MQTT_FILTERS_PER_REQUEST ? filters_left : MQTT_FILTERS_PER_REQUEST;
+}
+
 /* The connector's `client` parameter selects one of these classes. */
 extern const struct connection_class mqtt_native_class;
 extern const struct connection_class mqtt_paho_class;
@@ -22,6 +28,7 @@ struct mqtt_options { /* Strings are borrowed from the connector parameters unle
     const char *ca_file; /* NULL selects the system trust store. */
     const char *cert_file;
     const char *key_file;
+    const char *alpn; /* May be NULL. */
     bool is_tls;
     bool is_clean;
     bool is_v5;
@@ -36,6 +43,8 @@ struct mqtt_options { /* Strings are borrowed from the connector parameters unle
 MUST_CHECK int mqtt_options_read(struct mqtt_options *out, const struct connector_params *params,
                                  struct text_builder *why);
 void mqtt_options_free(struct mqtt_options *options);
+/* Creates the TLS context, or leaves *out unchanged without TLS. Returns ERR_INVALID if a file is unusable. */
+MUST_CHECK int mqtt_tls_open(struct tls_context **out, const struct mqtt_options *options);
 /* Returns the address of the broker. The result borrows both arguments. `tls` is NULL without TLS. */
 struct net_stream_target mqtt_link_target(const struct mqtt_options *options, struct tls_context *tls);
 /* Appends an error prefix such as "broker c1:1883: ". */

@@ -1,32 +1,63 @@
 /* Checks whether a broker is reachable. A TCP handshake is not sufficient, because a proxy, a port forward or a hung
  * process also accepts connections. The probe sends CONNECT with a clean start and a separate client id, so the
  * pipeline's session is not taken over. It does not show whether the broker would authorize the pipeline's own client
- * id. */
+ * id.
+ *
+ * Some brokers never respond to an MQTT 5 CONNECT. A slow or frozen broker is silent too, but in both versions. The
+ * probe therefore compares the versions. It falls back only if the broker responds to MQTT 3.1.1, then leaves a new
+ * MQTT 5 connection unanswered, and then responds to MQTT 3.1.1 again.
+ *
+ * With a scratch topic, the probe continues with the test in capabilities.h, and then deletes its session. */
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/catalog/broker_traits.h"
 #include "common/net/stream.h"
-#include "worker/connectors/mqtt/codec.h"
+#include "worker/connectors/mqtt/capabilities.h"
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/mqtt/shared_ops.h"
 
+/* The timeout is divided into ticks. The comparisons start at the second tick, and after 80% of the ticks. */
+#define TICKS 5
+#define VERSION_TICKS \
+    19 /* For mqtt_probe_version, whose first comparison must end before the attempt counts as slow. */
+#define COMPARISONS 2u
+#define VERSION_TIMEOUT_MS 5000u /* Limits the wait of mqtt_probe_version if the connector's timeout is longer. */
+#define STEP_TIMEOUT_MS 3000u
+#define TEST_TIMEOUT_MS 7500u /* Counts from the start of the probe. */
+#define CLEANUP_TIMEOUT_MS 1000u
+#define SCRATCH_EXPIRY_S 60u /* Removes the scratch session if the cleanup fails. */
+#define SCRATCH_RECEIVE_MAX 100u
+
 struct mqtt_probe {
     struct probe base;
+    enum { PROBE_REACHING, PROBE_TESTING, PROBE_CLEANING } phase;
     struct mqtt_options mqtt;
+    const struct connector_params *params;
     struct tls_context *tls; /* NULL for plain TCP. */
     struct net_stream *link; /* May be NULL. */
     struct bytes_buffer rx;
     char client_id[320];
     bool is_v5; /* The current attempt uses MQTT 5. */
-    bool has_sent_connect;
+    bool awaits_connack; /* CONNECT was sent. */
     bool must_authenticate;
-    char *filter; /* See probe_request.filter. */
-    const char *error; /* The setup error that prevented connecting, or NULL. */
+    char *filter, *scratch_topic; /* See probe_request. */
     uv_timer_t timer;
+    int ticks, ticks_max; /* `ticks` is negative before the first attempt. */
+    uint64_t started_ms;
+    struct probe *comparison; /* A running probe with MQTT 3.1.1, or NULL. */
+    uint32_t comparisons; /* The number of those that reached the broker. */
+    struct capabilities capabilities;
+    struct text_builder report; /* The storage of probe.capabilities. */
     void (*on_result)(void *self, const char *error); /* NULL once called. */
     void *self;
+    struct connection *connection; /* These two are NULL except in mqtt_probe_version. */
+    void (*on_ignored)(struct connection *connection);
 };
+
+static void probe_connect(struct mqtt_probe *probe);
 
 static void probe_finish(struct mqtt_probe *probe, const char *error)
 {
@@ -39,33 +70,92 @@ static void probe_finish(struct mqtt_probe *probe, const char *error)
     on_result(probe->self, error == NULL ? NULL : text_builder_cstr(&why));
     text_builder_free(&why); /* The callback may have dropped the probe. */
 }
-static void on_timer(uv_timer_t *timer)
+static void probe_disconnect(const struct mqtt_probe *probe)
+{
+    mqtt_disconnect_write(net_stream_out(probe->link), probe->is_v5, true);
+    net_stream_flush(probe->link);
+}
+
+/* ---- The capability test ---- */
+static void on_cleanup_timeout(uv_timer_t *timer)
+{
+    probe_finish(container_of(timer, struct mqtt_probe, timer), NULL);
+}
+/* A connection with a clean start deletes the session in both MQTT versions. */
+static void end_test(struct mqtt_probe *probe, const char *problem)
+{
+    capabilities_write(&probe->capabilities, problem, &probe->report);
+    probe->base.capabilities = text_builder_cstr(&probe->report);
+    probe->phase = PROBE_CLEANING;
+    probe_connect(probe);
+    (void)uv_timer_start(&probe->timer, on_cleanup_timeout, CLEANUP_TIMEOUT_MS, 0);
+}
+static void on_step_timeout(uv_timer_t *timer);
+
+static void on_test_timeout(uv_timer_t *timer)
+{
+    end_test(container_of(timer, struct mqtt_probe, timer), "the broker is too slow");
+}
+static void continue_test(struct mqtt_probe *probe, enum capabilities_action action, bool is_new_step)
+{
+    uint64_t left_ms = timer_wait_ms(probe->started_ms + TEST_TIMEOUT_MS, uv_now(probe->timer.loop));
+    net_stream_flush(probe->link);
+    if (action == CAPABILITIES_RECONNECT) probe_connect(probe);
+    if (action == CAPABILITIES_DONE)
+        end_test(probe, probe->capabilities.problem);
+    else if (left_ms < STEP_TIMEOUT_MS && is_new_step)
+        (void)uv_timer_start(&probe->timer, on_test_timeout, left_ms, 0);
+    else if (is_new_step)
+        (void)uv_timer_start(&probe->timer, on_step_timeout, STEP_TIMEOUT_MS, 0);
+}
+static void on_step_timeout(uv_timer_t *timer)
 {
     struct mqtt_probe *probe = container_of(timer, struct mqtt_probe, timer);
-    probe_finish(probe, probe->error != NULL ? probe->error : "no response");
+    continue_test(probe, capabilities_on_timeout(&probe->capabilities, net_stream_out(probe->link)), true);
+}
+static void start_test(struct mqtt_probe *probe)
+{
+    probe->phase = PROBE_TESTING;
+    probe->capabilities =
+        (struct capabilities){.topic = probe->scratch_topic,
+                              .client_id = probe->client_id,
+                              .is_v5 = probe->is_v5,
+                              .session_expiry_s = probe->mqtt.session_expiry_s,
+                              .traits = probe->comparisons == COMPARISONS ? BROKER_IGNORES_MQTT_5 : 0};
+    continue_test(probe, CAPABILITIES_RECONNECT, true);
 }
 
 /* ---- Handshake ---- */
 static void on_open(void *self)
 {
     struct mqtt_probe *probe = self;
+    bool is_testing = probe->phase == PROBE_TESTING;
+    uint32_t expiry_s = probe->capabilities.connections == 0 ? probe->mqtt.session_expiry_s : SCRATCH_EXPIRY_S;
     mqtt_connect_write(net_stream_out(probe->link),
                        &(struct mqtt_connect){.client_id = probe->client_id,
                                               .username = probe->mqtt.username,
                                               .password = probe->mqtt.password,
                                               .keepalive_s = (uint16_t)probe->mqtt.keepalive_s,
                                               .is_v5 = probe->is_v5,
-                                              .is_clean = true,
-                                              .receive_max = 1});
-    probe->has_sent_connect = true;
+                                              .is_clean = !is_testing,
+                                              .session_expiry_s = expiry_s,
+                                              .receive_max = is_testing ? SCRATCH_RECEIVE_MAX : 1});
+    probe->awaits_connack = true;
     net_stream_flush(probe->link);
 }
-static void on_end(void *self, const char *reason);
-
-static void probe_disconnect(const struct mqtt_probe *probe)
+/* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. Retry with 3.1.1 in that case. */
+static void on_end(void *self, const char *reason)
 {
-    mqtt_disconnect_write(net_stream_out(probe->link), probe->is_v5, true);
-    net_stream_flush(probe->link);
+    struct mqtt_probe *probe = self;
+    if (probe->on_result == NULL) return;
+    if (probe->phase == PROBE_TESTING) {
+        end_test(probe, reason);
+    } else if (probe->phase == PROBE_REACHING && probe->awaits_connack && probe->is_v5) {
+        probe->is_v5 = false;
+        probe_connect(probe);
+    } else {
+        probe_finish(probe, probe->phase == PROBE_CLEANING ? NULL : reason);
+    }
 }
 static void probe_on_suback(struct mqtt_probe *probe, struct bytes body)
 {
@@ -93,16 +183,34 @@ static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
         mqtt_subscribe_write(net_stream_out(probe->link),
                              &(struct mqtt_subscribe){.id = 1, .filters = &filter, .count = 1}, probe->is_v5);
         net_stream_flush(probe->link);
+        probe->awaits_connack = false;
         return;
     }
     if (connack.code == 0) probe_disconnect(probe);
     bool is_ok = connack.code == 0 || (!probe->must_authenticate && mqtt_connack_end(connack.code) != CONNECTION_BUSY);
-    if (!is_ok && mqtt_is_version_refusal(connack.code))
+    if (connack.code == 0 && probe->scratch_topic != NULL)
+        start_test(probe);
+    else if (!is_ok && mqtt_is_version_refusal(connack.code))
         on_end(probe, mqtt_reason_text(connack.code));
     else
         probe_finish(probe, is_ok ? NULL : mqtt_reason_text(connack.code));
 }
-/* Returns false if the first packet is incomplete or ends the probe with an error. */
+static void probe_on_packet(struct mqtt_probe *probe, const struct mqtt_frame *frame, struct bytes body)
+{
+    if (probe->phase == PROBE_TESTING) {
+        uint32_t step = probe->capabilities.step;
+        enum capabilities_action action =
+            capabilities_on_packet(&probe->capabilities, frame, body, net_stream_out(probe->link));
+        continue_test(probe, action, probe->capabilities.step != step);
+    } else if (probe->phase == PROBE_CLEANING) {
+        probe_disconnect(probe); /* The broker then closes the socket. */
+    } else if (mqtt_frame_type(frame) == MQTT_CONNACK) {
+        probe_on_connack(probe, body);
+    } else if (mqtt_frame_type(frame) == MQTT_SUBACK) {
+        probe_on_suback(probe, body);
+    }
+}
+/* Returns false if the first packet is incomplete or invalid. */
 static bool read_packet(struct mqtt_probe *probe)
 {
     struct mqtt_frame frame;
@@ -110,15 +218,19 @@ static bool read_packet(struct mqtt_probe *probe)
     struct bytes all = bytes_buffer_view(&probe->rx);
     int rc = mqtt_frame_read(all, &frame);
     if (rc == ERR_BUSY) return false;
-    if (rc != 0 || (mqtt_frame_type(&frame) != MQTT_CONNACK && probe->filter == NULL)) {
+    if (probe->phase == PROBE_TESTING && (rc != 0 || frame.body_bytes > LIMIT_PAYLOAD_BYTES_MAX)) {
+        end_test(probe, "protocol error");
+        return false;
+    }
+    if (rc != 0 ||
+        (probe->phase != PROBE_TESTING && mqtt_frame_type(&frame) != MQTT_CONNACK && probe->filter == NULL)) {
         probe_finish(probe, "protocol error");
         return false;
     }
     if (all.length < frame.head_bytes + frame.body_bytes) return false;
     bytes_buffer_append(&body, all.data + frame.head_bytes, frame.body_bytes);
     bytes_buffer_consume(&probe->rx, frame.head_bytes + frame.body_bytes);
-    if (mqtt_frame_type(&frame) == MQTT_CONNACK) probe_on_connack(probe, bytes_buffer_view(&body));
-    if (mqtt_frame_type(&frame) == MQTT_SUBACK) probe_on_suback(probe, bytes_buffer_view(&body));
+    probe_on_packet(probe, &frame, bytes_buffer_view(&body));
     return true;
 }
 static void on_bytes(void *self, struct bytes bytes)
@@ -127,32 +239,62 @@ static void on_bytes(void *self, struct bytes bytes)
     if (probe->on_result != NULL) bytes_buffer_append(&probe->rx, bytes.data, bytes.length);
     while (probe->on_result != NULL && read_packet(probe)) continue;
 }
-static void on_drained(void *self)
-{
-    (void)self;
-}
-static void probe_connect(struct mqtt_probe *probe);
-
-/* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. Retry with 3.1.1 in that case. */
-static void on_end(void *self, const char *reason)
-{
-    struct mqtt_probe *probe = self;
-    if (!probe->has_sent_connect || !probe->is_v5 || probe->on_result == NULL) {
-        probe_finish(probe, reason);
-        return;
-    }
-    net_stream_drop(probe->link);
-    probe->is_v5 = false;
-    probe_connect(probe);
-}
 static void probe_connect(struct mqtt_probe *probe)
 {
-    static const struct net_stream_events events = {
-        .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end};
-    probe->has_sent_connect = false;
+    static const struct net_stream_events events = {.on_open = on_open, .on_bytes = on_bytes, .on_end = on_end};
+    net_stream_drop(probe->link);
+    probe->awaits_connack = false;
     probe->rx.length = 0;
     struct net_stream_target target = mqtt_link_target(&probe->mqtt, probe->tls);
     probe->link = net_stream_open(probe->timer.loop, &target, &events, probe);
+}
+
+/* ---- A broker that is silent ---- */
+static struct mqtt_probe *probe_create(const struct probe_request *request);
+static void probe_start(struct mqtt_probe *probe, uint32_t timeout_ms);
+
+static bool is_v5_unanswered(const struct mqtt_probe *probe)
+{
+    return probe->on_result != NULL && probe->phase == PROBE_REACHING && probe->is_v5 && probe->awaits_connack;
+}
+static void on_compared(void *self, const char *error)
+{
+    struct mqtt_probe *probe = self;
+    probe_drop(probe->comparison);
+    probe->comparison = NULL;
+    if (error != NULL || !is_v5_unanswered(probe)) return;
+    probe->is_v5 = ++probe->comparisons < COMPARISONS;
+    if (probe->connection != NULL) probe->connection->is_negotiating = true;
+    if (probe->connection != NULL && !probe->is_v5)
+        probe->on_ignored(probe->connection);
+    else
+        probe_connect(probe);
+}
+static void compare(struct mqtt_probe *probe, uint32_t timeout_ms)
+{
+    struct mqtt_probe *other = probe_create(&(struct probe_request){.loop = probe->timer.loop,
+                                                                    .params = probe->params,
+                                                                    .session_id = probe->client_id,
+                                                                    .on_result = on_compared,
+                                                                    .self = probe});
+    if (other == NULL) return;
+    other->is_v5 = false;
+    probe->comparison = &other->base;
+    probe_start(other, timeout_ms);
+}
+static void on_tick(uv_timer_t *timer)
+{
+    struct mqtt_probe *probe = container_of(timer, struct mqtt_probe, timer);
+    uint32_t tick_ms = (uint32_t)uv_timer_get_repeat(timer);
+    if (++probe->ticks == 0 && mqtt_tls_open(&probe->tls, &probe->mqtt) != 0)
+        probe_finish(probe, "cannot load the TLS certificate or key files");
+    else if (probe->ticks == 0)
+        probe_connect(probe);
+    else if (probe->ticks == probe->ticks_max)
+        probe_finish(probe, "no response");
+    else if ((probe->ticks == 2 || probe->ticks == probe->ticks_max * 4 / 5) && is_v5_unanswered(probe) &&
+             probe->comparison == NULL)
+        compare(probe, tick_ms * (uint32_t)probe->ticks_max / TICKS);
 }
 
 /* ---- Lifecycle ---- */
@@ -160,9 +302,11 @@ static void on_timer_closed(uv_handle_t *handle)
 {
     struct mqtt_probe *probe = container_of((uv_timer_t *)(void *)handle, struct mqtt_probe, timer);
     bytes_buffer_free(&probe->rx);
+    text_builder_free(&probe->report);
     mqtt_options_free(&probe->mqtt);
     tls_context_close(probe->tls);
     free(probe->filter);
+    free(probe->scratch_topic);
     free(probe);
 }
 
@@ -170,12 +314,14 @@ static void drop(struct probe *base)
 {
     struct mqtt_probe *probe = container_of(base, struct mqtt_probe, base);
     probe->on_result = NULL;
+    if (probe->connection != NULL) probe->connection->is_negotiating = false;
+    probe_drop(probe->comparison);
     net_stream_drop(probe->link);
     probe->link = NULL;
     uv_close((uv_handle_t *)&probe->timer, on_timer_closed);
 }
 
-static struct probe *probe_open(const struct probe_request *request)
+static struct mqtt_probe *probe_create(const struct probe_request *request)
 {
     OWNED(text_builder) why = {0};
     struct mqtt_options options;
@@ -183,22 +329,53 @@ static struct probe *probe_open(const struct probe_request *request)
     struct mqtt_probe *probe = mem_zalloc(sizeof *probe);
     *probe = (struct mqtt_probe){.base.drop = drop,
                                  .mqtt = options,
+                                 .params = request->params,
                                  .is_v5 = options.is_v5,
                                  .must_authenticate = request->must_authenticate,
+                                 .ticks = -1,
+                                 .ticks_max = TICKS,
+                                 .started_ms = uv_now(request->loop),
                                  .on_result = request->on_result,
                                  .self = request->self};
-    const struct mqtt_options *o = &probe->mqtt;
     mem_replace(&probe->filter, request->filter);
-    uint32_t timeout_ms = request->timeout_ms == 0 ? o->response_timeout_ms : request->timeout_ms;
+    mem_replace(&probe->scratch_topic, request->scratch_topic);
     (void)snprintf(probe->client_id, sizeof probe->client_id, "%s-probe", request->session_id);
     (void)uv_timer_init(request->loop, &probe->timer);
-    bool has_error = o->is_tls && tls_context_open(&probe->tls, TLS_CLIENT,
-                                                   &(struct tls_files){o->ca_file, o->cert_file, o->key_file}) != 0;
-    if (has_error)
-        probe->error = "cannot load the TLS certificate or key files";
-    else
-        probe_connect(probe);
-    (void)uv_timer_start(&probe->timer, on_timer, has_error ? 0 : timeout_ms, 0);
+    return probe;
+}
+
+static void probe_start(struct mqtt_probe *probe, uint32_t timeout_ms)
+{
+    (void)uv_timer_start(&probe->timer, on_tick, 0, (timeout_ms + TICKS - 1) / TICKS);
+}
+
+static struct probe *probe_open(const struct probe_request *request)
+{
+    struct mqtt_probe *probe = probe_create(request);
+    if (probe == NULL) return NULL;
+    probe_start(probe, request->timeout_ms == 0 ? probe->mqtt.response_timeout_ms : request->timeout_ms);
+    return &probe->base;
+}
+
+static void ignore_result(void *self UNUSED, const char *error UNUSED)
+{
+}
+
+/* The probe starts one tick late, and still ends before the connection's own timeout. */
+struct probe *mqtt_probe_version(struct connection *connection, void (*on_ignored)(struct connection *connection))
+{
+    const struct connection_options *options = &connection->options;
+    struct mqtt_probe *probe = probe_create(&(struct probe_request){.loop = &options->thread->loop,
+                                                                    .params = options->params,
+                                                                    .session_id = options->session_id,
+                                                                    .on_result = ignore_result});
+    if (probe == NULL) return NULL;
+    uint32_t timeout_ms = probe->mqtt.response_timeout_ms;
+    uint32_t tick_ms = (timeout_ms < VERSION_TIMEOUT_MS ? timeout_ms : VERSION_TIMEOUT_MS) / (VERSION_TICKS + 1);
+    probe->ticks_max = VERSION_TICKS;
+    probe->connection = connection;
+    probe->on_ignored = on_ignored;
+    (void)uv_timer_start(&probe->timer, on_tick, tick_ms, tick_ms);
     return &probe->base;
 }
 

@@ -9,6 +9,12 @@ static struct dedup_window *window_of(struct progress *progress)
     return (struct dedup_window *)progress;
 }
 
+bool mqtt_progress_has_recent(const struct progress *progress, const struct mqtt_publish *publish)
+{
+    return dedup_window_has_recent((const struct dedup_window *)progress, publish->id, publish->topic,
+                                   publish->payload);
+}
+
 static struct progress *create(void)
 {
     return mem_zalloc(sizeof(struct dedup_window));

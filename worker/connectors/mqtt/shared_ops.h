@@ -2,6 +2,7 @@
 #pragma once
 
 #include "worker/connectors/api/connector.h"
+#include "worker/connectors/mqtt/codec.h"
 
 extern const struct session_ops mqtt_session_ops;
 extern const struct progress_ops mqtt_progress_ops;
@@ -9,6 +10,11 @@ extern const struct probe_ops mqtt_probe_ops;
 extern const struct connection_metrics mqtt_metrics;
 struct loader *mqtt_load(const struct load_request *request,
                          struct text_builder *why); /* Implements source_ops.load. */
+bool mqtt_progress_has_recent(const struct progress *progress,
+                              const struct mqtt_publish *publish); /* See dedup_window.h. */
+/* Call when `connection` sends an MQTT 5 CONNECT, and drop the result when the attempt ends. Unless that happens soon,
+ * the probe compares both versions under other client ids. It calls `on_ignored` only if the broker ignores MQTT 5. */
+struct probe *mqtt_probe_version(struct connection *connection, void (*on_ignored)(struct connection *connection));
 
 #define MQTT_DROPS_TOPIC "$SYS/broker/publish/messages/dropped"
 #define MQTT_DROPPED_FIX \

@@ -7,6 +7,7 @@
 #include <stdio.h>
 
 #include "common/base/mem.h"
+#include "common/catalog/broker_traits.h"
 #include "common/net/stream.h"
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/throttle.h"
@@ -46,6 +47,8 @@ struct paho {
     struct throttle throttle;
     enum paho_phase phase;
     bool is_v5; /* The next attempt uses MQTT 5. */
+    bool has_spoken_v5; /* The broker has accepted an MQTT 5 CONNECT of this client. */
+    struct probe *version_probe; /* See mqtt_probe_version. May be NULL. */
     bool is_final_connection_up;
     bool was_full;
     enum connection_close how;
@@ -53,8 +56,7 @@ struct paho {
     struct thread_task wake;
     _Atomic bool is_awake; /* A wake-up is already posted. */
     uv_timer_t timer; /* Shared by send delays, the TLS diagnosis, drain checks and the close timeout. */
-    char *const *previous; /* Filters to unsubscribe from after subscribing. Borrowed. */
-    size_t previous_count;
+    struct connection_filters unsent; /* The rest of the latest source_ops.subscribe. Borrowed. */
     uint64_t drain_received; /* Message count at the last drain check. */
     bool is_pinging;
     uint64_t ping_received; /* Message count when the ping was sent. */
@@ -171,18 +173,27 @@ static void paho_flush(struct connection *connection)
 }
 
 /* ---- Connecting ---- */
+static void on_v5_ignored(struct connection *connection);
+
 static void paho_connect(struct connection *connection)
 {
     struct paho *paho = paho_of(connection);
     INVARIANT(paho->phase == PHASE_IDLE);
     paho->phase = PHASE_CONNECTING;
+    if (paho->is_v5 && !paho->has_spoken_v5) paho->version_probe = mqtt_probe_version(connection, on_v5_ignored);
     paho_link_connect(&paho->link, &(struct paho_connect){.mqtt = &paho->mqtt,
                                                           .client_id = paho->base.options.session_id,
                                                           .is_v5 = paho->is_v5,
                                                           .is_clean = paho->mqtt.is_clean});
 }
+static void paho_stop_version_probe(struct paho *paho)
+{
+    probe_drop(paho->version_probe);
+    paho->version_probe = NULL;
+}
 static void paho_link_down(struct paho *paho)
 {
+    paho_stop_version_probe(paho);
     net_stream_drop(paho->diagnosis_link);
     paho->diagnosis_link = NULL;
     paho->is_pinging = false;
@@ -191,6 +202,14 @@ static void paho_link_down(struct paho *paho)
     outbox_rewind(&paho->outbox);
     paho->throttle.refused = 0;
     paho_set_inflight(paho);
+}
+static void on_v5_ignored(struct connection *connection)
+{
+    struct paho *paho = paho_of(connection);
+    paho_link_down(paho);
+    paho->phase = PHASE_IDLE;
+    paho->is_v5 = false;
+    paho_connect(connection);
 }
 static void paho_finish(struct paho *paho)
 {
@@ -226,6 +245,8 @@ static void paho_interrupted(struct paho *paho)
 /* ---- Link events ---- */
 static void paho_on_connected(struct paho *paho, const struct paho_event *event)
 {
+    paho_stop_version_probe(paho);
+    paho->has_spoken_v5 |= paho->is_v5;
     paho->window = paho->mqtt.window;
     if (event->receive_max > 0 && event->receive_max < paho->window) paho->window = event->receive_max;
     publish_limits_on_up(&paho->publish_limits, &event->limits, paho_now_ms(paho));
@@ -236,6 +257,7 @@ static void paho_on_connected(struct paho *paho, const struct paho_event *event)
     if (paho->phase != PHASE_CONNECTING) return;
     paho->phase = PHASE_UP;
     paho->base.delivery_max = event->limits.qos_max;
+    paho->base.announced_traits = broker_traits_of_qos(event->limits.qos_max);
     if (publish_limits_wake_ms(&paho->publish_limits) != 0)
         (void)uv_timer_start(&paho->timer, on_send_timer, PUBLISH_LIMITS_STABLE_MS, 0);
     paho->base.options.events->on_connected(paho->base.options.self, event->has_session);
@@ -289,9 +311,8 @@ static const struct net_stream_events diagnosis_events = {.on_open = on_diagnosi
 static void paho_diagnose_tls(struct paho *paho)
 {
     const struct mqtt_options *o = &paho->mqtt;
-    struct tls_context *tls;
-    if (tls_context_open(&tls, TLS_CLIENT,
-                         &(struct tls_files){.ca = o->ca_file, .cert = o->cert_file, .key = o->key_file}) != 0) {
+    struct tls_context *tls = NULL;
+    if (mqtt_tls_open(&tls, o) != 0) {
         paho_end(paho, CONNECTION_REFUSED,
                  "cannot load ca_file, cert_file or key_file; see the worker log for details");
         return;
@@ -351,20 +372,32 @@ static void paho_on_lost(struct paho *paho, const struct paho_event *event)
                                    : end,
              why);
 }
-/* Unsubscribes from the previous filters after the current filters are subscribed. */
-static void paho_unsubscribe_previous(struct paho *paho)
+static void paho_on_subscribed(struct paho *paho, const struct paho_event *event);
+
+/* Sends the next request. The previous filters are unsubscribed after all current filters are subscribed. */
+static void paho_continue_subscribing(struct paho *paho)
 {
-    size_t count = paho->previous_count;
-    paho->previous_count = 0;
-    if (count > 0 && paho_link_unsubscribe(&paho->link, paho->previous, count) == 0) return;
-    if (count > 0) return; /* The connection is ending, and PAHO_LOST will follow. */
-    paho->base.options.events->on_subscribed(paho->base.options.self, 0, "");
+    struct connection_filters *unsent = &paho->unsent;
+    size_t count = mqtt_request_size(unsent->count > 0 ? unsent->count : unsent->previous_count);
+    if (count == 0) {
+        paho->base.options.events->on_subscribed(paho->base.options.self, 0, "");
+    } else if (unsent->count == 0) {
+        /* After a failure, the connection is ending, and PAHO_LOST will follow. */
+        if (paho_link_unsubscribe(&paho->link, unsent->previous, count) != 0) return;
+        unsent->previous += count;
+        unsent->previous_count -= count;
+    } else if (paho_link_subscribe(&paho->link, unsent->items, count) == 0) {
+        unsent->items += count;
+        unsent->count -= count;
+    } else { /* Either a filter is not UTF-8, or the connection is ending and PAHO_LOST will follow. */
+        paho_on_subscribed(paho, &(struct paho_event){.kind = PAHO_SUBSCRIBED, .code = 0x8F});
+    }
 }
 static void paho_on_subscribed(struct paho *paho, const struct paho_event *event)
 {
     if (paho->phase != PHASE_UP) return;
     if (event->code == 0) {
-        paho_unsubscribe_previous(paho);
+        paho_continue_subscribing(paho);
         return;
     }
     OWNED(text_builder) reason = {0};
@@ -409,7 +442,7 @@ static void paho_on_event(struct paho *paho, const struct paho_event *event, uin
     case PAHO_SUBSCRIBED: paho_on_subscribed(paho, event); return;
     case PAHO_PING_RESPONSE: paho_on_ping_response(paho); return;
     case PAHO_UNSUBSCRIBED:
-        if (paho->phase == PHASE_UP) paho_unsubscribe_previous(paho);
+        if (paho->phase == PHASE_UP) paho_continue_subscribing(paho);
         return;
     case PAHO_PUBLISHED:
     case PAHO_PUBLISH_FAILED:
@@ -598,16 +631,8 @@ static void paho_subscribe(struct connection *connection, const struct connectio
 {
     struct paho *paho = paho_of(connection);
     if (paho->phase != PHASE_UP) return;
-    paho->previous = filters->previous;
-    paho->previous_count = filters->previous_count;
-    if (filters->count == 0) {
-        paho_unsubscribe_previous(paho);
-        return;
-    }
-    if (paho_link_subscribe(&paho->link, filters->items, filters->count) == 0) return;
-    /* Paho rejected the request locally. Either a filter is not UTF-8, or the connection is ending and PAHO_LOST will
-     * follow. */
-    paho_on_subscribed(paho, &(struct paho_event){.kind = PAHO_SUBSCRIBED, .code = 0x8F});
+    paho->unsent = *filters;
+    paho_continue_subscribing(paho);
 }
 static void paho_ack(struct connection *connection, uint64_t ack)
 {

@@ -255,8 +255,14 @@ static int handle_create(struct paho_link *link, const struct paho_connect *conn
         rc = MQTTAsync_setDisconnected(link->handle, link, on_disconnect_packet);
     return rc;
 }
-static void connect_options_fill_tls(MQTTAsync_SSLOptions *tls, const struct mqtt_options *mqtt)
+static void connect_options_fill_tls(MQTTAsync_SSLOptions *tls, const struct mqtt_options *mqtt, struct paho_link *link)
 {
+    if (mqtt->alpn != NULL) {
+        link->alpn[0] = (uint8_t)strlen(mqtt->alpn);
+        memcpy(link->alpn + 1, mqtt->alpn, link->alpn[0]);
+        tls->protos = link->alpn;
+        tls->protos_len = 1u + link->alpn[0];
+    }
     tls->trustStore = mqtt->ca_file;
     tls->keyStore = mqtt->cert_file;
     tls->privateKey = mqtt->key_file;
@@ -280,7 +286,7 @@ static int handle_connect(struct paho_link *link, const struct paho_connect *con
     options.password = connect->mqtt->password;
     options.context = link;
     if (connect->mqtt->is_tls) {
-        connect_options_fill_tls(&tls, connect->mqtt);
+        connect_options_fill_tls(&tls, connect->mqtt, link);
         options.ssl = &tls;
     }
     if (link->is_v5) {

@@ -52,6 +52,7 @@ struct paho_link {
     bool is_v5; /* The handle uses MQTT 5. */
     bool needs_headers;
     uint32_t subscribing_count;
+    uint8_t alpn[256]; /* A length byte and the protocol name. */
     struct paho_queue messages;
     struct paho_queue events;
     struct paho_slot *slots;
