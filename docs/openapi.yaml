@@ -50,6 +50,9 @@ parameters:
   alarm:
     schema: string
     description: Return only the alarms of the stream with this name.
+  brokers:
+    schema: boolean
+    description: Add what is known about the broker of each MQTT connector.
   consistency:
     schema: {const: strong}
     description: Request a strongly consistent read from the leader.
@@ -153,6 +156,9 @@ parameters:
   ticket:
     schema: string
     description: Token issued by a coordinator to authorize this request.
+  topic:
+    schema: string
+    description: The MQTT topic for test messages. The default is the topic of the last probe, or `perun/probe`.
   type:
     schema: {enum: condition_type}
     description: Acknowledge only this condition.
@@ -390,7 +396,7 @@ coordinator:
   migrations_list: {summary: List migrations (newest first), responses: {200: {page: migrations, of: Migration}}}
   migration_get: {summary: Get a migration, responses: {200: Migration}, errors: [migration_not_found]}
 
-  connectors_list: {summary: List connectors, responses: {200: {page: connectors, of: Connector}}}
+  connectors_list: {summary: List connectors, responses: {200: {page: connectors, of: ListedConnector}}}
   connector_get: {summary: Get a connector, responses: {200: Connector}, errors: [connector_not_found]}
   connector_create:
     summary: Create a connector
@@ -406,7 +412,7 @@ coordinator:
     summary: Test a saved or unsaved connector
     request: ConnectorToTest
     responses: {200: ConnectorTest}
-    errors: [connector_validation, connector_not_found, no_workers_available, routing_failed]
+    errors: [connector_validation, connector_not_found, no_workers_available, routing_failed, superseded]
   connector_sample:
     summary: Sample the topics and payloads of a connector
     request:
@@ -623,8 +629,8 @@ worker:
   worker_api_connector_try:
     summary: Test a connector or sample its messages
     request:
-      properties: {connector: object, topic: string, seconds: Count, limit: Count}
-      optional: [connector, topic, seconds, limit]
+      properties: {connector: object, scratch_topic: string, topic: string, seconds: Count, limit: Count}
+      optional: [connector, scratch_topic, topic, seconds, limit]
     responses: {200: [ConnectorTest, ConnectorSample]}
   worker_api_pipeline_logs:
     summary: Stream the outputs of a pipeline
@@ -999,6 +1005,14 @@ schemas:
       params: {additionalProperties: string}
       description: string
     optional: [description]
+  ListedConnector:
+    properties:
+      <<: *connector
+      broker:
+        properties:
+          <<: &broker_traits {verified: boolean, traits: {additionalProperties: string}}
+          stateful_pipelines: boolean
+    optional: [description, broker]
   ChangedConnector:
     properties:
       <<: *connector
@@ -1016,8 +1030,17 @@ schemas:
   ConnectorSpecUpdate: {properties: *connector_spec, optional: [name, params, description]}
   ConnectorToTest: {properties: *connector_spec, optional: [connector_type, params, description]}
   ConnectorTest:
-    properties: &connector_test
-      {ok: boolean, error: [string, "null"], address: [string, "null"], worker_id: string, elapsed_ms: integer}
+    properties:
+      <<: &connector_test
+        {ok: boolean, error: [string, "null"], address: [string, "null"], worker_id: string, elapsed_ms: integer}
+      broker:
+        properties:
+          <<: *broker_traits
+          problem: [string, "null"]
+          topic: string
+          version: string
+          limits: {additionalProperties: [integer, boolean]}
+    optional: [broker]
   SampledTopic:
     properties:
       <<: &preview {topic: string, payload: string, encoding: {enum: [utf8, base64]}, bytes: integer, truncated: boolean}

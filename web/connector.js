@@ -88,7 +88,12 @@ function mountForm(form, types, saved) {
     report('wait', 'Connecting …');
     const result = await send('POST', '/connectors/test', connector);
     if (!result.ok) throw new Error(result.error);
-    report('run', `Connected to ${result.address || connector.name} from ${result.worker_id} in ${result.elapsed_ms} ms`);
+    const { verified, traits = {}, topic, problem } = result.broker ?? {},
+      connected = `Connected to ${result.address || connector.name} from ${result.worker_id} in ${result.elapsed_ms} ms`,
+      findings = Object.values(traits);
+    if (problem) findings.push(`delivery is not verified on topic ${topic}: ${problem}`);
+    if (verified && !findings.length) findings.push('the broker supports exactly-once delivery');
+    report('run', [connected, ...findings].join('; '));
   };
   const create = async connector => {
     await send('POST', '/connectors', connector);

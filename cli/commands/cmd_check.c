@@ -76,6 +76,7 @@ static void put_paths(struct json_writer *w, const struct program *program, cons
         json_field_text(w, "sink", text_builder_view(&sink));
         json_field_cstr(w, "guarantee", guarantee_name(path->guarantee.level));
         json_field_cstr(w, "reason", path->guarantee.reason);
+        if (path->unverified != NULL) json_field_text(w, "not_verified", path->unverified->name);
         json_end_object(w);
     }
     json_end_array(w);
@@ -91,6 +92,11 @@ static void print_paths(const struct program *program, const struct guarantee_pa
         printf("  %s -> %.*s -> %s: %s", text_builder_cstr(&source), TEXT_ARGS(path->stream->name),
                text_builder_cstr(&sink), guarantee_name(path->guarantee.level));
         if (path->guarantee.reason != NULL) printf(" (%s)", path->guarantee.reason);
+        if (path->unverified != NULL)
+            printf(path->unverified->is_external
+                       ? ", not verified (run: perun probe %.*s)"
+                       : ", not verified (only a saved connector can be probed, and the program declares %.*s)",
+                   TEXT_ARGS(path->unverified->name));
         putchar('\n');
     }
     if (paths->is_truncated) puts("  The program is too large to list all its paths.");
@@ -126,7 +132,8 @@ static void print_text(const struct program_file *file, const struct guarantee_p
     print_paths(file->program, paths);
 }
 
-static int check(const char *path, const struct vpl_options *vpl, bool is_json)
+/* `brokers` is NULL without --server. */
+static int check(const char *path, const struct vpl_options *vpl, const char *brokers, bool is_json)
 {
     OWNED(program_file) file = {0};
     struct pipeline_options options = {0};
@@ -134,6 +141,7 @@ static int check(const char *path, const struct vpl_options *vpl, bool is_json)
     struct feed_context context = {.is_stateful = file.pipeline != NULL && pipeline_is_stateful(file.pipeline),
                                    .is_local = vpl->mode == VPL_RUN};
     struct guarantee_paths *paths = file.pipeline == NULL ? NULL : guarantee_find_paths(file.program, context);
+    if (paths != NULL && brokers != NULL) guarantee_limit_to_brokers(paths, file.program, brokers);
     if (is_json)
         print_json(&file, paths);
     else
@@ -175,7 +183,8 @@ static int check_with_connectors(const char *path, const struct check_options *o
     if (vpl.shards_count > LIMIT_SHARDS_MAX)
         return command_usage("check", "--shards must define at most %u shards", LIMIT_SHARDS_MAX);
     int exit_code = known_connectors_load(&known, &options->known, &vpl);
-    if (exit_code == EXIT_OK) exit_code = check(path, &vpl, strcmp(options->output, "json") == 0);
+    const char *brokers = options->known.servers.count > 0 ? text_builder_cstr(&known.brokers) : NULL;
+    if (exit_code == EXIT_OK) exit_code = check(path, &vpl, brokers, strcmp(options->output, "json") == 0);
     return exit_code;
 }
 

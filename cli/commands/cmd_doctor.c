@@ -12,6 +12,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
+#include "common/catalog/broker_traits.h"
 #include "common/catalog/connector_type.h"
 #include "common/catalog/topic_syntax.h"
 
@@ -466,6 +467,7 @@ struct source { /* A source of events on a cluster connector. */
 };
 
 struct sources {
+    struct doctor *doctor;
     struct source *items;
     size_t count;
     struct arena arena;
@@ -489,9 +491,19 @@ static void add_sources(struct sources *all, const struct json *pipeline)
     }
 }
 
-static void set_syntax(void *arg, const struct json *connector)
+static void check_broker(struct doctor *d, const char *connector, const struct json *broker)
+{
+    struct text description;
+    if (!json_bool_or(broker, "stateful_pipelines", false)) return;
+    if (!(broker_traits_read(broker) & BROKER_VERIFIED)) add_finding(d, FOUND_BROKER_NOT_VERIFIED, connector, NULL);
+    for (const struct json *trait = json_first(json_get(broker, "traits")); trait != NULL; trait = json_next(trait))
+        if (json_as_text(trait, &description) == 0) add_finding(d, FOUND_BROKER_LIMITED, connector, description.data);
+}
+
+static void on_connector(void *arg, const struct json *connector)
 {
     struct sources *all = arg;
+    check_broker(all->doctor, json_text_or(connector, "name", ""), json_get(connector, "broker"));
     struct text type = text_of(json_text_or(connector, "connector_type", ""));
     for (size_t i = 0; i < all->count; i++) {
         if (strcmp(all->items[i].connector, json_text_or(connector, "name", "")) != 0) continue;
@@ -557,11 +569,11 @@ static void check_shard_coverage(struct doctor *d, const struct source *source)
 static void check_sources(struct doctor *d)
 {
     OWNED(client_response) graph = {0};
-    struct sources all = {0};
+    struct sources all = {.doctor = d};
     if (d->pipelines == 0 || !fetch(d, "/graph", &graph)) return;
     for (const struct json *p = json_first(json_get(graph.json, "pipelines")); p != NULL; p = json_next(p))
         add_sources(&all, p);
-    if (client_each(d->client, "/connectors", "connectors", set_syntax, &all) != EXIT_OK)
+    if (client_each(d->client, "/connectors?brokers=true", "connectors", on_connector, &all) != EXIT_OK)
         map_put_cstr(&d->skipped, "connectors", d);
     for (size_t i = 0; i < all.count; i++) {
         if (all.items[i].syntax == NULL || all.items[i].syntax->covers == NULL) continue;

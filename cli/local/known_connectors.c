@@ -5,6 +5,7 @@
 #include "cli/core/input.h"
 #include "cli/core/yaml.h"
 #include "common/base/mem.h"
+#include "common/catalog/broker_traits.h"
 
 static struct text text_of_value(struct arena *arena, const struct json *value)
 {
@@ -32,6 +33,7 @@ static void add_connector(void *arg, const struct json *item)
             .name = arena_text(&known->arena, text_of(json_key(param))), .value = text_of_value(&known->arena, param)};
     known->items = mem_realloc_array(known->items, known->count + 1, sizeof *known->items);
     known->items[known->count++] = connector;
+    broker_list_add(&known->brokers, connector.name, broker_traits_read(json_get(item, "broker")));
 }
 
 /* Adds the connectors in one document. Other content is ignored, because a spec file may also contain groups. */
@@ -62,7 +64,7 @@ static int load_from_file(struct known_connectors *known, const char *path)
 
 int known_connectors_fetch(struct known_connectors *out, struct client *client)
 {
-    return client_each(client, "/connectors", "connectors", add_connector, out);
+    return client_each(client, "/connectors?brokers=true", "connectors", add_connector, out);
 }
 
 static int load_from_cluster(struct known_connectors *known, const struct known_connectors_options *options)
@@ -99,5 +101,6 @@ int known_connectors_load(struct known_connectors *out, const struct known_conne
 void known_connectors_free(struct known_connectors *known)
 {
     free(known->items);
+    text_builder_free(&known->brokers);
     arena_free(&known->arena);
 }

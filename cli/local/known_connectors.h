@@ -17,6 +17,7 @@ struct known_connectors_options { /* Values of the flags in known_connectors.def
 struct known_connectors {
     struct vpl_connector *items;
     uint32_t count;
+    struct text_builder brokers; /* A broker list (common/catalog/broker_traits.h). */
     struct arena arena; /* Owns the strings and parameters of the connectors. */
     bool has_list; /* The file contained a "connectors" array, possibly empty. */
 };

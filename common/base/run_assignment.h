@@ -156,6 +156,9 @@ struct run_assignment {
     struct file_bundle files;
     const struct connector_def *connectors;
     uint32_t connectors_count;
+    /* The results of probing those connectors, as a broker list (common/catalog/broker_traits.h). Optional. It can
+     * change within an epoch. */
+    const char *brokers;
     const char *partition_key; /* Optional. */
     const char *shard; /* See common/catalog/shard.h. Optional. It never changes for a pipeline_id. */
     struct run_reshard reshard;
@@ -207,6 +210,7 @@ struct run_report {
     uint64_t seq; /* Increases with every change that the worker process reports. 0 if unknown. */
     const char *sessions; /* The session record of this epoch, once its instance is ready to open. Optional. */
     uint64_t sessions_lost; /* Broker sessions lost during this epoch, together with their queued messages. */
+    const char *brokers; /* What the brokers have announced, as a broker list. Optional. */
     bool is_stateful; /* The pipeline has a feed, so its state and queues must be passed to the next worker. */
     bool has_state; /* The operators have held state at some point in this epoch. */
     const char *state_lost; /* Why an update discarded state at the start of this epoch. Optional. */

@@ -6,6 +6,7 @@
 #define AT(type, member) offsetof(struct type, member)
 #define ENTRIES(type, member) .count_offset = AT(type, member##_count), .offset = AT(type, member)
 #define INSTANCE_NAME_BYTES_MAX (LIMIT_NAME_BYTES_MAX + sizeof "#63")
+#define BROKER_LIST_BYTES_MAX (LIMIT_CONNECTORS_MAX * (LIMIT_CONNECTOR_NAME_BYTES_MAX + sizeof "=4294967295"))
 #define SHARD_NAME_BYTES_MAX \
     (LIMIT_SHARD_BYTES_MAX + LIMIT_CONNECTOR_PARAM_BYTES_MAX) /* A filter or a partition key. */
 
@@ -19,6 +20,7 @@ static const struct wire_field report_rows[] = {
     {.key = "seq", WIRE_U64, AT(run_report, seq)},
     {.key = "sessions", WIRE_STRING, AT(run_report, sessions), .max = LIMIT_SESSION_RECORD_BYTES_MAX},
     {.key = "sessions_lost", WIRE_U64, AT(run_report, sessions_lost)},
+    {.key = "brokers", WIRE_STRING, AT(run_report, brokers), .max = BROKER_LIST_BYTES_MAX},
     {.key = "is_stateful", WIRE_BOOL, AT(run_report, is_stateful)},
     {.key = "has_state", WIRE_BOOL, AT(run_report, has_state)},
     {.key = "state_lost", WIRE_TRUNCATED, AT(run_report, state_lost)},
@@ -141,6 +143,7 @@ static const struct wire_field assignment_rows[] = {
      WIRE_REQUIRED,
      .max = LIMIT_CONNECTORS_MAX,
      .inner = &connector_fields},
+    {.key = "brokers", WIRE_STRING, AT(run_assignment, brokers), .max = BROKER_LIST_BYTES_MAX},
     {.key = "version", WIRE_U64, AT(run_assignment, version)},
     {.key = "replicas", WIRE_U32, AT(run_assignment, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1},
     {.key = "partition_key", WIRE_STRING, AT(run_assignment, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX},

@@ -3,6 +3,8 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "common/base/topic.h"
+#include "common/catalog/broker_traits.h"
 #include "common/catalog/connector_params.h"
 #include "common/catalog/connector_type.h"
 #include "coordinator/api/api_common.h"
@@ -15,13 +17,36 @@ static void put_connector(struct json_writer *w, const void *item, const struct 
     connector_spec_write(w, &((const struct connector *)item)->spec, false);
 }
 
+static bool has_stateful_user(const struct control *control, const char *connector)
+{
+    MAP_EACH (entry, &control->instances)
+        if (instance_is_stateful(entry->value) && instance_uses(entry->value, connector)) return true;
+    return false;
+}
+
+static void put_with_broker(struct json_writer *w, const void *item, const struct request *req)
+{
+    const struct connector *connector = item;
+    const struct control *control = backend_control(req->backend);
+    json_begin_object(w);
+    connector_spec_write_fields(w, &connector->spec, false);
+    if (connector_has_capability(text_of(connector->spec.type), NULL, CONNECTOR_QOS)) {
+        json_field_object(w, "broker");
+        broker_traits_write(w, control_broker_traits(control, connector));
+        json_field_bool(w, "stateful_pipelines", has_stateful_user(control, connector->spec.name));
+        json_end_object(w);
+    }
+    json_end_object(w);
+}
+
 void api_connectors_list(struct request *req)
 {
     struct api_page page;
-    if (!api_query_page(req, &page)) return;
+    bool has_brokers;
+    if (!api_query_page(req, &page) || !api_query_bool(req, "brokers", &has_brokers)) return;
     size_t count;
     void **connectors = view_sorted(&backend_control(req->backend)->connectors, &count);
-    api_respond_page(req, "connectors", connectors, count, page, put_connector);
+    api_respond_page(req, "connectors", connectors, count, page, has_brokers ? put_with_broker : put_connector);
     free((void *)connectors);
 }
 
@@ -250,10 +275,8 @@ static void put_if_not_running(struct json_writer *w, const char *name, const st
 static void respond_updated(struct request *req, const struct connector_update *roll, const struct connector_spec *spec)
 {
     struct json_writer *w = request_json(req);
-    connector_spec_write(w, spec, false);
-    w->out->length--; /* Remove the closing brace to append more fields. */
-    text_append_cstr(w->out, ",");
-    *w = json_writer_of(w->out);
+    json_begin_object(w);
+    connector_spec_write_fields(w, spec, false);
     json_field_bool(w, "rolled_back", roll->is_rolled_back);
     json_field_array(w, "rolled_pipelines");
     for (uint32_t i = 0; i < roll->count; i++) json_put_cstr(w, roll->names[i]);
@@ -262,7 +285,7 @@ static void respond_updated(struct request *req, const struct connector_update *
     for (uint32_t i = 0; i < roll->count && !req->is_dry_run; i++)
         put_if_not_running(w, roll->names[i], control_instance(backend_control(req->backend), roll->ids[i]));
     json_end_array(w);
-    text_append_char(w->out, '}');
+    json_end_object(w);
     request_respond_json(req, 200);
 }
 
@@ -371,6 +394,13 @@ struct sample_request {
     uint64_t seconds, limit;
 };
 
+struct attempt {
+    const char *worker_id;
+    const char *connector; /* The stored connector that receives the result of the probe, or NULL. */
+    uint64_t revision;
+    struct text reply;
+};
+
 /* Prefers a worker that already uses the connector, since other workers may lack its secrets or a route to its peer. */
 static const struct worker *choose_worker(const struct control *control, const char *connector)
 {
@@ -386,18 +416,59 @@ static const struct worker *choose_worker(const struct control *control, const c
     return NULL;
 }
 
+static void on_probe_stored(struct request *req, uint64_t index UNUSED, int result)
+{
+    const struct attempt *attempt = req->state;
+    if (result == 0)
+        request_respond(req, 200, attempt->reply);
+    else if (result == ERR_STALE)
+        request_fail(req, 409, "superseded", "Connector '%s' changed during the test; test it again",
+                     attempt->connector);
+    else
+        request_fail_refused(req, result);
+}
+
+/* An incomplete probe does not replace a complete one, because only its topic may have been wrong. */
+static void store_probe(struct request *req, const struct json *broker)
+{
+    const struct attempt *attempt = req->state;
+    const struct connector *stored =
+        attempt->connector == NULL ? NULL : control_connector(backend_control(req->backend), attempt->connector);
+    uint32_t traits = broker_traits_read(broker);
+    if (broker == NULL || stored == NULL || (stored->probed_traits & ~traits & BROKER_VERIFIED)) {
+        request_respond(req, 200, attempt->reply);
+        return;
+    }
+    struct command *command = request_command(req, COMMAND_CONNECTOR_PROBED);
+    command->connector_probed = (struct command_connector_probed){
+        .name = command_text(command, text_of(attempt->connector)),
+        .revision = attempt->revision,
+        .traits = traits,
+        .topic = traits & BROKER_VERIFIED ? command_text(command, text_of(json_text_or(broker, "topic", NULL))) : NULL};
+    request_propose(req, command, on_probe_stored);
+}
+
 static void on_tried(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
     OWNED(text_builder) why = {0};
+    struct attempt *attempt = req->state;
     struct json *reply = inspect_parse_reply(response, &why);
+    attempt->reply = arena_text(&req->arena, response->body);
     if (reply != NULL)
-        request_respond(req, 200, response->body);
+        store_probe(req, json_get(reply, "broker"));
     else
         request_fail(req, response->status == 503 ? 503 : 502,
                      response->status == 503 ? "overloaded" : "routing_failed",
-                     "Worker '%s' could not try the connector: %s", (const char *)req->state, text_builder_cstr(&why));
+                     "Worker '%s' could not try the connector: %s", attempt->worker_id, text_builder_cstr(&why));
     json_free(reply);
+}
+
+static const char *scratch_topic(struct request *req, const struct connector *stored)
+{
+    const char *topic = api_query_text(req, "topic");
+    if (topic == NULL && stored != NULL) topic = stored->probed_topic;
+    return topic != NULL ? topic : "perun/probe";
 }
 
 /* `sample` is NULL for a test. */
@@ -411,6 +482,13 @@ static void try_on_worker(struct request *req, const struct connector_spec *spec
                      "Connectors are tried from a worker, but none is ready; start a worker");
         return;
     }
+    const struct connector *stored = control_connector(backend_control(req->backend), spec->name);
+    struct attempt *attempt = request_state(req, sizeof *attempt);
+    attempt->worker_id = request_copy(req, worker->id);
+    if (stored != NULL && connector_spec_has_same_peer(spec, &stored->spec)) {
+        attempt->connector = request_copy(req, spec->name);
+        attempt->revision = connector_revision(stored);
+    }
     json_begin_object(&w);
     json_put_key(&w, "connector");
     connector_spec_write(&w, spec, true);
@@ -418,9 +496,10 @@ static void try_on_worker(struct request *req, const struct connector_spec *spec
         json_field_text(&w, "topic", sample->topic);
         json_field_u64(&w, "seconds", sample->seconds);
         json_field_u64(&w, "limit", sample->limit);
+    } else {
+        json_field_cstr(&w, "scratch_topic", scratch_topic(req, stored));
     }
     json_end_object(&w);
-    req->state = request_copy(req, worker->id);
     (void)inject_call(req, worker, NULL, "connectors/try", text_builder_view(&body), on_tried, req);
 }
 
@@ -431,7 +510,10 @@ void api_connector_test(struct request *req)
     struct text name;
     if (!api_body_text(req, "name", &name)) return;
     const struct connector *stored = control_connector(backend_control(req->backend), name.data);
-    if (json_count(req->body) == 1 && stored == NULL) {
+    if (!topic_is_valid(text_of(scratch_topic(req, stored)))) {
+        request_fail(req, 400, "invalid_parameter",
+                     "topic must be an MQTT topic without wildcards, such as perun/probe");
+    } else if (json_count(req->body) == 1 && stored == NULL) {
         request_fail(req, 404, "connector_not_found", "There is no connector '%s'", name.data);
     } else if (json_count(req->body) == 1) {
         try_on_worker(req, &stored->spec, NULL);

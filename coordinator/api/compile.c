@@ -3,6 +3,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "common/catalog/broker_traits.h"
 #include "common/catalog/connector_type.h"
 #include "common/vpl/program/guarantee.h"
 #include "common/vpl/program/feedback.h"
@@ -538,6 +539,53 @@ static void put_feed_note(const struct loss_report *report, const struct group *
     put_state_message(report, DIAG_INFO, TEXT(""), NULL, note.data);
 }
 
+/* ---- Brokers ---- */
+
+static void put_broker_message(const struct loss_report *report, const struct guarantee_path *path)
+{
+    OWNED(text_builder) message = {0}, hint = {0};
+    struct text name = (path->limited_by != NULL ? path->limited_by : path->unverified)->name;
+    if (path->limited_by != NULL) {
+        text_append_format(&message, "connector `%.*s` limits delivery to %s, because %s", TEXT_ARGS(name),
+                           guarantee_name(path->guarantee.level), path->guarantee.reason);
+    } else {
+        text_append_format(&message, "exactly-once delivery is not verified for the broker of `%.*s`", TEXT_ARGS(name));
+        text_append_format(&hint, "run: perun probe %.*s", TEXT_ARGS(name));
+    }
+    struct diag diag = {.severity = path->limited_by != NULL ? DIAG_WARNING : DIAG_INFO,
+                        .line = path->sink->line,
+                        .column = path->sink->column,
+                        .message = message.data,
+                        .hint = hint.data};
+    json_put_diag(report->diagnostics, &diag, "pipeline", report->pipeline);
+}
+
+/* Reports once per cluster connector that its broker weakens a guarantee, or is not known to support exactly once. */
+static void put_broker_messages(const struct loss_report *report, const struct control *control,
+                                struct feed_context context)
+{
+    const struct program *program = report->program;
+    OWNED(text_builder) brokers = {0};
+    for (uint32_t i = 0; i < program->connectors_count; i++) {
+        const struct connector *stored = map_get(&control->connectors, program->connectors[i].name);
+        if (stored != NULL)
+            broker_list_add(&brokers, program->connectors[i].name, control_broker_traits(control, stored));
+    }
+    context.is_stateful = declares_state(program);
+    struct guarantee_paths *paths = guarantee_find_paths(program, context);
+    bool *is_reported = mem_zalloc(program->connectors_count + 1);
+    guarantee_limit_to_brokers(paths, program, brokers.data);
+    for (const struct guarantee_path *path = paths->items; path < paths->items + paths->count; path++) {
+        const struct program_connector *connector =
+            path->guarantee.level == GUARANTEE_EXACTLY_ONCE ? path->unverified : path->limited_by;
+        if (connector == NULL || !connector->is_external || is_reported[connector - program->connectors]) continue;
+        is_reported[connector - program->connectors] = true;
+        put_broker_message(report, path);
+    }
+    free(is_reported);
+    free(paths);
+}
+
 /* ---- Compiling a pipeline ---- */
 
 static struct vpl_options options_for(const struct spec_pipeline *pipeline, const struct vpl_options *options,
@@ -609,9 +657,10 @@ static void describe_update(struct compiled *out, const struct control *control,
         &(struct loss_report){notes.diagnostics, &w, notes.pipeline, notes.program}, control, spec, at, options);
     json_end_array(&w);
     out->state_losses[at] = arena_strndup(&out->arena, losses.data, losses.length);
-    put_feed_note(&notes, group,
-                  (struct feed_context){.is_declined = pipeline->declines_feed,
-                                        .dead_letters = feed_find_connector(options, spec->dead_letter_connector)});
+    struct feed_context context = {.is_declined = pipeline->declines_feed,
+                                   .dead_letters = feed_find_connector(options, spec->dead_letter_connector)};
+    put_feed_note(&notes, group, context);
+    put_broker_messages(&notes, control, context);
 }
 
 static int check_dead_letter(const struct control *control, const struct spec *spec, struct compile_failure *why)

@@ -18,7 +18,7 @@ struct role {
     uint64_t epoch;
     uint64_t standby, target; /* The epochs in run_assignment.standby and run_assignment.target. */
     uint64_t coverage_version; /* The version of the group that run_assignment.history describes, or 0. */
-    uint64_t sessions_hash, members_hash;
+    uint64_t sessions_hash, members_hash, brokers_hash;
     bool has_standby_url, is_local, is_primary, is_standby, is_paused, is_draining, is_group_paused, must_reach;
     bool may_lack_journal, is_standby_renewed, is_confirmed_standby;
 };
@@ -51,7 +51,7 @@ static struct role member_role(const struct instance *member, uint64_t epoch)
                                             (!is_prepared && is_paused_for_move(carrier, carrier->current.epoch))};
 }
 
-static struct role role_of(const struct instance *instance, const struct worker *worker, uint64_t epoch)
+static struct role placement_role(const struct instance *instance, const struct worker *worker, uint64_t epoch)
 {
     if (instance_is_member(instance)) return member_role(instance, epoch);
     bool is_current = epoch == instance->current.epoch, is_target = epoch == instance->target.epoch;
@@ -85,6 +85,16 @@ static struct role role_of(const struct instance *instance, const struct worker 
     return role;
 }
 
+static struct role role_of(const struct control *control, const struct instance *instance, const struct worker *worker,
+                           uint64_t epoch)
+{
+    OWNED(text_builder) brokers = {0};
+    struct role role = placement_role(instance, worker, epoch);
+    program_list_brokers(control, instance_program_at(instance, epoch), &brokers);
+    role.brokers_hash = text_hash(0, text_builder_view(&brokers));
+    return role;
+}
+
 static bool is_same(const struct role *a, const struct role *b)
 {
     return a->epoch == b->epoch && a->standby == b->standby && a->target == b->target &&
@@ -93,7 +103,7 @@ static bool is_same(const struct role *a, const struct role *b)
            a->is_draining == b->is_draining && a->is_group_paused == b->is_group_paused &&
            a->must_reach == b->must_reach && a->may_lack_journal == b->may_lack_journal &&
            a->sessions_hash == b->sessions_hash && a->members_hash == b->members_hash &&
-           a->is_standby_renewed == b->is_standby_renewed;
+           a->is_standby_renewed == b->is_standby_renewed && a->brokers_hash == b->brokers_hash;
 }
 
 /* Appends the URL on `worker` for transferring the pipeline's state from epoch `from` to epoch `to`. */
@@ -223,6 +233,8 @@ static struct run_assignment assignment_of(const struct control *control, const 
     const struct spec_pipeline *pipeline = program.pipeline;
     uint32_t count;
     const struct connector_def *connectors = program_connector_defs(control, program, arena, &count);
+    OWNED(text_builder) brokers = {0};
+    program_list_brokers(control, program, &brokers);
     struct run_assignment assignment = {
         .pipeline_id = instance->pipeline_id,
         .cluster_id = control->cluster_id,
@@ -236,6 +248,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .files = spec_bundle(&pipeline->files, arena),
         .connectors = connectors,
         .connectors_count = count,
+        .brokers = brokers.length == 0 ? NULL : arena_text(arena, text_builder_view(&brokers)).data,
         .partition_key = pipeline->partition_key,
         .shard = instance->shard,
         .reshard = reshard_of(control, instance, epoch, arena),
@@ -279,7 +292,7 @@ static void count_one(void *count, const struct instance *instance UNUSED, uint6
 static void collect_one(void *arg, const struct instance *instance, uint64_t epoch)
 {
     struct collect *collect = arg;
-    struct role role = role_of(instance, collect->worker, epoch);
+    struct role role = role_of(collect->control, instance, collect->worker, epoch);
     collect->items[collect->count++] = assignment_of(collect->control, instance, &role, collect->arena);
 }
 
@@ -350,7 +363,7 @@ static void send_full_set(struct push *push, const struct control *control, cons
     push->sent = (struct map){0};
     for (uint32_t i = 0; i < desired.assignments_count; i++) {
         const struct run_assignment *sent = &desired.assignments[i];
-        struct role role = role_of(control_instance(control, sent->pipeline_id), worker, sent->epoch);
+        struct role role = role_of(control, control_instance(control, sent->pipeline_id), worker, sent->epoch);
         record_sent(&push->sent, sent->pipeline_id, (struct sent_assignment){role, worker->desired_index});
     }
     ws_desired_send(&desired, sink);
@@ -379,7 +392,7 @@ static void send_frame(const struct difference *difference, const struct ws_fram
 static void assign_if_new(void *arg, const struct instance *instance, uint64_t epoch)
 {
     struct difference *difference = arg;
-    struct sent_assignment sent_assignment = {role_of(instance, difference->worker, epoch),
+    struct sent_assignment sent_assignment = {role_of(difference->control, instance, difference->worker, epoch),
                                               difference->worker->desired_index};
     struct sent_assignment *stored = map_get_cstr(&difference->push->sent, instance->pipeline_id);
     if (stored != NULL && is_same(&stored->role, &sent_assignment.role)) {

@@ -30,6 +30,7 @@ struct pending {
     char *error;
     char *connector;
     char *sessions;
+    char *brokers;
     uint64_t seq;
     uint64_t sessions_lost;
     bool is_stateful, has_state;
@@ -66,6 +67,7 @@ static void pending_free(struct reports *reports, struct pending *pending)
     free(pending->error);
     free(pending->connector);
     free(pending->sessions);
+    free(pending->brokers);
     free(pending->state_lost);
     free(pending);
 }
@@ -153,6 +155,7 @@ void reports_add(struct reports *reports, const char *worker_id, uint64_t sessio
     mem_replace(&pending->error, report->error);
     mem_replace(&pending->connector, report->connector);
     mem_replace(&pending->sessions, report->sessions);
+    mem_replace(&pending->brokers, report->brokers);
     pending->session = session;
     pending->since_ms = now_ms;
     pending->send_at_ms = 0;
@@ -294,6 +297,7 @@ static void fill(struct command *command, struct command_report *item, const str
     item->error = command_text(command, text_of(pending->error));
     item->connector = command_text(command, text_of(pending->connector));
     item->sessions = command_text(command, text_of(pending->sessions));
+    item->brokers = command_text(command, text_of(pending->brokers));
     item->seq = pending->seq;
     item->sessions_lost = pending->sessions_lost;
     item->is_stateful = pending->is_stateful;
@@ -343,7 +347,8 @@ static uint32_t take_due(struct reports *reports, const struct pending **due, ui
         move_to(&reports->waiting, pending);
         if (verdict != VERDICT_SEND) continue;
         pending->send_at_ms = now_ms + REPORT_RETRY_MS;
-        bytes += REPORT_BYTES + text_of(pending->error).length + 2 * text_of(pending->sessions).length;
+        bytes += REPORT_BYTES + text_of(pending->error).length + 2 * text_of(pending->sessions).length +
+                 text_of(pending->brokers).length;
         due[count++] = pending;
     }
     return count;

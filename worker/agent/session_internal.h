@@ -65,6 +65,7 @@ struct instance {
     enum run_claim claim;
     bool is_previous_running;
     bool is_paused, has_retired_sessions;
+    char *brokers;
     uint64_t standby, standby_lost;
     bool has_target; /* The latest assignment has run_assignment.target. */
     uint64_t stopped_ms;

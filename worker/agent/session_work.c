@@ -21,6 +21,7 @@ static void instance_free(struct instance *instance)
     free(instance->error);
     free(instance->connector);
     free(instance->sessions);
+    free(instance->brokers);
     free(instance->state_lost);
     free(instance);
 }
@@ -78,6 +79,7 @@ static struct run_report report_of(const struct instance *instance)
                                .seq = instance->seq,
                                .sessions = instance->sessions,
                                .sessions_lost = instance->sessions_lost,
+                               .brokers = instance->brokers,
                                .is_stateful = instance->is_stateful,
                                .has_state = instance->has_state,
                                .state_lost = instance->state_lost,
@@ -98,7 +100,8 @@ static bool should_report(const struct session *s, const struct instance *instan
 /* Escaping can double the size of a session record. */
 static size_t report_bytes_max(const struct run_report *report)
 {
-    return REPORT_BYTES + text_of(report->error).length + 2 * text_of(report->sessions).length;
+    return REPORT_BYTES + text_of(report->error).length + 2 * text_of(report->sessions).length +
+           text_of(report->brokers).length;
 }
 
 const struct run_report *session_work_running(struct session *s, bool include_stopped, uint32_t *count)
@@ -169,6 +172,7 @@ static void start_instance(struct session *s, struct instance *instance, const s
     mem_free_at(&instance->error);
     mem_free_at(&instance->connector);
     mem_free_at(&instance->sessions);
+    mem_free_at(&instance->brokers);
     instance->is_stateful = instance->has_state = instance->is_previous_running = instance->is_paused = false;
     instance->standby = instance->standby_lost = 0;
     instance->claim = RUN_CLAIM_NONE;
@@ -330,6 +334,7 @@ void session_work_instance(struct session *s, const struct run_report *report, b
     mem_replace(&instance->error, report->error);
     mem_replace(&instance->connector, report->connector);
     mem_replace(&instance->sessions, report->sessions);
+    mem_replace(&instance->brokers, report->brokers);
     if (!is_live(instance)) instance->stopped_ms = s->now_ms;
     set_needs_confirm(s, instance, needs_confirm && is_live(instance));
     struct run_report sent = report_of(instance);

@@ -25,6 +25,7 @@ static void slot_free(struct pipeline_slot *slot)
     free(slot->state_lost);
     arena_free(&slot->coverage_arena);
     free(slot->cluster_id);
+    free(slot->brokers);
     free(slot->carrier_id);
     free(slot->members);
     free(slot->assigned_standby_url);
@@ -215,6 +216,7 @@ static struct instance *slot_take_next(struct pipeline_slot *slot, struct slot_m
     host->instances++;
     slot_metrics_create(host->metrics, metrics, instance);
     instance->tail = slot->tail;
+    instance_set_brokers(instance, slot->brokers);
     instance->handoff.is_paused = instance->status.is_paused = slot->is_group_paused;
     instance->handoff.cleared_before = slot->origin.cleared_before;
     instance->handoff.sessions_reported = slot->sessions_reported;
@@ -257,6 +259,7 @@ static void slot_configure_members(const struct pipeline_slot *slot)
 /* Passes on the parts of the assignment that can change within an epoch. */
 static void slot_configure_instance(struct pipeline_slot *slot)
 {
+    if (slot->instance->epoch == slot->epoch) instance_set_brokers(slot->instance, slot->brokers);
     if (slot->coverage.checked_shards != NULL) instance_post_coverage(slot->instance, slot->coverage);
     slot_configure_replication(slot);
     slot_configure_members(slot);
@@ -578,6 +581,14 @@ void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoc
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot != NULL && slot->epoch == epoch) slot_set_coverage(slot, coverage);
 }
+void host_set_brokers(struct host *host, const struct run_assignment *spec)
+{
+    struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
+    if (slot == NULL || slot->epoch != spec->epoch) return;
+    mem_replace(&slot->brokers, spec->brokers);
+    if (slot->instance != NULL && slot->instance->epoch == slot->epoch)
+        instance_set_brokers(slot->instance, slot->brokers);
+}
 static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
     const struct instance *last = slot->instance != NULL ? slot->instance : slot->previous;
@@ -602,6 +613,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot->is_draining = spec->is_draining;
     slot_set_paused(slot, spec);
     slot_set_coverage(slot, spec->history);
+    mem_replace(&slot->brokers, spec->brokers);
     slot->sessions_lost = 0;
     slot->has_state = slot->needs_report = slot->is_previous_running = false;
     mem_free_at(&slot->state_lost);

@@ -137,6 +137,7 @@ struct pipeline_slot {
     enum run_reshard_phase reshard_phase;
     struct run_history coverage; /* Its strings are in coverage_arena. */
     struct arena coverage_arena;
+    char *brokers; /* See run_assignment. */
     enum run_state state;
     char *error;
     bool is_previous_running; /* The last reported value. */

@@ -82,6 +82,8 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
     if (!is_logged) log_state(slot);
     if (host->is_closing || host->events.on_state == NULL) return;
     uint64_t standby = slot->previous_standby == 0 || slot->keeps_previous_standby ? slot->standby : 0;
+    OWNED(text_builder) brokers = {0};
+    if (has_current_instance(slot)) instance_list_brokers(slot->instance, &brokers);
     struct run_report report = {.pipeline_id = slot->pipeline_id,
                                 .epoch = slot->epoch,
                                 .state = state,
@@ -89,6 +91,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .connector = connector,
                                 .sessions = session_record(slot),
                                 .sessions_lost = sessions_lost,
+                                .brokers = brokers.data,
                                 .is_stateful = is_stateful(slot) || slot->claim == RUN_CLAIM_READY,
                                 .claim = reported_claim(slot),
                                 .has_state = slot->has_state,

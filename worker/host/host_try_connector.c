@@ -43,6 +43,7 @@ struct attempt { /* Belongs to its thread from on_start until on_result. */
     struct probe *probe;
     char *partitions_of; /* The topic whose partitions a test counts, or NULL. */
     uint32_t partitions;
+    char *scratch_topic, *capabilities; /* See probe.h. Both may be NULL. */
     struct sample sample;
     struct text_builder error;
     uint64_t started_ms;
@@ -79,6 +80,8 @@ static void attempt_free(struct attempt *attempt)
     text_builder_free(&attempt->sample.messages);
     free(attempt->sample.filter);
     free(attempt->partitions_of);
+    free(attempt->scratch_topic);
+    free(attempt->capabilities);
     connector_params_free(&attempt->params);
     text_builder_free(&attempt->error);
     free(attempt);
@@ -114,6 +117,7 @@ static void on_finished(struct thread_task *task)
     json_field_cstr(&w, "worker_id", attempt->host->worker_id);
     json_field_u64(&w, "elapsed_ms", clock_monotonic_ms() - attempt->started_ms);
     if (attempt->partitions_of != NULL) json_field_u64(&w, "partitions", attempt->partitions);
+    if (attempt->capabilities != NULL) json_field_raw(&w, "broker", text_of(attempt->capabilities));
     if (attempt->sample.filter != NULL) put_sample(&w, &attempt->sample);
     json_end_object(&w);
     attempt->done(attempt->arg, text_builder_view(&reply));
@@ -130,6 +134,7 @@ static void on_result(void *self, const char *error)
     struct attempt *attempt = self;
     if (error != NULL) text_append_cstr(&attempt->error, error);
     if (error == NULL && attempt->probe != NULL) attempt->partitions = attempt->probe->partitions;
+    if (attempt->probe != NULL) mem_replace(&attempt->capabilities, attempt->probe->capabilities);
     probe_drop(attempt->probe);
     attempt->task.run = on_finished;
     mailbox_post(attempt->host->mailbox, &attempt->task.item);
@@ -207,6 +212,7 @@ static void start_probe(struct attempt *attempt)
                                                                          .timeout_ms = PROBE_TIMEOUT_MS,
                                                                          .must_authenticate = true,
                                                                          .topic = attempt->partitions_of,
+                                                                         .scratch_topic = attempt->scratch_topic,
                                                                          .on_result = on_result,
                                                                          .self = attempt});
     if (attempt->probe == NULL)
@@ -264,6 +270,8 @@ int host_try_connector(struct host *host, const struct json *request, bool may_u
         .arg = arg};
     mem_replace(&attempt->sample.filter, json_text_or(request, "topic", NULL));
     mem_replace(&attempt->partitions_of, json_text_or(request, "partitions_of", NULL));
+    const char *scratch_topic = json_text_or(request, "scratch_topic", "");
+    if (topic_is_valid(text_of(scratch_topic))) attempt->scratch_topic = mem_strdup(scratch_topic);
     (void)snprintf(attempt->session_id, sizeof attempt->session_id, "perun-%08" PRIx32,
                    (uint32_t)rng_seed_from_system());
     resolve_connector(attempt, json_get(request, "connector"), may_use_secrets);

@@ -88,6 +88,7 @@ static void channel_check_slow(struct channel *channel, uint64_t now_ms)
     if (channel->data->phase == CHANNEL_SUBSCRIBING && channel->data->received_ns / 1000000u >= attempt_started_ms)
         return;
     if (channel->data->phase != CHANNEL_CONNECTING && channel->data->phase != CHANNEL_SUBSCRIBING) return;
+    if (channel->data->connection->is_negotiating) return;
     OWNED(text_builder) why = {0};
     const char *address = channel->data->connection->address;
     text_append_format(&why, "%s %s: no response", address == NULL ? "connector" : "broker",
@@ -254,6 +255,7 @@ static void channel_ready(struct channel *channel)
                   log_quote("to keep counts exact, deploy streams with wider filters as a separate pipeline"));
     channel->data->replaces_own_filter = channel->data->replaces_other_filter = false;
     channel_enter(channel, CHANNEL_READY);
+    channel->shared.announced_traits = channel->data->connection->announced_traits;
     channel->data->failures = 0;
     channel->data->slow_at_ms = 0;
     channel->data->has_session = channel->data->session.is_persistent;
@@ -353,6 +355,7 @@ void channel_on_connected(void *self, bool has_session)
     channel_check_session(channel, has_session);
     channel_adopt_retired(channel, has_session);
     channel->data->health.unsupported_feature = NULL;
+    channel->data->connection->probed_traits = channel_probed_traits(channel);
     channel->data->health.drops.is_resumed = has_session && channel->data->has_session;
     if (channel->data->progress != NULL) channel->class->source->progress->on_connected(channel->data->progress);
     takeover_on_connected(channel);

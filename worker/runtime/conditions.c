@@ -13,6 +13,7 @@ _Static_assert(CONDITION_TYPES <= 64, "health.seen_types has one bit per type");
 /* The number of checks for which an ongoing condition must hold before it is reported. */
 static const uint32_t delays[CONDITION_TYPES] = {
     [CONDITION_SINK_FAILING] = 3,
+    [CONDITION_GUARANTEE_WEAKENED] = 2,
     [CONDITION_STALLED] = SUSTAINED_CHECKS,
     [CONDITION_INPUTS_UNUSABLE] = SUSTAINED_CHECKS,
     [CONDITION_INPUTS_UNROUTED] = SUSTAINED_CHECKS,

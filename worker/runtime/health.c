@@ -512,6 +512,7 @@ static void on_check(uv_timer_t *timer)
     if (instance_has_queues(instance)) instance_flush(instance); /* Retries a segment file that could not be read. */
     instance_resend_alarms(instance);
     struct flow flow = check_channels(instance);
+    brokers_check(instance);
     check_progress(instance, &flow, inputs);
     if (!instance->data->is_paused && !instance->is_carrier) {
         check_watermark(instance);

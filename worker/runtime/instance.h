@@ -28,6 +28,7 @@ struct channel_shared { /* Any thread. */
     _Atomic uint64_t reconnects;
     _Atomic uint64_t takeovers;
     _Atomic uint64_t sessions_lost; /* Sessions that the broker lost while the channel was disconnected. */
+    _Atomic uint32_t announced_traits; /* Of the latest connection that became ready. */
 };
 
 struct channel_status { /* Control loop only. Derived from reports. */
@@ -165,6 +166,7 @@ struct instance {
     uint64_t epoch;
     struct program *program;
     uint32_t *channel_of_connector; /* Indexed like program->connectors. */
+    _Atomic uint32_t *probed_traits; /* Indexed in the same way. Written by instance_set_brokers. */
     uint32_t *channel_of_subscription; /* Indexed like the result of pipeline_subscriptions. */
     char *sessions; /* The session record of this version (common/catalog/session_list.h). */
     struct bytes_buffer assignment; /* The result of copy_program_write. Set by the host or by copy_program_build. */
@@ -253,6 +255,10 @@ void instance_attach(struct instance *instance, struct data_thread *thread, stru
 void instance_post(struct instance *instance, void (*fn)(struct instance *instance));
 /* Passes a copy of `spec` to the data thread. Post instance_open first. */
 void instance_post_coverage(struct instance *instance, struct run_history spec);
+/* These two exchange broker lists (common/catalog/broker_traits.h) with the coordinators. The instance receives the
+ * results of probes, and lists what its brokers have announced. Control loop only. */
+void instance_set_brokers(struct instance *instance, const char *list);
+void instance_list_brokers(const struct instance *instance, struct text_builder *list);
 /* Gets a consistent copy of the counters as of the last batch. */
 void instance_counts(struct instance *instance, struct host_counts *out);
 

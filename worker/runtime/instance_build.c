@@ -201,6 +201,7 @@ static int make_channels(struct build_context *build)
     const struct program *program = instance->program;
     instance->channel_of_connector =
         mem_zalloc_array(program->connectors_count + 1, sizeof *instance->channel_of_connector);
+    instance->probed_traits = mem_zalloc_array(program->connectors_count + 1, sizeof *instance->probed_traits);
     for (uint32_t i = 0; i < program->connectors_count; i++) {
         const struct program_connector *c = &program->connectors[i];
         int rc = make_channel(build, c->name, c->kind, c->params, c->params_count, &instance->channel_of_connector[i]);
@@ -679,6 +680,7 @@ void instance_free(struct instance *instance)
     for (uint32_t i = 0; i < instance->channels_count; i++) channel_free(instance->channels[i]);
     free(instance->channels);
     free(instance->channel_of_connector);
+    free((void *)instance->probed_traits);
     free(instance->channel_of_subscription);
     free(instance->sessions);
     bytes_buffer_free(&instance->assignment);

@@ -568,6 +568,10 @@ const char *channel_sink_error(const struct channel *channel, const char **fix);
 const char *instance_overload_fix(const struct instance *instance);
 bool backlogs_check(struct instance *instance); /* Part of a health check. Returns true if the buffer is full. */
 
+/* ---- brokers.c ---- */
+uint32_t channel_probed_traits(const struct channel *channel); /* See common/catalog/broker_traits.h. */
+void brokers_check(const struct instance *instance); /* Part of the health check. */
+
 /* ---- coverage.c ---- */
 struct connection_problem coverage_check(const struct channel *channel); /* The cause is NULL if no shard is missing. */
 void coverage_stop(struct instance *instance);

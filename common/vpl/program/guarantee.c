@@ -2,6 +2,7 @@
 #include "common/vpl/program/guarantee.h"
 
 #include "common/base/mem.h"
+#include "common/catalog/broker_traits.h"
 
 #define STEPS_MAX 4000000u /* Bounds the search, which is quadratic in the size of a generated program. */
 
@@ -156,6 +157,39 @@ struct guarantee_paths *guarantee_find_paths(const struct program *program, stru
     free((void *)s.visited_for);
     free(s.pending);
     return s.paths;
+}
+
+/* ---- Brokers ---- */
+
+static uint32_t traits_of(const struct program_connector *connector, const char *brokers)
+{
+    if (connector == NULL || !program_connector_has(connector, CONNECTOR_QOS)) return BROKER_VERIFIED;
+    return connector->is_external ? broker_list_find(brokers, connector->name) : 0;
+}
+
+static void limit_path(struct guarantee_path *path, const struct program_connector *connector,
+                       struct broker_limit limit)
+{
+    enum guarantee_level level = GUARANTEE_BEST_EFFORT + limit.delivery;
+    if (level >= path->guarantee.level) return;
+    path->guarantee = (struct guarantee){level, limit.reason};
+    path->limited_by = connector;
+}
+
+void guarantee_limit_to_brokers(struct guarantee_paths *paths, const struct program *program, const char *brokers)
+{
+    for (struct guarantee_path *path = paths->items; path < paths->items + paths->count; path++) {
+        const struct program_connector *sink = &program->connectors[path->sink->connector],
+                                       *source =
+                                           path->source == NULL ? NULL : &program->connectors[path->source->connector];
+        uint32_t source_traits = traits_of(source, brokers), sink_traits = traits_of(sink, brokers);
+        if (path->sink->delivery < 2) sink_traits = BROKER_VERIFIED | (sink_traits & BROKER_NO_QOS_1);
+        limit_path(path, sink, broker_sink_limit(sink_traits));
+        limit_path(path, source, broker_source_limit(source_traits));
+        if (path->guarantee.level <= GUARANTEE_BEST_EFFORT) continue;
+        if (!(sink_traits & BROKER_VERIFIED)) path->unverified = sink;
+        if (!(source_traits & BROKER_VERIFIED)) path->unverified = source;
+    }
 }
 
 const char *guarantee_name(enum guarantee_level level)

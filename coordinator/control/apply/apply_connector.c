@@ -49,11 +49,25 @@ static void create(struct change *change, struct connector_spec spec)
     add_event(change, HISTORY_CONNECTOR_CREATED, &connector->spec);
 }
 
+static void set_probe(struct change *change, struct connector *connector, uint32_t traits, const char *topic)
+{
+    if (traits != connector->probed_traits)
+        MAP_EACH (entry, &change->c->workers) worker_mark_desired_changed(change, entry->value);
+    connector->probed_traits = traits;
+    mem_replace(&connector->probed_topic, topic);
+}
+
+void connector_expire_probe(struct change *change, struct connector *connector, const struct connector_spec *spec)
+{
+    if (!connector_spec_has_same_peer(&connector->spec, spec)) set_probe(change, connector, 0, NULL);
+}
+
 /* Updates a connector. Changing only the description does not restart any pipeline. */
 static void update(struct change *change, struct connector *connector, struct connector_spec spec)
 {
     bool is_same_content = connector_spec_difference(&connector->spec, &spec) == NULL;
     struct connector_spec old = connector->spec;
+    connector_expire_probe(change, connector, &spec);
     connector->spec = spec;
     connector->updated_at_ms = change->cmd->at_ms;
     add_event(change, HISTORY_CONNECTOR_UPDATED, &connector->spec);
@@ -88,6 +102,14 @@ int apply_connector_put(struct change *change, const struct command_connector_pu
         return is_same ? 0 : ERR_EXISTS;
     }
     update(change, connector, spec);
+    return 0;
+}
+
+int apply_connector_probed(struct change *change, const struct command_connector_probed *cmd)
+{
+    struct connector *connector = control_connector(change->c, cmd->name);
+    if (connector == NULL || connector_revision(connector) != cmd->revision) return ERR_STALE;
+    set_probe(change, connector, cmd->traits, cmd->topic);
     return 0;
 }
 

@@ -295,6 +295,14 @@ static void sessions_reported(struct change *change, struct instance *instance, 
         session_records_running(change, instance, report);
 }
 
+static void brokers_reported(struct instance *instance, const struct worker *worker,
+                             const struct command_report *report)
+{
+    if (instance_seq(instance, worker, report->epoch) == NULL || report->state != RUN_RUNNING) return;
+    mem_replace(&instance->brokers, report->brokers);
+    instance->brokers_epoch = report->brokers == NULL ? 0 : report->epoch;
+}
+
 /* Records state that an update has discarded. */
 static void loss_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
@@ -384,6 +392,7 @@ static void report_apply(struct change *change, const struct command_report *rep
     replication_reported(change, instance, worker, report);
     session_reported(change, instance, report);
     sessions_reported(change, instance, worker, report);
+    brokers_reported(instance, worker, report);
     pause_reported(change, instance, worker, report);
     state_reported(change, instance, worker, report);
     struct report_view view = {.epoch = report->epoch,

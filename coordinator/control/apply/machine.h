@@ -352,6 +352,9 @@ int apply_worker_draining(struct change *change, const struct command_worker_dra
 int apply_worker_undrained(struct change *change, const struct command_worker_undrained *cmd);
 int apply_worker_removed(struct change *change, const struct command_worker_removed *cmd);
 int apply_connector_put(struct change *change, const struct command_connector_put *cmd);
+int apply_connector_probed(struct change *change, const struct command_connector_probed *cmd);
+/* Call before `spec` replaces the connector's settings. Discards the result of a probe if the broker changes. */
+void connector_expire_probe(struct change *change, struct connector *connector, const struct connector_spec *spec);
 int apply_connector_deleted(struct change *change, const struct command_connector_deleted *cmd);
 int apply_group_put(struct change *change, const struct command_group_put *cmd);
 int apply_group_deleted(struct change *change, const struct command_group_deleted *cmd);

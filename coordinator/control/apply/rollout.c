@@ -370,6 +370,7 @@ static void restore_connector(struct change *change, const struct connector_spec
         pin_connector_in_earlier_programs(entry->value, &connector->spec);
         unpin_connector(entry->value, working);
     }
+    connector_expire_probe(change, connector, working);
     connector_spec_free(&connector->spec);
     fields_copy(connector_spec_fields(), &connector->spec, working);
     connector->updated_at_ms = change->cmd->at_ms;

@@ -110,15 +110,20 @@ static int read_params(struct connector_spec *out, const struct json *body, stru
     return 0;
 }
 
+static bool has_same_param(const struct connector_spec *a, const struct connector_spec *b, const char *name)
+{
+    return text_equal(text_of(label_get(&a->params, name)), text_of(label_get(&b->params, name)));
+}
+
 /* Returns the first changed parameter that affects where secrets are sent or how they are protected in transit, or
  * NULL. */
 static const char *find_destination_change(const struct connector_spec *spec, const struct connector_spec *stored)
 {
-    const char *const *names = connector_type_find(text_of(spec->type))->endpoint;
+    const struct connector_type *type = connector_type_find(text_of(spec->type));
+    const char *const *names = type == NULL ? NULL : type->endpoint;
     if (strcmp(spec->type, stored->type) != 0) return "connector_type";
     for (size_t i = 0; names != NULL && names[i] != NULL; i++)
-        if (!text_equal(text_of(label_get(&spec->params, names[i])), text_of(label_get(&stored->params, names[i]))))
-            return names[i];
+        if (!has_same_param(spec, stored, names[i])) return names[i];
     return NULL;
 }
 
@@ -258,6 +263,12 @@ const struct fields *connector_spec_fields(void)
 void connector_spec_write(struct json_writer *w, const struct connector_spec *spec, bool with_secrets)
 {
     json_begin_object(w);
+    connector_spec_write_fields(w, spec, with_secrets);
+    json_end_object(w);
+}
+
+void connector_spec_write_fields(struct json_writer *w, const struct connector_spec *spec, bool with_secrets)
+{
     json_field_cstr(w, "name", spec->name);
     json_field_cstr(w, "connector_type", spec->type);
     json_put_key(w, "params");
@@ -275,7 +286,6 @@ void connector_spec_write(struct json_writer *w, const struct connector_spec *sp
     text_builder_free(&masked);
     json_end_object(w);
     if (spec->description != NULL) json_field_cstr(w, "description", spec->description);
-    json_end_object(w);
 }
 
 const char *connector_spec_difference(const struct connector_spec *a, const struct connector_spec *b)
@@ -289,6 +299,11 @@ const char *connector_spec_difference(const struct connector_spec *a, const stru
         if (order != 0 || strcmp(left->value, right->value) != 0) return order < 0 ? left->key : right->key;
     }
     return NULL;
+}
+
+bool connector_spec_has_same_peer(const struct connector_spec *a, const struct connector_spec *b)
+{
+    return find_destination_change(a, b) == NULL && has_same_param(a, b, "username") && has_same_param(a, b, "version");
 }
 
 bool connector_spec_equal(const struct connector_spec *a, const struct connector_spec *b)

@@ -27,9 +27,13 @@ MUST_CHECK int connector_spec_check_references(const struct connector_spec *spec
 /* Writes the connector as a JSON object. Secrets appear as "***" unless `with_secrets` is set. Set it only when sending
  * to a worker that uses the connector. */
 void connector_spec_write(struct json_writer *w, const struct connector_spec *spec, bool with_secrets);
+/* Like connector_spec_write, for an object that is already open. */
+void connector_spec_write_fields(struct json_writer *w, const struct connector_spec *spec, bool with_secrets);
 bool connector_spec_equal(const struct connector_spec *a, const struct connector_spec *b);
 /* Returns "connector_type" or the name of a parameter in which the settings differ, or NULL if they are the same. The
  * description is not compared. The result is borrowed from `a` or `b`. */
 const char *connector_spec_difference(const struct connector_spec *a, const struct connector_spec *b);
+/* True if both lead to the same server, with the same user and protocol version. */
+bool connector_spec_has_same_peer(const struct connector_spec *a, const struct connector_spec *b);
 void connector_spec_free(struct connector_spec *spec);
 const struct fields *connector_spec_fields(void);

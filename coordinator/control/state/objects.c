@@ -50,6 +50,7 @@ void removed_worker_free(struct removed_worker *removed)
 void connector_free(struct connector *connector)
 {
     connector_spec_free(&connector->spec);
+    free(connector->probed_topic);
     free(connector);
 }
 

@@ -151,6 +151,8 @@ const struct fields *connector_fields(void)
         U64_FIELD(updated_at_ms),
         U64_FIELD(changed_index),
         U64_FIELD(restored_index),
+        U32_FIELD(probed_traits),
+        TEXT_FIELD(probed_topic),
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
@@ -271,6 +273,8 @@ static const struct fields *condition_fields(void)
         NAMED_FIELD("removed_shards", FIELD_TEXT, history.readers), ENUM_FIELD(reshard_role, reshard), \
         U64_FIELD(first_epoch)
 
+#define BROKER_FIELDS \
+    U64_FIELD(sessions_lost), U64_FIELD(sessions_lost_epoch), TEXT_FIELD(brokers), U64_FIELD(brokers_epoch)
 #define SHARING_FIELDS \
     TEXT_FIELD(sharing.feed_id), BOOL_FIELD(sharing.has_started), BOOL_FIELD(sharing.has_run_alone), \
         U64_FIELD(sharing.incarnation), TEXT_FIELD(sharing.prepared_worker), U64_FIELD(sharing.prepared_epoch), \
@@ -312,8 +316,7 @@ const struct fields *instance_fields(void)
         {"seq", FIELD_U64, offsetof(self, current.seq), NULL, NULL},
         {"target_seq", FIELD_U64, offsetof(self, target.seq), NULL, NULL},
         TEXT_FIELD(sessions),
-        U64_FIELD(sessions_lost),
-        U64_FIELD(sessions_lost_epoch),
+        BROKER_FIELDS,
         TEXT_FIELD(last_worker),
         COPIES_FIELDS,
         RELEASE_0_2_FIELDS,

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "common/catalog/broker_traits.h"
 #include "coordinator/control/state/snapshot_fields.h"
 #include "coordinator/control/state/state_internal.h"
 
@@ -297,6 +298,35 @@ uint32_t program_connectors(const struct control *c, struct program_view program
     }
     if (dead_letter != NULL) add_connector(c, program.contents, dead_letter, out, out_max, &count);
     return count;
+}
+
+/* After an update or a rollback, a program can have other settings than the stored connector. */
+static bool program_has_stored_broker(struct program_view program, const struct connector *connector)
+{
+    const struct connector_spec *own =
+        program.contents == NULL ? NULL : connector_list_find(program.contents, connector->spec.name);
+    return own == NULL || connector_spec_has_same_peer(own, &connector->spec);
+}
+
+void program_list_brokers(const struct control *c, struct program_view program, struct text_builder *list)
+{
+    for (uint32_t i = 0; i < program.connectors->count; i++) {
+        const struct connector *connector = control_connector(c, program.connectors->items[i]);
+        if (connector != NULL && connector->probed_traits != 0 && program_has_stored_broker(program, connector))
+            broker_list_add(list, text_of(connector->spec.name), connector->probed_traits);
+    }
+}
+
+uint32_t control_broker_traits(const struct control *c, const struct connector *connector)
+{
+    uint32_t traits = connector->probed_traits;
+    MAP_EACH (entry, &c->instances) {
+        const struct instance *instance = entry->value;
+        if (instance->brokers != NULL && instance->brokers_epoch == instance->current.epoch &&
+            program_has_stored_broker(instance_program_at(instance, instance->current.epoch), connector))
+            traits |= broker_list_find(instance->brokers, text_of(connector->spec.name));
+    }
+    return traits;
 }
 
 bool instance_is_draining(const struct instance *instance)

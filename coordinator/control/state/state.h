@@ -124,7 +124,14 @@ struct connector {
     uint64_t updated_at_ms;
     uint64_t changed_index; /* Raft index of the last request that changed the type or parameters. */
     uint64_t restored_index; /* Raft index of the last rollback that restored earlier settings, or 0. */
+    uint32_t probed_traits; /* The result of the last probe of this broker (common/catalog/broker_traits.h), or 0. */
+    char *probed_topic; /* The topic of that probe, or NULL. */
 };
+/* Changes whenever the type or a parameter changes. */
+static inline uint64_t connector_revision(const struct connector *connector)
+{
+    return connector->changed_index > connector->restored_index ? connector->changed_index : connector->restored_index;
+}
 
 /* Returns the time of the last recorded failure of `worker` to reach this connector of `instance`, or 0. */
 uint64_t worker_unreachable_at_ms(const struct worker *worker, const struct instance *instance, const char *connector);
@@ -282,6 +289,8 @@ struct instance {
     char *sessions; /* See run_assignment.sessions. */
     uint64_t sessions_lost; /* Last reported number of lost broker sessions. */
     uint64_t sessions_lost_epoch; /* The epoch that sessions_lost refers to. */
+    char *brokers; /* The last run_report.brokers, or NULL. */
+    uint64_t brokers_epoch; /* The epoch that `brokers` refers to. */
     char *last_worker; /* The latest current worker, or NULL. It attributes an unplaced instance to a worker's loss. */
     struct copies copies;
     /* The pipeline has stateful operators. This is reported up front because no coordinator may be reachable when the
@@ -612,6 +621,10 @@ bool instance_is_draining(const struct instance *instance);
  * appears once, with a separate dead letter connector last. `out` may be NULL. */
 uint32_t program_connectors(const struct control *c, struct program_view program, const struct connector_spec **out,
                             uint32_t out_max);
+/* Appends the broker list with the probe results that apply to the program's settings of its connectors. */
+void program_list_brokers(const struct control *c, struct program_view program, struct text_builder *list);
+/* Returns what a probe has found and what the broker has announced to the pipelines that use the connector. */
+uint32_t control_broker_traits(const struct control *c, const struct connector *connector);
 /* Like program_connectors, but returns definitions that borrow their strings from the state. */
 const struct connector_def *program_connector_defs(const struct control *c, struct program_view program,
                                                    struct arena *arena, uint32_t *count);

@@ -690,6 +690,7 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "drain w1",
             "migrate filters p0 --to w2",
             "release filters p0",
+            "probe mq",
             "acknowledge filters",
             "members remove 1",
             "leader transfer",

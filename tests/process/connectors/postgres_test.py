@@ -710,7 +710,9 @@ def test_grafana_guide_stores_rows_that_its_dashboard_can_read(scene, db, tmp_pa
     for path in (ROOT / "examples/postgres-grafana").iterdir():
         (tmp_path / path.name).write_text(path.read_text().replace("window(1m)", "window(100ms)"))
     result = perun(scene.cluster, "apply", "-f", tmp_path, "--api-key", KEY)
-    assert (result.returncode, result.stderr) == (0, "")
+    assert result.returncode == 0 and ["is not verified" in line for line in result.stderr.splitlines()] == [
+        True
+    ], result
     scene.publish([{"oven": 1, "celsius": 70}, {"oven": 1, "celsius": 75}], "ovens/1")
     query = "SET LOCAL ROLE grafana; " + query.replace(
         "$__timeFilter(time)", "time BETWEEN now() - '1h'::interval AND now()"

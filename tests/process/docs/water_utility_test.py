@@ -145,6 +145,7 @@ def test_a_day_with_faults_gives_the_calculated_results(single):
     expected, received, subscribed = expected_results(), [], threading.Event()
     assert len({topic.split("/")[2] for topic in expected if topic.startswith("alarms/")}) == 7
     single.add_mqtt_connector("plant")
+    assert perun(single, "probe", "plant").returncode == 0
     applied = perun(single, "apply", "-f", str(FOLDER))
     assert (applied.returncode, applied.stderr) == (0, "")
     assert len(single.api().get("pipeline-groups/water-utility").json["sources"]) == 12
