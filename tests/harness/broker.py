@@ -168,7 +168,8 @@ class RabbitMQ(Broker):
 KINDS = {"mosquitto": Broker, "ejabberd": Ejabberd, "rabbitmq": RabbitMQ}
 PACKAGES = {
     "ejabberd": ("ejabberd", "/usr/sbin/ejabberdctl"),
-    "rabbitmq": ("rabbitmq-server", "/usr/lib/rabbitmq/bin/rabbitmq-server"),
+    # The environment variable RABBITMQ selects another installation, whose Erlang must be in PATH.
+    "rabbitmq": ("rabbitmq-server", os.environ.get("RABBITMQ", "/usr/lib/rabbitmq/bin/rabbitmq-server")),
 }
 
 

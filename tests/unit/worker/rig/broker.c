@@ -116,6 +116,23 @@ static void broker_init(struct broker *broker)
     *broker = (struct broker){.port = test_port(), .directory = "/tmp/perun_broker_XXXXXX"};
     INVARIANT(mkdtemp(broker->directory) != NULL);
 }
+static void start_emulator(struct broker *broker, const char *command)
+{
+    char line[512];
+    int ready[2];
+    broker->emulator_port = test_port();
+    (void)snprintf(line, sizeof line, "exec %s %u %u", command, broker->emulator_port, broker->port);
+    INVARIANT(pipe2(ready, O_CLOEXEC) == 0 && (broker->emulator = fork()) >= 0);
+    if (broker->emulator == 0) {
+        (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
+        (void)dup2(ready[1], STDOUT_FILENO);
+        execl("/bin/sh", "sh", "-c", line, (char *)NULL);
+        _exit(127);
+    }
+    (void)close(ready[1]);
+    INVARIANT(read(ready[0], line, sizeof line) > 0);
+    (void)close(ready[0]);
+}
 void broker_start_with(struct broker *broker, const char *settings)
 {
     char all[1024];
@@ -123,6 +140,8 @@ void broker_start_with(struct broker *broker, const char *settings)
     (void)snprintf(all, sizeof all, "allow_anonymous true\n%s", settings);
     broker_write_config(broker, all);
     broker_restart(broker);
+    const char *emulator = getenv("PERUN_EMULATOR");
+    if (emulator != NULL && !broker_uses_websocket) start_emulator(broker, emulator);
 }
 void broker_start(struct broker *broker)
 {
@@ -234,6 +253,8 @@ void broker_stop(struct broker *broker)
 }
 void broker_destroy(struct broker *broker)
 {
+    if (broker->emulator != 0 && kill(broker->emulator, SIGKILL) == 0) (void)waitpid(broker->emulator, NULL, 0);
+    broker->emulator = 0;
     static const char *const names[] = {"mosquitto.conf", "mosquitto.db", "mosquitto.db.new", "passwords",
                                         "rules.json",     "ca.pem",       "ca.key",           "ca.srl",
                                         "broker.key",     "broker.csr",   "broker.pem",       "names"};

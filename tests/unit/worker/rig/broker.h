@@ -14,6 +14,8 @@ struct broker {
     uint16_t port;
     uint16_t plain_port; /* Additional plain TCP port. Set only for TLS and WebSocket brokers. */
     pid_t pid; /* 0 if the broker is not running. */
+    uint16_t emulator_port; /* If not 0, connectors use this port. See broker_start_with(). */
+    pid_t emulator;
     char directory[64]; /* Temporary directory for the configuration and persistent sessions. */
 };
 /* Starts a broker without authentication or ACLs. Sessions survive broker_stop(). */
@@ -24,7 +26,8 @@ void broker_start_refusing(struct broker *broker); /* Starts a broker that refus
  * ca.pem in the broker's directory. TLS clients log in as user "u" with password "p". */
 void broker_start_tls(struct broker *broker);
 void broker_start_mtls(struct broker *broker); /* Like broker_start_tls(), but requires a client certificate. */
-/* Like broker_start(), but appends `settings` to mosquitto.conf. Each line must end with a newline. */
+/* Like broker_start(), but appends `settings` to mosquitto.conf. Each line must end with a newline.
+ * The environment variable PERUN_EMULATOR can name a proxy command, which gets its own port and the broker's. */
 void broker_start_with(struct broker *broker, const char *settings);
 /* Suspends the broker with SIGSTOP or resumes it with SIGCONT. */
 void broker_freeze(struct broker *broker, bool is_frozen);

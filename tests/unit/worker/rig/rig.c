@@ -130,12 +130,17 @@ void rig_close(struct rig *rig)
     rig->host = NULL;
     free(rig->sessions);
 }
+static unsigned connector_port(const struct broker *broker)
+{
+    if (broker == NULL) return 1;
+    return broker->emulator_port != 0 ? broker->emulator_port : broker->port;
+}
 int rig_start(struct rig *rig, const struct rig_start *start)
 {
     char port[8], sink_port[8];
     struct named_text params[15] = {{"host", "127.0.0.1"}, {"port", port}, {"client", rig_client}};
     uint32_t count = 3;
-    (void)snprintf(port, sizeof port, "%u", start->broker == NULL ? 1 : start->broker->port);
+    (void)snprintf(port, sizeof port, "%u", connector_port(start->broker));
     if (broker_uses_websocket) params[count++] = (struct named_text){"websocket", "/mqtt"};
     if (start->username != NULL) params[count++] = (struct named_text){"username", start->username};
     if (start->password != NULL) params[count++] = (struct named_text){"password", start->password};
@@ -149,7 +154,7 @@ int rig_start(struct rig *rig, const struct rig_start *start)
         params[count++] = (struct named_text){"tls", "true"};
         params[count++] = (struct named_text){"ca_file", start->ca_file};
     }
-    (void)snprintf(sink_port, sizeof sink_port, "%u", start->sink == NULL ? 1 : start->sink->port);
+    (void)snprintf(sink_port, sizeof sink_port, "%u", connector_port(start->sink));
     struct named_text sink_params[8] = {{"host", "127.0.0.1"}, {"port", sink_port}, {"client", rig_client}};
     uint32_t sink_count = 3;
     if (broker_uses_websocket) sink_params[sink_count++] = (struct named_text){"websocket", "/mqtt"};

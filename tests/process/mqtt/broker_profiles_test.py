@@ -1,0 +1,281 @@
+"""Probes emulated brokers, and verifies that what `perun check --server` then promises holds through a worker crash.
+
+With PERUN_BROKER, only the test of that broker itself runs. See tests/brokers."""
+import collections
+import contextlib
+import itertools
+import json
+import ssl
+
+import pytest
+
+from tests.harness.broker import Broker, kind
+from tests.harness.broker_emulator import PROFILES, Emulator, Rules
+from tests.harness.certificates import ADDRESS, create_ca, sign
+from tests.harness.cli import perun
+from tests.harness.cluster import Cluster
+from tests.harness.load import new_client
+from tests.harness.process import wait_until
+from tests.harness.stateful import wait_moved, pair
+
+EXACT, REPEATS, LOSES = "exactly once", "at least once", "best effort"
+COUNTER = (
+    'stream S = E.from(mq, topic: "{0}/in").aggregate(seq: last(seq), n: count()).to(mq, topic: "{0}/out", qos: 2)'
+)
+NUMBERS = itertools.count()
+emulated = pytest.mark.skipif(kind() != "mosquitto", reason="the emulator needs mosquitto")
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(coordinators=1, workers=2, worker_flags=["--no-broker-stats"]) as cluster:
+        yield cluster
+
+
+class Site(contextlib.ExitStack):
+    """The connector `mq` leads through the emulator. The test's own client connects to the broker directly."""
+
+    def __init__(self, cluster, rules, tls=None, **params):
+        super().__init__()
+        self.cluster, self.api, self.root, self.results = cluster, cluster.api(), f"site{next(NUMBERS)}", []
+        self.emulator = self.enter_context(Emulator(cluster.broker.port, rules, tls=tls))
+        cluster.add_mqtt_connector(port=str(self.emulator.port), **params)
+        self.callback(self.undeploy)
+        self.client, self.program, subscribed = new_client(self.root), COUNTER.format(self.root), []
+        self.client.on_message = lambda _client, _data, message: self.results.append(json.loads(message.payload))
+        self.client.on_subscribe = lambda *_: subscribed.append(True)
+        self.client.connect("127.0.0.1", cluster.broker.port)
+        self.client.loop_start()
+        self.callback(self.client.loop_stop)
+        self.callback(self.client.disconnect)
+        self.client.subscribe(f"{self.root}/out", 1)
+        wait_until(lambda: subscribed, 30, "the subscription")
+
+    def undeploy(self):
+        self.api.delete("pipeline-groups/g")
+        self.api.delete("connectors/mq").require_success()
+        self.cluster.wait_workers_ready()
+
+    def probe(self, *flags):
+        return json.loads(perun(self.cluster, "probe", "mq", "-o", "json", *flags).stdout)["broker"]
+
+    def promise(self):
+        flags = "--server", self.cluster.peer_urls[0], "-o", "json"
+        return json.loads(perun(None, "check", *flags, "-", stdin=self.program).stdout)["paths"][0]
+
+    def deploy(self, program=None):
+        spec = {"name": "g", "pipelines": [{"name": "p", "source": program or self.program}]}
+        response = self.api.put("pipeline-groups/g?wait=9", spec)
+        response.require_success()
+        wait_until(lambda: self.api.get("pipeline-groups/g").json["status"] == "running", 60, "the group")
+        return [diagnostic["message"] for diagnostic in response.json["diagnostics"]]
+
+    def publish(self, numbers, topic="in"):
+        for seq in numbers:
+            self.client.publish(f"{self.root}/{topic}", json.dumps({"seq": seq}), 1).wait_for_publish(30)
+
+    def wait_for(self, numbers):
+        wait_until(lambda: set(numbers) <= {result["seq"] for result in self.results}, 60, f"the results {numbers}")
+
+    def crash_with_unacknowledged(self, numbers):
+        """Kills the primary after it has processed inputs whose acknowledgements and outputs are lost."""
+        primary, _ = pair(self.cluster)
+        before = primary.metric("perun_pipeline_events_in_total")
+        self.emulator.mute()
+        self.publish(numbers)
+        wait_until(lambda: primary.metric("perun_pipeline_events_in_total") > before, 30, "an input")
+        primary.kill()
+        self.emulator.cut()
+        wait_moved(self.cluster, primary.id)
+        primary.start()
+
+    def cause_of(self, condition):
+        def find():
+            return [c["cause"] for c in self.api.get("conditions").json["conditions"] if c["type"] == condition]
+
+        return wait_until(find, 30, condition)[0]
+
+
+def check_promise(site, guarantee):
+    path = site.promise()
+    assert path["guarantee"] == guarantee and "not_verified" not in path, path
+    warnings = site.deploy()
+    assert len(warnings) == (guarantee != EXACT) and all(guarantee in warning for warning in warnings), warnings
+    site.publish(range(10))
+    site.wait_for(range(10))
+    site.crash_with_unacknowledged(range(10, 20))
+    site.publish(range(20, 25))
+    site.wait_for(range(25))
+    if guarantee == EXACT:
+        assert [(result["seq"], result["n"]) for result in site.results] == [(seq, seq + 1) for seq in range(25)]
+    else:
+        assert site.cause_of("guarantee_weakened").startswith("connector mq: ")
+
+
+@emulated
+@pytest.mark.parametrize(
+    "profile, traits, guarantee",
+    [
+        ("aws_iot", {"no_qos_2", "reorders"}, REPEATS),
+        ("event_grid", {"no_qos_2"}, REPEATS),
+        ("flashmq", {"omits_dup"}, EXACT),
+        ("hivemq", set(), EXACT),
+        ("vernemq", {"repeats_qos_2"}, REPEATS),
+    ],
+)
+def test_promise_holds_on_an_emulated_broker(cluster, profile, traits, guarantee):
+    with Site(cluster, PROFILES[profile]) as site:
+        assert set(site.probe()["traits"]) == traits
+        check_promise(site, guarantee)
+
+
+@pytest.mark.parametrize("version", ["5", "3.1.1"])
+def test_promise_holds_on_the_real_broker(cluster, version):
+    with Site(cluster, Rules(), version=version) as site:
+        result = site.probe()
+        assert result["verified"] and ("no_qos_2" not in result["traits"]) == cluster.broker.has_qos_2
+        check_promise(site, EXACT if cluster.broker.has_qos_2 else REPEATS)
+
+
+@emulated
+def test_probe_reaches_a_running_pipeline_and_identical_messages_all_count(cluster):
+    with Site(cluster, PROFILES["flashmq"]) as site:
+        assert "not verified" in site.deploy()[0] and site.promise()["not_verified"] == "mq"
+        site.publish([0] * 5)
+        wait_until(lambda: "mq: the broker of this connector is not verified" in perun(cluster, "doctor").stdout)
+        site.probe()
+        assert "not verified" not in perun(cluster, "doctor").stdout
+        wait_until(lambda: len(site.results) == 5, 30, "the results")
+        site.emulator.mute()
+        site.publish([0] * 5)
+        site.emulator.cut()
+        site.publish([0] * 5)
+        wait_until(lambda: len(site.results) >= 15, 30, "the results")
+        site.crash_with_unacknowledged([0] * 5)
+        site.publish([0] * 4 + [1])
+        site.wait_for([1])
+        assert [result["n"] for result in site.results] == list(range(1, 26))
+
+
+@emulated
+def test_new_message_with_a_reused_id_is_not_dropped(cluster):
+    with Site(cluster, Rules(marks_redeliveries=False, restarts_ids=True)) as site:
+        assert set(site.probe()["traits"]) == {"renumbers", "hides_redelivery"}
+        assert site.promise()["guarantee"] == REPEATS
+        site.deploy()
+        site.publish([0])
+        site.wait_for([0])
+        site.emulator.mute()
+        site.emulator.cut()
+        site.publish([0, 1])
+        site.wait_for([1])
+        assert site.results[-1]["n"] >= 3
+
+
+@emulated
+@pytest.mark.parametrize("rules", [Rules(keeps_sessions=False), Rules(session_expiry=1), Rules(max_qos=0)])
+def test_broker_that_can_lose_inputs_gets_no_promise(cluster, rules):
+    with Site(cluster, rules) as site:
+        assert site.probe()["verified"] and site.promise()["guarantee"] == LOSES
+
+
+@emulated
+def test_connack_limits_the_promise_and_nothing_outlives_a_change_of_broker(cluster):
+    with Site(cluster, Rules(max_qos=1, session_expiry=600)) as site:
+        site.deploy(site.program.replace("qos: 2", "qos: 1"))
+        assert (site.promise()["guarantee"], site.promise()["not_verified"]) == (REPEATS, "mq")
+        assert "short_sessions" in site.api.get("connectors?brokers=true").json["connectors"][0]["broker"]["traits"]
+        assert site.probe()["limits"] == {"qos": 1, "receive_maximum": 1000, "session_expiry": 600}
+
+        def change(port, **params):
+            spec = {"connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": port, **params}}
+            site.api.put("connectors/mq?wait=9", spec).require_success()
+            return site.promise()["guarantee"], site.promise().get("not_verified")
+
+        assert change(site.emulator.port, inflight=50) == (REPEATS, None)
+        assert change(cluster.broker.port) == (EXACT, "mq")
+
+
+@emulated
+def test_probe_uses_the_chosen_topic_and_a_refused_output_names_its_topic(cluster):
+    (cluster.folder / "acl").write_text("topic allowed/#\n")
+    broker = Broker(
+        cluster.folder, extra=f"acl_file {cluster.folder}/acl\nmax_inflight_messages 1", name="locked"
+    ).start()
+    with Site(cluster, Rules()) as site:
+        site.callback(broker.stop)
+        site.emulator.broker_port = broker.port
+        refused = perun(cluster, "probe", "mq")
+        assert refused.returncode == 1 and "not verified on topic perun/probe: not authorized" in refused.stdout
+        assert "wildcards" in perun(cluster, "probe", "mq", "--topic", "allowed/#").stderr
+        assert site.probe("--topic", "allowed/probe")["traits"] == {}
+        assert not site.probe("--topic", "other")["verified"] and "not_verified" not in site.promise()
+        assert site.probe()["topic"] == "allowed/probe"
+        for client_id in {client_id for client_id, _ in site.emulator.connects}:
+            client, sessions = new_client(client_id, clean=False), []
+            client.on_connect = lambda _client, _data, flags, _code: sessions.append(flags["session present"])
+            client.connect("127.0.0.1", broker.port)
+            assert wait_until(lambda: client.loop(0.1) == 0 and sessions) == [0]
+        site.deploy('stream S = timer(100ms).to(mq, topic: "denied/here")')
+        assert site.cause_of("outputs_rejected") == "connector mq: not authorized (topic denied/here)"
+
+
+@emulated
+@pytest.mark.parametrize("client", ["native", "paho"])
+def test_many_filters_are_split_into_requests(cluster, client):
+    def program(*filters):
+        rule = 'stream S{0} = E{0}.from(mq, topic: "{1}/{2}").to(mq, topic: "{1}/out")\n'
+        return "".join(rule.format(at, site.root, topic) for at, topic in enumerate(filters))
+
+    with Site(cluster, Rules(filters_per_request=8), client=client) as site:
+        rounds = ["a"] * 17, ["b"] * 17, ["b"]
+        for number, prefixes in enumerate(rounds):
+            topics = [f"{prefix}/{at}" for at, prefix in enumerate(prefixes)]
+            site.deploy(program(*topics) if len(topics) > 1 else program("b/+"))
+            numbers = range(100 * number, 100 * number + len(topics))
+            for seq, topic in zip(numbers, topics):
+                site.publish([seq], topic)
+            site.wait_for(numbers)
+        assert set(collections.Counter(result["seq"] for result in site.results).values()) == {1}
+        # Only the exchange of overlapping filters cannot be split, and the native client tries it once.
+        assert site.emulator.counts["too many filters"] == (client == "native")
+
+
+@emulated
+@pytest.mark.parametrize("client", ["native", "paho"])
+def test_alpn_is_offered(cluster, tmp_path, client):
+    create_ca(tmp_path)
+    sign(tmp_path, "broker", ADDRESS)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "broker.crt", tmp_path / "broker.key")
+    tls.set_alpn_protocols(["x-amzn-mqtt-ca"])
+    with Site(cluster, Rules(), tls, alpn="x-amzn-mqtt-ca", ca_file=str(tmp_path / "ca.crt"), client=client) as site:
+        assert site.probe()["verified"]
+        site.deploy()
+        assert site.emulator.protocols == {"x-amzn-mqtt-ca"}
+
+
+@emulated
+@pytest.mark.parametrize("client", ["native", "paho"])
+def test_broker_that_ignores_mqtt_5_gets_3_1_1(cluster, client):
+    with Site(cluster, PROFILES["amqtt"], client=client, response_timeout_ms="2000") as site:
+        if client == "native":
+            assert set(site.probe()["traits"]) == {"ignores_mqtt_5"}
+            check_promise(site, EXACT)
+        else:
+            site.deploy()
+            site.publish([0])
+            site.wait_for([0])
+
+
+@emulated
+def test_frozen_broker_causes_no_downgrade(cluster):
+    with Site(cluster, Rules(), response_timeout_ms="300") as site:
+        cluster.broker.process.freeze()
+        try:
+            site.api.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": site.program}]})
+            wait_until(lambda: [version for _, version in site.emulator.connects].count(4) >= 3, 30, "comparisons")
+        finally:
+            cluster.broker.process.thaw()
+        cluster.wait_running()
+        assert {version for client_id, version in site.emulator.connects if "probe" not in client_id} == {5}
