@@ -69,7 +69,7 @@ void worker_api_pipeline_remove_alarm(struct call *call)
 /* Without an API key, any client could make the worker send its secrets to a server of the client's choice. */
 void worker_api_connector_try(struct call *call)
 {
-    if (!check_fields(call, "connector topic seconds limit partitions_of scratch_topic")) return;
+    if (!check_fields(call, "connector topic seconds limit scratch_topic")) return;
     if (host_try_connector(call->api->backend.host, call->body, call->api->keys_count > 0, on_reply, call) == 0)
         call_wait(call, NULL, 0);
     else

@@ -41,8 +41,6 @@ struct attempt { /* Belongs to its thread from on_start until on_result. */
     struct connector_params params;
     char session_id[24];
     struct probe *probe;
-    char *partitions_of; /* The topic whose partitions a test counts, or NULL. */
-    uint32_t partitions;
     char *scratch_topic, *capabilities; /* See probe.h. Both may be NULL. */
     struct sample sample;
     struct text_builder error;
@@ -79,7 +77,6 @@ static void attempt_free(struct attempt *attempt)
     map_free(&attempt->sample.topics);
     text_builder_free(&attempt->sample.messages);
     free(attempt->sample.filter);
-    free(attempt->partitions_of);
     free(attempt->scratch_topic);
     free(attempt->capabilities);
     connector_params_free(&attempt->params);
@@ -116,7 +113,6 @@ static void on_finished(struct thread_task *task)
     json_field_cstr(&w, "address", address.data);
     json_field_cstr(&w, "worker_id", attempt->host->worker_id);
     json_field_u64(&w, "elapsed_ms", clock_monotonic_ms() - attempt->started_ms);
-    if (attempt->partitions_of != NULL) json_field_u64(&w, "partitions", attempt->partitions);
     if (attempt->capabilities != NULL) json_field_raw(&w, "broker", text_of(attempt->capabilities));
     if (attempt->sample.filter != NULL) put_sample(&w, &attempt->sample);
     json_end_object(&w);
@@ -133,7 +129,6 @@ static void on_result(void *self, const char *error)
 {
     struct attempt *attempt = self;
     if (error != NULL) text_append_cstr(&attempt->error, error);
-    if (error == NULL && attempt->probe != NULL) attempt->partitions = attempt->probe->partitions;
     if (attempt->probe != NULL) mem_replace(&attempt->capabilities, attempt->probe->capabilities);
     probe_drop(attempt->probe);
     attempt->task.run = on_finished;
@@ -211,7 +206,6 @@ static void start_probe(struct attempt *attempt)
                                                                          .session_id = attempt->session_id,
                                                                          .timeout_ms = PROBE_TIMEOUT_MS,
                                                                          .must_authenticate = true,
-                                                                         .topic = attempt->partitions_of,
                                                                          .scratch_topic = attempt->scratch_topic,
                                                                          .on_result = on_result,
                                                                          .self = attempt});
@@ -269,7 +263,6 @@ int host_try_connector(struct host *host, const struct json *request, bool may_u
         .done = done,
         .arg = arg};
     mem_replace(&attempt->sample.filter, json_text_or(request, "topic", NULL));
-    mem_replace(&attempt->partitions_of, json_text_or(request, "partitions_of", NULL));
     const char *scratch_topic = json_text_or(request, "scratch_topic", "");
     if (topic_is_valid(text_of(scratch_topic))) attempt->scratch_topic = mem_strdup(scratch_topic);
     (void)snprintf(attempt->session_id, sizeof attempt->session_id, "perun-%08" PRIx32,

@@ -14,7 +14,6 @@ struct targets;
 
 struct probe { /* The first member of each implementation's struct. */
     void (*drop)(struct probe *probe);
-    uint32_t partitions; /* The number of partitions of probe_request.topic, or 0. Valid in on_result. */
     const char *refusal; /* Why the peer refuses probe_request.filter, or NULL. Static, and valid in on_result. */
     const char *capabilities; /* A JSON object if probe_request.scratch_topic was used, or NULL. Valid in on_result. */
 };

@@ -126,8 +126,8 @@ struct log_probe {
 static bool probe_topic(struct log_job *job)
 {
     struct log_probe *probe = container_of(job, struct log_probe, job);
-    return probe->topic == NULL ||
-           job->client.driver->count_partitions(&job->client, probe->topic, &probe->base.partitions);
+    uint32_t count;
+    return probe->topic == NULL || job->client.driver->count_partitions(&job->client, probe->topic, &count);
 }
 
 static void free_probe(struct log_job *job)
