@@ -92,7 +92,8 @@ static int handle_join_response(struct node_config *config, const char *member,
     } else if (join_response->status != 202) {
         rc = ERR_BUSY;
     }
-    if (rc == 0) read_members(config, body);
+    if (rc == 0 && config->peers_count == 0) read_members(config, body);
+    if (rc == 0) config->is_joining = true;
     json_free(body);
     return rc;
 }
@@ -104,12 +105,14 @@ static int join_with_retries(struct net_loop *loop, struct node_config *config, 
         struct join_response join_response = {0};
         request_join(loop, config, members->items[i], &join_response);
         int rc = handle_join_response(config, members->items[i], &join_response, why);
-        if (rc == ERR_BUSY && attempts % 20 == 0)
+        if (rc == ERR_BUSY && config->is_joining && attempts % 20 == 0)
             log_event(EVENT_JOIN_WAITING, "url=%s status=%u cause=%s", log_quote(members->items[i]),
                       join_response.status,
                       log_quote(join_response.error_detail == NULL ? "-" : join_response.error_detail));
         text_builder_free(&join_response.body);
         if (rc != ERR_BUSY) return rc;
+        /* An initial member must start even if no cluster responds, because the cluster may not exist yet. */
+        if (!config->is_joining && i + 1 == members->count) return 0;
         bool never_done = false;
         (void)!net_loop_run_until(loop, &never_done, RETRY_DELAY_MS);
     }

@@ -500,7 +500,8 @@ int node_open(struct node *node, uint64_t seed, struct text_builder *why)
         return rc;
     }
     node_backend_fill(node);
-    node->must_check_peer_list = o->raft_peers.count > 0 && !o->ephemeral && replog_stored_id(o->data_dir) != 0;
+    node->must_check_peer_list =
+        o->raft_peers.count > 0 && o->join.count == 0 && !o->ephemeral && replog_stored_id(o->data_dir) != 0;
     rc = open_raft_tls(node, why);
     if (rc == 0) rc = open_log(node, why);
     if (rc == 0) rc = open_api(node, why);

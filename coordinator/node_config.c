@@ -23,6 +23,8 @@ static int read_peers(struct node_config *config, struct text_builder *why)
 {
     const struct option_list *list = &config->options->raft_peers;
     const char *problem = "";
+    /* A coordinator that is not listed relies on --join alone. */
+    if (config->options->join.count > 0 && config->options->raft_node_id > list->count) return 0;
     if (list->count > LIMIT_RAFT_NODES_MAX) {
         text_append_format(why, "--raft-peers lists more than %u members", LIMIT_RAFT_NODES_MAX);
         return ERR_INVALID;
@@ -67,7 +69,7 @@ static int read_own_id(struct node_config *config, struct text_builder *why)
         return ERR_INVALID;
     }
     config->id = id != 0 ? (uint32_t)id : stored != 0 ? stored : 1;
-    config->is_joining = o->raft_join || o->join.count > 0;
+    config->is_joining = o->raft_join || (o->join.count > 0 && config->peers_count == 0);
     return 0;
 }
 
@@ -164,8 +166,7 @@ static const char *options_problem(const struct coordinator_options *o)
         return "--scaling-max-workers must be at least --scaling-min-workers and at most 1000";
     if (o->scaling_down_threshold < 0 || o->scaling_up_threshold <= o->scaling_down_threshold)
         return "--scaling-up-threshold must be greater than --scaling-down-threshold, and neither may be negative";
-    if (o->join.count > 0 && (o->raft_join || o->raft_peers.count > 0))
-        return "--join, --raft-join and --raft-peers are mutually exclusive";
+    if (o->join.count > 0 && o->raft_join) return "--join and --raft-join are mutually exclusive";
     char host[URL_HOST_BYTES];
     uint16_t port;
     return o->raft_bind != NULL && url_split_address(o->raft_bind, host, &port) != 0

@@ -111,7 +111,11 @@ void api_readyz(struct request *req)
 {
     const struct api *api = req->api;
     struct replog_status status = backend_status(req->backend);
-    char leader[24], applied[32];
+    bool checks_standbys;
+    if (!api_query_bool(req, "standbys", &checks_standbys)) return;
+    uint32_t pending = checks_standbys ? control_standbys_pending(backend_control(req->backend)) : 0;
+    char leader[24], applied[32], standbys[32];
+    (void)snprintf(standbys, sizeof standbys, "%u not in sync", pending);
     (void)snprintf(leader, sizeof leader, status.leader_id == 0 ? "none known" : "node %u", status.leader_id);
     (void)snprintf(applied, sizeof applied, "index %llu", (unsigned long long)status.applied_index);
     const struct api_check checks[] = {
@@ -122,8 +126,9 @@ void api_readyz(struct request *req)
         {"leader", status.leader_id != 0, leader},
         {"applied", status.is_caught_up, applied},
         {"stopping", !api->is_stopping, api->is_stopping ? "stopping" : "no"},
+        {"standbys", pending == 0, standbys},
     };
-    respond_checks(req, "ready", "not_ready", checks, ARRAY_COUNT(checks));
+    respond_checks(req, "ready", "not_ready", checks, ARRAY_COUNT(checks) - (checks_standbys ? 0 : 1));
 }
 
 /* ---- /raft/metrics ---- */

@@ -171,11 +171,24 @@ bool instance_standby_report_is_new(const struct instance *instance, const struc
     return is_from_primary && (standby_lost == link || (standby == link && is_awaited));
 }
 
-static bool has_another_worker(const struct control *c, const struct worker *excluded)
+static bool has_another_worker(const struct control *c, const struct worker *excluded,
+                               const struct label_list *selector)
 {
-    MAP_EACH (entry, &c->workers)
-        if (entry->value != excluded && worker_is_ready(entry->value)) return true;
+    MAP_EACH (entry, &c->workers) {
+        const struct worker *worker = entry->value;
+        if (worker != excluded && worker_is_ready(worker) && labels_match(&worker->labels, selector)) return true;
+    }
     return false;
+}
+
+uint32_t control_standbys_pending(const struct control *c)
+{
+    uint32_t count = 0;
+    LIST_EACH (node, &c->standbys_wanted) {
+        const struct instance *instance = container_of(node, struct instance, standby.wanted);
+        count += has_another_worker(c, instance->current.worker, &instance_spec(instance)->worker_selector);
+    }
+    return count;
 }
 
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance)
@@ -183,7 +196,7 @@ const char *instance_standby_obstacle(const struct control *c, const struct inst
     if (!instance_is_stateful(instance) || instance->standby.worker != NULL) return NULL;
     if (!instance_is_processing(instance))
         return instance->current.is_running ? "an update is pending" : "the pipeline is not running";
-    if (!has_another_worker(c, instance->current.worker)) return "only one worker";
+    if (!has_another_worker(c, instance->current.worker, &(struct label_list){0})) return "only one worker";
     return instance->standby.error != NULL ? instance->standby.error
                                            : "no other worker has free capacity and matching labels";
 }
