@@ -10,7 +10,9 @@ image:  # Build the image with `docker/build.sh runtime` and push it to your reg
 existingSecret: ""
 
 coordinators:
-  replicas: 3  # Must be 1, 3, 5 or 7. Three replicas tolerate one failure, and five tolerate two.
+  # Must be 1, 3, 5 or 7. Three replicas tolerate one failure, and five tolerate two. Before you lower this number,
+  # remove the members from the Raft cluster (see deploy/k8s/README.md).
+  replicas: 3
   settings:  # Flags for `perun coordinator`, without the leading dashes.
     state-wait: 120  # Seconds to wait for a failed worker pod to restart before its pipelines' state is reset.
   # Also detect terminated workers through the Kubernetes API. This is useful if a proxy blocks the workers' WebSocket
@@ -29,9 +31,12 @@ workers:
   # StatefulSet gives each worker a persistent volume. With Deployment, workers have no persistent volume, and only
   # standbys protect pipeline state (see deploy/k8s/README.md).
   kind: StatefulSet
-  replicas: 2
-  maxReplicas: 6  # A value above `replicas` enables autoscaling by CPU usage, which requires metrics-server.
-  cpuPercent: 70  # The autoscaler's target for average CPU usage, as a percentage of the CPU request.
+  replicas: 2  # Ignored if autoscaling is enabled.
+  autoscaling:  # Scales the workers by CPU usage. Requires metrics-server.
+    enabled: false
+    minReplicas: 2
+    maxReplicas: 6
+    cpuPercent: 70  # The target for average CPU usage, as a percentage of the CPU request.
   settings: {}  # Flags for `perun worker`, without the leading dashes.
   # The pod field that provides the worker's `zone` label. A standby is placed in a different zone from its primary. On
   # Kubernetes 1.35 or later, you can use metadata.labels['topology.kubernetes.io/zone'].

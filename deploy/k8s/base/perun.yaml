@@ -23,7 +23,6 @@ spec:
               app.kubernetes.io/name: perun
               app.kubernetes.io/instance: perun
               app.kubernetes.io/component: coordinator
-
 ---
 # Source: perun/templates/workers.yaml
 apiVersion: networking.k8s.io/v1
@@ -48,7 +47,6 @@ spec:
             matchLabels:
               app.kubernetes.io/name: perun
               app.kubernetes.io/instance: perun
-
 ---
 # Source: perun/templates/coordinators.yaml
 apiVersion: policy/v1
@@ -152,7 +150,7 @@ spec:
   serviceName: perun-coordinator
   replicas: 1
   podManagementPolicy: Parallel  # Start all pods together, because a coordinator needs its peers to become ready.
-  ordinals: { start: 1 }  # The pod ordinal is the Raft node id, a 1-based position in PERUN_RAFT_PEERS.
+  ordinals: { start: 1 }  # The pod ordinal is the Raft node id.
   selector:
     matchLabels:
       app.kubernetes.io/name: perun
@@ -216,6 +214,8 @@ spec:
           args:
             - coordinator
             - --bind=0.0.0.0
+            - --advertise-address=http://$(NAME).perun-coordinator:9100
+            - --join=http://perun:9100
             - --data-dir=/data/coordinator
             - --api-keys=/secret/api-keys.json
             - --cluster-secret-file=/secret/cluster-secret
@@ -223,6 +223,8 @@ spec:
           env:
             - name: PERUN_RAFT_PEERS
               value: http://perun-coordinator-1.perun-coordinator:9100
+            - name: NAME
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: PERUN_RAFT_NODE_ID
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
           ports:
@@ -238,6 +240,8 @@ spec:
             items:
               - { key: api-keys.json, path: api-keys.json }
               - { key: cluster-secret, path: cluster-secret }
+  # Keep the volumes, because an upgrade scales to zero replicas.
+  persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -260,6 +264,7 @@ metadata:
 spec:
   serviceName: perun-worker
   replicas: 1
+  minReadySeconds: 10  # A worker that fails soon after its start stops the rollout.
   podManagementPolicy: Parallel  # After an outage, start all workers together so that all journals are available.
   selector:
     matchLabels:
@@ -321,6 +326,19 @@ spec:
             httpGet: { path: /readyz, port: http, scheme: HTTP }
             periodSeconds: 2
             timeoutSeconds: 2
+          # A rollout stops the next worker only after this probe has found the standbys of all pipelines in sync.
+          startupProbe:
+            exec:
+              command:
+                - curl
+                - -fsSk
+                - --fail-early
+                - http://127.0.0.1:9000/readyz
+                - http://perun:9100/readyz?standbys=true
+            initialDelaySeconds: 10  # The previous pod of a Deployment can take 9 s to stop.
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 1000000  # Restarting the worker would only restart the copying.
           args:
             - worker
             - --bind=0.0.0.0
@@ -347,6 +365,8 @@ spec:
       volumes:
         - name: secret  # Secrets that connectors refer to, as in "password": "file:plant-password".
           secret: { secretName: perun-connectors, optional: true }
+  # Keep the volumes, because an upgrade scales to zero replicas.
+  persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -2,4 +2,4 @@
 # ../README.md).
 existingSecret: perun
 coordinators: { replicas: 1 }
-workers: { replicas: 1, maxReplicas: 1 }
+workers: { replicas: 1 }

@@ -4,6 +4,7 @@ The manifests are rendered with the real tools. Each container then runs as a lo
 volumes and secrets from its manifest."""
 import base64
 import fnmatch
+import http.server
 import io
 import json
 import os
@@ -17,6 +18,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import threading
 import urllib.request
 import zipfile
 
@@ -100,9 +102,55 @@ def test_kustomize_overlays_match_the_chart(chart, overlay):
     regenerate = "helm template perun deploy/helm/perun -f deploy/k8s/base/values.yaml >deploy/k8s/base/perun.yaml"
     assert overlay("single") == chart("-f", KUSTOMIZE / "base/values.yaml"), regenerate
     assert overlay("ha") == chart("--set", "existingSecret=perun"), f"{regenerate}; or overlays/ha differs"
-    assert overlay("diskless") == chart(
-        "--set", "existingSecret=perun,workers.kind=Deployment"
-    ), f"{regenerate}; or overlays/diskless differs"
+    for name, value in (("diskless", "workers.kind=Deployment"), ("autoscaled", "workers.autoscaling.enabled=true")):
+        assert overlay(name) == chart("--set", f"existingSecret=perun,{value}"), f"{regenerate}; or {name} differs"
+
+
+def test_scaling_changes_only_the_replica_counts(chart):
+    common = "existingSecret=perun,tls.secretName=tls,tls.issuerRef.name=ca"
+    before = chart("--set", common)
+    for coordinators, workers in ((5, 6), (7, 5), (3, 1)):
+        after = chart("--set", f"{common},coordinators.replicas={coordinators},workers.replicas={workers}")
+        before["StatefulSet", "perun-coordinator"]["spec"]["replicas"] = coordinators
+        before["StatefulSet", "perun-worker"]["spec"]["replicas"] = workers
+        assert after == before and ("HorizontalPodAutoscaler", "perun-worker") not in after
+
+
+@pytest.mark.parametrize("current, expected", [(5, 5), (0, 2)])
+def test_enabling_autoscaling_keeps_the_running_workers(chart, current, expected):
+    """Helm reads the current StatefulSet from a stand-in for the Kubernetes API."""
+    autoscaled = "--set=existingSecret=perun,workers.autoscaling.enabled=true"
+    responses = {"/version": {"major": "1", "minor": "28", "gitVersion": "v1.28.0"}, "/api": {"versions": ["v1"]}}
+    responses["/apis"] = {"groups": []}
+    for kind, version in {(o["kind"], o["apiVersion"]) for o in chart(autoscaled).values()}:
+        group, _, number = version.rpartition("/")
+        if group:
+            versions = [{"groupVersion": version, "version": number}]
+            responses["/apis"]["groups"].append({"name": group, "versions": versions})
+        listing = responses.setdefault(f"/api{'s' if group else ''}/{version}", {"groupVersion": version})
+        listing.setdefault("resources", []).append({"name": f"{kind.lower()}s", "kind": kind, "namespaced": True})
+    live = {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {}, "spec": {"replicas": current}}
+    responses["/apis/apps/v1/namespaces/default/statefulsets/perun-worker"] = live
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            path = self.path.split("?")[0]
+            self.send_response(200 if path in responses else 404)
+            self.send_header("content-type", "application/json")
+            self.end_headers()
+            self.wfile.write(json.dumps(responses.get(path, {})).encode())
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        manifests = chart(
+            "--dry-run=server",
+            "--disable-openapi-validation",
+            "--take-ownership",
+            f"--kube-apiserver=http://127.0.0.1:{server.server_port}",
+            autoscaled,
+        )
+        server.shutdown()
+    assert manifests["StatefulSet", "perun-worker"]["spec"]["replicas"] == expected
 
 
 def test_readme_commands_produce_the_expected_manifests(tools, chart, overlay):
@@ -215,7 +263,7 @@ class Pod:
     def start(self):
         for name, files in self.disks.items():
             folder = self.cluster.folder / self.name / name
-            folder.mkdir(parents=True)
+            folder.mkdir(parents=True, exist_ok=True)
             for path, content in files.items():
                 (folder / path).write_bytes(content)
         variables = {variable["name"]: self.value(variable) for variable in self.container["env"]}
@@ -234,6 +282,13 @@ class Pod:
         ).start()
 
     def passes_probe(self, probe):
+        if "exec" in self.container[probe]:
+            # 127.0.0.1 is the pod itself, and not a name to resolve.
+            command = [
+                argument.replace("127.0.0.1", self.address) if "127.0.0.1" in argument else self.localize(argument)
+                for argument in self.container[probe]["exec"]["command"]
+            ]
+            return subprocess.run(command, capture_output=True, timeout=60).returncode == 0
         get = self.container[probe]["httpGet"]
         return Api(f"http://{self.address}:{self.ports[get['port']]}").get(get["path"]).status == 200
 
@@ -250,16 +305,9 @@ class Namespace:
         self.objects, self.folder = found, folder
         self.network = f"127.{random.randrange(64, 128)}.{random.randrange(256)}"
         self.pods = []
-        scalers = [o["spec"] for o in self.of("HorizontalPodAutoscaler")]
-        scaled = {
-            (scaler["scaleTargetRef"]["kind"], scaler["scaleTargetRef"]["name"]): scaler["minReplicas"]
-            for scaler in scalers
-        }
         for owner in self.of("StatefulSet") + self.of("Deployment"):
             first = owner["spec"].get("ordinals", {}).get("start", 0)
-            for number in range(
-                first, first + (owner["spec"].get("replicas") or scaled[owner["kind"], owner["metadata"]["name"]])
-            ):
+            for number in range(first, first + owner["spec"]["replicas"]):
                 self.add(owner, number)
 
     def add(self, owner, number):
@@ -268,6 +316,12 @@ class Namespace:
 
     def of(self, kind):
         return [o for (k, _), o in self.objects.items() if k == kind]
+
+    def pods_of(self, role):
+        return [pod for pod in self.pods if pod.owner == f"perun-{role}"]
+
+    def perun(self, *arguments):
+        return run(binary(), *arguments, "--server", self.api().url, "--api-key", self.api().key)
 
     def secret(self, name, is_optional=False):
         if is_optional and ("Secret", name) not in self.objects:
@@ -346,9 +400,7 @@ def test_chart_produces_a_working_cluster(chart, make, workers_kind):
     cluster = make(chart("--set", f"{RELAXED_PINGS},workers.kind={workers_kind}"))
     for pod in cluster.pods:
         pod.start()
-    coordinators, workers = (
-        [pod for pod in cluster.pods if pod.owner == f"perun-{role}"] for role in ("coordinator", "worker")
-    )
+    coordinators, workers = cluster.pods_of("coordinator"), cluster.pods_of("worker")
     assert (len(coordinators), len(workers)) == (3, 2)
     for pod in cluster.pods:
         for probe in ("readinessProbe", "livenessProbe"):
@@ -401,13 +453,9 @@ def test_readme_values_give_a_working_cluster_with_tls(chart, make, tmp_path, cl
         context.load_cert_chain(tmp_path / "tls.crt", tmp_path / "tls.key")
 
     def is_ready(pod):
-        probe = pod.container["readinessProbe"]
         if client_auth == "none":
-            return call(pod, probe["httpGet"])
-        command = [
-            a.replace("127.0.0.1", pod.address).replace("/tls/", f"{tmp_path}/") for a in probe["exec"]["command"]
-        ]
-        return subprocess.run(command, capture_output=True, timeout=60).returncode == 0
+            return call(pod, pod.container["readinessProbe"]["httpGet"])
+        return pod.passes_probe("readinessProbe")
 
     def call(pod, target, body=None):
         url = f"{target['scheme'].lower()}://{pod.address}:{pod.ports[target['port']]}{target['path']}"
@@ -433,6 +481,7 @@ def test_readme_values_give_a_working_cluster_with_tls(chart, make, tmp_path, cl
         assert matches(service["selector"], pod) and b"perun_" in call(pod, monitor["endpoints"][0])
     api("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": "stream N = E.aggregate(n: count())"}]})
     wait_until(lambda: (api("pipelines/g/p")["standby"] or {}).get("in_sync"), what="replication over TLS")
+    wait_until(lambda: cluster.pods[-1].passes_probe("startupProbe"), what="the startup probe of a worker")
     assert api("pipeline-groups/g/inject", {"event_type": "E"})["worker_response"]["output_events"]
     backend = cluster.objects["Ingress", "perun"]["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]
     assert backend["port"]["name"] == cluster.objects["Service", backend["name"]]["spec"]["ports"][0]["name"]
@@ -476,6 +525,86 @@ def test_replaced_deployment_pods_hand_over_state_and_are_removed(chart, make):
     assert [output["fields"]["n"] for output in outputs()] == [3]
 
 
+def test_rollout_waits_for_standbys_and_workers_return_with_old_volumes(chart, make):
+    frozen_pings = RELAXED_PINGS.replace("=50", "=600")
+    cluster = make(chart("--set", f"{frozen_pings},coordinators.replicas=1"))
+    for pod in cluster.pods:
+        pod.start()
+    api, (first, second) = cluster.api(), cluster.pods_of("worker")
+    wait_until(lambda: all(pod.passes_probe("startupProbe") for pod in (first, second)), what="the workers to start")
+    source = "stream Count = E.aggregate(n: count()).emit(n: n)\n"
+    assert api.post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}).status == 201
+
+    def count_on(pod):
+        def is_running_alone():
+            pipeline = api.get("pipelines/g/p").json
+            is_alone = not pipeline["standby"]["worker_id"]
+            return is_alone and (pipeline["status"], pipeline["worker_id"]) == ("Running", pod.name)
+
+        wait_until(is_running_alone, what=f"the pipeline to run on {pod.name} without a standby")
+        response = api.post("pipeline-groups/g/inject", {"event_type": "E"}).json["worker_response"]
+        return response["output_events"][0]["fields"]["n"]
+
+    wait_until(lambda: (api.get("pipelines/g/p").json["standby"] or {}).get("in_sync"), what="a standby")
+    for count, (restarted, other) in enumerate([(second, first), (first, second)], 1):
+        assert restarted.process.terminate() == 0
+        assert count_on(other) == count
+        assert other.passes_probe("startupProbe")  # A single worker cannot have standbys, so it does not wait.
+        other.process.freeze()
+        restarted.start()
+        wait_until(lambda pod=restarted: pod.passes_probe("readinessProbe"), what="the worker to register")
+        assert not restarted.passes_probe("startupProbe")
+        other.process.thaw()
+        wait_until(lambda pod=restarted: pod.passes_probe("startupProbe"), what="the startup probe")
+        assert api.get("pipelines/g/p").json["standby"]["in_sync"]
+
+    # Scale down as the guide describes, and up again with a volume whose journal is outdated by then.
+    cluster.perun("drain", second.name)
+    assert second.process.terminate() == 0
+    cluster.perun("delete", "worker", second.name)
+    assert count_on(first) == 3
+    second.start()
+    wait_until(lambda: second.passes_probe("startupProbe"), what="the startup probe")
+    first.process.kill()
+    assert count_on(second) == 4
+
+
+def test_coordinators_scale_up_and_down_without_restarts(chart, make):
+    cluster = make(chart())
+    founders = cluster.pods_of("coordinator")
+    for pod in founders:
+        pod.start()
+    cluster.wait_voters(3)
+    larger = chart("--set", "coordinators.replicas=5")["StatefulSet", "perun-coordinator"]
+    added = {number: cluster.add(larger, number) for number in (4, 5)}
+    for pod in added.values():
+        pod.start()
+    cluster.wait_voters(5)
+    assert added[5].process.terminate() == 0
+    added[5].start()
+    wait_until(lambda: added[5].passes_probe("readinessProbe"), what="a restarted coordinator to be ready")
+
+    text = (KUSTOMIZE / "README.md").read_text()
+    for command in re.findall(r"`perun (members remove \d)`", text):
+        cluster.perun(*command.split())
+    cluster.wait_voters(3)
+    for pod in added.values():
+        assert pod.process.terminate() == 0
+
+    added[4].start()
+    added[4].process.wait_line("coordinator 4 was removed from the cluster")
+    assert not added[4].passes_probe("readinessProbe")
+    cluster.wait_voters(3)
+    assert added[4].process.terminate() == 0
+    for claim in re.search(r"`kubectl delete pvc (.*?)`", text)[1].split():
+        volume, pod_name = claim.split("-", 1)
+        shutil.rmtree(cluster.folder / pod_name / volume)
+    for pod in added.values():
+        pod.start()
+    cluster.wait_voters(5)
+    assert all(pod.process.is_alive() for pod in founders)
+
+
 def test_readme_commands_scale_from_one_coordinator_to_three(tools, overlay, make):
     text = (KUSTOMIZE / "README.md").read_text()
     command = next(block for block in re.findall(r"```\n(.*?)```", text, re.S) if "generic perun " in block)
@@ -488,19 +617,13 @@ def test_readme_commands_scale_from_one_coordinator_to_three(tools, overlay, mak
         )
     )
     single, cluster = make({**overlay("single"), **keys}), make({**overlay("ha"), **keys})
-    first, *others = [pod for pod in cluster.pods if pod.owner == "perun-coordinator"]
+    first, *others = cluster.pods_of("coordinator")
     first.container = single.pods[0].container
     first.start()
     cluster.wait_voters(1)
     for pod in others:
         pod.start()
-        adding = (
-            re.search(r"`perun (members add .*?)`", text)[1]
-            .replace("-2.", f"-{pod.name[-1]}.")
-            .replace("--node-id 2", f"--node-id {pod.name[-1]}")
-        )
-        run(binary(), *first.localize(adding).split(), "--server", cluster.api().url, "--api-key", cluster.api().key)
     cluster.wait_voters(3)
-    for pod in [pod for pod in cluster.pods if pod.owner == "perun-worker"]:
+    for pod in cluster.pods_of("worker"):
         pod.start()
         wait_until(lambda pod=pod: pod.passes_probe("readinessProbe"), what=f"{pod.name} to be ready")

@@ -104,6 +104,8 @@ readinessProbe:
 
 {{/* Requests a persistent volume for each pod. */}}
 {{- define "perun.disk" -}}
+# Keep the volumes, because an upgrade scales to zero replicas.
+persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
 volumeClaimTemplates:
   - metadata:
       name: data

@@ -1,4 +1,8 @@
-{{- if gt (int .Values.workers.maxReplicas) (int .Values.workers.replicas) -}}
+{{- $scaling := .Values.workers.autoscaling }}
+{{- if $scaling.enabled }}
+{{- if gt (int $scaling.minReplicas) (int $scaling.maxReplicas) }}
+{{- fail "workers.autoscaling.maxReplicas must be at least workers.autoscaling.minReplicas" }}
+{{- end -}}
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
@@ -7,11 +11,11 @@ metadata:
     {{- include "perun.selector" . | nindent 4 }}
 spec:
   scaleTargetRef: { apiVersion: apps/v1, kind: {{ .Values.workers.kind }}, name: {{ .Release.Name }}-worker }
-  minReplicas: {{ .Values.workers.replicas }}
-  maxReplicas: {{ .Values.workers.maxReplicas }}
+  minReplicas: {{ $scaling.minReplicas }}
+  maxReplicas: {{ $scaling.maxReplicas }}
   metrics:
     - type: Resource
-      resource: { name: cpu, target: { type: Utilization, averageUtilization: {{ .Values.workers.cpuPercent }} } }
+      resource: { name: cpu, target: { type: Utilization, averageUtilization: {{ $scaling.cpuPercent }} } }
   behavior:
     scaleDown:
       # Remove one pod at a time, so that a primary and its standby never stop together.

@@ -17,7 +17,8 @@ spec:
     - {{ .Release.Name }}
     - {{ .Release.Name }}.{{ .Release.Namespace }}.svc
     - "*.{{ include "perun.workerDomain" . }}"
-    {{- range until (int .Values.coordinators.replicas) }}
+    {{- /* Cover the largest cluster, so that a new coordinator need not wait for a new certificate. */}}
+    {{- range until 7 }}
     - {{ $.Release.Name }}-coordinator-{{ add1 . }}.{{ $.Release.Name }}-coordinator
     {{- end }}
 {{- end }}

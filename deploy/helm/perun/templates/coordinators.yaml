@@ -1,7 +1,8 @@
 {{- $name := printf "%s-coordinator" .Release.Name }}
 {{- $scheme := include "perun.scheme" (list . "coordinator") }}
 {{- $peers := list }}
-{{- range $n := untilStep 1 (int .Values.coordinators.replicas | add1 | int) 1 }}
+{{- /* The first three coordinators create the cluster. Listing more would change the pod template when they are added. */}}
+{{- range $n := untilStep 1 (min 3 .Values.coordinators.replicas | add1 | int) 1 }}
 {{- $peers = append $peers (printf "%s://%s-%d.%s:9100" $scheme $name $n $name) }}
 {{- end -}}
 # Routes API and dashboard requests to any ready coordinator.
@@ -46,7 +47,7 @@ spec:
   serviceName: {{ $name }}
   replicas: {{ .Values.coordinators.replicas }}
   podManagementPolicy: Parallel  # Start all pods together, because a coordinator needs its peers to become ready.
-  ordinals: { start: 1 }  # The pod ordinal is the Raft node id, a 1-based position in PERUN_RAFT_PEERS.
+  ordinals: { start: 1 }  # The pod ordinal is the Raft node id.
   selector:
     matchLabels:
       {{- include "perun.selector" . | nindent 6 }}
@@ -65,6 +66,8 @@ spec:
           args:
             - coordinator
             - --bind=0.0.0.0
+            - --advertise-address={{ $scheme }}://$(NAME).{{ $name }}:9100
+            - --join={{ $scheme }}://{{ .Release.Name }}:9100
             - --data-dir=/data/coordinator
             - --api-keys=/secret/api-keys.json
             - --cluster-secret-file=/secret/cluster-secret
@@ -88,6 +91,8 @@ spec:
           env:
             - name: PERUN_RAFT_PEERS
               value: {{ join "," $peers }}
+            - name: NAME
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: PERUN_RAFT_NODE_ID
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
             {{- if .Values.tls.secretName }}

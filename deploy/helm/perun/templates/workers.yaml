@@ -40,16 +40,20 @@ spec:
   {{- if $hasDisk }}
   serviceName: {{ $name }}
   {{- end }}
-  {{- if le (int .Values.workers.maxReplicas) (int .Values.workers.replicas) }}
+  {{- if not .Values.workers.autoscaling.enabled }}
   replicas: {{ .Values.workers.replicas }}
+  {{- else }}
+  {{- /* Keep the current number of workers. Removing the field from an existing object would reset it to 1. */}}
+  {{- with lookup "apps/v1" .Values.workers.kind .Release.Namespace $name }}
+  replicas: {{ max .spec.replicas $.Values.workers.autoscaling.minReplicas }}
   {{- end }}
+  {{- end }}
+  minReadySeconds: 10  # A worker that fails soon after its start stops the rollout.
   {{- if $hasDisk }}
   podManagementPolicy: Parallel  # After an outage, start all workers together so that all journals are available.
   {{- else }}
   strategy:
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }  # Start the replacement before stopping a worker.
-  # Wait for one termination grace period between pods, so that a primary and its standby never stop together.
-  minReadySeconds: 30
   {{- end }}
   selector:
     matchLabels:
@@ -66,6 +70,25 @@ spec:
       containers:
         - name: perun
           {{- include "perun.container" (list . .Values.workers $scheme 9000) | nindent 10 }}
+          # A rollout stops the next worker only after this probe has found the standbys of all pipelines in sync.
+          startupProbe:
+            exec:
+              command:
+                - curl
+                - -fsSk
+                - --fail-early
+                {{- if eq .Values.tls.clientAuth "required" }}
+                - --cert
+                - /tls/tls.crt
+                - --key
+                - /tls/tls.key
+                {{- end }}
+                - {{ $scheme }}://127.0.0.1:9000/readyz
+                - {{ include "perun.scheme" (list . "coordinator") }}://{{ .Release.Name }}:9100/readyz?standbys=true
+            initialDelaySeconds: 10  # The previous pod of a Deployment can take 9 s to stop.
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 1000000  # Restarting the worker would only restart the copying.
           args:
             - worker
             - --bind=0.0.0.0

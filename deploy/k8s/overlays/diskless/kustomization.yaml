@@ -10,14 +10,11 @@ patches:
       - { op: remove, path: /spec/serviceName }
       - { op: remove, path: /spec/podManagementPolicy }
       - { op: remove, path: /spec/volumeClaimTemplates }
+      - { op: remove, path: /spec/persistentVolumeClaimRetentionPolicy }
       - { op: add, path: /spec/strategy, value: { rollingUpdate: { maxSurge: 1, maxUnavailable: 0 } } }
-      - { op: add, path: /spec/minReadySeconds, value: 30 }
       - { op: add, path: /spec/template/spec/volumes/-, value: { name: data, emptyDir: {} } }
       - { op: test, path: /spec/template/spec/containers/0/args/6, value: --state-dir=/data/state }
       - { op: replace, path: /spec/template/spec/containers/0/args/6, value: --state-dir=off }
-  - target: { kind: HorizontalPodAutoscaler, name: perun-worker }
-    patch: |
-      - { op: replace, path: /spec/scaleTargetRef/kind, value: Deployment }
   - target: { kind: StatefulSet, name: perun-coordinator }
     patch: |
       - { op: add, path: /spec/template/spec/containers/0/args/-, value: --worker-remove-after=600 }

@@ -1,7 +1,7 @@
-# Three coordinators and two to six autoscaled workers. This setup tolerates the failure of any one node.
+# Three coordinators and two workers. This setup tolerates the failure of any one node.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-resources: [../../base, autoscaler.yaml]
+resources: [../../base]
 patches:
   - patch: |
       apiVersion: apps/v1
@@ -20,4 +20,4 @@ patches:
       apiVersion: apps/v1
       kind: StatefulSet
       metadata: { name: perun-worker }
-      spec: { replicas: null }  # The autoscaler sets the replica count.
+      spec: { replicas: 2 }

@@ -1,5 +1,3 @@
----
-# Source: perun/templates/autoscaler.yaml
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
@@ -18,5 +16,3 @@ spec:
     scaleDown:
       # Remove one pod at a time, so that a primary and its standby never stop together.
       policies: [{ type: Pods, value: 1, periodSeconds: 60 }]
-
-
