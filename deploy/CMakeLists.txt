@@ -27,9 +27,8 @@ set(CPACK_STRIP_FILES ON)
 set(CPACK_PACKAGE_CONTACT "the perun team")
 set(CPACK_DEBIAN_FILE_NAME DEB-DEFAULT)
 set(CPACK_DEBIAN_PACKAGE_SECTION net)
-string(JOIN ", " CPACK_DEBIAN_PACKAGE_DEPENDS
-  libc6 libuv1 libwebsockets17 libwebsockets-evlib-uv libpaho-mqtt1.3 libcjson1 libyaml-0-2 libssl3 zlib1g libpcre2-8-0
-  libcurl4 libpq5 libnats3.4 librdkafka1 libcbor0.8 libprotobuf-c1 tzdata passwd)
+set(CPACK_PERUN_BINARY ${CMAKE_RUNTIME_OUTPUT_DIRECTORY}/perun)
+set(CPACK_PROJECT_CONFIG_FILE ${CMAKE_CURRENT_SOURCE_DIR}/cpack.cmake)
 set(CPACK_DEBIAN_PACKAGE_CONTROL_EXTRA postinst prerm postrm conffiles)
 list(TRANSFORM CPACK_DEBIAN_PACKAGE_CONTROL_EXTRA PREPEND ${CMAKE_CURRENT_SOURCE_DIR}/debian/)
 include(CPack)

@@ -9,6 +9,8 @@
 # - alertmanager: Alertmanager with the configuration of the Alertmanager guide.
 #
 # Usage: docker build -f docker/Dockerfile --target runtime -t perun:local .
+#
+# For Debian 13, add --build-arg BASE_IMAGE=debian:trixie-slim.
 ARG BASE_IMAGE=debian:bookworm-slim
 # The stage or image that provides the binaries. See PERUN_IMAGE_BINARIES in docker/build.sh.
 ARG BINARIES=build
@@ -17,7 +19,7 @@ FROM ${BASE_IMAGE} AS build
 RUN apt-get update && apt-get install -y --no-install-recommends -o "DPkg::Options::=--path-exclude=/usr/share/cmake-*/Help/*" \
         cmake ninja-build pkg-config gcc libc6-dev libuv1-dev libwebsockets-dev libpaho-mqtt-dev libcjson-dev libyaml-dev libssl-dev zlib1g-dev libpcre2-dev \
         libnats-dev librdkafka-dev \
-        libcurl4-openssl-dev libpq-dev libcbor-dev libprotobuf-c-dev protobuf-c-compiler libjs-dygraphs \
+        libcurl4-openssl-dev libpq-dev libcbor-dev libprotobuf-c-dev protobuf-c-compiler libjs-dygraphs dpkg-dev \
     && rm -rf /var/lib/apt/lists/*
 COPY .ci/libraft /src/.ci/
 COPY docker/mirror.sh /src/docker/
@@ -26,7 +28,7 @@ COPY . /src
 ARG PERUN_COMMIT=
 RUN cd /src && cmake --preset release -DPERUN_TESTS=OFF -DCMAKE_C_FLAGS=-g0 && cmake --build build/release --target perun bench_load \
     && mkdir /image && strip -o /image/perun build/release/perun && strip -o /image/bench_load build/release/bench_load \
-    && cp docker/healthcheck /image/perun-healthcheck
+    && cp docker/healthcheck /image/perun-healthcheck && deploy/dependencies /image/perun >/image/dependencies
 
 FROM ${BINARIES} AS binaries
 
@@ -38,9 +40,8 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=4 CMD ["/usr
 # No init process is needed. As PID 1, perun reaps orphaned processes and shuts down gracefully on SIGTERM.
 ENTRYPOINT ["perun"]
 WORKDIR /data
-RUN apt-get update && apt-get install -y --no-install-recommends libuv1 libwebsockets17 libwebsockets-evlib-uv libpaho-mqtt1.3 \
-        libcjson1 libyaml-0-2 libpcre2-8-0 libssl3 zlib1g curl ca-certificates tzdata \
-        libcurl4 libpq5 libnats3.4 librdkafka1 libcbor0.8 libprotobuf-c1 \
+COPY --from=binaries /image/dependencies /usr/local/share/perun/
+RUN apt-get update && apt-get satisfy -y --no-install-recommends "$(cat /usr/local/share/perun/dependencies)" curl ca-certificates \
     && rm -rf /var/lib/apt/lists/* /var/cache/debconf/*-old \
     && groupadd -g 10001 perun && useradd -M -u 10001 -g perun -d /data -s /usr/sbin/nologin perun \
     && mkdir /secret && chown perun:perun /data /secret && chmod 700 /data /secret

@@ -2,10 +2,12 @@
 # Provides the Debian base image if it is not already present.
 # Usage: docker/base-image.sh [auto|pull|make]
 #
+# BASE_IMAGE names the image, such as debian:trixie-slim. Its tag starts with the code name of the Debian release.
 # "make" builds a minimal image with mmdebstrap, without documentation, locales or package lists. The default, "auto",
 # tries to pull the image first.
 set -euo pipefail
 image=${BASE_IMAGE:-debian:bookworm-slim}
+tag=${image##*:}
 mode=${1:-auto}
 docker image inspect "$image" >/dev/null 2>&1 && exit 0
 if [ "$mode" != make ] && timeout 60 docker pull -q "$image" >/dev/null 2>&1; then exit 0; fi
@@ -23,9 +25,8 @@ for file in /etc/apt/apt.conf.d/*; do
     if grep -qiE "proxy|verify|check-" "$file" 2>/dev/null; then settings+=("--aptopt=$file"); fi
 done
 # force-unsafe-io disables fsync in dpkg and stays enabled in the image. This is safe because layers are atomic.
-mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io "${settings[@]}" bookworm "$folder" ${mirror:+"$mirror"} \
-    >"$folder.log" 2>&1 ||
-    { tail -n 20 "$folder.log" >&2; exit 1; }
+mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io "${settings[@]}" "${tag%%-*}" "$folder" \
+    ${mirror:+"$mirror"} >"$folder.log" 2>&1 || { tail -n 20 "$folder.log" >&2; exit 1; }
 printf '#!/bin/sh\nexit 101\n' >"$folder/usr/sbin/policy-rc.d" && chmod +x "$folder/usr/sbin/policy-rc.d"
 cat >"$folder/etc/dpkg/dpkg.cfg.d/01-slim" <<'EOF'
 path-exclude /usr/share/doc/*

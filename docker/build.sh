@@ -2,6 +2,7 @@
 # Builds the images for the Compose files and container tests, and prints each image's build time and size.
 # Usage: docker/build.sh [runtime|broker|driver|monitoring]...   (default: runtime broker driver)
 #
+# BASE_IMAGE selects the Debian release: debian:bookworm-slim (default) or debian:trixie-slim.
 # PERUN_IMAGE_TAG sets the image tag (default: local).
 # PERUN_IMAGE_BINARIES names a build directory whose binaries are used instead of compiling. It applies only if the host
 # runs the same Debian release as the image.
@@ -30,6 +31,7 @@ if [ -n "${PERUN_IMAGE_BINARIES:-}" ] &&
     binaries=perun-binaries:${PERUN_IMAGE_TAG:-local}
     mkdir "$files/image"
     for name in perun bench_load; do strip -o "$files/image/$name" "$PERUN_IMAGE_BINARIES/$name"; done
+    "$root/deploy/dependencies" "$files/image/perun" >"$files/image/dependencies"
     cp "$root/docker/healthcheck" "$files/image/perun-healthcheck"
     tar -C "$files" -c --owner 0 --group 0 image | docker import - "$binaries" >/dev/null
 fi

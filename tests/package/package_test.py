@@ -2,6 +2,7 @@
 import json
 import os
 import pathlib
+import platform
 import re
 import shutil
 import subprocess
@@ -11,11 +12,10 @@ import pytest
 from tests.harness.process import wait_until
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-IMAGE = """FROM debian:bookworm-slim
-RUN apt-get update && apt-get install -y --no-install-recommends systemd systemd-sysv man-db procps bash-completion mosquitto libuv1 libwebsockets17 \
-    libwebsockets-evlib-uv libpaho-mqtt1.3 libcjson1 libyaml-0-2 libpcre2-8-0 libssl3 tzdata \
-    libnats3.4 librdkafka1 \
-    libcurl4 libpq5 libcbor0.8 libprotobuf-c1 && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
+BASE_IMAGE = f"debian:{platform.freedesktop_os_release().get('VERSION_CODENAME')}-slim"
+IMAGE = """FROM {base}
+RUN apt-get update && apt-get satisfy -y --no-install-recommends "{depends}" \
+    systemd systemd-sysv man-db procps bash-completion mosquitto && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
 CMD ["/lib/systemd/systemd"]
 """
 
@@ -36,9 +36,13 @@ def has_engine():
 class Machine:
     """Context manager for a container that runs systemd. Call the object to run a command in the container."""
 
+    def __init__(self, depends):
+        self.dockerfile = IMAGE.format(base=BASE_IMAGE, depends=depends)
+
     def __enter__(self):
-        run("bash", ROOT / "docker/base-image.sh")
-        image = run("docker", "build", "-q", "-", input=IMAGE, env={**os.environ, "DOCKER_BUILDKIT": "0"}).split()[-1]
+        environment = {**os.environ, "BASE_IMAGE": BASE_IMAGE, "DOCKER_BUILDKIT": "0"}
+        run("bash", ROOT / "docker/base-image.sh", env=environment)
+        image = run("docker", "build", "-q", "-", input=self.dockerfile, env=environment).split()[-1]
         self.name = run(
             "docker",
             "run",
@@ -105,8 +109,12 @@ def make_package(folder, version):
 
 @pytest.mark.skipif(not has_engine(), reason="the Docker daemon is not available")
 def test_install_start_upgrade_and_purge(tmp_path):
-    with Machine() as machine:
-        machine.install(make_package(tmp_path, "0.1.0"))
+    package = make_package(tmp_path, "0.1.0")
+    depends = run("dpkg-deb", "--field", package, "Depends").strip()
+    # A missing library that is loaded on first use would not fail the steps below.
+    assert {"libcurl", "libpq", "libnats", "librdkafka"} <= set(re.findall(r"lib[a-z]+", depends)), depends
+    with Machine(depends) as machine:
+        machine.install(package)
         assert "fault-tolerant complex event processing for MQTT" in machine(
             "man", "perun"
         ) and "--state-dir" in machine("man", "perun")
