@@ -378,15 +378,16 @@ static void channel_on_disconnect(struct channel *channel, enum connection_end e
     channel_mark_siblings(channel);
     channel_replicate_hint(channel);
     text_append_cstr(&cause, reason);
-    if (end == CONNECTION_TAKEN_OVER) {
-        channel_log_takeover(channel);
-    } else if (end != CONNECTION_CLOSED) {
+    bool is_reported = end == CONNECTION_TAKEN_OVER;
+    if (is_reported) others.up = 0; /* Prevents a second detection of this takeover after the reconnect. */
+    if (end != CONNECTION_CLOSED && !is_reported) {
         takeover_watch_on_explained(&channel->data->takeover);
         /* Keep the backoff short. The offending output blocks the others until it is discarded after a few
          * reconnects. */
         if (end == CONNECTION_PUBLISH_REJECTED && channel->data->short_connections > 1)
             channel->data->short_connections = 1;
-    } else if (takeover_watch_on_closed(&channel->data->takeover, &others, uv_now(&channel->instance->thread->loop))) {
+    } else if (takeover_watch_on_closed(&channel->data->takeover, &others, uv_now(&channel->instance->thread->loop)) ||
+               is_reported) {
         text_append_format(&cause, "; another client uses the client id %s", channel->data->session.id);
         channel_log_takeover(channel);
     }

@@ -80,7 +80,8 @@ struct takeover_others { /* Counters for the thread's other connections to the s
     uint32_t up;
     uint64_t losses; /* Total number of established connections that have ended. */
 };
-/* Records that the broker closed the connection without a reason. Returns true if a takeover is detected. */
+/* Records that the broker closed the connection without a reason or reported a takeover. Returns true if this follows
+ * an earlier takeover. */
 bool takeover_watch_on_closed(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms);
 /* Resets the detection after a disconnect with a known cause or an attempt without a response. */
 void takeover_watch_on_explained(struct takeover_watch *watch);

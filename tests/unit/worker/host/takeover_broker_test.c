@@ -1,4 +1,5 @@
-/* Tests session takeover detection against Mosquitto, which closes the old connection without giving a reason. */
+/* Tests session takeover detection against Mosquitto. With MQTT 3.1.1, it closes the old connection without giving a
+ * reason. With MQTT 5, that depends on its version. */
 #include <stdio.h>
 #include <string.h>
 
@@ -34,23 +35,27 @@ static bool take_over_session(struct rig *rig, const struct broker *broker, stru
     return peer_connect(intruder, broker, "perun-p1") && rig_until(rig, has_reported_since, &reports);
 }
 
-TEST(second_takeover_is_reported_and_delays_the_reconnect)
+static void check_second_takeover(const char *version)
 {
+    bool is_silent = strcmp(version, "3.1.1") == 0;
     struct broker broker;
     struct rig rig;
     struct peer intruder, second_intruder;
     rig_client = "native";
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker}), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker, .version = version}),
+              0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(take_over_session(&rig, &broker, &intruder));
-    CHECK(!reports_takeover(&rig, NULL)); /* A single disconnect could also be a broker restart. */
+    /* A single disconnect without a reason could also be a broker restart. */
+    int counted = rig_metric(&rig, TAKEOVERS) != 0;
+    CHECK(!is_silent || (counted == 0 && !reports_takeover(&rig, NULL)));
     CHECK(rig_until(&rig, has_recovered, NULL));
     uint64_t before_ms = uv_now(&rig.loop);
     CHECK(take_over_session(&rig, &broker, &second_intruder));
     CHECK(rig_until(&rig, reports_takeover, NULL));
-    CHECK_INT(rig_metric(&rig, TAKEOVERS), 1);
+    CHECK_INT(rig_metric(&rig, TAKEOVERS), counted + 1);
     CHECK(rig_until(&rig, has_recovered, NULL));
     /* The delay is 1 s. Allow for the difference between the clocks of the two event loops. */
     CHECK(uv_now(&rig.loop) - before_ms >= 900);
@@ -58,6 +63,11 @@ TEST(second_takeover_is_reported_and_delays_the_reconnect)
     peer_close(&second_intruder);
     rig_close(&rig);
     broker_destroy(&broker);
+}
+TEST(second_takeover_is_reported_and_delays_the_reconnect)
+{
+    check_second_takeover("3.1.1");
+    check_second_takeover("5");
 }
 TEST(first_takeover_is_counted_if_another_connection_stays_up)
 {
