@@ -11,9 +11,11 @@ from concurrent import futures
 
 from .process import free_port
 
-PRODUCE, LIST_OFFSETS, METADATA, OFFSET_COMMIT, FIND_COORDINATOR = 0, 2, 3, 8, 10
+PRODUCE, FETCH, LIST_OFFSETS, METADATA, OFFSET_COMMIT, FIND_COORDINATOR = 0, 1, 2, 3, 8, 10
 SASL_HANDSHAKE, API_VERSIONS, SASL_AUTHENTICATE = 17, 18, 36
 MESSAGE_TOO_LARGE, UNSUPPORTED_SASL_MECHANISM, SASL_AUTHENTICATION_FAILED = 10, 33, 58
+# The proxy parses these protocol versions, so it hides newer ones. A newer FETCH would need a newer METADATA.
+VERSIONS_MAX = {PRODUCE: 7, FETCH: 11, LIST_OFFSETS: 5, METADATA: 2, FIND_COORDINATOR: 2}
 HOST = "127.0.0.1"
 GROUP = re.compile(rb"perun-([0-9a-f-]{36})")
 
@@ -189,10 +191,13 @@ class MockCluster(contextlib.ExitStack):
                 client.sendall(frame(request[4:8] + response))
 
     def amend(self, api, request, response):
-        """The layouts are those of the protocol versions that librdkafka 2.0 and its mock agree on."""
         if api == API_VERSIONS and response[:2] == bytes(2):
-            count = int.from_bytes(response[2:6]) + 2
-            return struct.pack(">hi6h", 0, count, SASL_HANDSHAKE, 0, 1, SASL_AUTHENTICATE, 0, 0) + response[6:]
+            end = 6 + 6 * int.from_bytes(response[2:6])
+            offered = [(SASL_HANDSHAKE, 0, 1), (SASL_AUTHENTICATE, 0, 0), *struct.iter_unpack(">3h", response[6:end])]
+            ranges = (
+                struct.pack(">3h", key, low, min(high, VERSIONS_MAX.get(key, high))) for key, low, high in offered
+            )
+            return struct.pack(">hi", 0, len(offered)) + b"".join(ranges) + response[end:]
         if api == LIST_OFFSETS:
             partition, wanted = struct.unpack(">iq", request[-12:])
             if wanted >= 0:
