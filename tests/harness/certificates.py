@@ -23,9 +23,9 @@ def sign(folder, name, extension=ADDRESS):
 
 def create_ca(folder):
     """Creates ca.crt, and the certificates `server` and `client`."""
-    openssl(
-        folder, "req", "-x509", *NEW_KEY, "-keyout", "ca.key", "-out", "ca.crt", "-days", 9, "-subj", "/CN=authority"
-    )
+    # Python 3.13 rejects a CA without keyUsage.
+    authority = ["-subj", "/CN=authority", "-addext", "keyUsage=critical,keyCertSign"]
+    openssl(folder, "req", "-x509", *NEW_KEY, "-keyout", "ca.key", "-out", "ca.crt", "-days", 9, *authority)
     for name in ("server", "client"):
         sign(folder, name)
 
