@@ -5,7 +5,7 @@ import subprocess
 
 DOCKERFILE = "docker/Dockerfile"
 # Packages of `.ci/install build` that the build stage of the image does not need.
-NOT_IN_IMAGES = {"git", "ca-certificates", "tzdata", "libwebsockets-evlib-uv"}
+NOT_IN_IMAGES = {"git", "ca-certificates", "tzdata"}
 # Syntax that is not portable between Docker builders, or between Compose v2 and docker-compose 1.29.
 NOT_FOR_EVERY_BUILDER = [
     (r"^#\s*syntax\s*=", "an external frontend"),

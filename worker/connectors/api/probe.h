@@ -21,7 +21,6 @@ struct probe { /* The first member of each implementation's struct. */
 struct probe_request {
     const struct connection_class *class;
     uv_loop_t *loop;
-    const char *topic; /* A log verifies that this topic exists. Borrowed for the call, and may be NULL. */
     const char *filter; /* An MQTT probe also subscribes to this. Borrowed for the call, and may be NULL. */
     /* An MQTT probe also tests the broker's capabilities with messages on this topic, for up to 8.5 s in total.
      * Borrowed for the call, and may be NULL. */

@@ -83,7 +83,7 @@ static const char *work(struct job_thread *thread)
                                    ? client->driver->connect(client)
                                    : log_fail(client, CONNECTION_REFUSED, "%s", text_builder_cstr(&why));
     }
-    if (client->is_connected && job->work(job)) return NULL;
+    if (client->is_connected && (job->work == NULL || job->work(job))) return NULL;
     disconnect(thread);
     return text_builder_cstr(&client->error);
 }
@@ -120,21 +120,11 @@ void log_job_open(struct log_job *job, uv_loop_t *loop, const struct connection_
 struct log_probe {
     struct probe base;
     struct log_job job;
-    char *topic;
 };
-
-static bool probe_topic(struct log_job *job)
-{
-    struct log_probe *probe = container_of(job, struct log_probe, job);
-    uint32_t count;
-    return probe->topic == NULL || job->client.driver->count_partitions(&job->client, probe->topic, &count);
-}
 
 static void free_probe(struct log_job *job)
 {
-    struct log_probe *probe = container_of(job, struct log_probe, job);
-    free(probe->topic);
-    free(probe);
+    free(container_of(job, struct log_probe, job));
 }
 
 static void drop_probe(struct probe *probe)
@@ -145,10 +135,8 @@ static void drop_probe(struct probe *probe)
 struct probe *log_probe(const struct probe_request *request)
 {
     struct log_probe *probe = mem_alloc(sizeof *probe);
-    *probe = (struct log_probe){
-        .base.drop = drop_probe,
-        .job = {.work = probe_topic, .on_done = request->on_result, .free = free_probe, .self = request->self}};
-    mem_replace(&probe->topic, request->topic);
+    *probe = (struct log_probe){.base.drop = drop_probe,
+                                .job = {.on_done = request->on_result, .free = free_probe, .self = request->self}};
     log_job_open(&probe->job, request->loop, request->class, request->params, request->session_id);
     if (request->timeout_ms > 0) probe->job.client.timeout_ms = request->timeout_ms;
     job_thread_run(&probe->job.thread);

@@ -7,7 +7,7 @@
 struct log_job { /* The owner sets the callbacks, `self` and the client's role. */
     struct job_thread thread;
     struct log_client client;
-    bool (*work)(struct log_job *job); /* Runs on the thread. */
+    bool (*work)(struct log_job *job); /* Runs on the thread after connecting. May be NULL. */
     void (*on_done)(void *self, const char *error);
     void (*free)(struct log_job *job); /* Frees the enclosing struct after job_thread_close. */
     void *self;
