@@ -86,6 +86,7 @@ static void fixture_open(struct fixture *fixture)
     fixture->backend = (struct backend){.self = fixture,
                                         .loop = fixture->loop,
                                         .node_id = 1,
+                                        .peer_keys = {.count = 1},
                                         .status = status,
                                         .propose = propose,
                                         .address = url_of,
