@@ -244,6 +244,7 @@ void pipeline_free(struct pipeline *p)
     bytes_buffer_free(&p->input.elements);
     output_writer_free(&p->output);
     text_builder_free(&p->retained_topic);
+    bytes_buffer_free(&p->retained_key);
     text_builder_free(&p->failure);
     free(p);
 }

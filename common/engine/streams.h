@@ -343,6 +343,7 @@ struct pipeline {
     struct row_watches row_watches;
     struct value_watches value_watches;
     struct text_builder retained_topic; /* Scratch buffer for RETAINED_EVENT_TOPIC. */
+    struct bytes_buffer retained_key; /* Scratch buffer for the key in RETAINED_EVENT_LOOKUPS. */
     struct text_builder failure; /* Buffer for the pipeline_result.reason of a failed input. */
 };
 

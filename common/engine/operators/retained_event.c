@@ -28,15 +28,22 @@ static struct value text_of_event(struct work *work, const struct event *event)
     return value_map(fields, count);
 }
 enum { LOOKUP_TABLE, LOOKUP_ROW, LOOKUP_HAS_PARTS, LOOKUP_VALUES };
-/* Encodes the lookup results as an array with LOOKUP_VALUES elements each, newest first. */
+/* Encodes the lookup results as an array with LOOKUP_VALUES elements each, newest first. If the sinks need the key from
+ * the upstream stream, it comes first, as a row without a table. */
 static struct value encode_lookups(struct pipeline *p, const struct event *event)
 {
     struct work *work = &p->vm.work;
-    uint32_t count = 0;
+    bool has_key = key_is_set(p->current.inherited.key) && !key_is_set(p->current.key);
+    uint32_t count = has_key ? LOOKUP_VALUES : 0;
     for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous)
         count += LOOKUP_VALUES;
     struct value *items = count == 0 ? NULL : work_alloc_uncharged(work, count * sizeof *items), *next = items;
     if (items == NULL) return value_null();
+    if (has_key) {
+        next[LOOKUP_TABLE] = next[LOOKUP_HAS_PARTS] = value_null();
+        next[LOOKUP_ROW] = key_value(work, p->current.inherited.key);
+        next += LOOKUP_VALUES;
+    }
     for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous) {
         next[LOOKUP_TABLE] = value_string(found->table->name);
         next[LOOKUP_ROW] = found->row;
@@ -195,6 +202,24 @@ static struct text decode_topic(struct text encoded, struct metadata *metadata)
     *metadata = (struct metadata){text_slice(rest.data + 1, rest.length - 1), rest.data[0] == '1'};
     return topic;
 }
+/* Returns the key that encode_lookups() has stored, if any. It borrows from the work arena. */
+static struct key decode_key(struct pipeline *p, const struct retained *retained)
+{
+    struct work *work = &p->vm.work;
+    struct key key = {0};
+    uint32_t count = 0;
+    if (!p->program->reads_attributes || retained->kind == VALUE_NULL) return key;
+    uint64_t steps_left = work_suspend(work);
+    const struct value *items = value_items(work, retained_get(retained, work), &count);
+    if (items != NULL && count > 0 && items[LOOKUP_TABLE].kind == VALUE_NULL) {
+        struct key encoded = key_of(work, &p->retained_key, items[LOOKUP_ROW]);
+        size_t bytes = encoded.length + encoded.extra_length;
+        char *copy = work_alloc_uncharged(work, bytes);
+        if (copy != NULL) key = (struct key){memcpy(copy, encoded.data, bytes), encoded.length, encoded.extra_length};
+    }
+    work_resume(work, steps_left);
+    return key;
+}
 void retained_event_deliver(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values,
                             retained_event_fn deliver)
 {
@@ -207,10 +232,13 @@ void retained_event_deliver(struct pipeline *p, struct stage *stage, struct key 
     const struct text_builder *topic_before = p->vm.topic;
     const struct metadata *metadata_before = p->vm.metadata;
     struct value *cache_before = p->scanner.cache;
+    struct attributes inherited_before = p->current.inherited;
+    p->current.inherited = (struct attributes){.key = decode_key(p, &values[RETAINED_EVENT_LOOKUPS])};
     p->vm.topic = &event_topic;
     p->vm.metadata = &metadata;
     if (event.kind != EVENT_BUILT) p->scanner.cache = event.cache;
     deliver(p, stage, key, &event);
+    p->current.inherited = inherited_before;
     p->scanner.cache = cache_before;
     p->vm.topic = topic_before;
     p->vm.metadata = metadata_before;

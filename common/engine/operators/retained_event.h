@@ -20,7 +20,7 @@ enum retained_event {
      * - A string is the JSON text to parse instead of the payload.
      * - An array is like true, and its only element is event.point. */
     RETAINED_EVENT_SOURCE,
-    RETAINED_EVENT_LOOKUPS, /* The event's lookup results. */
+    RETAINED_EVENT_LOOKUPS, /* The event's lookup results, and its key from the upstream stream. */
     RETAINED_EVENT_VALUES
 };
 
@@ -32,7 +32,7 @@ MUST_CHECK bool retained_event_get(struct pipeline *p, const struct retained *va
 /* Returns true if values that were read from a snapshot are a valid event or are empty. */
 bool retained_event_is_valid(struct pipeline *p, const struct retained *values);
 typedef void (*retained_event_fn)(struct pipeline *p, struct stage *stage, struct key key, const struct event *event);
-/* Passes the stored event to `deliver`, with its original timestamp, topic and metadata. */
+/* Passes the stored event to `deliver`, with its original timestamp, topic, metadata and inherited key. */
 void retained_event_deliver(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values,
                             retained_event_fn deliver);
 /* Sends the stored event downstream of the stage. */

@@ -1,7 +1,7 @@
 /* Follows the key and the time zone of events through the streams, for the defaults of sinks.
  *
- * A stream keeps the key of its input until it sets its own. A stateful operator without .partition_by treats all
- * events as one partition, so its results have no key. */
+ * A stream keeps the key of its input until it sets its own. An aggregate, an alarm or a sequence without
+ * .partition_by combines the events of all keys, so its results have no key. */
 #include "common/vpl/check/check.h"
 
 struct key_holder { /* How expressions can read one component of the key. */
@@ -189,7 +189,13 @@ void check_attributes_begin(struct checker *c, struct stream_state *state)
     if (stream->match_key != NULL) set_key(c, flow, stream->match_key);
 }
 
+/* A stored event keeps the value of its key, but the names must be the same for all events. */
 static void follow_state(struct attribute_flow *flow)
+{
+    if (flow->attributes.labels_count == 0) flow->attributes.inherits = false;
+}
+
+static void follow_combination(struct attribute_flow *flow)
 {
     flow->attributes.inherits = false;
     if (!flow->has_own_key) clear_key(flow);
@@ -199,7 +205,7 @@ static void follow_aggregate(struct checker *c, struct stream_state *state, cons
 {
     struct attribute_flow *flow = &state->attributes;
     const struct program_window *window = state->window == NULL ? NULL : &state->window->window;
-    follow_state(flow);
+    follow_combination(flow);
     follow_items(c, flow, op);
     if (window == NULL || window->kind != PROGRAM_WINDOW_TIME) return;
     flow->attributes.period_ms = window->length;
@@ -236,7 +242,7 @@ void check_attributes_op(struct checker *c, struct stream_state *state, struct o
     case OP_ID_WINDOW: follow_window(flow, &op->window); break;
     case OP_ID_AGGREGATE: follow_aggregate(c, state, op); break;
     case OP_ID_ALARM:
-        follow_state(flow);
+        follow_combination(flow);
         if (flow->has_own_key) flow->attributes.key_field = program_alarm_fields[PROGRAM_ALARM_KEY];
         flow->is_one_per_window = false;
         break;

@@ -225,7 +225,7 @@ struct program_attributes {
     const struct text *labels;
     uint32_t labels_count;
     bool is_array; /* The key is an array of the components. */
-    bool inherits; /* No operator has stored the event since it left the upstream stream or the join. */
+    bool inherits; /* The event still has its attributes from the upstream stream or the join. */
     struct text key_field; /* The field that holds the whole key, such as `_partition`, or empty. */
     const struct zone *zone; /* The zone of the nearest upstream time window or timer, or NULL. */
     int64_t period_ms; /* The nominal length of that window if the events are its results, otherwise 0. */
