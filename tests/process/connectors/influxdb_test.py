@@ -60,8 +60,13 @@ def run_example(scene, name):
 
 
 def wait_rows(influx, measurement, count):
+    """InfluxDB stores the fields of a point one at a time, so a query during a write can return partial rows."""
+    query = f'SELECT * FROM "{measurement}"'
     return wait_until(
-        lambda: len(rows := influx.query(f'SELECT * FROM "{measurement}"')) >= count and rows, 30, f"{count} rows", 0.05
+        lambda: len(rows := influx.query(query)) >= count and rows == influx.query(query) and rows,
+        30,
+        f"{count} rows",
+        0.05,
     )
 
 
