@@ -202,18 +202,27 @@ static bool write_topic(struct pipeline *p, const struct event *event, const str
     return syntax->is_valid(*topic) || drop_output(p, "output topic is invalid or too long", PROGRAM_NONE);
 }
 
-/* The ordering key is the `key` argument, else the event's key, else a computed path. The query of a path is left out,
- * because it usually carries values. */
+/* A path names a recipient if exactly one value is inserted before its query. Further values are usually data, as in
+ * "/lights/${id}/${state}". */
+static bool names_recipient(const struct program_sink *sink)
+{
+    struct text path, query;
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < sink->pieces_count && !text_cut(sink->pieces[i].literal, '?', &path, &query); i++)
+        count += sink->pieces[i].code.count > 0;
+    return count == 1;
+}
+
+/* The ordering key is the `key` argument, else the event's key, else a path that names a recipient. */
 __attribute__((noinline)) static struct output_traits keyed_traits(struct pipeline *p, const struct event *event,
                                                                    const struct program_sink *sink, struct text topic)
 {
-    struct output_traits traits = {.has_computed_topic = sink->pieces_count > 1};
+    struct output_traits traits = {.has_computed_topic = sink->pieces_count > 1, .has_current_hash = true};
     struct key key = attributes_at(p, &sink->attributes).key;
     struct text path, query;
     if (sink->key.code.count > 0) {
         key = key_of(&p->vm.work, &p->output.key, stage_read(p, event, &sink->key.code, sink->key.path));
-    } else if (!key_is_set(key) && traits.has_computed_topic &&
-               !text_cut(sink->pieces[0].literal, '?', &path, &query)) {
+    } else if (!key_is_set(key) && names_recipient(sink)) {
         (void)text_cut(topic, '?', &path, &query);
         key = (struct key){.data = path.data, .length = (uint32_t)path.length};
     }

@@ -150,7 +150,11 @@ def by_key(events):
 
 @pytest.mark.parametrize(
     "operators",
-    [".to(hook, key: id)", '.partition_by(id)\nstream Next = Out.emit(seq).to(hook, path: "/${seq % 2}")'],
+    [
+        ".to(hook, key: id)",
+        '.to(hook, path: "/${id}?n=${seq}")',
+        '.partition_by(id)\nstream Next = Out.emit(seq).delay(1ms).to(hook, path: "/${seq % 2}")',
+    ],
 )
 def test_different_keys_are_sent_in_parallel_by_default(scene, operators):
     all_in_flight = threading.Barrier(16)
@@ -159,7 +163,9 @@ def test_different_keys_are_sent_in_parallel_by_default(scene, operators):
     assert sorted(event["seq"] for event in wait_events(server, 32)[:16]) == list(range(16))
 
 
-@pytest.mark.parametrize("operators", [".to(hook)", '.to(hook, path: "?n=${seq}")'])
+@pytest.mark.parametrize(
+    "operators", [".to(hook)", '.to(hook, path: "?n=${seq}")', '.to(hook, path: "/${1 + seq * 0}/${seq}")']
+)
 def test_outputs_without_a_key_are_sent_serially(scene, operators):
     alone = threading.Lock()
 
@@ -224,6 +230,30 @@ def test_nothing_is_discarded_while_every_request_is_forbidden(scene):
     wait_until(lambda: len(server.requests) >= 50 + 7 * 5, 30, "more attempts than a dead letter needs")
     server.respond = lambda request: 200
     assert by_key(wait_events(server, 200)) == by_key(events) and not scene.letters.requests
+
+
+def test_nothing_is_discarded_when_the_server_recovers_only_briefly(scene):
+    """The server accepts one output that it has refused, while it has also refused all earlier ones."""
+    events = [{"id": seq, "seq": seq} for seq in range(3)]
+    refused, accepted_at = set(), []
+
+    def respond(request):
+        seq = request.events[0]["seq"]
+        if seq == 2 and refused == {0, 1, 2} and not accepted_at:
+            accepted_at.append(len(server.requests))
+            return 200
+        refused.add(seq)
+        return 403
+
+    server = start(scene, ".to(hook, key: id)", respond)
+    scene.publish(events)
+    wait_until(
+        lambda: accepted_at and len(server.requests) >= accepted_at[0] + 2 * 5,
+        30,
+        "the attempts that a dead letter needs",
+    )
+    server.respond = lambda request: 200
+    assert by_key(wait_events(server, 3)) == by_key(events) and not scene.letters.requests
 
 
 def test_retry_after_delays_an_identical_request(scene):

@@ -19,9 +19,17 @@ bool refusals_is_persistent(const struct refusals *all, uint16_t key)
     return refusals_of(all, key).count >= PERSISTENT_COUNT;
 }
 
+/* The next refusal of each key counts as its first. */
+static void restart(struct refusals *all)
+{
+    for (uint32_t key = 0; key < REFUSALS_KEYS; key++)
+        all->by_key[key] = (struct refusal){.strikes = all->by_key[key].strikes};
+}
+
 void refusals_on_accepted(struct refusals *all, uint16_t key, uint64_t position, uint64_t request, bool has_overtaken)
 {
     if (all->by_key == NULL) return;
+    if (all->by_key[key].count > 0 && all->by_key[key].position == position) restart(all);
     if (request > all->suspect_request && position > all->accepted_position) all->accepted_position = position;
     if (!has_overtaken) {
         refusals_clear(all, key);
@@ -37,6 +45,7 @@ bool refusals_on_refused(struct refusals *all, uint16_t key, uint64_t position, 
     if (all->by_key == NULL) all->by_key = mem_zalloc_array(REFUSALS_KEYS, sizeof *all->by_key);
     struct refusal *refusal = &all->by_key[key];
     refusal->request = request;
+    refusal->position = position;
     if (refusal->count++ == 0) {
         all->suspect_request = all->requests;
         all->accepted_position = 0;

@@ -2,7 +2,10 @@
  * blocked the sender, and other servers return it for expired credentials. No I/O.
  *
  * An output is "singled out" if the server has accepted a later output, and has begun to refuse no other key since
- * that request started. Only the refusals of such an output count against it. */
+ * that request started. Only the refusals of such an output count against it.
+ *
+ * If the server accepts an output that it has refused, as under a rate limit, no output is singled out until new
+ * refusals and acceptances show it. */
 #pragma once
 
 #include <stdbool.h>
@@ -14,6 +17,7 @@
 struct refusal { /* The refusals of one key since its last accepted output. */
     uint64_t retry_at_ms;
     uint64_t request; /* The number of the last refused request, or 0. */
+    uint64_t position; /* The output of that request. */
     uint32_t count;
     uint32_t strikes; /* The refusals that count against the key. */
 };
