@@ -39,12 +39,17 @@ bool attributes_append_key(struct work *work, const struct attributes *attribute
     return fits;
 }
 
+static void add_number(struct text_builder *headers, struct text name, int64_t number)
+{
+    char digits[NUMBER_TEXT_BYTES];
+    json_object_add_text(headers, name, text_slice(digits, number_format_i64(number, digits)));
+}
+
 /* An output includes its offsets, because the program that names its zone may be gone when it is delivered. */
 void attributes_add_time(struct work *work, const struct attributes *attributes, int64_t time_ms,
                          struct text_builder *headers)
 {
-    char digits[NUMBER_TEXT_BYTES];
-    json_object_add_text(headers, TEXT(METADATA_TIME), text_slice(digits, number_format_i64(time_ms, digits)));
+    add_number(headers, TEXT(METADATA_TIME), time_ms);
     const struct program_attributes *period = attributes->period;
     if (period == NULL) return;
     int64_t before_ms = 2 * clock_earlier(period->period_ms, ZONE_PERIOD_MS_MAX) + ZONE_MARGIN_MS;
@@ -52,5 +57,5 @@ void attributes_add_time(struct work *work, const struct attributes *attributes,
     zone_append_rules(&work->text, period->zone, clock_shifted(time_ms, -before_ms),
                       clock_shifted(time_ms, ZONE_MARGIN_MS));
     json_object_add_text(headers, TEXT(METADATA_ZONE), text_builder_view(&work->text));
-    if (period->period_ms > 0) json_object_add_text(headers, TEXT(METADATA_ENDS_PERIOD), TEXT(""));
+    if (period->period_ms > 0) add_number(headers, TEXT(METADATA_PERIOD), period->period_ms);
 }

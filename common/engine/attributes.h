@@ -17,6 +17,6 @@ struct attributes { /* Borrowed while the event passes through the streams. A ze
 struct attributes attributes_at(const struct pipeline *p, const struct program_attributes *place);
 /* Appends the components of the key as a JSON object. Returns false if they are too large. */
 bool attributes_append_key(struct work *work, const struct attributes *attributes, struct text_builder *out);
-/* Adds METADATA_TIME and, with a zone, METADATA_ZONE and METADATA_ENDS_PERIOD. Overwrites work->text. */
+/* Adds METADATA_TIME and, with a zone, METADATA_ZONE and METADATA_PERIOD. Overwrites work->text. */
 void attributes_add_time(struct work *work, const struct attributes *attributes, int64_t time_ms,
                          struct text_builder *headers);

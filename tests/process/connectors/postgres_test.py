@@ -232,10 +232,10 @@ def test_queued_rows_keep_their_time_and_local_date_through_a_takeover(scene, db
     scene.bridge.open()
     assert db.wait_rows("SELECT time FROM t ORDER BY seq", 2) == [(at,) for at in times[:2]]
     assert db.wait_rows("SELECT site, day::text, time::text, at::text FROM days ORDER BY 1, 2", 4) == [
-        ("Berlin", "2025-03-30", "2025-03-30", "2025-03-29 23:00:00"),
-        ("Berlin", "2025-03-31", "2025-03-31", "2025-03-30 22:00:00"),
-        ("Lima", "2025-03-30", "2025-03-30", "2025-03-30 05:00:00"),
-        ("Lima", "2025-03-31", "2025-03-31", "2025-03-31 05:00:00"),
+        ("Berlin", "2025-03-30", "2025-03-30", "2025-03-30 00:00:00"),
+        ("Berlin", "2025-03-31", "2025-03-31", "2025-03-31 00:00:00"),
+        ("Lima", "2025-03-30", "2025-03-30", "2025-03-30 00:00:00"),
+        ("Lima", "2025-03-31", "2025-03-31", "2025-03-31 00:00:00"),
     ]
 
 

@@ -26,14 +26,14 @@ void pg_binder_free(struct pg_binder *binder)
 
 struct output_time {
     bool is_known; /* False for a dead letter, and for an output that an earlier version has queued. */
-    bool ends_period;
-    int64_t ms;
+    int64_t ms, period_ms; /* `period_ms` is 0 unless the time is the end of a local period. */
     const struct zone *zone;
 };
 
 static struct output_time read_time(struct pg_binder *binder, struct text headers)
 {
     double ms;
+    uint64_t period_ms;
     if (headers.length == 0 || text_parse_f64(scan_member(headers, TEXT(METADATA_TIME)).text, &ms) != 0)
         return (struct output_time){0};
     struct text rules = scan_member(headers, TEXT(METADATA_ZONE)).text;
@@ -41,8 +41,8 @@ static struct output_time read_time(struct pg_binder *binder, struct text header
         arena_reset(&binder->arena);
         binder->zone = zone_parse(&binder->arena, TEXT(""), rules);
     }
-    return (struct output_time){true, scan_member(headers, TEXT(METADATA_ENDS_PERIOD)).kind != SCAN_MISSING,
-                                (int64_t)ms, rules.length > 0 ? binder->zone : NULL};
+    if (text_parse_u64(scan_member(headers, TEXT(METADATA_PERIOD)).text, INT64_MAX, &period_ms) != 0) period_ms = 0;
+    return (struct output_time){true, (int64_t)ms, (int64_t)period_ms, rules.length > 0 ? binder->zone : NULL};
 }
 
 /* True if the value is the Unix time `ms` in another unit, as when `time:` has read it from that field. */
@@ -63,7 +63,7 @@ static struct scan_value time_value(const struct pg_column *column, struct pg_bi
     if (!time.is_known || !(is_timestamp || strcmp(column->type, "bigint") == 0 || strcmp(column->type, "text") == 0))
         return field;
     clock_format_rfc3339(time.ms, binder->time);
-    if (column->is_date && time.ends_period && text_is(field.text, binder->time))
+    if (column->is_date && time.period_ms > 0 && text_is(field.text, binder->time))
         clock_format_rfc3339(time.ms - 1, binder->time);
     else if (field.kind != SCAN_MISSING && !(is_timestamp && is_in_other_unit(field, time.ms)))
         return field;
@@ -119,6 +119,7 @@ const char *pg_row_bind(struct pg_table *table, struct pg_binder *binder, struct
     for (uint32_t i = 0; i < table->columns_count; i++) has_value |= table->columns[i].value.kind != SCAN_MISSING;
     if (table->time != NULL) table->time->value = time_value(table->time, binder, table->time->value, output_time);
     table->zone = output_time.zone;
+    table->has_local_days = output_time.period_ms >= CLOCK_DAY_MS;
     set_value(pg_table_column(table, TEXT(PG_ID_COLUMN)),
               (struct scan_value){id, id.length > 0 ? SCAN_STRING : SCAN_MISSING});
     return has_value ? NULL : "no field of the event matches a column";
@@ -183,8 +184,8 @@ static void append_bytes(struct text_builder *out, struct text array)
     text_append_char(out, '"');
 }
 
-/* Appends the local date of a timestamp. Returns false for other values, such as a string that is already a date. */
-static bool append_local_date(struct text_builder *out, const struct zone *zone, struct scan_value value)
+/* Appends the local time of a timestamp. Returns false for other values, such as a string that is already a date. */
+static bool append_local_time(struct text_builder *out, const struct zone *zone, struct scan_value value)
 {
     char local[CLOCK_RFC3339_BYTES];
     double number;
@@ -195,13 +196,13 @@ static bool append_local_date(struct text_builder *out, const struct zone *zone,
     else if (value.kind != SCAN_STRING || !text_ends_with(value.text, "Z") || clock_parse_time(value.text, 0, &ms) != 0)
         return false;
     clock_format_rfc3339(ms + zone_span_at(zone, ms).offset_ms, local);
-    text_append_format(out, "\"%.10s\"", local);
+    text_append_format(out, "\"%s\"", local);
     return true;
 }
 
 struct target { /* The type to which a value is converted. */
     enum pg_conversion conversion;
-    const struct zone *date_zone; /* Set for a date in a zone other than UTC. */
+    const struct zone *zone; /* Set if the column receives local dates or times. */
 };
 
 static void append_value(struct text_builder *out, struct target target, struct scan_value value);
@@ -223,7 +224,7 @@ static void append_value(struct text_builder *out, struct target target, struct 
     enum pg_conversion conversion = target.conversion;
     struct text text = value.text;
     int64_t ms;
-    if (target.date_zone != NULL && append_local_date(out, target.date_zone, value)) return;
+    if (target.zone != NULL && append_local_time(out, target.zone, value)) return;
     switch (value.kind) {
     case SCAN_STRING:
     case SCAN_ESCAPED:
@@ -262,7 +263,8 @@ void pg_row_append(struct text_builder *out, const struct pg_table *table)
         text_append_u64(out, i);
         text_append_cstr(out, "\":");
         const struct pg_column *column = &table->columns[i];
-        struct target target = {column->conversion, column->is_date ? table->zone : NULL};
+        bool is_local = column->is_date || (column->is_zoneless && table->has_local_days);
+        struct target target = {column->conversion, is_local ? table->zone : NULL};
         if (column->value.kind == SCAN_ARRAY && strcmp(column->type, "bytea[]") == 0)
             append_array(out, target, column->value.text);
         else

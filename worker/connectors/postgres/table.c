@@ -24,7 +24,8 @@ static const char describe_sql[] =
     " attnotnull::int, (atthasdef OR attidentity <> '' OR typdefault IS NOT NULL)::int,"
     " (attgenerated = '' AND attidentity <> 'a' AND has_column_privilege(attrelid, attnum, 'INSERT'))::int,"
     " CASE WHEN atthasdef AND NOT has_sequence_privilege(serial, 'USAGE, UPDATE') THEN serial END,"
-    " sum(a.xmin::text::bigint) OVER (), (element = 'date'::regtype)::int"
+    " sum(a.xmin::text::bigint) OVER (), (element = 'date'::regtype)::int,"
+    " (element = ANY ('{timestamp,date}'::regtype[]))::int"
     " FROM pg_attribute a JOIN pg_type ON pg_type.oid = atttypid, coalesce(nullif(typbasetype, 0), atttypid) base,"
     " coalesce(nullif(CASE WHEN typcategory = 'A' THEN typelem END, 0), base) element,"
     " pg_get_serial_sequence(attrelid::regclass::text, attname) serial"
@@ -40,7 +41,8 @@ enum {
     AT_WRITABLE,
     AT_SEQUENCE,
     AT_VERSION,
-    AT_DATE
+    AT_DATE,
+    AT_ZONELESS
 };
 
 /* ---- Columns ---- */
@@ -104,6 +106,7 @@ static bool read_columns(struct pg_table *table, struct pg_session *session, con
                                      .denied_sequence = mem_strdup(pg_value(session, i, AT_SEQUENCE)),
                                      .conversion = (enum pg_conversion)pg_number(session, i, AT_CONVERSION),
                                      .is_date = pg_number(session, i, AT_DATE) != 0,
+                                     .is_zoneless = pg_number(session, i, AT_ZONELESS) != 0,
                                      .is_not_null = pg_number(session, i, AT_NOT_NULL) != 0,
                                      .has_default = pg_number(session, i, AT_DEFAULT) != 0};
         (void)map_put_cstr(&table->by_name, column->name, column);

@@ -17,6 +17,7 @@ struct pg_column {
     char *denied_sequence; /* A sequence that the default needs and the user may not use, or empty. */
     enum pg_conversion conversion;
     bool is_date; /* A PG_TIMESTAMP column that stores only dates. */
+    bool is_zoneless; /* A PG_TIMESTAMP column without a time zone, which includes dates. */
     bool is_not_null, has_default, is_key;
     struct scan_value value; /* The value in the current row, or SCAN_MISSING. */
 };
@@ -29,6 +30,7 @@ struct pg_table {
     struct map by_name;
     struct pg_column *time; /* Receives the event's time. May be NULL. */
     const struct zone *zone; /* The zone of the current row's dates. NULL means UTC. */
+    bool has_local_days; /* The current row is the result of whole days in that zone. */
     bool is_upsert;
 };
 
