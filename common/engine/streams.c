@@ -202,30 +202,15 @@ static bool write_topic(struct pipeline *p, const struct event *event, const str
     return syntax->is_valid(*topic) || drop_output(p, "output topic is invalid or too long", PROGRAM_NONE);
 }
 
-/* A path names a recipient if exactly one value is inserted before its query. Further values are usually data, as in
- * "/lights/${id}/${state}". */
-static bool names_recipient(const struct program_sink *sink)
-{
-    struct text path, query;
-    uint32_t count = 0;
-    for (uint32_t i = 0; i < sink->pieces_count && !text_cut(sink->pieces[i].literal, '?', &path, &query); i++)
-        count += sink->pieces[i].code.count > 0;
-    return count == 1;
-}
-
-/* The ordering key is the `key` argument, else the event's key, else a path that names a recipient. */
+/* The ordering key is the `key` argument, else the event's key. A computed path is not a key, because it can be data
+ * about one recipient, as in "/relay/${action}". */
 __attribute__((noinline)) static struct output_traits keyed_traits(struct pipeline *p, const struct event *event,
-                                                                   const struct program_sink *sink, struct text topic)
+                                                                   const struct program_sink *sink)
 {
     struct output_traits traits = {.has_computed_topic = sink->pieces_count > 1, .has_current_hash = true};
     struct key key = attributes_at(p, &sink->attributes).key;
-    struct text path, query;
-    if (sink->key.code.count > 0) {
+    if (sink->key.code.count > 0)
         key = key_of(&p->vm.work, &p->output.key, stage_read(p, event, &sink->key.code, sink->key.path));
-    } else if (!key_is_set(key) && names_recipient(sink)) {
-        (void)text_cut(topic, '?', &path, &query);
-        key = (struct key){.data = path.data, .length = (uint32_t)path.length};
-    }
     if (key_is_set(key))
         traits.key_hash = (uint16_t)(1 + bytes_hash(BYTES_HASH_SEED, key.data, key.length) % UINT16_MAX);
     return traits;
@@ -352,7 +337,7 @@ __attribute__((noinline)) void stream_publish(struct pipeline *p, const struct e
         report_invalid_output(p, event, &output);
         return;
     }
-    if (UNLIKELY(sink->is_keyed)) output.traits = keyed_traits(p, event, sink, output.topic);
+    if (UNLIKELY(sink->is_keyed)) output.traits = keyed_traits(p, event, sink);
     if (UNLIKELY(sink->has_time)) output.headers = write_time(p, event, sink);
     if (UNLIKELY(sink->format != CODEC_JSON)) {
         publish_encoded(p, event, sink, &output);

@@ -152,7 +152,6 @@ def by_key(events):
     "operators",
     [
         ".to(hook, key: id)",
-        '.to(hook, path: "/${id}?n=${seq}")',
         '.partition_by(id)\nstream Next = Out.emit(seq).delay(1ms).to(hook, path: "/${seq % 2}")',
     ],
 )
@@ -164,7 +163,7 @@ def test_different_keys_are_sent_in_parallel_by_default(scene, operators):
 
 
 @pytest.mark.parametrize(
-    "operators", [".to(hook)", '.to(hook, path: "?n=${seq}")', '.to(hook, path: "/${1 + seq * 0}/${seq}")']
+    "operators", [".to(hook)", '.to(hook, path: "?n=${seq}")', '.to(hook, path: "/${seq % 2}")']
 )
 def test_outputs_without_a_key_are_sent_serially(scene, operators):
     alone = threading.Lock()
