@@ -116,7 +116,9 @@ static enum run_state channel_state(const struct host *host, const struct channe
     /* The coordinators restart a failed pipeline on another worker. */
     bool must_stay = channel->status.is_worker_independent && host->link != HOST_LINK_STANDALONE;
     if (channel->status.end == CONNECTION_REFUSED && !must_stay) return RUN_FAILED;
-    if (channel->status.end == CONNECTION_TAKEN_OVER && channel->status.is_waiting) return RUN_FENCED;
+    /* A restart would discard the reconnect backoff, so a reachable coordinator is asked to confirm ownership. */
+    bool can_confirm = host->link == HOST_LINK_UP && channel->class->log == NULL;
+    if (channel->status.end == CONNECTION_TAKEN_OVER && channel->status.is_waiting && !can_confirm) return RUN_FENCED;
     return RUN_STARTING;
 }
 /* Returns the channel's error message, which is borrowed from the channel or from `scratch`. */
