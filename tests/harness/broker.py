@@ -6,6 +6,9 @@ import os
 import pathlib
 import shutil
 import socket
+import subprocess
+import sys
+import tempfile
 import threading
 
 from .process import ROOT, Process, free_port, wait_until
@@ -224,3 +227,17 @@ class Bridge:
         for end in (source, sink):
             with contextlib.suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)
+
+
+def main(command):
+    """Runs a command while a broker listens on PERUN_BROKER_PORT."""
+    with tempfile.TemporaryDirectory() as folder:
+        broker = new_broker(folder)
+        try:
+            return subprocess.call(command, env={**os.environ, "PERUN_BROKER_PORT": str(broker.start().port)})
+        finally:
+            broker.stop()
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

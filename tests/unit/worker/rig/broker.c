@@ -145,10 +145,20 @@ void broker_start_with(struct broker *broker, const char *settings)
 }
 void broker_start(struct broker *broker)
 {
-    broker_start_with(broker, "");
+    const char *port = getenv("PERUN_BROKER_PORT");
+    if (port == NULL || broker_uses_websocket) {
+        broker_start_with(broker, "");
+        return;
+    }
+    struct peer peer;
+    broker_init(broker);
+    broker->port = (uint16_t)strtoul(port, NULL, 10);
+    INVARIANT(peer_connect(&peer, broker, "perun-p1")); /* Deletes the session of the previous test. */
+    peer_close(&peer);
 }
 void broker_freeze(struct broker *broker, bool is_frozen)
 {
+    INVARIANT(broker->pid != 0);
     (void)kill(broker->pid, is_frozen ? SIGSTOP : SIGCONT);
 }
 static void run_tool(const char *const *argv)

@@ -18,7 +18,8 @@ struct broker {
     pid_t emulator;
     char directory[64]; /* Temporary directory for the configuration and persistent sessions. */
 };
-/* Starts a broker without authentication or ACLs. Sessions survive broker_stop(). */
+/* Starts a broker without authentication or ACLs. Sessions survive broker_stop().
+ * The environment variable PERUN_BROKER_PORT selects a running broker instead, which cannot be stopped or frozen. */
 void broker_start(struct broker *broker);
 void broker_start_with_password(struct broker *broker, const char *username, const char *password);
 void broker_start_refusing(struct broker *broker); /* Starts a broker that refuses every subscription. */

@@ -592,8 +592,12 @@ TEST_EACH_CLIENT_ALWAYS(retained_message_is_not_redelivered_to_the_next_owner)
     struct scene scene;
     scene_open(&scene, NULL);
     struct rig_start start = start_of(&scene, 1);
-    start.source = "stream Keep = Reading.from(mq, topic: \"in\").to(mq, topic: \"kept\", retain: true)\n"
-                   "stream Out = Kept.from(mq, topic: \"kept\").to(mq, topic: \"out\")\n";
+    char source[256]; /* Each client has its own topic, because the clients can share a broker. */
+    (void)snprintf(source, sizeof source,
+                   "stream Keep = Reading.from(mq, topic: \"in\").to(mq, topic: \"kept/%s\", retain: true)\n"
+                   "stream Out = Kept.from(mq, topic: \"kept/%s\").to(mq, topic: \"out\")\n",
+                   rig_client, rig_client);
+    start.source = source;
     CHECK(scene_start(&scene, start) && send_numbers(&scene, 0, 1));
     CHECK_INT(rig_counts(&scene.rig, 2).events_out, 2);
     CHECK(scene_stop(&scene, 1));
