@@ -76,6 +76,7 @@ static void put_paths(struct json_writer *w, const struct program *program, cons
         json_field_text(w, "sink", text_builder_view(&sink));
         json_field_cstr(w, "guarantee", guarantee_name(path->guarantee.level));
         json_field_cstr(w, "reason", path->guarantee.reason);
+        if (path->exception != NULL) json_field_cstr(w, "exception", path->exception);
         if (path->unverified != NULL) json_field_text(w, "not_verified", path->unverified->name);
         json_end_object(w);
     }
@@ -92,6 +93,7 @@ static void print_paths(const struct program *program, const struct guarantee_pa
         printf("  %s -> %.*s -> %s: %s", text_builder_cstr(&source), TEXT_ARGS(path->stream->name),
                text_builder_cstr(&sink), guarantee_name(path->guarantee.level));
         if (path->guarantee.reason != NULL) printf(" (%s)", path->guarantee.reason);
+        if (path->exception != NULL) printf(", %s", path->exception);
         if (path->unverified != NULL)
             printf(path->unverified->is_external
                        ? ", not verified (run: perun probe %.*s)"

@@ -25,8 +25,9 @@ static void print_broker(const struct json *broker)
     for (const struct json *trait = json_first(json_get(broker, "traits")); trait != NULL; trait = json_next(trait))
         if (json_as_text(trait, &description) == 0) printf("found     %.*s\n", TEXT_ARGS(description));
     if (traits & BROKER_VERIFIED)
-        printf("sources   %s\nsinks     %s\n",
+        printf("sources   %s%s\nsinks     %s\n",
                guarantee_name(GUARANTEE_BEST_EFFORT + broker_source_limit(traits).delivery),
+               broker_confuses_identical(traits) ? ", " BROKER_IDENTICAL_EXCEPTION : "",
                guarantee_name(GUARANTEE_BEST_EFFORT + broker_sink_limit(traits).delivery));
     else
         printf("not verified on topic %s: %s\n"

@@ -35,6 +35,11 @@ struct broker_limit broker_sink_limit(uint32_t traits)
     return limit_of(traits, false);
 }
 
+bool broker_confuses_identical(uint32_t traits)
+{
+    return (traits & (BROKER_RENUMBERS | BROKER_REUSES_IDS)) && !(traits & BROKER_HIDES_REDELIVERY);
+}
+
 uint32_t broker_traits_of_qos(uint8_t qos_max)
 {
     return (qos_max < 1 ? BROKER_NO_QOS_1 : 0u) | (qos_max < 2 ? BROKER_NO_QOS_2 : 0u);

@@ -18,6 +18,10 @@ struct broker_limit {
 /* These return the best delivery through a worker crash that the known traits allow. */
 struct broker_limit broker_source_limit(uint32_t traits);
 struct broker_limit broker_sink_limit(uint32_t traits);
+/* True if a source can mistake a new message for the redelivery of an identical one after a reconnect. The packet id
+ * does not distinguish them, so this is an exception to the source's limit. */
+bool broker_confuses_identical(uint32_t traits);
+#define BROKER_IDENTICAL_EXCEPTION "except that a reconnect can lose a message that is identical to a recent one"
 
 uint32_t broker_traits_of_qos(uint8_t qos_max);
 /* Returns the traits that follow from the session expiry in a CONNACK. */

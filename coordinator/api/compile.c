@@ -548,6 +548,7 @@ static void put_broker_message(const struct loss_report *report, const struct gu
     if (path->limited_by != NULL) {
         text_append_format(&message, "connector `%.*s` limits delivery to %s, because %s", TEXT_ARGS(name),
                            guarantee_name(path->guarantee.level), path->guarantee.reason);
+        if (path->exception != NULL) text_append_format(&hint, "no input is lost, %s", path->exception);
     } else {
         text_append_format(&message, "exactly-once delivery is not verified for the broker of `%.*s`", TEXT_ARGS(name));
         text_append_format(&hint, "run: perun probe %.*s", TEXT_ARGS(name));

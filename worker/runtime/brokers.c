@@ -39,8 +39,7 @@ static void check_limit(const struct channel *channel, struct broker_limit limit
                           channel->name, limit.reason);
 }
 
-/* Only an exactly-once sink is a request for exactly once. `perun doctor` lists the traits that affect other pipelines.
- */
+/* Only a sink can request exactly once. `perun doctor` lists the traits that affect other pipelines. */
 void brokers_check(const struct instance *instance)
 {
     enum delivery requested = DELIVERY_AT_LEAST_ONCE;

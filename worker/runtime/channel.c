@@ -69,6 +69,7 @@ static void channel_connect(struct connect_permit *permit)
         return;
     }
     channel_enter(channel, CHANNEL_CONNECTING);
+    channel->data->connection->probed_traits = channel_probed_traits(channel);
     channel->data->slow_at_ms = uv_now(&channel->instance->thread->loop) + SLOW_MS + channel->class->connect_delay_ms;
     OWNED(text_builder) why = {0};
     if (connector_params_check_files(&channel->params, &why) == 0)
@@ -355,7 +356,6 @@ void channel_on_connected(void *self, bool has_session)
     channel_check_session(channel, has_session);
     channel_adopt_retired(channel, has_session);
     channel->data->health.unsupported_feature = NULL;
-    channel->data->connection->probed_traits = channel_probed_traits(channel);
     channel->data->health.drops.is_resumed = has_session && channel->data->has_session;
     if (channel->data->progress != NULL) channel->class->source->progress->on_connected(channel->data->progress);
     takeover_on_connected(channel);

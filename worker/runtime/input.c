@@ -33,6 +33,7 @@ static void count_volatile_input(struct channel *source, struct text topic)
 static bool process(struct channel *channel, const struct connection_message *message)
 {
     struct instance *instance = channel->instance;
+    if (UNLIKELY(message->is_probe)) return true;
     if (UNLIKELY(message->is_stored) && instance->is_carrier) return true; /* Members fetch these for themselves. */
     if (instance->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
         return false;

@@ -179,14 +179,15 @@ static void limit_path(struct guarantee_path *path, const struct program_connect
 void guarantee_limit_to_brokers(struct guarantee_paths *paths, const struct program *program, const char *brokers)
 {
     for (struct guarantee_path *path = paths->items; path < paths->items + paths->count; path++) {
-        const struct program_connector *sink = &program->connectors[path->sink->connector],
-                                       *source =
-                                           path->source == NULL ? NULL : &program->connectors[path->source->connector];
+        const struct program_connector *sink = &program->connectors[path->sink->connector];
+        const struct program_connector *source =
+            path->source == NULL ? NULL : &program->connectors[path->source->connector];
         uint32_t source_traits = traits_of(source, brokers), sink_traits = traits_of(sink, brokers);
         if (path->sink->delivery < 2) sink_traits = BROKER_VERIFIED | (sink_traits & BROKER_NO_QOS_1);
         limit_path(path, sink, broker_sink_limit(sink_traits));
         limit_path(path, source, broker_source_limit(source_traits));
         if (path->guarantee.level <= GUARANTEE_BEST_EFFORT) continue;
+        if (broker_confuses_identical(source_traits)) path->exception = BROKER_IDENTICAL_EXCEPTION;
         if (!(sink_traits & BROKER_VERIFIED)) path->unverified = sink;
         if (!(source_traits & BROKER_VERIFIED)) path->unverified = source;
     }

@@ -24,6 +24,7 @@ struct guarantee_path { /* Borrows from the program. */
     /* Set by guarantee_limit_to_brokers, and otherwise NULL. */
     const struct program_connector *limited_by; /* Its broker has lowered the guarantee. */
     const struct program_connector *unverified; /* The guarantee assumes more of its broker than is known. */
+    const char *exception; /* Static. The messages to which the guarantee does not apply. */
 };
 
 #define GUARANTEE_PATHS_MAX 1000u

@@ -134,6 +134,7 @@ def test_promise_holds_on_the_real_broker(cluster, version):
     with Site(cluster, Rules(), version=version) as site:
         result = site.probe()
         assert result["verified"] and ("no_qos_2" not in result["traits"]) == cluster.broker.has_qos_2
+        assert ("exception" in site.promise()) == (kind() == "rabbitmq")
         check_promise(site, EXACT if cluster.broker.has_qos_2 else REPEATS)
 
 
@@ -170,6 +171,26 @@ def test_new_message_with_a_reused_id_is_not_dropped(cluster):
         site.publish([0, 1])
         site.wait_for([1])
         assert site.results[-1]["n"] >= 3
+
+
+@emulated
+def test_promise_names_identical_messages_if_the_broker_renumbers(cluster):
+    with Site(cluster, Rules(restarts_ids=True)) as site:
+        assert set(site.probe()["traits"]) == {"renumbers"}
+        assert site.promise()["guarantee"] == REPEATS and "identical" in site.promise()["exception"]
+
+
+@emulated
+@pytest.mark.parametrize("client", ["native", "paho"])
+def test_probe_messages_are_not_events(cluster, client):
+    with Site(cluster, Rules(), client=client) as site:
+        site.deploy(site.program.replace("/in", "/in/#"))
+        assert site.probe("--topic", f"{site.root}/in/probe")["verified"]
+        site.publish([7], "in/device")
+        site.wait_for([7])
+        owner = cluster.worker(cluster.placements()["g/p"][0])
+        assert [result["n"] for result in site.results] == [1]
+        assert wait_until(lambda: owner.metric("perun_pipeline_events_in_total")) == 1
 
 
 @emulated
@@ -239,6 +260,19 @@ def test_many_filters_are_split_into_requests(cluster, client):
         assert set(collections.Counter(result["seq"] for result in site.results).values()) == {1}
         # Only the exchange of overlapping filters cannot be split, and the native client tries it once.
         assert site.emulator.counts["too many filters"] == (client == "native")
+
+
+@emulated
+def test_edit_loses_nothing_if_the_broker_refuses_a_long_exchange(cluster):
+    rule = 'stream S{0} = E{0}.from(mq, topic: "{1}/{2}").to(mq, topic: "{1}/out")\n'
+    with Site(cluster, Rules(filters_per_request=8, refuses_long_subscribe=True)) as site:
+        site.deploy("".join(rule.format(at, site.root, f"{at}/a") for at in range(17)))
+        numbers = itertools.count()
+        site.emulator.before_subscribe = lambda: site.publish([next(numbers)], "16/a")
+        site.deploy("".join(rule.format(at, site.root, f"{at}/+") for at in range(17)))
+        sent = next(numbers)
+        assert sent > 0
+        site.wait_for(range(sent))
 
 
 @emulated

@@ -237,7 +237,7 @@ struct connection { /* The first member of each implementation's struct. */
     /* Set by the owner. Buffered messages may be passed to on_lookahead this many messages early. 0 disables
      * lookahead. */
     uint32_t lookahead;
-    uint32_t probed_traits; /* Set by the owner in on_connected. See common/catalog/broker_traits.h. */
+    uint32_t probed_traits; /* Set by the owner before connect. See common/catalog/broker_traits.h. */
     uint32_t announced_traits; /* Those that the broker has revealed on this connection. Valid with delivery_max. */
     uint8_t delivery_max; /* Highest enum delivery that the peer grants. Valid in on_subscribed. */
     /* Set by the owner before the first connect. A previous owner may have sent other outputs with the next numbers. */

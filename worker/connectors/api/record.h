@@ -30,6 +30,7 @@ struct connection_message { /* Valid only during the callback. */
     bool is_durable; /* The source redelivers this message unless it is acknowledged. */
     bool is_retained;
     bool is_stored; /* The broker sent this retained message on subscription, because it ignores skips_stored. */
+    bool is_probe; /* A probe of the broker published this message. It is acknowledged, but is not an event. */
     struct text headers; /* See struct metadata. Empty unless connection_options.needs_headers is set. */
 };
 

@@ -5,21 +5,22 @@
 
 #include "common/catalog/broker_traits.h"
 #include "worker/connectors/mqtt/options.h"
+#include "worker/connectors/mqtt/shared_ops.h"
 
 #define SUBSCRIBE_ID 100u
 #define REASON_ID_IN_USE 0x91
 #define PAYLOAD_BYTES 400u
 
-enum message { /* A message is published with its number plus 1 as the packet id. */
-               ACKED, /* Frees a packet id that the broker could reuse. */
-               UNACKED_1,
-               UNACKED_2,
-               UNACKED_3,
-               RELEASED, /* QoS 2. The second connection only releases it. */
-               REPEATED, /* QoS 2. The second connection publishes it again, as the successor of a crashed worker does.
-                          */
-               NEWER, /* Must arrive after the redeliveries. */
-               LAST, /* Shows whether packet ids start again on a connection without redeliveries. */
+/* A message is published with its number plus 1 as the packet id. */
+enum message {
+    ACKED, /* Frees a packet id that the broker could reuse. */
+    UNACKED_1,
+    UNACKED_2,
+    UNACKED_3,
+    RELEASED, /* QoS 2. The second connection only releases it. */
+    REPEATED, /* QoS 2. The second connection publishes it again, as after a failover. */
+    NEWER, /* Must arrive after the redeliveries. */
+    LAST, /* Shows whether packet ids start again on a connection without redeliveries. */
 };
 #define SET_OF(message) (1u << (message))
 #define UNACKED (SET_OF(UNACKED_1) | SET_OF(UNACKED_2) | SET_OF(UNACKED_3))
@@ -60,8 +61,8 @@ static const struct step {
 
 static struct bytes payload_of(const struct capabilities *c, uint32_t message, char buffer[PAYLOAD_BYTES])
 {
-    (void)snprintf(buffer, PAYLOAD_BYTES, "{\"event_type\":\"PerunProbe\",\"client_id\":\"%s\",\"number\":%u}",
-                   c->client_id, message);
+    (void)snprintf(buffer, PAYLOAD_BYTES, MQTT_PROBE_PREFIX "\"client_id\":\"%s\",\"number\":%u}", c->client_id,
+                   message);
     return bytes_of(buffer, strlen(buffer));
 }
 
@@ -235,6 +236,7 @@ void capabilities_write(const struct capabilities *c, const char *problem, struc
     uint32_t traits = c->traits | (problem == NULL ? BROKER_VERIFIED : 0);
     bool has_stable_ids = !c->reuses_ids && !(traits & (BROKER_RENUMBERS | BROKER_REORDERS | BROKER_NO_REDELIVERY));
     if (c->omits_dup && !has_stable_ids) traits |= BROKER_HIDES_REDELIVERY;
+    if (c->reuses_ids && !c->omits_dup && !(traits & BROKER_RENUMBERS)) traits |= BROKER_REUSES_IDS;
     if (c->omits_dup && has_stable_ids && (c->received & SET_OF(LAST))) traits |= BROKER_OMITS_DUP;
     json_begin_object(&w);
     broker_traits_write(&w, traits);

@@ -356,6 +356,7 @@ static void client_drop_link(struct mqtt_client *c)
     probe_drop(c->version_probe);
     c->version_probe = NULL;
     c->subscriptions.unsent.length = 0;
+    c->subscriptions.awaits_exchange = false;
     c->acks.generation++;
     c->buffer.rx.length = 0;
     spill_free(&c->buffer.spill);
@@ -718,7 +719,7 @@ void client_send_requests(struct mqtt_client *c)
 {
     struct client_subscriptions *s = &c->subscriptions;
     struct mqtt_frame frame;
-    while (mqtt_frame_read(bytes_buffer_view(&s->unsent), &frame) == 0) {
+    while (!s->awaits_exchange && mqtt_frame_read(bytes_buffer_view(&s->unsent), &frame) == 0) {
         bool *is_pending = mqtt_frame_type(&frame) == MQTT_SUBSCRIBE ? &s->is_subscribing : &s->is_unsubscribing;
         if (*is_pending) return;
         *is_pending = true;
@@ -762,8 +763,8 @@ static bool replaces_filter(const struct connection_filters *filters, const stru
  * filters and lowers the old ones to QoS 0 in one packet, so the client can recognize the extra copies and discard
  * them. A broker that sends only one copy must use the highest QoS (MQTT 5, section 3.3.4).
  *
- * The packet cannot be split. If a connection has ended before the response to a long one, the broker may limit the
- * filters per request, so the next connection does without an exchange.
+ * The packet cannot be split. If the broker refuses a long one or disconnects, it may limit the filters per request, so
+ * the next connection does without an exchange.
  *
  * The caller must unsubscribe from the old filters, and then subscribe as usual to clear the identifier's flag. */
 static bool client_write_exchange(struct mqtt_client *c, const struct connection_filters *filters)
@@ -779,7 +780,8 @@ static bool client_write_exchange(struct mqtt_client *c, const struct connection
         if (!text_starts_with(text_of(filters->previous[i]), "$share/"))
             list[request.count++] = (struct mqtt_filter){.filter = filters->previous[i], .has_read_retained = true};
     mqtt_subscribe_write(net_stream_out(c->link), &request, true);
-    c->subscriptions.is_long_exchange = request.count > MQTT_FILTERS_PER_REQUEST;
+    c->subscriptions.is_long_exchange = c->subscriptions.awaits_exchange = request.count > MQTT_FILTERS_PER_REQUEST;
+    c->liveness.awaiting_since_ms = 0; /* Restart the response timeout for this request. */
     free(list);
     return true;
 }

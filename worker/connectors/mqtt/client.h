@@ -91,6 +91,7 @@ struct client_subscriptions {
     struct bytes_buffer unsent; /* Encoded SUBSCRIBE and UNSUBSCRIBE packets. */
     struct bytes_buffer codes; /* The reason codes of the SUBACKs so far. */
     bool is_long_exchange; /* A filter exchange exceeds the size of a request, and is not complete. */
+    bool awaits_exchange; /* The requests wait for the SUBACK of that long exchange. */
     bool is_subscribing; /* A SUBACK is expected. */
     bool is_unsubscribing; /* An UNSUBACK is expected. */
     uint8_t refused; /* First failure code in the SUBACK, or 0. */
@@ -220,7 +221,7 @@ static inline bool client_is_up(const struct mqtt_client *c)
 /* True while a SUBACK or UNSUBACK is expected. */
 static inline bool client_is_subscription_pending(const struct mqtt_client *c)
 {
-    return c->subscriptions.is_subscribing || c->subscriptions.is_unsubscribing;
+    return c->subscriptions.is_subscribing || c->subscriptions.is_unsubscribing || c->subscriptions.awaits_exchange;
 }
 static inline uint64_t client_now_ms(const struct mqtt_client *c)
 {

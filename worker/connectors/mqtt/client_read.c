@@ -122,11 +122,23 @@ static int client_take_unsuback(struct mqtt_client *c)
     client_continue_subscribing(c);
     return 0;
 }
+/* If the broker has refused a long exchange as a whole, unsubscribing next would leave the session without filters. The
+ * SUBSCRIBE that follows reports any other refusal. */
+static int client_take_exchange(struct mqtt_client *c, struct bytes codes)
+{
+    if (!c->subscriptions.awaits_exchange) return 0;
+    c->subscriptions.awaits_exchange = false;
+    if (codes.data[codes.length - 1] >= 0x80)
+        client_end(c, CONNECTION_LOST, "too many filters in one request");
+    else
+        client_continue_subscribing(c);
+    return 0;
+}
 static int client_take_suback(struct mqtt_client *c, struct bytes body)
 {
     struct mqtt_suback suback;
     if (mqtt_suback_read(body, c->is_v5, &suback) != 0) return ERR_PROTOCOL;
-    if (suback.id == CLIENT_EXCHANGE_ID) return 0; /* The SUBSCRIBE that follows reports any refusal. */
+    if (suback.id == CLIENT_EXCHANGE_ID) return client_take_exchange(c, suback.codes);
     struct client_subscriptions *s = &c->subscriptions;
     size_t left = s->filters_count - s->codes.length;
     if (suback.id != CLIENT_SUBSCRIBE_ID || !s->is_subscribing || suback.codes.length != mqtt_request_size(left))
@@ -261,9 +273,15 @@ static void client_check_order(struct mqtt_client *c, const struct mqtt_publish 
  * the broker does not reuse packet ids. */
 static void client_restore_dup(struct mqtt_client *c, struct mqtt_publish *publish)
 {
-    if (publish->qos == 0 || publish->is_duplicate) return;
+    if (publish->qos == 0 || publish->is_duplicate || mqtt_is_probe_message(publish->payload)) return;
     c->inputs.infers_duplicates = publish->is_duplicate =
         (c->base.probed_traits & BROKER_OMITS_DUP) && mqtt_progress_has_recent(c->base.options.progress, publish);
+}
+/* True if the broker renumbers redeliveries. Without a probe, the first packet id of a connection suggests it. */
+static bool client_gets_new_ids(const struct mqtt_client *c, uint16_t first_id)
+{
+    if (c->base.probed_traits & BROKER_VERIFIED) return (c->base.probed_traits & BROKER_RENUMBERS) != 0;
+    return first_id == 1 || first_id == CLIENT_SUBSCRIBE_ID;
 }
 /* Counts an input. Some brokers exceed the Receive Maximum after a reconnect, which is tolerated and counted in
  * window_exceeded. Returns ERR_PROTOCOL if more inputs are unacknowledged than there are packet ids. */
@@ -271,7 +289,7 @@ static int client_note_input(struct mqtt_client *c, const struct mqtt_publish *p
 {
     c->inputs.count++;
     if (publish->qos == 0) return 0;
-    if (!c->inputs.is_flow_controlled) c->inputs.has_new_ids = publish->id == 1 || publish->id == CLIENT_SUBSCRIBE_ID;
+    if (!c->inputs.is_flow_controlled) c->inputs.has_new_ids = client_gets_new_ids(c, publish->id);
     c->inputs.is_flow_controlled = true;
     c->inputs.sampled_count++;
     client_check_order(c, publish);
@@ -325,6 +343,7 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
         .has_new_id = c->inputs.has_new_ids,
         .is_durable = publish->qos > 0 && !c->mqtt.is_clean,
         .is_retained = publish->is_retained,
+        .is_probe = mqtt_is_probe_message(publish->payload),
         .is_stored = publish->is_retained && !c->is_v5};
     if (c->base.options.needs_headers) message.headers = client_read_headers(c, publish->properties);
     if (publish->is_duplicate && c->inputs.has_new_ids && client_was_fresh(&c->eviction, publish))

@@ -33,8 +33,8 @@ bool dedup_window_has_recent(const struct dedup_window *dedup, uint16_t id, stru
 /* Marks the start of a new connection's inputs. */
 void dedup_window_on_connected(struct dedup_window *dedup);
 /* Detects a duplicate by its content, for brokers such as RabbitMQ that renumber redeliveries. The input must match the
- * next expected input, or exactly one input, of an earlier connection. An ambiguous match returns false, so identical
- * events may be counted twice but are never dropped. */
+ * next expected input, or exactly one input, of an earlier connection. An ambiguous match returns false. A new message
+ * that was lost in flight cannot be distinguished from an identical input whose acknowledgement is unconfirmed. */
 bool dedup_window_match_content(struct dedup_window *dedup, struct text topic, struct bytes payload);
 /* Removes all but the newest `kept` inputs. */
 void dedup_window_trim(struct dedup_window *dedup, uint64_t kept);

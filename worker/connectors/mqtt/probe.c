@@ -21,8 +21,8 @@
 
 /* The timeout is divided into ticks. The comparisons start at the second tick, and after 80% of the ticks. */
 #define TICKS 5
-#define VERSION_TICKS \
-    19 /* For mqtt_probe_version, whose first comparison must end before the attempt counts as slow. */
+/* The first comparison of mqtt_probe_version must end before the connection attempt counts as slow. */
+#define VERSION_TICKS 19
 #define COMPARISONS 2u
 #define VERSION_TIMEOUT_MS 5000u /* Limits the wait of mqtt_probe_version if the connector's timeout is longer. */
 #define STEP_TIMEOUT_MS 3000u
@@ -365,6 +365,7 @@ static void ignore_result(void *self UNUSED, const char *error UNUSED)
 struct probe *mqtt_probe_version(struct connection *connection, void (*on_ignored)(struct connection *connection))
 {
     const struct connection_options *options = &connection->options;
+    if ((connection->probed_traits & (BROKER_VERIFIED | BROKER_IGNORES_MQTT_5)) == BROKER_VERIFIED) return NULL;
     struct mqtt_probe *probe = probe_create(&(struct probe_request){.loop = &options->thread->loop,
                                                                     .params = options->params,
                                                                     .session_id = options->session_id,

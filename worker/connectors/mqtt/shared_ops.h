@@ -13,8 +13,16 @@ struct loader *mqtt_load(const struct load_request *request,
 bool mqtt_progress_has_recent(const struct progress *progress,
                               const struct mqtt_publish *publish); /* See dedup_window.h. */
 /* Call when `connection` sends an MQTT 5 CONNECT, and drop the result when the attempt ends. Unless that happens soon,
- * the probe compares both versions under other client ids. It calls `on_ignored` only if the broker ignores MQTT 5. */
+ * the probe compares both versions under other client ids. It calls `on_ignored` only if the broker ignores MQTT 5.
+ * Returns NULL if an earlier probe has shown that the broker responds. */
 struct probe *mqtt_probe_version(struct connection *connection, void (*on_ignored)(struct connection *connection));
+
+#define MQTT_PROBE_PREFIX "{\"event_type\":\"PerunProbe\","
+static inline bool mqtt_is_probe_message(struct bytes payload)
+{
+    return payload.length >= sizeof MQTT_PROBE_PREFIX &&
+           memcmp(payload.data, MQTT_PROBE_PREFIX, sizeof MQTT_PROBE_PREFIX - 1) == 0;
+}
 
 #define MQTT_DROPS_TOPIC "$SYS/broker/publish/messages/dropped"
 #define MQTT_DROPPED_FIX \

@@ -491,6 +491,7 @@ static void paho_deliver(struct paho *paho, struct bytes record)
                                          .received_ns = head.received_ns,
                                          .is_duplicate = head.is_duplicate,
                                          .is_retained = head.is_retained};
+    message.is_probe = mqtt_is_probe_message(message.payload);
     paho->base.options.events->on_message(paho->base.options.self, &message);
 }
 static void paho_drain_messages(struct paho *paho)
