@@ -9,7 +9,7 @@
 /* These headers carry the attributes of an output to a database sink. They are stored in output queues. */
 #define METADATA_TIME ":time" /* The event's time in milliseconds since the Unix epoch. */
 #define METADATA_ZONE ":zone" /* The rules of the event's time zone around that time. See zone.h. */
-#define METADATA_PERIOD ":period" /* The nominal milliseconds of a period in that zone, which ends before the time. */
+#define METADATA_PERIOD ":period" /* The nominal milliseconds of the time window that ends before the time. */
 
 struct metadata {
     /* A JSON object of strings, such as the user properties of MQTT 5. The last of repeated names counts. Empty if the

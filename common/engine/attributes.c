@@ -15,7 +15,7 @@ struct attributes attributes_at(const struct pipeline *p, const struct program_a
     bool has_own_key = key_is_set(p->current.key);
     if (has_own_key) found.key = p->current.key;
     if (has_own_key || place->labels_count > 0) found.names = place;
-    if (place->zone != NULL) found.period = place;
+    if (place->zone != NULL || (!place->inherits && place->period_ms > 0)) found.period = place;
     return found;
 }
 
@@ -52,10 +52,11 @@ void attributes_add_time(struct work *work, const struct attributes *attributes,
     add_number(headers, TEXT(METADATA_TIME), time_ms);
     const struct program_attributes *period = attributes->period;
     if (period == NULL) return;
+    if (period->period_ms > 0) add_number(headers, TEXT(METADATA_PERIOD), period->period_ms);
+    if (period->zone == NULL) return;
     int64_t before_ms = 2 * clock_earlier(period->period_ms, ZONE_PERIOD_MS_MAX) + ZONE_MARGIN_MS;
     text_builder_clear(&work->text);
     zone_append_rules(&work->text, period->zone, clock_shifted(time_ms, -before_ms),
                       clock_shifted(time_ms, ZONE_MARGIN_MS));
     json_object_add_text(headers, TEXT(METADATA_ZONE), text_builder_view(&work->text));
-    if (period->period_ms > 0) add_number(headers, TEXT(METADATA_PERIOD), period->period_ms);
 }

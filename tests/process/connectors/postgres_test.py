@@ -212,14 +212,14 @@ def test_queued_rows_keep_their_time_and_local_date_through_a_takeover(scene, db
     db.sql(
         "CREATE TABLE t (time timestamptz, seq int); CREATE TABLE days (site text, day date, time date, at timestamp)"
     )
-    zones = {"Berlin": "Europe/Berlin", "Lima": "America/Lima"}
+    zones = {"Berlin": ', zone: "Europe/Berlin"', "Lima": ', zone: "America/Lima"', "Utc": ""}
     days = "".join(
-        f'stream {site} = In.window(1d, zone: "{zone}").aggregate(site: "{site}", day: window_start(), at: window_start())\n'
+        f'stream {site} = In.window(1d{zone}).aggregate(site: "{site}", day: window_start(), at: window_start())\n'
         for site, zone in zones.items()
     )
     scene.deploy_program(
         f'stream In = Reading.from(mq, topic: "{scene.name}", time: timestamp, time_unit: "s")\n{days}'
-        'stream Rows = In.where(seq < 2).to(db, table: "t")\nstream Days = merge(Berlin, Lima).to(db, table: "days")\n'
+        'stream Rows = In.where(seq < 2).to(db, table: "t")\nstream Days = merge(Berlin, Lima, Utc).to(db, table: "days")\n'
         "stream Marks = In.where(seq == 2).to(letters)"
     )
     scene.wait_in_sync()
@@ -231,11 +231,13 @@ def test_queued_rows_keep_their_time_and_local_date_through_a_takeover(scene, db
     scene.kill_primary()
     scene.bridge.open()
     assert db.wait_rows("SELECT time FROM t ORDER BY seq", 2) == [(at,) for at in times[:2]]
-    assert db.wait_rows("SELECT site, day::text, time::text, at::text FROM days ORDER BY 1, 2", 4) == [
+    assert db.wait_rows("SELECT site, day::text, time::text, at::text FROM days ORDER BY 1, 2", 6) == [
         ("Berlin", "2025-03-30", "2025-03-30", "2025-03-30 00:00:00"),
         ("Berlin", "2025-03-31", "2025-03-31", "2025-03-31 00:00:00"),
         ("Lima", "2025-03-30", "2025-03-30", "2025-03-30 00:00:00"),
         ("Lima", "2025-03-31", "2025-03-31", "2025-03-31 00:00:00"),
+        ("Utc", "2025-03-30", "2025-03-30", "2025-03-30 00:00:00"),
+        ("Utc", "2025-03-31", "2025-03-31", "2025-03-31 00:00:00"),
     ]
 
 

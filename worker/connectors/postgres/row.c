@@ -26,7 +26,7 @@ void pg_binder_free(struct pg_binder *binder)
 
 struct output_time {
     bool is_known; /* False for a dead letter, and for an output that an earlier version has queued. */
-    int64_t ms, period_ms; /* `period_ms` is 0 unless the time is the end of a local period. */
+    int64_t ms, period_ms; /* `period_ms` is 0 unless the time is the end of a window. */
     const struct zone *zone;
 };
 
