@@ -162,9 +162,7 @@ def test_different_keys_are_sent_in_parallel_by_default(scene, operators):
     assert sorted(event["seq"] for event in wait_events(server, 32)[:16]) == list(range(16))
 
 
-@pytest.mark.parametrize(
-    "operators", [".to(hook)", '.to(hook, path: "?n=${seq}")', '.to(hook, path: "/${seq % 2}")']
-)
+@pytest.mark.parametrize("operators", [".to(hook)", '.to(hook, path: "?n=${seq}")', '.to(hook, path: "/${seq % 2}")'])
 def test_outputs_without_a_key_are_sent_serially(scene, operators):
     alone = threading.Lock()
 
