@@ -10,6 +10,7 @@ import threading
 from tests.harness.process import free_port
 
 HEAD_BYTES_MAX = 65536
+TLS_HANDSHAKE = b"\x16"  # The first byte of a call between coordinators, which is forwarded unchanged.
 
 
 class Proxy:
@@ -52,7 +53,9 @@ class Proxy:
     async def _serve(self, reader, writer):
         to = None
         try:
-            head = await reader.readuntil(b"\r\n\r\n")
+            head = await reader.readexactly(1)
+            if head != TLS_HANDSHAKE:
+                head += await reader.readuntil(b"\r\n\r\n")
             is_upgrade = re.search(rb"\r\nupgrade: *websocket", head, re.IGNORECASE) is not None
             from_target, to = await asyncio.open_connection("127.0.0.1", self.target)
             # Check the flag after connecting, so that a concurrent block_upgrades() does not miss this connection.
