@@ -220,7 +220,7 @@ def test_doctor_reports_a_table_until_it_has_loaded(tmp_path):
 
             def is_reported():
                 argv = [binary(), "doctor", "--server", cluster.coordinators[0].url]
-                return "lookup table failed" in subprocess.run(argv, capture_output=True, text=True, timeout=60).stdout
+                return "table lacks rows" in subprocess.run(argv, capture_output=True, text=True, timeout=60).stdout
 
             other = new_client("other")
             other.connect("127.0.0.1", limited)
