@@ -99,7 +99,8 @@ class LogScene(SinkScene):
         return self.web.events()
 
     def expect(self, numbers):
-        assert sorted(event["seq"] for event in self.wait_events(len(numbers))) == list(numbers)
+        received = sorted(event["seq"] for event in self.wait_events(len(numbers)))
+        assert received == list(numbers), received
 
     def act(self, action):
         self.api.post(f"pipeline-groups/{self.name}/{action}").require_success()

@@ -123,7 +123,11 @@ def test_removal_of_any_key_survives_a_takeover_and_a_journal_replay(tmp_path):
         status[0] = 200
         expected = [(key, "raised") for key in keys] + [(key, "removed") for key in ODD_KEYS[::2] + ODD_KEYS[1::2]]
         wait_until(lambda: len(web.events()) >= len(expected), 60, "the outputs")
-        assert json.dumps([(e.get("key"), e["transition"]) for e in web.events()]) == json.dumps(expected)
+
+        def by_key(pairs):
+            return sorted(((json.dumps(key), transition) for key, transition in pairs), key=lambda pair: pair[0])
+
+        assert by_key((e.get("key"), e["transition"]) for e in web.events()) == by_key(expected)
 
         assert perun(cluster, "pause", "g").returncode == 0
         wait_total(cluster, 1)

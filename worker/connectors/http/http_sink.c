@@ -286,13 +286,15 @@ static bool on_forbidden(struct http_sink *sink, struct sink_request *request, c
     return false;
 }
 
-/* A successor starts about 3 s after a close has begun, and repeats the inputs that are still unacknowledged. */
+/* A successor starts about 3 s after a close has begun, and repeats the inputs that are still unacknowledged. The queue
+ * and the lookahead therefore share WAITING_MS of work. */
 static void adapt_queue_limit(struct http_sink *sink, const struct sink_request *finished)
 {
     uint64_t count = (sink->transfers.running + 1ull) * WAITING_MS / (now_ms(sink) - finished->started_ms + 1);
+    uint32_t lookahead_max = (sink->batcher.parallel - 1) * LOOKAHEAD_PER_REQUEST;
+    sink->batcher.lookahead = count / 2 < lookahead_max ? (uint32_t)(count / 2) : lookahead_max;
+    count -= sink->batcher.lookahead;
     sink->queue_ops.waiting_max = sink->batcher.batch_max + (count < WAITING_MAX ? (uint32_t)count : WAITING_MAX);
-    uint32_t others = sink->batcher.parallel - 1, lookahead_max = others * LOOKAHEAD_PER_REQUEST;
-    sink->batcher.lookahead = others + count < lookahead_max ? others + (uint32_t)count : lookahead_max;
     sink_queue_wake(&sink->queue); /* The limit has changed. */
 }
 
