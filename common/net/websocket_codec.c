@@ -1,6 +1,6 @@
 /* Runs libwebsockets on one end of a local socket pair, because the library needs a socket and cannot adopt a TLS
  * session. The library has no event loop here. This file writes to the pair, calls lws_service_fd, and reads the
- * result before it returns. The pair is therefore empty between calls, and the library never buffers output. Its
+ * result before it returns. The pair is therefore empty between calls, and so is the library's output buffer. Its
  * timers never run. The caller handles all timeouts. */
 #include "common/net/websocket_codec.h"
 
@@ -33,8 +33,7 @@ struct websocket_codec {
     struct bytes_buffer messages; /* Received messages, each preceded by its length as a size_t. */
     size_t next_at; /* Offset of the first message that has not been returned. */
     size_t complete_bytes; /* The rest of `messages` is an incomplete message. */
-    struct text outgoing; /* The unsent part of a message. */
-    bool is_sending, is_first_piece;
+    const struct text *outgoing; /* The message that the library is about to write, or NULL. */
 };
 
 /* ---- Library callbacks ---- */
@@ -77,18 +76,18 @@ static int on_receive(struct websocket_codec *c, const void *data, size_t length
     return 0;
 }
 
-/* Writes one fragment. The library needs space for the frame header, and masks the payload in place. */
+/* Writes the message as one frame. The library needs space for the frame header, masks the payload in place, and
+ * buffers the part that exceeds its packet size. */
 static int on_writable(struct websocket_codec *c)
 {
-    unsigned char piece[LWS_PRE + PIECE_BYTES];
-    if (!c->is_sending) return 0;
-    size_t length = c->outgoing.length < PIECE_BYTES ? c->outgoing.length : PIECE_BYTES;
-    if (length > 0) memcpy(piece + LWS_PRE, c->outgoing.data, length);
-    c->is_sending = length < c->outgoing.length;
-    if (c->is_sending) c->outgoing = text_slice(c->outgoing.data + length, c->outgoing.length - length);
-    int flags = lws_write_ws_flags(LWS_WRITE_TEXT, c->is_first_piece, !c->is_sending);
-    c->is_first_piece = false;
-    return lws_write(c->wsi, piece + LWS_PRE, length, (enum lws_write_protocol)flags) < 0 ? -1 : 0;
+    if (c->outgoing == NULL) return 0;
+    struct text message = *c->outgoing;
+    c->outgoing = NULL;
+    unsigned char *frame = mem_alloc(LWS_PRE + message.length);
+    if (message.length > 0) memcpy(frame + LWS_PRE, message.data, message.length);
+    int rc = lws_write(c->wsi, frame + LWS_PRE, message.length, LWS_WRITE_TEXT);
+    free(frame);
+    return rc < 0 ? -1 : 0;
 }
 
 static int on_request_headers(const struct websocket_codec *c, struct lws *wsi, unsigned char **at, size_t capacity)
@@ -134,7 +133,7 @@ static int on_event(struct lws *wsi, enum lws_callback_reasons reason, void *use
 struct websocket_library *websocket_library_open(uint32_t codecs_max)
 {
     static const struct lws_protocols protocols[] = {
-        {.name = "perun", .callback = on_event, .rx_buffer_size = PIECE_BYTES, .tx_packet_size = 2 * PIECE_BYTES},
+        {.name = "perun", .callback = on_event, .rx_buffer_size = PIECE_BYTES, .tx_packet_size = PIECE_BYTES},
         {.name = NULL}};
     struct lws_context_creation_info info = {
         .options = LWS_SERVER_OPTION_EXPLICIT_VHOSTS | LWS_SERVER_OPTION_SKIP_SERVER_CANONICAL_NAME,
@@ -174,16 +173,19 @@ static void service(struct websocket_codec *c, short events)
     (void)lws_service_fd(c->library->context, &ready);
 }
 
-/* Lets the library write a pending fragment or control frame, and moves its output to *wire. */
+/* Lets the library write a pending frame, and moves its output to *wire. */
 static void collect_output(struct websocket_codec *c, struct bytes_buffer *wire)
 {
     uint8_t output[2 * PIECE_BYTES];
-    if (c->status.is_open) service(c, LWS_POLLOUT);
-    ssize_t count = recv(c->fd, output, sizeof output, MSG_DONTWAIT);
-    if (count <= 0) return;
-    bytes_buffer_append(wire, output, (size_t)count);
+    size_t start = wire->length;
+    ssize_t count;
+    do {
+        if (c->status.is_open) service(c, LWS_POLLOUT);
+        count = recv(c->fd, output, sizeof output, MSG_DONTWAIT);
+        if (count > 0) bytes_buffer_append(wire, output, (size_t)count);
+    } while (count > 0 && c->wsi != NULL && lws_partial_buffered(c->wsi));
     /* After a protocol violation, the library sends a Close frame and waits for the peer, without any callback. */
-    if (output[0] == CLOSE_FRAME && c->status.code == 0) c->status.is_closed = true;
+    if (wire->length > start && wire->data[start] == CLOSE_FRAME && c->status.code == 0) c->status.is_closed = true;
 }
 
 static int unread_bytes(const struct websocket_codec *c)
@@ -365,15 +367,14 @@ static bool can_send(const struct websocket_codec *c)
 
 void websocket_codec_send(struct websocket_codec *c, struct text message, struct bytes_buffer *wire)
 {
-    c->outgoing = message;
-    c->is_sending = c->is_first_piece = true;
-    while (c->is_sending && can_send(c)) {
+    c->outgoing = &message;
+    while (c->outgoing != NULL && can_send(c)) {
         size_t before = wire->length;
         (void)lws_callback_on_writable(c->wsi);
         collect_output(c, wire);
         if (wire->length == before) c->status.is_closed = true;
     }
-    c->is_sending = false;
+    c->outgoing = NULL;
 }
 
 void websocket_codec_close(struct websocket_codec *c, unsigned code, const char *reason, struct bytes_buffer *wire)
