@@ -1,5 +1,6 @@
 /* TLS 1.3 sessions that are authenticated by an external pre-shared key (RFC 8446, section 2.2). They use one cipher
  * suite, an ephemeral key exchange and no session tickets. */
+#include <openssl/err.h>
 #include <openssl/hmac.h>
 #include <pthread.h>
 
@@ -101,6 +102,8 @@ static void create_context(void)
     INVARIANT(context != NULL && SSL_CTX_set_min_proto_version(context, TLS1_3_VERSION) == 1 &&
               SSL_CTX_set_ciphersuites(context, "TLS_AES_128_GCM_SHA256") == 1 &&
               SSL_CTX_set_num_tickets(context, 0) == 1);
+    /* The system default may prefer P-384, which takes milliseconds. Calls would then overload a new leader. */
+    if (SSL_CTX_set1_groups_list(context, "X25519:P-256:P-384:P-521") != 1) ERR_clear_error();
     (void)SSL_CTX_set_session_cache_mode(context, SSL_SESS_CACHE_OFF);
     (void)SSL_CTX_set_mode(context, SSL_MODE_RELEASE_BUFFERS);
     SSL_CTX_set_psk_use_session_callback(context, on_use_key);
