@@ -278,7 +278,7 @@ static bool put_time(const struct writer *w, uint64_t series, bool may_collide)
     return true;
 }
 
-/* The measurement stands in for the series, because the same tags can be written in any order. */
+/* Only the measurement identifies the series here, because the same tags can be written in any order. */
 static bool put_source(const struct writer *w)
 {
     text_append(w->out, text_trim(w->event->source));

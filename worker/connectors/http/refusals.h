@@ -26,7 +26,7 @@ struct refusals { /* A zeroed struct is empty. Positions are those of the outbox
     struct refusal *by_key; /* Owned. NULL before the first refusal. */
     uint64_t requests; /* The number of started requests. The caller increments it. */
     uint64_t suspect_request; /* The value of `requests` when a key was last refused for the first time. */
-    uint64_t accepted_position; /* The latest output that was accepted in a request after that one. */
+    uint64_t accepted_position; /* The latest output that was accepted in a request after `suspect_request`. */
 };
 
 static inline struct refusal refusals_of(const struct refusals *all, uint16_t key)
