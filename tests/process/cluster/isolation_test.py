@@ -33,7 +33,10 @@ def publish(cluster, topic, *messages, qos=1):
     device = new_client("device")
     device.connect(cluster.broker.host, cluster.broker.port)
     device.loop_start()
-    [device.publish(topic, json.dumps(message), qos) for message in messages][-1].wait_for_publish()
+    for message in messages:
+        device.publish(topic, json.dumps(message), qos)
+    # Closing a socket with unread data discards its unsent data. This acknowledgement confirms the QoS 0 messages too.
+    device.publish("end", "", 1).wait_for_publish()
     device.disconnect()
     device.loop_stop()
 
