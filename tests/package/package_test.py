@@ -107,6 +107,21 @@ def make_package(folder, version):
     return package
 
 
+def test_the_sbom_lists_the_linked_and_the_installed_libraries():
+    components = json.loads(run(ROOT / "deploy/sbom", "1.2.3", "-", "libuv1"))["components"]
+    versions = {component["name"]: component["version"] for component in components}
+    assert versions.keys() == {"raft", "libjs-dygraphs", "libuv1"}
+    assert versions["libuv1"] == run("dpkg-query", "--show", "--showformat", "${Version}", "libuv1")
+
+
+def test_only_the_tag_of_this_version_has_release_notes():
+    version = re.search(r"^## (\d\S+)", (ROOT / "CHANGELOG.md").read_text(), re.M)[1]
+    notes = run(ROOT / "deploy/release-notes", f"v{version}")
+    assert notes.strip() and "\n## " not in notes
+    wrong = subprocess.run([ROOT / "deploy/release-notes", "v0.0.1"], capture_output=True, text=True)
+    assert wrong.returncode == 1 and "does not match" in wrong.stderr
+
+
 @pytest.mark.skipif(not has_engine(), reason="the Docker daemon is not available")
 def test_install_start_upgrade_and_purge(tmp_path):
     package = make_package(tmp_path, "0.1.0")
