@@ -26,6 +26,7 @@ WINDOWS = {
     "While": "while: n < 30",
     "Trailing": "last: 6s",
     "TrailingCount": "last: 10",
+    "Early": "1m, early: 2s",
 }
 # The identity of an aggregate is a hash of its argument, so `formula` uses every kind of statement and expression.
 PROGRAM = """connector mq = mqtt(host: "127.0.0.1", port: {port})
@@ -69,6 +70,12 @@ stream First = In.first().emit(n)
 stream Changed = In.partition_by(k).changed(n, by: 9, every: 1m).emit(n)
 stream Debounced = In.partition_by(n % 30).debounce(20s).emit(n, mixed)
 stream Throttled = In.partition_by(k).throttle(3s).emit(n)
+stream Delayed = In.delay(3s).emit(n)
+stream Fleet = In.window(latest_by: n % 30, keep: 1m).aggregate(n: count(), sum: sum(v), max: max(v))
+stream Raised = In.partition_by(k).alarm(when: v > 90, clear: n > 30, labels: {{k}})
+stream Pending = In.partition_by(k).alarm(when: n > 20, for: 2s)
+stream Silent = In.partition_by(n % 30).alarm(absent: 8s)
+stream Occurred = In.where(v > 90).partition_by(k).alarm(clear_for: 3s)
 stream Joined = join(A, B).on(k).window(5s).emit(a: A.n, b: B.n)
 stream Outer = join(all A, C?).on(n).window(20s).emit(a: A.n, c: C.n)
 stream Loaded = In.lookup(Limits, k).emit(limit: Limits.limit)
