@@ -68,6 +68,7 @@ static void print_help(FILE *out)
                        "<command> [flags]\n",
                        version_text());
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
+        if (rows[i].group[0] == '\0') continue;
         if (strcmp(group, rows[i].group) != 0) text_append_format(&text, "\n%s commands:\n", rows[i].group);
         group = rows[i].group;
         text_append_format(&text, "  %-12s %-30s  %s\n", rows[i].name, rows[i].arguments, rows[i].summary);
@@ -236,7 +237,8 @@ static void print_unknown_command(const char *word)
 {
     struct nearest nearest = nearest_start(text_of(word));
     OWNED(text_builder) hint = {0};
-    for (size_t i = 0; i < ARRAY_COUNT(rows); i++) nearest_offer(&nearest, text_of(rows[i].name));
+    for (size_t i = 0; i < ARRAY_COUNT(rows); i++)
+        if (rows[i].group[0] != '\0') nearest_offer(&nearest, text_of(rows[i].name));
     nearest_append(&nearest, "", &hint);
     fprintf(stderr, "perun: unknown command '%s'%s; run 'perun --help' to list the commands\n", word,
             text_builder_cstr(&hint));

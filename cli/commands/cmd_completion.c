@@ -6,8 +6,10 @@
 #include "cli/core/commands.h"
 #include "common/base/macros.h"
 
-static const char *const names[] = {
-#define X(name, alias, function, group, arguments, summary) name,
+static const struct {
+    const char *name, *section;
+} commands[] = {
+#define X(name, alias, function, group, arguments, summary) {name, group},
 #include "cli/core/commands.def"
 #undef X
 };
@@ -52,7 +54,8 @@ int cmd_completion(int argc, char **argv)
         return command_usage("completion", "expected a shell name: bash or zsh");
     if (is_zsh) printf("autoload -Uz compinit bashcompinit && compinit && bashcompinit\n");
     printf("_perun_commands=\"help version");
-    for (size_t i = 0; i < ARRAY_COUNT(names); i++) printf(" %s", names[i]);
+    for (size_t i = 0; i < ARRAY_COUNT(commands); i++)
+        if (commands[i].section[0] != '\0') printf(" %s", commands[i].name);
     printf("\"\n%s", functions);
     return EXIT_OK;
 }

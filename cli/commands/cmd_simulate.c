@@ -796,10 +796,12 @@ int simulate_with(int argc, char **argv, const struct simulate_context *context)
     struct event_file_flags flags = input_flags(&options);
     const char *flags_error = event_file_check_flags(&flags);
     options.is_verbose |= options.has_reasons;
+    option_rest_take(&rest, &options.program);
+    option_rest_take(&rest, &options.events);
     if (options.program == NULL || options.events == NULL)
-        exit_code = command_usage("simulate", "--program and --events are required");
+        exit_code = command_usage("simulate", "expected a program and a file of events: perun simulate PROGRAM EVENTS");
     else if (strcmp(options.program, "-") == 0 && strcmp(options.events, "-") == 0)
-        exit_code = command_usage("simulate", "--program and --events cannot both be standard input");
+        exit_code = command_usage("simulate", "the program and the events cannot both be standard input");
     else if (rest.positional_count > 0)
         exit_code = command_usage("simulate", "unexpected argument %s", rest.positional[0]);
     else if (flags_error != NULL)

@@ -3,6 +3,7 @@
 
 #include <ctype.h>
 
+#include "common/base/duration.h"
 #include "common/base/mem.h"
 #include "common/base/nearest.h"
 
@@ -35,7 +36,8 @@ static void append_nearest_flag(const struct option *table, size_t count, struct
                                 struct text_builder *out)
 {
     struct nearest nearest = nearest_start(wanted);
-    for (size_t i = 0; i < count; i++) nearest_offer(&nearest, names_part(&table[i], 0));
+    for (size_t i = 0; i < count; i++)
+        if (table[i].help != NULL) nearest_offer(&nearest, names_part(&table[i], 0));
     nearest_append(&nearest, dashes, out);
 }
 
@@ -65,6 +67,17 @@ static int bool_parse(struct text value, bool *out)
     return 0;
 }
 
+static int set_duration(enum option_kind kind, void *field, struct text value)
+{
+    double ms;
+    if (duration_parse(value, kind == OPTION_SECONDS ? 1000 : 1, &ms) != 0) return ERR_INVALID;
+    if (kind == OPTION_SECONDS)
+        *(double *)field = ms / 1000;
+    else
+        *(uint64_t *)field = (uint64_t)(ms + 0.5);
+    return 0;
+}
+
 /* `origin` names the source of the value in error messages, for example "--port" or "'port' in the config file". */
 static int set_value(const struct option *option, void *target, struct text value, const char *origin,
                      struct text_builder *why)
@@ -83,6 +96,12 @@ static int set_value(const struct option *option, void *target, struct text valu
     case OPTION_F64:
         if (text_parse_f64(value, field) == 0) return 0;
         text_append_format(why, "%s takes a number, not '%.*s'", origin, TEXT_ARGS(value));
+        return ERR_INVALID;
+    case OPTION_SECONDS:
+    case OPTION_MILLIS:
+        if (set_duration(option->kind, field, value) == 0) return 0;
+        text_append_format(why, "%s takes a duration such as 250ms, 5s, 10m, 24h or 7d, or a number of %s, not '%.*s'",
+                           origin, option->kind == OPTION_SECONDS ? "seconds" : "milliseconds", TEXT_ARGS(value));
         return ERR_INVALID;
     case OPTION_BOOL:
         if (bool_parse(value, field) == 0) return 0;
@@ -269,12 +288,13 @@ int options_parse(const struct option *table, size_t count, void *target, const 
 
 void options_help(const struct option *table, size_t count, struct text_builder *out)
 {
-    static const char *const placeholders[] = {" TEXT", " N", " NUMBER", "", " A,B"};
+    static const char *const placeholders[] = {" TEXT", " N", " NUMBER", "", " A,B", " DURATION", " DURATION"};
     for (size_t i = 0; i < count; i++) {
+        if (table[i].help == NULL) continue;
         OWNED(text_builder) left = {0}, variable = {0};
         for (unsigned n = 0; n < 4; n++) {
             struct text part = names_part(&table[i], n);
-            if (part.length == 0 || part.data[0] == '$') continue;
+            if (n > 0 && part.length != 1) continue;
             text_append_format(&left, "%s%s%.*s", n == 0 ? "" : ", ", part.length == 1 ? "-" : "--", TEXT_ARGS(part));
         }
         text_append_cstr(&left, placeholders[table[i].kind]);
@@ -299,6 +319,13 @@ void options_free(const struct option *table, size_t count, void *target)
             *list = (struct option_list){0};
         }
     }
+}
+
+void option_rest_take(struct option_rest *rest, char **field)
+{
+    if (*field != NULL || rest->positional_count == 0) return;
+    *field = mem_strdup(rest->positional[0]);
+    memmove(rest->positional, rest->positional + 1, --rest->positional_count * sizeof *rest->positional);
 }
 
 void option_rest_free(struct option_rest *rest)

@@ -7,7 +7,9 @@
 #include "common/base/map.h"
 #include "common/base/text.h"
 
-enum option_kind { OPTION_TEXT, OPTION_U64, OPTION_F64, OPTION_BOOL, OPTION_LIST };
+/* SECONDS and MILLIS accept a duration such as "5s" (duration.h). They are named after the unit of their field, which
+ * is also the unit of a bare number. */
+enum option_kind { OPTION_TEXT, OPTION_U64, OPTION_F64, OPTION_BOOL, OPTION_LIST, OPTION_SECONDS, OPTION_MILLIS };
 
 struct option_list {
     char **items; /* The list owns the array and its strings. */
@@ -15,14 +17,15 @@ struct option_list {
 };
 
 /* Describes one option. `names` is "flag", optionally followed by "|alias" and "|$VARIABLE". A one-letter alias is a
- * short flag. $VARIABLE replaces the default variable PERUN_<FLAG>. The OPTION_TYPE macros give the C type of the
- * target field. An unset TEXT option without a default is NULL. */
+ * short flag. A longer alias is a compatibility spelling, which the help omits. $VARIABLE replaces the default variable
+ * PERUN_<FLAG>. The OPTION_TYPE macros give the C type of the target field. An unset TEXT option without a default is
+ * NULL. */
 struct option {
     const char *names;
     enum option_kind kind;
     size_t offset; /* Offset of the field in the target struct. */
     const char *fallback; /* The default value as a string, or NULL. */
-    const char *help;
+    const char *help; /* NULL hides the option from the help, from completion and from suggestions. */
 };
 
 /* These macros expand options.def rows of the form X(field, "names", KIND, "default", "help"). Define X with OPTION_ROW
@@ -36,6 +39,8 @@ struct option {
 #define OPTION_TYPE_TEXT char *
 #define OPTION_TYPE_U64 uint64_t
 #define OPTION_TYPE_F64 double
+#define OPTION_TYPE_SECONDS double
+#define OPTION_TYPE_MILLIS uint64_t
 #define OPTION_TYPE_BOOL bool
 #define OPTION_TYPE_LIST struct option_list
 #define OPTION_FIELD(field, kind_name) OPTION_TYPE_##kind_name field;
@@ -60,7 +65,9 @@ MUST_CHECK int options_parse(const struct option *table, size_t count, void *tar
 /* Returns true, with a warning in *out, if `variable` is not an option's environment variable but closely resembles
  * one. Other unknown variables may belong to other programs and are ignored. */
 bool options_is_misspelt(const struct option *table, size_t count, struct text variable, struct text_builder *out);
-/* Appends one help line per flag, including its default and its environment variable. */
+/* Appends one help line per visible flag, including its default and its environment variable. */
 void options_help(const struct option *table, size_t count, struct text_builder *out);
 void options_free(const struct option *table, size_t count, void *target);
+/* Moves the first positional argument into the field of a TEXT option, unless that option is set or none is left. */
+void option_rest_take(struct option_rest *rest, char **field);
 void option_rest_free(struct option_rest *rest);

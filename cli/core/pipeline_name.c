@@ -1,0 +1,29 @@
+/* Parses the name of a group or pipeline. See pipeline_name.h. */
+#include "cli/core/pipeline_name.h"
+
+#include "cli/core/commands.h"
+#include "common/base/mem.h"
+
+bool pipeline_name_parse(const char *command, const char *argument, struct pipeline_name *out)
+{
+    const char *slash = strchr(argument, '/'), *instance = slash == NULL ? NULL : slash + 1;
+    size_t group_length = strcspn(argument, "/"), pipeline_length = slash == NULL ? 0 : strcspn(instance, "#");
+    if (group_length == 0 || (slash != NULL && (pipeline_length == 0 || strchr(instance, '/') != NULL))) {
+        command_usage(command,
+                      "'%s' is not a name of the form GROUP or GROUP/PIPELINE; 'perun get pipelines' lists them",
+                      argument);
+        return false;
+    }
+    *out = (struct pipeline_name){.group = mem_strndup(argument, group_length),
+                                  .pipeline = slash == NULL ? NULL : mem_strndup(instance, pipeline_length),
+                                  .instance = slash == NULL ? NULL : mem_strdup(instance)};
+    return true;
+}
+
+void pipeline_name_free(struct pipeline_name *name)
+{
+    free(name->group);
+    free(name->pipeline);
+    free(name->instance);
+    *name = (struct pipeline_name){0};
+}
