@@ -59,24 +59,28 @@ static const struct command_row *find_row(const char *name)
     return NULL;
 }
 
+/* Describes the commands of the first section, and lists the names of the others. */
 static void print_help(FILE *out)
 {
-    const char *group = "";
     OWNED(text_builder) text = {0};
+    size_t i = 0;
     text_append_format(&text,
                        "perun %s: fault-tolerant complex event processing for MQTT\n\nusage: perun [-c|--config FILE] "
-                       "<command> [flags]\n",
-                       version_text());
-    for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
+                       "<command> [flags]\n\n%s:\n",
+                       version_text(), rows[0].group);
+    for (; strcmp(rows[i].group, rows[0].group) == 0; i++)
+        text_append_format(&text, "  %-13s  %s\n", rows[i].name, rows[i].summary);
+    text_append_cstr(&text, "\nMore commands:");
+    for (const char *group = ""; i < ARRAY_COUNT(rows); i++) {
         if (rows[i].group[0] == '\0') continue;
-        if (strcmp(group, rows[i].group) != 0) text_append_format(&text, "\n%s commands:\n", rows[i].group);
+        if (strcmp(group, rows[i].group) == 0)
+            text_append_format(&text, ", %s", rows[i].name);
+        else
+            text_append_format(&text, "\n  %-13s  %s", rows[i].group, rows[i].name);
         group = rows[i].group;
-        text_append_format(&text, "  %-12s %-30s  %s\n", rows[i].name, rows[i].arguments, rows[i].summary);
     }
-    text_append_cstr(&text, "\nRun 'perun <command> --help' to list the flags of a command.\n"
-                            "exit codes: 0 success, 1 rejected or failed, 2 usage error, 3 no coordinator reachable, 4 "
-                            "timed out, 5 superseded,\n"
-                            "6 differences found (diff)\n");
+    text_append_cstr(&text, "\n\nPipelines are named GROUP/PIPELINE. Durations are written as 250ms, 5s or 24h.\n"
+                            "Run 'perun <command> --help' for the arguments and flags of a command.\n");
     screen_print(text_builder_view(&text), out);
 }
 
@@ -127,11 +131,27 @@ static void warn_misspelled_env(const char *command, const struct option *table,
     }
 }
 
+/* `command` may include a subcommand, as in "backup save". */
+static bool takes_files(const char *command)
+{
+    static const char *const placeholders[] = {"PATH", "FILE", "PROGRAM", "EVENTS"};
+    char *name = mem_strndup(command, strcspn(command, " "));
+    const struct command_row *row = find_row(name);
+    free(name);
+    for (size_t i = 0; row != NULL && i < ARRAY_COUNT(placeholders); i++)
+        if (strstr(row->arguments, placeholders[i]) != NULL) return true;
+    return false;
+}
+
 bool command_options(const char *command, const struct option *table, size_t count, void *target, int argc, char **argv,
                      struct option_rest *rest, int *exit_code)
 {
     OWNED(text_builder) text = {0};
-    struct option_sources sources = {.argc = argc, .argv = argv, .variable = get_env, .config = command_config()};
+    struct option_sources sources = {.argc = argc,
+                                     .argv = argv,
+                                     .variable = get_env,
+                                     .config = command_config(),
+                                     .takes_files = takes_files(command)};
     int rc = options_parse(table, count, target, &sources, rest, &text);
     bool should_run = rc == 0 && !rest->is_help;
     if (should_run) warn_misspelled_env(command, table, count);

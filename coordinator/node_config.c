@@ -137,21 +137,19 @@ static const char *times_problem(const struct coordinator_options *o)
 {
     if (o->heartbeat_interval < 0.001 || o->heartbeat_timeout <= o->heartbeat_interval ||
         o->heartbeat_timeout > LIMIT_OPTION_SECONDS_MAX)
-        return "--heartbeat-timeout must be greater than --heartbeat-interval, and both must be from 0.001 to 2592000";
-    if (o->worker_forget_after < 0 || o->worker_forget_after > LIMIT_OPTION_SECONDS_MAX)
-        return "--worker-forget-after must be from 0 to 2592000";
-    if (o->worker_remove_after < 0 || o->worker_remove_after > LIMIT_OPTION_SECONDS_MAX)
-        return "--worker-remove-after must be from 0 to 2592000";
-    if (o->state_wait < 0 || o->state_wait > LIMIT_OPTION_SECONDS_MAX) return "--state-wait must be from 0 to 2592000";
-    if (o->rebalance_after < 0 || o->rebalance_after > LIMIT_OPTION_SECONDS_MAX)
-        return "--rebalance-after must be from 0 to 2592000";
-    if (o->ping_interval_ms < 10 || o->ping_interval_ms > 60000) return "--ping-interval-ms must be from 10 to 60000";
+        return "--heartbeat-timeout must be greater than --heartbeat-interval, and both must be from 1ms to 30d";
+    if (o->reconnect_grace > LIMIT_OPTION_SECONDS_MAX) return "--reconnect-grace must be at most 30d";
+    if (o->worker_forget_after > LIMIT_OPTION_SECONDS_MAX) return "--worker-forget-after must be at most 30d";
+    if (o->worker_remove_after > LIMIT_OPTION_SECONDS_MAX) return "--worker-remove-after must be at most 30d";
+    if (o->state_wait > LIMIT_OPTION_SECONDS_MAX) return "--state-wait must be at most 30d";
+    if (o->rebalance_after > LIMIT_OPTION_SECONDS_MAX) return "--rebalance-after must be at most 30d";
+    if (o->ping_interval_ms < 10 || o->ping_interval_ms > 60000) return "--ping-interval-ms must be from 10ms to 1m";
     if (o->ping_misses == 0 || o->ping_misses > 1000) return "--ping-misses must be from 1 to 1000";
     if (o->raft_snapshot_entries == 0 || o->raft_snapshot_entries > 1000000)
         return "--raft-snapshot-entries must be from 1 to 1000000";
-    if (o->raft_heartbeat_ms == 0 || o->raft_heartbeat_ms > 10000) return "--raft-heartbeat-ms must be from 1 to 10000";
+    if (o->raft_heartbeat_ms == 0 || o->raft_heartbeat_ms > 10000) return "--raft-heartbeat-ms must be from 1ms to 10s";
     if (o->raft_election_ms < 5 * o->raft_heartbeat_ms || o->raft_election_ms > 60000)
-        return "--raft-election-ms must be at least 5 times --raft-heartbeat-ms, and at most 60000";
+        return "--raft-election-ms must be at least 5 times --raft-heartbeat-ms, and at most 1m";
     return NULL;
 }
 
@@ -184,16 +182,10 @@ static int check_options(const struct coordinator_options *o, struct text_builde
 }
 
 /* A worker leaves a frozen coordinator only after its ping timeout. The default adds the time to reconnect. */
-static int read_grace(struct node_config *config, struct text_builder *why)
+static double reconnect_grace_s(const struct coordinator_options *o)
 {
-    const struct coordinator_options *o = config->options;
     double ping_timeout_s = (double)(o->ping_interval_ms * o->ping_misses) / 1000;
-    config->grace_s = (ping_timeout_s < 1 ? 1 : ping_timeout_s) + 2;
-    if (o->reconnect_grace == NULL) return 0;
-    int rc = text_parse_f64(text_of(o->reconnect_grace), &config->grace_s);
-    if (rc == 0 && config->grace_s >= 0 && config->grace_s <= LIMIT_OPTION_SECONDS_MAX) return 0;
-    text_append_cstr(why, "--reconnect-grace must be from 0 to 2592000");
-    return ERR_INVALID;
+    return o->reconnect_grace >= 0 ? o->reconnect_grace : (ping_timeout_s < 1 ? 1 : ping_timeout_s) + 2;
 }
 
 static int check_log(const struct coordinator_options *o, struct text_builder *why)
@@ -228,9 +220,8 @@ char *node_config_url(const struct coordinator_options *options, unsigned port)
 
 int node_config_read(struct node_config *out, const struct coordinator_options *options, struct text_builder *why)
 {
-    struct node_config config = {.options = options};
+    struct node_config config = {.options = options, .grace_s = reconnect_grace_s(options)};
     int rc = check_options(options, why);
-    if (rc == 0) rc = read_grace(&config, why);
     if (rc == 0) rc = check_log(options, why);
     if (rc == 0) rc = read_tls(&config, why);
     if (rc == 0) rc = site_policy_validate(options->allow_host, options->allow_origin, why);

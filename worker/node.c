@@ -3,6 +3,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <math.h>
 #include <signal.h>
 #include <stdio.h>
 #include <sys/file.h>
@@ -49,10 +50,10 @@ static int check_options(const struct worker_options *o)
     if (o->port > UINT16_MAX || o->metrics_port > UINT16_MAX)
         return usage("--port and --metrics-port must be at most 65535", NULL);
     if (o->ping_interval_ms == 0 || o->ping_interval_ms > 60000)
-        return usage("--ping-interval-ms must be from 1 to 60000", NULL);
+        return usage("--ping-interval-ms must be from 1ms to 1m", NULL);
     if (o->ping_misses == 0 || o->ping_misses > 1000) return usage("--ping-misses must be from 1 to 1000", NULL);
     if (o->state_sync_interval_ms == 0 || o->state_sync_interval_ms > 60000)
-        return usage("--state-sync-interval-ms must be from 1 to 60000", NULL);
+        return usage("--state-sync-interval-ms must be from 1ms to 1m", NULL);
     if (o->max_pipelines == 0 || o->max_pipelines > UINT32_MAX)
         return usage("--max-pipelines must be from 1 to 4294967295", NULL);
     if (o->rate_limit > LIMIT_RATE_LIMIT_MAX) return usage("--rate-limit must be at most 1000000", NULL);
@@ -395,11 +396,12 @@ static int open_host(struct node *node)
                                               .download_share = node->is_standalone ? NULL : node_download_share}};
     int rc = host_open(&node->host, net_loop_uv(node->loop), &options);
     if (rc != 0) return cannot_start("pipelines", err_text(rc));
-    node->watchdog = watchdog_open(&(struct watchdog_options){.loop = node->loop,
-                                                              .host = node->host,
-                                                              .timeout_s = node->options->watchdog_timeout,
-                                                              .self = node,
-                                                              .on_crash = on_crash});
+    node->watchdog =
+        watchdog_open(&(struct watchdog_options){.loop = node->loop,
+                                                 .host = node->host,
+                                                 .timeout_s = (uint64_t)ceil(node->options->watchdog_timeout),
+                                                 .self = node,
+                                                 .on_crash = on_crash});
     if (!node->is_standalone) host_warm_up(node->host);
     return 0;
 }

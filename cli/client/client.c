@@ -30,8 +30,8 @@ static const char *validate_options(const struct client_options *options)
     if (strcmp(options->output, "table") != 0 && strcmp(options->output, "json") != 0)
         return "--output must be table or json";
     if (!(options->timeout > 0 && options->timeout <= SECONDS_MAX))
-        return "--timeout must be greater than 0 and at most 86400";
-    if (!(options->wait >= 0 && options->wait <= SECONDS_MAX)) return "--wait must be from 0 to 86400";
+        return "--timeout must be greater than 0 and at most 24h";
+    if (options->wait > SECONDS_MAX) return "--wait must be at most 24h";
     if (options->tls_client_key != NULL && options->tls_client_cert == NULL)
         return "--tls-client-key requires --tls-client-cert";
     if (options->servers.count == 0) return "--server requires at least one coordinator URL";
@@ -492,47 +492,4 @@ void client_append_pipeline(struct text_builder *path, const char *group, const 
     client_append_segment(path, group);
     text_append_char(path, '/');
     client_append_segment(path, pipeline);
-}
-
-/* Flags shared by all client commands. They are listed after the command's own flags. */
-static const struct option common_rows[] = {
-#define X(field, names, kind, fallback, help) OPTION_ROW(struct client_options, field, names, kind, fallback, help)
-#include "cli/client/client_options.def"
-#undef X
-};
-
-int client_run(const struct client_command *command, void *options, int argc, char **argv)
-{
-    OWNED(option_rest) rest = {0};
-    struct client client;
-    size_t count = command->rows_count + ARRAY_COUNT(common_rows);
-    struct option *rows = mem_zalloc_array(count, sizeof *rows);
-    int exit_code = EXIT_OK;
-    for (size_t i = 0; i < count; i++)
-        rows[i] = i < command->rows_count ? command->rows[i] : common_rows[i - command->rows_count];
-    if (command_options(command->name, rows, count, options, argc, argv, &rest, &exit_code)) {
-        char **arguments = mem_zalloc_array(rest.positional_count + command->arguments_count + 1, sizeof *arguments);
-        char *slash = rest.positional_count > 0 && rest.positional_count < command->arguments_count
-                          ? strchr(rest.positional[0], '/')
-                          : NULL;
-        size_t given = 0;
-        for (size_t i = 0; i < rest.positional_count; i++) {
-            arguments[given++] = rest.positional[i];
-            if (i > 0 || slash == NULL) continue;
-            *slash = '\0'; /* Accept "GROUP/PIPELINE", the form used in output, in place of two arguments. */
-            arguments[given++] = slash + 1;
-        }
-        bool is_complete =
-            given <= command->arguments_count && given + command->optional_count >= command->arguments_count;
-        if (!is_complete)
-            exit_code = command_usage(command->name, "%s", command->usage);
-        else if (command->is_text_only && strcmp(((struct client_options *)options)->output, "json") == 0)
-            exit_code = command_usage(command->name, "this command does not support -o json");
-        else if ((exit_code = client_open(&client, options)) == EXIT_OK)
-            exit_code = client_close(&client, command->execute(&client, arguments));
-        free(arguments);
-        options_free(rows, count, options);
-    }
-    free(rows);
-    return exit_code;
 }

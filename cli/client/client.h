@@ -105,13 +105,28 @@ void client_append_segment(struct text_builder *path, const char *segment);
 /* Appends "/pipelines/GROUP/PIPELINE" to a URL path. */
 void client_append_pipeline(struct text_builder *path, const char *group, const char *pipeline);
 
+#define CLIENT_NAME_USAGE "expected GROUP or GROUP/PIPELINE"
+
+/* What a command does with a first argument of the form GROUP[/PIPELINE]. With any subject, `execute` receives the
+ * group and the pipeline as its first two arguments. */
+enum client_subject {
+    SUBJECT_NONE, /* The command takes no such name. */
+    SUBJECT_GROUP, /* The command applies to the whole group. The pipeline is NULL. */
+    SUBJECT_GROUP_OR_PIPELINE, /* The pipeline is NULL if the name is a group. */
+    SUBJECT_PIPELINE /* The name of a group stands for its only pipeline. */
+};
+
 /* Describes a command that calls the coordinator API. */
 struct client_command {
     const char *name;
     /* Command-specific flags, or NULL. Their options struct must begin with a struct client_options. */
     const struct option *rows;
     size_t rows_count;
-    size_t arguments_count;
+    enum client_subject subject;
+    bool takes_replica; /* The pipeline keeps a suffix such as "#1". Otherwise the command applies to all replicas. */
+    bool is_destructive; /* Refuse a name that covers less than the command would change. */
+    size_t arguments_count; /* The name of a subject counts as one argument. */
+    bool takes_paths; /* Accept any number of arguments. A NULL follows the last one. */
     size_t optional_count; /* Number of trailing arguments that are optional. Omitted ones are passed as NULL. */
     const char *usage; /* Error message for a wrong number of arguments. */
     bool is_text_only; /* The command does not support JSON output. */

@@ -16,7 +16,7 @@
 struct file_list {
     struct found_file {
         char *path; /* Owned. */
-        bool is_in_folder; /* Otherwise -f names the file itself. */
+        bool is_in_folder; /* Otherwise an argument names the file itself. */
     } * items;
     size_t count;
 };
@@ -80,7 +80,8 @@ static int list_folder(struct file_list *files, const char *folder, bool is_recu
         if (!is_directory(path)) {
             if (is_program(path) || spec_file_has_suffix(path)) add_file(files, path, true);
         } else if (is_recursive && lstat(path, &info) == 0 && S_ISLNK(info.st_mode)) { /* Links could form a cycle. */
-            fprintf(stderr, "perun: %s: skipped, because it is a link to a folder; pass it with its own -f\n", path);
+            fprintf(stderr, "perun: %s: skipped, because it is a link to a folder; pass it as a separate argument\n",
+                    path);
         } else if (is_recursive && rc == 0) {
             rc = list_folder(files, path, true);
         }
@@ -270,6 +271,17 @@ static int refuse_former_rules(const struct reader *r)
         exit_code = EXIT_FAILED;
     }
     return exit_code;
+}
+
+int folders_list_programs(const char *path, struct option_list *out)
+{
+    struct file_list files = {0};
+    int rc = list_argument(&files, path);
+    for (size_t i = 0; i < files.count; i++)
+        if (!files.items[i].is_in_folder || is_program(files.items[i].path))
+            option_list_add(out, text_of(files.items[i].path));
+    file_list_free(&files);
+    return rc;
 }
 
 int folders_read(struct spec_items *items, struct client *client, struct folders_options options)

@@ -1,5 +1,5 @@
-/* Reads the files and folders that -f names. A .vpl file is a rule, unless a spec file lists it or a program imports
- * it. Each rule becomes a pipeline with the name of its file. The rules of a folder form one group. */
+/* Reads the files and folders on the command line. A .vpl file is a rule, unless a spec file lists it or a program
+ * imports it. Each rule becomes a pipeline with the name of its file. The rules of a folder form one group. */
 #pragma once
 
 #include "cli/client/spec_file.h"
@@ -10,6 +10,8 @@ struct folders_options {
     bool prunes;
 };
 
+/* Adds the path to *out or, if it is a folder, the .vpl files in it and its subfolders. Prints any error. */
+MUST_CHECK int folders_list_programs(const char *path, struct option_list *out);
 /* Adds the connectors, groups and rules in the paths to *items. The cluster is consulted for the group of a rule that
  * is given without its folder, and for pipelines of files that are no longer rules.
  *

@@ -48,9 +48,10 @@ int cmd_acknowledge(int argc, char **argv)
     static const struct client_command command = {.name = "acknowledge",
                                                   .rows = rows,
                                                   .rows_count = ARRAY_COUNT(rows),
-                                                  .arguments_count = 2,
-                                                  .optional_count = 1,
-                                                  .usage = "expected a group name and optionally a pipeline name",
+                                                  .subject = SUBJECT_GROUP_OR_PIPELINE,
+                                                  .takes_replica = true,
+                                                  .arguments_count = 1,
+                                                  .usage = CLIENT_NAME_USAGE,
                                                   .execute = acknowledge};
     return client_run(&command, &(struct acknowledge_options){0}, argc, argv);
 }

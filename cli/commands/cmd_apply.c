@@ -1,6 +1,5 @@
 /* Commands that read spec files and rules. All of them process connectors before groups.
  * - `perun apply` creates or updates the objects in the files.
- * - `perun deploy` creates objects but never updates them.
  * - `perun diff` and `perun apply --dry-run` print the changes that apply would make.
  * - `perun explain` prints where each pipeline would be placed, and why. */
 
@@ -11,10 +10,9 @@
 #include "cli/client/rules.h"
 #include "cli/ui/table.h"
 
-#define NO_FILES "specify the rules or spec files with -f FILE"
-#define FILES_HELP "a .vpl rule, a JSON or YAML spec file, a folder of these, or - for standard input (repeatable)"
+#define NO_FILES "expected a folder, a .vpl rule, a JSON or YAML spec file, or - for a spec on standard input"
 
-enum action { ACTION_APPLY, ACTION_DEPLOY, ACTION_EXPLAIN, ACTION_DRY_RUN, ACTION_DIFF };
+enum action { ACTION_APPLY, ACTION_EXPLAIN, ACTION_DRY_RUN, ACTION_DIFF };
 
 struct apply_options {
     struct client_options client;
@@ -32,7 +30,7 @@ enum { ROWS_OF_ALL = 2, ROWS_OF_DIFF = 3 };
 #define ROW(field, names, kind, fallback, help) OPTION_ROW(struct apply_options, field, names, kind, fallback, help)
 /* clang-format off */
 static const struct option rows[] = {
-    ROW(files, "file|f", LIST, NULL, FILES_HELP)
+    ROW(files, "file|f", LIST, NULL, NULL)
     ROW(group, "group", TEXT, NULL, "the group for all rules (default: the name of their folder)")
     ROW(prunes, "prune", BOOL, "false", "delete the pipelines of a folder's group whose files are gone")
     ROW(accepted.allows_removal, "yes|y", BOOL, "false", "do not ask for confirmation of --prune")
@@ -135,14 +133,14 @@ static int connector_exit_code(struct client *client, const struct spec_item *it
     return exit_code;
 }
 
-static int apply_connector(struct client *client, const struct spec_item *item, bool may_update)
+static int apply_connector(struct client *client, const struct spec_item *item)
 {
     OWNED(client_response) response = {0};
     int exit_code = send_item(client, HTTP_POST, "/connectors", item, &response);
     if (exit_code != EXIT_OK) return exit_code;
     bool is_same = response.status == 200, is_update = response.status == 409;
     /* Send a PUT even if the connector is unchanged, so that pipelines that failed with these settings are retried. */
-    if (may_update && (is_same || is_update)) {
+    if (is_same || is_update) {
         client_response_free(&response);
         exit_code = send_item(client, HTTP_PUT, "/connectors/", item, &response);
         if (exit_code != EXIT_OK) return exit_code;
@@ -268,13 +266,12 @@ static int finish_group(struct client *client, const struct spec_item *item, str
     return client->options->wait > 0 ? group_exit_code(item->name, response, is_rolled_back) : EXIT_OK;
 }
 
-static int apply_group(struct client *client, const struct spec_item *item, bool may_update)
+static int apply_group(struct client *client, const struct spec_item *item)
 {
     OWNED(client_response) response = {0};
     struct before before = {.update = UINT64_MAX};
-    bool is_put = may_update && item->name[0] != '\0';
-    int exit_code = is_put ? put_group(client, item, &response, &before)
-                           : send_item(client, HTTP_POST, "/pipeline-groups", item, &response);
+    int exit_code = item->name[0] != '\0' ? put_group(client, item, &response, &before)
+                                          : send_item(client, HTTP_POST, "/pipeline-groups", item, &response);
     return exit_code != EXIT_OK ? exit_code : finish_group(client, item, &response, before, NULL);
 }
 
@@ -404,8 +401,7 @@ static int process_spec(struct client *client, const struct spec_items *items, c
 {
     if (action >= ACTION_DRY_RUN) return diff_item(client, item, summary);
     if (action == ACTION_EXPLAIN) return explain_group(client, item, items->items[0].is_connector);
-    return item->is_connector ? apply_connector(client, item, action == ACTION_APPLY)
-                              : apply_group(client, item, action == ACTION_APPLY);
+    return item->is_connector ? apply_connector(client, item) : apply_group(client, item);
 }
 
 static int process_item(struct client *client, const struct spec_items *items, struct spec_item *item,
@@ -460,12 +456,13 @@ static int execute(struct client *client, char *const *arguments)
     const struct apply_options *options = options_of(client);
     enum action action = options->is_dry_run ? ACTION_DRY_RUN : options->action;
     OWNED(spec_items) items = {0};
-    (void)arguments;
-    if (options->files.count == 0) return command_usage(options->command, NO_FILES);
+    OWNED(option_list) paths = {0};
+    for (size_t i = 0; i < options->files.count; i++) option_list_add(&paths, text_of(options->files.items[i]));
+    for (; *arguments != NULL; arguments++) option_list_add(&paths, text_of(*arguments));
+    if (paths.count == 0) return command_usage(options->command, NO_FILES);
     if (action >= ACTION_DRY_RUN && client_is_json_output(client))
         return command_usage(options->command, "-o json is not supported when showing a diff");
-    int exit_code =
-        folders_read(&items, client, (struct folders_options){&options->files, options->group, options->prunes});
+    int exit_code = folders_read(&items, client, (struct folders_options){&paths, options->group, options->prunes});
     if (exit_code == EXIT_OK) exit_code = check_flags(options, &items);
     return exit_code != EXIT_OK ? exit_code : process_items(client, &items, action);
 }
@@ -477,7 +474,7 @@ static int run(const char *name, enum action action, int argc, char **argv)
                                            .rows_count = action == ACTION_APPLY  ? ARRAY_COUNT(rows)
                                                          : action == ACTION_DIFF ? ROWS_OF_DIFF
                                                                                  : ROWS_OF_ALL,
-                                           .usage = NO_FILES,
+                                           .takes_paths = true,
                                            .execute = execute};
     return client_run(&command, &(struct apply_options){.command = name, .action = action}, argc, argv);
 }
@@ -486,9 +483,11 @@ int cmd_apply(int argc, char **argv)
 {
     return run("apply", ACTION_APPLY, argc, argv);
 }
-int cmd_deploy(int argc, char **argv)
+/* This is not an alias, because a script that expects `deploy` to leave existing objects alone would overwrite them. */
+int cmd_deploy(int argc UNUSED, char **argv UNUSED)
 {
-    return run("deploy", ACTION_DEPLOY, argc, argv);
+    fputs("perun: 'deploy' was replaced by 'perun apply PATH', which also updates existing objects\n", stderr);
+    return EXIT_USAGE;
 }
 int cmd_explain(int argc, char **argv)
 {

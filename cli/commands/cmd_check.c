@@ -1,7 +1,8 @@
-/* Implements `perun check`, which compiles a program and prints its diagnostics and delivery guarantees. */
+/* Implements `perun check`, which compiles programs and prints their diagnostics and delivery guarantees. */
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "cli/client/folders.h"
 #include "cli/core/commands.h"
 #include "cli/local/known_connectors.h"
 #include "cli/local/program_file.h"
@@ -9,6 +10,8 @@
 #include "common/catalog/shard.h"
 #include "common/json/value.h"
 #include "common/vpl/program/guarantee.h"
+
+#define NO_PATHS "expected a .vpl file, a folder, or - for standard input"
 
 struct check_options {
     char *output;
@@ -104,12 +107,13 @@ static void print_paths(const struct program *program, const struct guarantee_pa
     if (paths->is_truncated) puts("  The program is too large to list all its paths.");
 }
 
-static void print_json(const struct program_file *file, const struct guarantee_paths *paths)
+static void print_json(const struct program_file *file, const struct guarantee_paths *paths, bool is_named)
 {
     OWNED(text_builder) out = {0};
     struct json_writer w = json_writer_of(&out);
     bool is_valid = file->pipeline != NULL;
     json_begin_object(&w);
+    if (is_named) json_field_cstr(&w, "file", file->files[0].name);
     json_field_bool(&w, "valid", is_valid);
     json_field_u64(&w, "streams", is_valid ? file->program->streams_count : 0);
     json_field_u64(&w, "statements", is_valid ? file->program->statements_count : 0);
@@ -125,8 +129,10 @@ static void print_json(const struct program_file *file, const struct guarantee_p
     puts(text_builder_cstr(&out));
 }
 
-static void print_text(const struct program_file *file, const struct guarantee_paths *paths)
+static void print_text(const struct program_file *file, const struct guarantee_paths *paths, bool is_named)
 {
+    if (is_named) printf("%s:\n", file->files[0].name);
+    fflush(stdout); /* The diagnostics go to stderr. */
     program_file_print(file);
     if (paths == NULL) return;
     printf("ok: %u streams\nSyntax OK\nStatements: %u\n", file->program->streams_count,
@@ -134,8 +140,8 @@ static void print_text(const struct program_file *file, const struct guarantee_p
     print_paths(file->program, paths);
 }
 
-/* `brokers` is NULL without --server. */
-static int check(const char *path, const struct vpl_options *vpl, const char *brokers, bool is_json)
+/* `brokers` is NULL without --server. `is_named` adds the path to the output. */
+static int check(const char *path, const struct vpl_options *vpl, const char *brokers, bool is_json, bool is_named)
 {
     OWNED(program_file) file = {0};
     struct pipeline_options options = {0};
@@ -145,11 +151,29 @@ static int check(const char *path, const struct vpl_options *vpl, const char *br
     struct guarantee_paths *paths = file.pipeline == NULL ? NULL : guarantee_find_paths(file.program, context);
     if (paths != NULL && brokers != NULL) guarantee_limit_to_brokers(paths, file.program, brokers);
     if (is_json)
-        print_json(&file, paths);
+        print_json(&file, paths, is_named);
     else
-        print_text(&file, paths);
+        print_text(&file, paths, is_named);
     free(paths);
     return file.pipeline != NULL ? EXIT_OK : EXIT_FAILED;
+}
+
+static int check_paths(char *const *paths, size_t count, const struct vpl_options *vpl, const char *brokers,
+                       bool is_json)
+{
+    OWNED(option_list) programs = {0};
+    for (size_t i = 0; i < count; i++)
+        if (folders_list_programs(paths[i], &programs) != 0) return EXIT_FAILED;
+    if (programs.count == 0) {
+        fputs("perun check: no programs (*.vpl) found\n", stderr);
+        return EXIT_FAILED;
+    }
+    bool is_named = programs.count > 1 || strcmp(programs.items[0], paths[0]) != 0;
+    size_t failed = 0;
+    for (size_t i = 0; i < programs.count; i++)
+        failed += check(programs.items[i], vpl, brokers, is_json, is_named) != EXIT_OK;
+    if (is_named && !is_json) printf("%zu valid, %zu with errors\n", programs.count - failed, failed);
+    return failed == 0 ? EXIT_OK : EXIT_FAILED;
 }
 
 /* Returns the number of shards, or more than LIMIT_SHARDS_MAX if they do not fit into `names`. */
@@ -173,7 +197,8 @@ static uint32_t parse_shards(struct text list, char *names[LIMIT_SHARDS_MAX], st
     return count;
 }
 
-static int check_with_connectors(const char *path, const struct check_options *options, enum vpl_mode mode)
+static int check_with_connectors(const struct option_rest *rest, const struct check_options *options,
+                                 enum vpl_mode mode)
 {
     OWNED(known_connectors) known = {0};
     struct vpl_options vpl = {
@@ -186,8 +211,8 @@ static int check_with_connectors(const char *path, const struct check_options *o
         return command_usage("check", "--shards must define at most %u shards", LIMIT_SHARDS_MAX);
     int exit_code = known_connectors_load(&known, &options->known, &vpl);
     const char *brokers = options->known.servers.count > 0 ? text_builder_cstr(&known.brokers) : NULL;
-    if (exit_code == EXIT_OK) exit_code = check(path, &vpl, brokers, strcmp(options->output, "json") == 0);
-    return exit_code;
+    if (exit_code != EXIT_OK) return exit_code;
+    return check_paths(rest->positional, rest->positional_count, &vpl, brokers, strcmp(options->output, "json") == 0);
 }
 
 int cmd_check(int argc, char **argv)
@@ -199,8 +224,8 @@ int cmd_check(int argc, char **argv)
         return exit_code;
     enum vpl_mode mode;
     bool is_valid_output = strcmp(options.output, "json") == 0 || strcmp(options.output, "text") == 0;
-    if (rest.positional_count != 1)
-        exit_code = command_usage("check", "expected one program file");
+    if (rest.positional_count == 0)
+        exit_code = command_usage("check", NO_PATHS);
     else if (options.replicas > LIMIT_REPLICAS_MAX)
         exit_code = command_usage("check", "--replicas must be at most %u", LIMIT_REPLICAS_MAX);
     else if (!is_valid_output)
@@ -208,7 +233,25 @@ int cmd_check(int argc, char **argv)
     else if (!parse_mode(options.use, &mode))
         exit_code = command_usage("check", "--for must be any, run, simulate or deploy");
     else
-        exit_code = check_with_connectors(rest.positional[0], &options, mode);
+        exit_code = check_with_connectors(&rest, &options, mode);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;
+}
+
+static int check_for_cluster(struct client *client, char *const *arguments)
+{
+    OWNED(known_connectors) known = {0};
+    int exit_code = known_connectors_fetch(&known, client);
+    if (exit_code != EXIT_OK) return exit_code;
+    struct vpl_options vpl = {
+        .mode = VPL_DEPLOY, .connectors = known.items, .connectors_count = known.count, .has_all_connectors = true};
+    return check_paths(arguments, 1, &vpl, text_builder_cstr(&known.brokers), client_is_json_output(client));
+}
+
+/* A compatibility spelling. Unlike `check`, it takes the client flags, and so honours PERUN_SERVER. */
+int cmd_validate(int argc, char **argv)
+{
+    static const struct client_command command = {
+        .name = "validate", .arguments_count = 1, .usage = NO_PATHS, .execute = check_for_cluster};
+    return client_run(&command, &(struct client_options){0}, argc, argv);
 }

@@ -7,44 +7,49 @@
 #include "common/base/macros.h"
 
 static const struct {
-    const char *name, *section;
+    const char *name, *section, *arguments;
 } commands[] = {
-#define X(name, alias, function, group, arguments, summary) {name, group},
+#define X(name, alias, function, group, arguments, summary) {name, group, arguments},
 #include "cli/core/commands.def"
 #undef X
 };
 
 static const char functions[] =
-    "_perun_names() { perun get \"$1\" 2>/dev/null | awk -v of=\"$2\" 'NR > 1 && (of == \"\" || $1 == of) { print $(of "
-    "== \"\" ? 1 : 2) }'; }\n"
+    "_perun_names() { for kind; do perun get \"$kind\" 2>/dev/null | awk 'NR > 1 { print $1 }'; done; }\n"
     "_perun() {\n"
     "    local word=${COMP_WORDS[COMP_CWORD]} command=${COMP_WORDS[1]} second=${COMP_WORDS[2]} choices=\n"
     "    case $COMP_CWORD:$command in\n"
-    "    1:*) choices=$_perun_commands ;;\n"
-    "    2:get) choices=\"alarms workers groups pipelines connectors migrations members events scaling\" ;;\n"
-    "    2:describe) choices=\"worker group pipeline connector migration member\" ;;\n"
-    "    2:delete) choices=\"group pipeline connector worker alarm\" ;;\n"
+    "    1:* | 2:help) choices=$_perun_commands ;;\n"
+    "    2:get) choices=\"alarms workers groups pipelines shards conditions backlogs connectors migrations members\"\n"
+    "        choices+=\" events scaling\" ;;\n"
+    "    2:describe) choices=\"worker group pipeline connector migration member $(_perun_names pipelines)\" ;;\n"
+    "    2:delete) choices=\"group pipeline connector worker alarm $(_perun_names pipelines)\" ;;\n"
     "    2:members) choices=\"list add promote remove\" ;;\n"
     "    2:leader) choices=transfer ;;\n"
     "    2:backup) choices=\"save inspect restore\" ;;\n"
     "    2:completion) choices=\"bash zsh\" ;;\n"
-    "    2:help) choices=$_perun_commands ;;\n"
-    "    2:trace | 2:tail | 2:state | 2:why | 2:migrate | 2:release | 2:history | 2:rollback | 2:pause | 2:resume | "
-    "2:reset-state | 2:export) choices=$(_perun_names "
-    "groups) ;;\n"
-    "    2:drain) choices=$(_perun_names workers) ;;\n"
-    "    3:trace | 3:tail | 3:state | 3:why | 3:migrate | 3:release | 3:pause | 3:resume | 3:reset-state) "
-    "choices=$(_perun_names pipelines \"$second\") ;;\n"
-    "    3:describe | 3:delete) choices=$(_perun_names \"$second\")\n"
-    "        [ \"$second\" != pipeline ] || choices=$(perun get pipelines 2>/dev/null | awk 'NR > 1 { print $1 \"/\" "
-    "$2 }') ;;\n"
+    "    2:*) choices=$(_perun_arguments \"$command\") ;;\n"
+    "    3:describe | 3:delete) choices=$(_perun_names \"$second\") ;;\n"
     "    esac\n"
     "    case $COMP_CWORD:$command in 2:*) second= ;; *:members | *:leader | *:backup) ;; *) second= ;; esac\n"
-    "    [[ $word != -* ]] || choices=$(perun \"$command\" $second --help 2>/dev/null | grep -oE -- '--[a-z-]+')\n"
+    "    [[ $word != -* ]] || choices=$(perun \"$command\" $second --help 2>/dev/null | grep -oE -- '^  --[a-z-]+')\n"
     "    if [ -n \"$choices\" ]; then COMPREPLY=($(compgen -W \"$choices\" -- \"$word\")); else COMPREPLY=($(compgen "
     "-f -- \"$word\")); fi\n"
     "}\n"
     "complete -o filenames -F _perun perun\n";
+
+/* Returns the kinds of `perun get` that list the values of a command's first argument, or NULL. */
+static const char *kinds_of(const char *arguments)
+{
+    static const char *const kinds[][2] = {{"GROUP[/PIPELINE]", "groups pipelines"},
+                                           {"GROUP", "groups"},
+                                           {"[GROUP]", "groups"},
+                                           {"WORKER", "workers"},
+                                           {"CONNECTOR", "connectors"}};
+    for (size_t i = 0; i < ARRAY_COUNT(kinds); i++)
+        if (text_starts_with(text_of(arguments), kinds[i][0])) return kinds[i][1];
+    return NULL;
+}
 
 int cmd_completion(int argc, char **argv)
 {
@@ -56,6 +61,11 @@ int cmd_completion(int argc, char **argv)
     printf("_perun_commands=\"help version");
     for (size_t i = 0; i < ARRAY_COUNT(commands); i++)
         if (commands[i].section[0] != '\0') printf(" %s", commands[i].name);
-    printf("\"\n%s", functions);
+    printf("\"\n_perun_arguments() {\n    case $1 in\n");
+    for (size_t i = 0; i < ARRAY_COUNT(commands); i++) {
+        const char *kinds = kinds_of(commands[i].arguments);
+        if (kinds != NULL) printf("    %s) _perun_names %s ;;\n", commands[i].name, kinds);
+    }
+    printf("    esac\n}\n%s", functions);
     return EXIT_OK;
 }

@@ -1,7 +1,10 @@
 /* Implements `perun delete`, which deletes a group, pipeline, connector, worker or alarm. */
 
 #include "cli/client/confirm.h"
+#include "cli/core/pipeline_name.h"
 #include "cli/monitor/alarms.h"
+
+#define USAGE "expected GROUP/PIPELINE, or a kind and a name, for example: perun delete group g1"
 
 struct delete_options {
     struct client_options client;
@@ -12,27 +15,28 @@ static const struct option option_rows[] = {
                "delete a worker without draining it; its pipelines are reassigned afterwards")
         OPTION_ROW(struct delete_options, discards_backlog, "discard-backlog", BOOL, "false", CONFIRM_BACKLOG_HELP)};
 
-static int delete_pipeline(struct client *client, char *name, bool discards_backlog)
+static int delete_pipeline(struct client *client, const char *argument, bool discards_backlog)
 {
     OWNED(text_builder) path = {0};
     OWNED(client_response) response = {0};
-    char *slash = strchr(name, '/');
-    if (slash == NULL)
+    OWNED(pipeline_name) name = {0};
+    if (!pipeline_name_parse("delete", argument, &name) || !pipeline_name_check_whole("delete", &name))
+        return EXIT_USAGE;
+    if (name.pipeline == NULL)
         return command_usage("delete", "expected GROUP/PIPELINE, for example: perun delete pipeline g1/p1");
-    *slash = '\0';
-    client_append_pipeline(&path, name, slash + 1);
+    client_append_pipeline(&path, name.group, name.pipeline);
     text_append_format(&path, "?wait=%g%s", client_begin_wait(client), discards_backlog ? "&discard_backlog=true" : "");
     int exit_code = client_call_checked(client, HTTP_DELETE, text_builder_cstr(&path), NULL, &response);
-    if (exit_code == EXIT_OK) exit_code = client_wait_for_group(client, name, &response);
+    if (exit_code == EXIT_OK) exit_code = client_wait_for_group(client, name.group, &response);
     if (exit_code != EXIT_OK) return exit_code;
     /* A pipeline stops at the end of the rollout, which may include an earlier update of another pipeline. */
     const char *state = json_text_or(json_get(response.json, "rollout"), "state", "");
     bool is_pending = strcmp(state, "rolling") == 0,
-         is_kept = json_get(json_get(response.json, "sources"), slash + 1) != NULL;
+         is_kept = json_get(json_get(response.json, "sources"), name.pipeline) != NULL;
     if (client_is_json_output(client))
         client_print_body(&response);
     else
-        printf("pipeline %s/%s: %s\n", name, slash + 1,
+        printf("pipeline %s/%s: %s\n", name.group, name.pipeline,
                is_kept      ? "not deleted, because another change restored it; run the command again"
                : is_pending ? "will be deleted when the update of its group has finished"
                             : "deleted");
@@ -44,8 +48,10 @@ static int delete_object(struct client *client, char *const *arguments)
     const struct delete_options *options = container_of(client->options, struct delete_options, client);
     static const char *const paths[][2] = {
         {"group", "/pipeline-groups/"}, {"connector", "/connectors/"}, {"worker", "/workers/"}};
-    const char *kind = arguments[0], *name = arguments[1], *prefix = NULL;
-    if (strcmp(kind, "pipeline") == 0) return delete_pipeline(client, arguments[1], options->discards_backlog);
+    bool has_kind = arguments[1] != NULL;
+    const char *kind = has_kind ? arguments[0] : "pipeline", *name = arguments[has_kind ? 1 : 0], *prefix = NULL;
+    if (!has_kind && strchr(name, '/') == NULL) return command_usage("delete", USAGE);
+    if (strcmp(kind, "pipeline") == 0) return delete_pipeline(client, name, options->discards_backlog);
     if (strcmp(kind, "alarm") == 0) return alarms_delete(client, name);
     for (size_t i = 0; i < ARRAY_COUNT(paths); i++)
         if (strcmp(paths[i][0], kind) == 0) prefix = paths[i][1];
@@ -78,8 +84,8 @@ int cmd_delete(int argc, char **argv)
                                                   .rows = option_rows,
                                                   .rows_count = ARRAY_COUNT(option_rows),
                                                   .arguments_count = 2,
-                                                  .usage =
-                                                      "expected a kind and a name, for example: perun delete group g1",
+                                                  .optional_count = 1,
+                                                  .usage = USAGE,
                                                   .execute = delete_object};
     return client_run(&command, &(struct delete_options){0}, argc, argv);
 }

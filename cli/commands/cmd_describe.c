@@ -2,10 +2,12 @@
  * pipeline, it also prints per-operator statistics. */
 
 #include "cli/client/history.h"
+#include "cli/core/pipeline_name.h"
 #include "cli/ui/table.h"
 #include "common/base/mem.h"
 
 #define EVENTS_SHOWN 20u
+#define USAGE "expected GROUP/PIPELINE, or a kind and a name, for example: perun describe worker w1"
 
 static const struct kind_path {
     const char *name;
@@ -99,17 +101,22 @@ static int print_events(struct client *client, const char *subject)
     return exit_code;
 }
 
-static void append_group(struct text_builder *path, struct text group)
+static bool append_pipeline_path(struct text_builder *path, const char *argument)
 {
-    OWNED(text_builder) name = {0};
-    text_append(&name, group);
-    client_append_segment(path, text_builder_cstr(&name));
-    text_append_char(path, '/');
+    OWNED(pipeline_name) name = {0};
+    if (!pipeline_name_parse("describe", argument, &name)) return false;
+    if (name.pipeline == NULL)
+        command_usage("describe", "the pipeline name must include its group: GROUP/%s", argument);
+    else
+        client_append_pipeline(path, name.group, name.instance);
+    return name.pipeline != NULL;
 }
 
 static int describe(struct client *client, char *const *arguments)
 {
-    const char *kind = arguments[0], *name = arguments[1], *prefix = NULL;
+    bool has_kind = arguments[1] != NULL;
+    const char *kind = has_kind ? arguments[0] : "pipeline", *name = arguments[has_kind ? 1 : 0], *prefix = NULL;
+    if (!has_kind && strchr(name, '/') == NULL) return command_usage("describe", USAGE);
     for (size_t i = 0; i < ARRAY_COUNT(kind_paths); i++)
         if (strcmp(kind_paths[i].name, kind) == 0) prefix = kind_paths[i].path;
     if (prefix == NULL)
@@ -117,13 +124,12 @@ static int describe(struct client *client, char *const *arguments)
             "describe", "unknown kind '%s'; expected worker, group, pipeline, connector, migration or member", kind);
     OWNED(text_builder) path = {0};
     OWNED(client_response) response = {0};
-    struct text group, pipeline;
-    bool is_pipeline = strcmp(kind, "pipeline") == 0;
-    if (is_pipeline && !text_cut(text_of(name), '/', &group, &pipeline))
-        return command_usage("describe", "the pipeline name must include its group: GROUP/%s", name);
-    text_append_cstr(&path, prefix);
-    if (is_pipeline) append_group(&path, group);
-    client_append_segment(&path, is_pipeline ? pipeline.data : name);
+    if (strcmp(kind, "pipeline") != 0) {
+        text_append_cstr(&path, prefix);
+        client_append_segment(&path, name);
+    } else if (!append_pipeline_path(&path, name)) {
+        return EXIT_USAGE;
+    }
     int exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
     if (client_is_json_output(client)) {
@@ -140,9 +146,6 @@ static int describe(struct client *client, char *const *arguments)
 int cmd_describe(int argc, char **argv)
 {
     static const struct client_command command = {
-        .name = "describe",
-        .arguments_count = 2,
-        .usage = "expected a kind and a name, for example: perun describe worker w1",
-        .execute = describe};
+        .name = "describe", .arguments_count = 2, .optional_count = 1, .usage = USAGE, .execute = describe};
     return client_run(&command, &(struct client_options){0}, argc, argv);
 }

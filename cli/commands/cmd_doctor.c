@@ -603,7 +603,7 @@ static void print_condition(const struct finding *finding)
     const struct json *c = finding->condition;
     printf("   since  %s", json_text_or(c, "since", ""));
     if (json_bool_or(c, "acknowledgeable", false))
-        printf(", %llu %s%s\n   clear  perun acknowledge %s %s", (unsigned long long)finding->count,
+        printf(", %llu %s%s\n   clear  perun acknowledge %s/%s", (unsigned long long)finding->count,
                json_text_or(c, "unit", ""), finding->count == 1 ? "" : "s", json_text_or(c, "group", ""),
                json_text_or(c, "pipeline", ""));
     putchar('\n');

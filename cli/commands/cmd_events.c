@@ -12,7 +12,7 @@ struct events_options {
     bool follow;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct events_options, since, "since", U64, "0", "show only events after this index")
+    OPTION_ROW(struct events_options, since, "after|since", U64, "0", "show only events after this index")
         OPTION_ROW(struct events_options, last, "last", U64, "10000",
                    "show only the N most recent events (the history holds up to 10000)")
             OPTION_ROW(struct events_options, follow, "follow", BOOL, "false",

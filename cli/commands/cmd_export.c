@@ -121,6 +121,7 @@ static int execute(struct client *client, char *const *arguments)
 int cmd_export(int argc, char **argv)
 {
     static const struct client_command command = {.name = "export",
+                                                  .subject = SUBJECT_GROUP,
                                                   .arguments_count = 1,
                                                   .optional_count = 1,
                                                   .usage = "expected at most one group",

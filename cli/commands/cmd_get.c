@@ -2,6 +2,7 @@
  * for each kind. */
 
 #include "cli/client/history.h"
+#include "cli/core/pipeline_name.h"
 #include "cli/monitor/alarms.h"
 #include "cli/ui/table.h"
 
@@ -14,7 +15,7 @@ struct get_options {
     OPTION_ROW(struct get_options, alarms.name, #name "|$PERUN_ALARMS_" variable, TEXT, NULL, \
                "list only the alarms " help)
 static const struct option option_rows[] = {
-    FILTER(group, "GROUP", "of this group") FILTER(pipeline, "PIPELINE", "of this pipeline")
+    FILTER(group, "GROUP", "of this group") FILTER(pipeline, "PIPELINE", "of this GROUP/PIPELINE")
         FILTER(alarm, "ALARM", "of this stream") FILTER(key, "KEY", "with this key or key component")
             FILTER(search, "SEARCH", "whose name, key or labels contain this text")
                 OPTION_ROW(struct get_options, alarms.limit, "limit|$PERUN_ALARMS_LIMIT", U64, "0",
@@ -25,7 +26,7 @@ struct kind {
     const char *path; /* Relative to the API prefix. */
     const char *key; /* Name of the array in the response, or NULL if the response is a single object. */
     const char *header;
-    const char *fields; /* The JSON field for each column, separated by "|". */
+    const char *fields; /* The JSON field for each column, separated by "|". "a/b" joins two fields. */
     enum { UNPAGED, PAGED, HISTORY } paging;
 };
 
@@ -34,11 +35,11 @@ static const struct kind kinds[] = {
      "id|status|status_reason|pipelines_running|max_pipelines|coordinator|transport|events_processed|address", PAGED},
     {"groups", "/pipeline-groups", "pipeline_groups", "GROUP|STATUS|VERSION|PIPELINES|HEALTH|UPDATED",
      "name|status|version|pipeline_count|health|updated_at", PAGED},
-    {"conditions", "/conditions", "conditions", "GROUP|PIPELINE|CONDITION|SEVERITY|SINCE|COUNT|CAUSE",
-     "group|pipeline|type|severity|since|count|cause", UNPAGED},
+    {"conditions", "/conditions", "conditions", "PIPELINE|CONDITION|SEVERITY|SINCE|COUNT|CAUSE",
+     "group/pipeline|type|severity|since|count|cause", UNPAGED},
     {"connectors", "/connectors", "connectors", "CONNECTOR|TYPE|DESCRIPTION", "name|connector_type|description", PAGED},
-    {"migrations", "/migrations", "migrations", "GROUP|PIPELINE|FROM|TO|STATUS|REASON|MS|STARTED|ID",
-     "group_name|pipeline_name|source_worker|target_worker|status|reason|elapsed_ms|created_at|id", PAGED},
+    {"migrations", "/migrations", "migrations", "PIPELINE|FROM|TO|STATUS|REASON|MS|STARTED|ID",
+     "group_name/pipeline_name|source_worker|target_worker|status|reason|elapsed_ms|created_at|id", PAGED},
     {"members", "/members", "members", "NODE|ROLE|LEADER|STATUS|LAG|ADDRESS",
      "node_id|role|is_leader|status|lag|address", UNPAGED},
     {"events", "/events", "events", "INDEX|TIME|KIND|SUBJECT|REASON|ACTOR|NODE", "index|at|kind|subject|why|actor|node",
@@ -52,6 +53,12 @@ static void add_cell(struct table *table, const struct json *item, struct text f
 {
     char name[64];
     snprintf(name, sizeof name, "%.*s", TEXT_ARGS(field));
+    char *slash = strchr(name, '/');
+    if (slash != NULL) {
+        *slash = '\0';
+        table_cell(table, "%s/%s", json_text_or(item, name, ""), json_text_or(item, slash + 1, ""));
+        return;
+    }
     const struct json *value = json_get(item, name);
     struct text text;
     double number;
@@ -197,15 +204,14 @@ static int get_pipelines(struct client *client, bool only_shards)
     if (client_is_json_output(client)) return print_response(client, "/topology");
     int exit_code = client_call_checked(client, HTTP_GET, "/topology", NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
-    table_open(&table, only_shards ? "GROUP|PIPELINE|SHARD|WORKER|STATUS|EPOCH|STANDBY|HEALTH|REASON"
-                                   : "GROUP|PIPELINE|WORKER|STATUS|EPOCH|STANDBY|HEALTH|REASON");
+    table_open(&table, only_shards ? "PIPELINE|SHARD|WORKER|STATUS|EPOCH|STANDBY|HEALTH|REASON"
+                                   : "PIPELINE|WORKER|STATUS|EPOCH|STANDBY|HEALTH|REASON");
     for (const struct json *group = json_first(json_get(response.json, "groups")); group != NULL;
          group = json_next(group)) {
         for (const struct json *p = json_first(json_get(group, "pipelines")); p != NULL; p = json_next(p)) {
             const char *worker = json_text_or(p, "worker_id", "");
             if (only_shards && json_get(p, "shard") == NULL) continue;
-            table_cell(&table, "%s", json_text_or(group, "group_name", ""));
-            table_cell(&table, "%s", json_text_or(p, "name", ""));
+            table_cell(&table, "%s/%s", json_text_or(group, "group_name", ""), json_text_or(p, "name", ""));
             if (only_shards) table_cell(&table, "%s", json_text_or(p, "shard", ""));
             table_cell(&table, "%s", worker[0] == '\0' ? "(unplaced)" : worker);
             const char *status = json_text_or(p, "status", "");
@@ -227,11 +233,10 @@ static int get_backlogs(struct client *client)
     if (client_is_json_output(client)) return print_response(client, "/metrics");
     int exit_code = client_call_checked(client, HTTP_GET, "/metrics", NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
-    table_open(&table, "GROUP|PIPELINE|CONNECTOR|BACKLOG");
+    table_open(&table, "PIPELINE|CONNECTOR|BACKLOG");
     for (const struct json *p = json_first(json_get(response.json, "pipelines")); p != NULL; p = json_next(p)) {
         for (const struct json *b = json_first(json_get(p, "backlogs")); b != NULL; b = json_next(b)) {
-            add_cell(&table, p, TEXT("group"));
-            add_cell(&table, p, TEXT("pipeline_name"));
+            add_cell(&table, p, TEXT("group/pipeline_name"));
             add_cell(&table, b, TEXT("connector"));
             add_cell(&table, b, TEXT("summary"));
         }
@@ -248,11 +253,23 @@ static bool is_kind(const char *kind, const char *name)
            (length + 1 == strlen(kind) && strncmp(kind, name, length) == 0 && kind[length] == 's');
 }
 
+/* --pipeline also accepts a name without a group, which selects that pipeline in every group. */
+static int get_alarms(struct client *client, struct alarm_filters filters)
+{
+    OWNED(pipeline_name) name = {0};
+    if (filters.pipeline != NULL && strchr(filters.pipeline, '/') != NULL) {
+        if (!pipeline_name_parse("get", filters.pipeline, &name)) return EXIT_USAGE;
+        filters.group = name.group;
+        filters.pipeline = name.instance;
+    }
+    return alarms_get(client, &filters);
+}
+
 static int get_kind(struct client *client, char *const *arguments)
 {
     const struct alarm_filters *filters = &container_of(client->options, struct get_options, client)->alarms;
     const char *name = arguments[0];
-    if (is_kind("alarms", name)) return alarms_get(client, filters);
+    if (is_kind("alarms", name)) return get_alarms(client, *filters);
     if (memcmp(filters, &(struct alarm_filters){0}, sizeof *filters) != 0)
         return command_usage("get", "filters and --limit apply only to alarms");
     if (is_kind("pipelines", name) || is_kind("shards", name)) return get_pipelines(client, is_kind("shards", name));

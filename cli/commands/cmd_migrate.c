@@ -11,8 +11,8 @@ struct drain_options {
     char *to;
 };
 static const struct option drain_rows[] = {
-    OPTION_ROW(struct drain_options, timeout_secs, "timeout-secs", F64, "60",
-               "stop trying to drain the worker after this many seconds")
+    OPTION_ROW(struct drain_options, timeout_secs, "timeout-secs", SECONDS, "1m",
+               "stop trying to drain the worker after this time")
         OPTION_ROW(struct drain_options, undo, "undo", BOOL, "false", "return a drained worker to service")};
 static const struct option migrate_rows[] = {
     OPTION_ROW(struct drain_options, to, "to", TEXT, NULL, "worker to migrate the pipeline to")};
@@ -118,8 +118,10 @@ int cmd_migrate(int argc, char **argv)
     static const struct client_command command = {.name = "migrate",
                                                   .rows = migrate_rows,
                                                   .rows_count = ARRAY_COUNT(migrate_rows),
-                                                  .arguments_count = 2,
-                                                  .usage = "expected a group name and a pipeline name",
+                                                  .subject = SUBJECT_PIPELINE,
+                                                  .takes_replica = true,
+                                                  .arguments_count = 1,
+                                                  .usage = CLIENT_NAME_USAGE,
                                                   .execute = migrate};
     return client_run(&command, &(struct drain_options){0}, argc, argv);
 }
@@ -127,8 +129,10 @@ int cmd_migrate(int argc, char **argv)
 int cmd_release(int argc, char **argv)
 {
     static const struct client_command command = {.name = "release",
-                                                  .arguments_count = 2,
-                                                  .usage = "expected a group name and a pipeline name",
+                                                  .subject = SUBJECT_PIPELINE,
+                                                  .takes_replica = true,
+                                                  .arguments_count = 1,
+                                                  .usage = CLIENT_NAME_USAGE,
                                                   .execute = release};
     return client_run(&command, &(struct drain_options){0}, argc, argv);
 }

@@ -4,7 +4,6 @@
 #include "cli/client/client.h"
 #include "cli/client/confirm.h"
 
-#define SUBJECT_USAGE "expected a group, and optionally one of its pipelines"
 #define POLL_MS 100u
 
 struct reset_options {
@@ -56,7 +55,7 @@ static void append_remaining_pauses(struct text_builder *out, const struct json 
     for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p)) {
         struct text name = pipeline_of(p);
         if (!json_bool_or(p, "paused", false) || text_equal(name, last)) continue;
-        text_append_format(out, "  pipeline %.*s stays paused; run 'perun resume %s %.*s'\n", TEXT_ARGS(name),
+        text_append_format(out, "  pipeline %.*s stays paused; run 'perun resume %s/%.*s'\n", TEXT_ARGS(name),
                            json_text_or(group, "name", ""), TEXT_ARGS(name));
         last = name;
     }
@@ -165,15 +164,21 @@ static int discard_queue(struct client *client, char *const *arguments)
 
 int cmd_pause(int argc, char **argv)
 {
-    static const struct client_command command = {
-        .name = "pause", .arguments_count = 2, .optional_count = 1, .usage = SUBJECT_USAGE, .execute = pause_subject};
+    static const struct client_command command = {.name = "pause",
+                                                  .subject = SUBJECT_GROUP_OR_PIPELINE,
+                                                  .arguments_count = 1,
+                                                  .usage = CLIENT_NAME_USAGE,
+                                                  .execute = pause_subject};
     return client_run(&command, &(struct client_options){0}, argc, argv);
 }
 
 int cmd_resume(int argc, char **argv)
 {
-    static const struct client_command command = {
-        .name = "resume", .arguments_count = 2, .optional_count = 1, .usage = SUBJECT_USAGE, .execute = resume_subject};
+    static const struct client_command command = {.name = "resume",
+                                                  .subject = SUBJECT_GROUP_OR_PIPELINE,
+                                                  .arguments_count = 1,
+                                                  .usage = CLIENT_NAME_USAGE,
+                                                  .execute = resume_subject};
     return client_run(&command, &(struct client_options){0}, argc, argv);
 }
 
@@ -182,9 +187,10 @@ int cmd_reset_state(int argc, char **argv)
     static const struct client_command command = {.name = "reset-state",
                                                   .rows = reset_rows,
                                                   .rows_count = ARRAY_COUNT(reset_rows),
-                                                  .arguments_count = 2,
-                                                  .optional_count = 1,
-                                                  .usage = SUBJECT_USAGE,
+                                                  .subject = SUBJECT_GROUP_OR_PIPELINE,
+                                                  .is_destructive = true,
+                                                  .arguments_count = 1,
+                                                  .usage = CLIENT_NAME_USAGE,
                                                   .execute = reset_state};
     return client_run(&command, &(struct reset_options){0}, argc, argv);
 }
@@ -194,8 +200,10 @@ int cmd_discard_queue(int argc, char **argv)
     static const struct client_command command = {.name = "discard-queue",
                                                   .rows = reset_rows,
                                                   .rows_count = ARRAY_COUNT(reset_rows),
-                                                  .arguments_count = 3,
-                                                  .usage = "expected a group, one of its pipelines and a connector",
+                                                  .subject = SUBJECT_PIPELINE,
+                                                  .is_destructive = true,
+                                                  .arguments_count = 2,
+                                                  .usage = "expected GROUP/PIPELINE and a connector",
                                                   .execute = discard_queue};
     return client_run(&command, &(struct reset_options){0}, argc, argv);
 }

@@ -108,7 +108,7 @@ static int read_pages(struct listing *list, const struct state_options *options,
         OWNED(text_builder) path = {0};
         OWNED(client_response) page = {0};
         uint64_t left = limit - list->shown;
-        text_append_format(&path, "%s?limit=%" PRIu64, route, left < PAGE_ENTRIES ? left : PAGE_ENTRIES);
+        text_append_format(&path, "%s/state?limit=%" PRIu64, route, left < PAGE_ENTRIES ? left : PAGE_ENTRIES);
         inspect_view_append_parameter(&path, "stream", options->stream);
         inspect_view_append_parameter(&path, "key", options->key);
         inspect_view_append_parameter(&path, "cursor", list->cursor);
@@ -124,11 +124,10 @@ static int execute(struct client *client, char *const *arguments)
     const struct state_options *options = container_of(client->options, struct state_options, client);
     OWNED(text_builder) route = {0}, notice = {0};
     struct listing list = {.client = client};
-    int exit_code = inspect_view_path(client, "state", arguments, &route);
-    if (exit_code != EXIT_OK) return exit_code;
+    client_append_pipeline(&route, arguments[0], arguments[1]);
     mem_replace(&list.cursor, options->cursor);
     table_open(&list.entries, "STREAM|OPERATOR|LINE|KEY|DUE|STATE");
-    exit_code = read_pages(&list, options, text_builder_cstr(&route));
+    int exit_code = read_pages(&list, options, text_builder_cstr(&route));
     if (table_rows(&list.entries) > 0) table_print(&list.entries, stdout);
     command_flush();
     if (list.cursor != NULL && list.shown > 0)
@@ -143,6 +142,13 @@ static int execute(struct client *client, char *const *arguments)
 
 int cmd_state(int argc, char **argv)
 {
-    struct client_command command = inspect_view_command("state", option_rows, ARRAY_COUNT(option_rows), execute);
+    static const struct client_command command = {.name = "state",
+                                                  .rows = option_rows,
+                                                  .rows_count = ARRAY_COUNT(option_rows),
+                                                  .subject = SUBJECT_PIPELINE,
+                                                  .takes_replica = true,
+                                                  .arguments_count = 1,
+                                                  .usage = CLIENT_NAME_USAGE,
+                                                  .execute = execute};
     return client_run(&command, &(struct state_options){0}, argc, argv);
 }

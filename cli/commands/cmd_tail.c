@@ -22,8 +22,8 @@ static const struct option option_rows[] = {
         OPTION_ROW(struct tail_options, key, "key", TEXT, NULL, "show only the outputs with this partition key")
             OPTION_ROW(struct tail_options, rate, "rate", U64, "1000",
                        "outputs to show per second and replica, at most 10000")
-                OPTION_ROW(struct tail_options, seconds, "for", F64, "0",
-                           "exit after this many seconds; 0 runs until interrupted")
+                OPTION_ROW(struct tail_options, seconds, "for", SECONDS, "0",
+                           "exit after this time; 0 runs until interrupted")
                     OPTION_ROW(struct tail_options, count, "once", U64, "0", "exit after showing this many outputs")};
 
 struct tail {
@@ -128,10 +128,8 @@ static int execute(struct client *client, char *const *arguments)
     static struct tail tail; /* Static, because the signal callback can run until the event loop is closed. */
     const struct tail_options *options = container_of(client->options, struct tail_options, client);
     OWNED(text_builder) path = {0};
-    if (options->seconds < 0) return command_usage("tail", "--for must not be negative");
-    int exit_code = inspect_view_path(client, "tail", arguments, &path);
-    if (exit_code != EXIT_OK) return exit_code;
-    text_append_format(&path, "?rate=%" PRIu64, options->rate);
+    client_append_pipeline(&path, arguments[0], arguments[1]);
+    text_append_format(&path, "/tail?rate=%" PRIu64, options->rate);
     inspect_view_append_parameter(&path, "stream", options->stream);
     inspect_view_append_parameter(&path, "key", options->key);
     tail = (struct tail){.client = client, .options = options, .server = client->server_index};
@@ -142,6 +140,13 @@ static int execute(struct client *client, char *const *arguments)
 
 int cmd_tail(int argc, char **argv)
 {
-    struct client_command command = inspect_view_command("tail", option_rows, ARRAY_COUNT(option_rows), execute);
+    static const struct client_command command = {.name = "tail",
+                                                  .rows = option_rows,
+                                                  .rows_count = ARRAY_COUNT(option_rows),
+                                                  .subject = SUBJECT_PIPELINE,
+                                                  .takes_replica = true,
+                                                  .arguments_count = 1,
+                                                  .usage = CLIENT_NAME_USAGE,
+                                                  .execute = execute};
     return client_run(&command, &(struct tail_options){0}, argc, argv);
 }

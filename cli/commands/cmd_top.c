@@ -17,8 +17,8 @@ struct top_options {
     bool once;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct top_options, interval, "interval", F64, "1",
-               "seconds between refreshes; with --once, the period over which rates are measured")
+    OPTION_ROW(struct top_options, interval, "interval", SECONDS, "1s",
+               "time between refreshes; with --once, the period over which rates are measured")
         OPTION_ROW(struct top_options, once, "once", BOOL, "false",
                    "print the overview once and exit (default if the output is not a terminal)")};
 
@@ -255,10 +255,6 @@ static void refresh(struct live *live, struct client *client, const struct view_
 /* Runs `perun trace` or `perun migrate` on the selected pipeline, with the same coordinators and credentials. */
 static int run_selected_action(const struct client_options *options, struct ui *ui)
 {
-    char *path = ui->selected;
-    struct text group, pipeline;
-    (void)text_cut(text_of(path), '/', &group, &pipeline);
-    path[group.length] = '\0';
     struct {
         const char *flag;
         char *value;
@@ -267,10 +263,9 @@ static int run_selected_action(const struct client_options *options, struct ui *
                        {"--tls-client-cert", options->tls_client_cert},
                        {"--tls-client-key", options->tls_client_key},
                        {"--to", ui->is_moving ? ui->target : NULL}};
-    char **arguments = mem_zalloc_array(2 + 2 * (options->servers.count + ARRAY_COUNT(flags)), sizeof *arguments);
+    char **arguments = mem_zalloc_array(1 + 2 * (options->servers.count + ARRAY_COUNT(flags)), sizeof *arguments);
     int count = 0;
-    arguments[count++] = path;
-    arguments[count++] = path + group.length + 1;
+    arguments[count++] = ui->selected;
     for (size_t i = 0; i < options->servers.count; i++) {
         arguments[count++] = (char *)(uintptr_t) "--server";
         arguments[count++] = options->servers.items[i];
@@ -320,7 +315,7 @@ static int execute(struct client *client, char *const *arguments)
     const struct top_options *options = container_of(client->options, struct top_options, client);
     (void)arguments;
     if (options->interval < 0.1 || options->interval > 86400) {
-        fprintf(stderr, "perun: --interval must be from 0.1 to 86400\n");
+        fprintf(stderr, "perun: --interval must be from 100ms to 24h\n");
         return EXIT_USAGE;
     }
     if (!isatty(STDOUT_FILENO) || options->once) return print_once(client, options);

@@ -39,8 +39,8 @@ static const struct option option_rows[] = {
         "show only these outcomes (comma-separated): out, filtered, skip (unmatched), buffered, rejected, failed")
         OPTION_ROW(struct trace_options, line, "operator", U64, "0",
                    "show only inputs that stop or are buffered at the operator on this line of the program")
-            OPTION_ROW(struct trace_options, seconds, "for", F64, "0",
-                       "exit after this many seconds; 0 runs until interrupted")
+            OPTION_ROW(struct trace_options, seconds, "for", SECONDS, "0",
+                       "exit after this time; 0 runs until interrupted")
                 OPTION_ROW(struct trace_options, once, "once", U64, "0", "exit after showing this many inputs")
                     OPTION_ROW(struct trace_options, offset, "offset", U64, "0",
                                "skip the first N pipelines of the group (at most 48 are traced at once)")};
@@ -127,7 +127,7 @@ static void print_range_notice(const struct trace *trace, FILE *out)
             end < trace->matching_count ? end : trace->matching_count, trace->matching_count);
     if (end < trace->matching_count)
         fprintf(out,
-                "; use `--offset %" PRIu64 "` for the next pipelines, or `perun trace %s PIPELINE` for a specific one",
+                "; use `--offset %" PRIu64 "` for the next pipelines, or `perun trace %s/PIPELINE` for a specific one",
                 end, trace->group);
     fputc('\n', out);
 }
@@ -464,7 +464,6 @@ static int execute(struct client *client, char *const *arguments)
     bool is_running = false;
     if (options->outcome != NULL && !outcome_parse_list(text_of(options->outcome), &outcomes))
         return command_usage("trace", "invalid --outcome; valid values are " OUTCOME_LIST);
-    if (options->seconds < 0) return command_usage("trace", "--for must not be negative");
     static struct trace trace; /* Static, because the signal callback can run until the event loop is closed. */
     trace =
         (struct trace){.client = client, .options = options, .group = arguments[0], .start_ms = clock_monotonic_ms()};
@@ -485,6 +484,13 @@ static int execute(struct client *client, char *const *arguments)
 
 int cmd_trace(int argc, char **argv)
 {
-    struct client_command command = inspect_view_command("trace", option_rows, ARRAY_COUNT(option_rows), execute);
+    static const struct client_command command = {.name = "trace",
+                                                  .rows = option_rows,
+                                                  .rows_count = ARRAY_COUNT(option_rows),
+                                                  .subject = SUBJECT_GROUP_OR_PIPELINE,
+                                                  .takes_replica = true,
+                                                  .arguments_count = 1,
+                                                  .usage = CLIENT_NAME_USAGE,
+                                                  .execute = execute};
     return client_run(&command, &(struct trace_options){0}, argc, argv);
 }

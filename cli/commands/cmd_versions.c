@@ -105,8 +105,11 @@ static int rollback(struct client *client, char *const *arguments)
 
 int cmd_history(int argc, char **argv)
 {
-    static const struct client_command command = {
-        .name = "history", .arguments_count = 1, .usage = "expected a group name", .execute = history};
+    static const struct client_command command = {.name = "history",
+                                                  .subject = SUBJECT_GROUP,
+                                                  .arguments_count = 1,
+                                                  .usage = "expected a group name",
+                                                  .execute = history};
     return client_run(&command, &(struct client_options){0}, argc, argv);
 }
 
@@ -115,6 +118,8 @@ int cmd_rollback(int argc, char **argv)
     static const struct client_command command = {.name = "rollback",
                                                   .rows = option_rows,
                                                   .rows_count = ARRAY_COUNT(option_rows),
+                                                  .subject = SUBJECT_GROUP,
+                                                  .is_destructive = true,
                                                   .arguments_count = 1,
                                                   .usage = "expected a group name",
                                                   .execute = rollback};

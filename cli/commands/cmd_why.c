@@ -139,9 +139,11 @@ int cmd_why(int argc, char **argv)
 {
     static const struct client_command command = {
         .name = "why",
-        .arguments_count = 3,
+        .subject = SUBJECT_PIPELINE,
+        .takes_replica = true,
+        .arguments_count = 2,
         .execute = execute,
         .is_text_only = true,
-        .usage = "expected a group name, a pipeline name and an events file (- for standard input)"};
+        .usage = "expected GROUP/PIPELINE and an events file (- for standard input)"};
     return client_run(&command, &(struct client_options){0}, argc, argv);
 }

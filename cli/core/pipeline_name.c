@@ -20,6 +20,14 @@ bool pipeline_name_parse(const char *command, const char *argument, struct pipel
     return true;
 }
 
+bool pipeline_name_check_whole(const char *command, const struct pipeline_name *name)
+{
+    if (name->pipeline == NULL || strcmp(name->pipeline, name->instance) == 0) return true;
+    command_usage(command, "this changes all replicas of a pipeline, so name the pipeline: %s/%s", name->group,
+                  name->pipeline);
+    return false;
+}
+
 void pipeline_name_free(struct pipeline_name *name)
 {
     free(name->group);

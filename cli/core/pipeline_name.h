@@ -12,4 +12,6 @@ struct pipeline_name { /* Owns its strings. */
 /* Parses GROUP, GROUP/PIPELINE or GROUP/PIPELINE#REPLICA. If a part is empty or there are more parts, prints a usage
  * error for `command` and returns false. */
 bool pipeline_name_parse(const char *command, const char *argument, struct pipeline_name *out);
+/* Prints a usage error and returns false if the name is that of one replica. */
+bool pipeline_name_check_whole(const char *command, const struct pipeline_name *name);
 void pipeline_name_free(struct pipeline_name *name);

@@ -1,47 +1,9 @@
-/* Selects a pipeline and formats its outputs. See inspect_view.h. */
+/* Formats the outputs of a pipeline. See inspect_view.h. */
 #include "cli/monitor/inspect_view.h"
 
 #include <inttypes.h>
 
 #include "cli/ui/screen.h"
-
-#define NAMES_SHOWN 20u
-
-struct client_command inspect_view_command(const char *name, const struct option *rows, size_t rows_count,
-                                           int (*execute)(struct client *client, char *const *arguments))
-{
-    return (struct client_command){.name = name,
-                                   .rows = rows,
-                                   .rows_count = rows_count,
-                                   .arguments_count = 2,
-                                   .optional_count = 1,
-                                   .usage = "expected a group name, optionally followed by a pipeline name",
-                                   .execute = execute};
-}
-
-int inspect_view_path(struct client *client, const char *command, char *const *arguments, struct text_builder *path)
-{
-    OWNED(text_builder) group_path = {0}, list = {0};
-    OWNED(client_response) group = {0};
-    OWNED(map) names = {0};
-    text_append_cstr(&group_path, "/pipeline-groups/");
-    client_append_segment(&group_path, arguments[0]);
-    int exit_code = client_call_checked(client, HTTP_GET, group_path.data, NULL, &group);
-    if (exit_code != EXIT_OK) return exit_code;
-    for (const struct json *at = json_first(json_get(group.json, "placements")); at != NULL; at = json_next(at)) {
-        struct text name, replica;
-        (void)text_cut(text_of(json_text_or(at, "pipeline_name", "")), '#', &name, &replica);
-        if (map_put(&names, name, &names) == NULL && names.count <= NAMES_SHOWN)
-            text_append_format(&list, "%s%.*s", list.length == 0 ? "" : ", ", TEXT_ARGS(name));
-    }
-    screen_sanitize(&list);
-    if (arguments[1] == NULL && names.count != 1)
-        return command_usage(command, "name one of the group's pipelines: %s%s", text_builder_cstr(&list),
-                             names.count > NAMES_SHOWN ? ", ..." : "");
-    client_append_pipeline(path, arguments[0], arguments[1] != NULL ? arguments[1] : text_builder_cstr(&list));
-    text_append_format(path, "/%s", command);
-    return EXIT_OK;
-}
 
 void inspect_view_append_parameter(struct text_builder *path, const char *name, const char *value)
 {

@@ -31,7 +31,7 @@ void condition_append_fix(struct text_builder *out, enum condition_type type, co
     const char *fix = condition_defs[type].fix, *at = strchr(fix, '{');
     if (at != NULL) {
         text_append_format(out, "%.*s%s", (int)(at - fix), fix, group);
-        if (at[1] == '}') text_append_format(out, " %s", pipeline);
+        if (at[1] == '}') text_append_format(out, "/%s", pipeline);
         fix = strchr(at, '}') + 1;
     }
     text_append_cstr(out, fix);

@@ -46,15 +46,26 @@ static void *field_of(const struct option *option, void *target)
     return (char *)target + option->offset;
 }
 
+void option_list_add(struct option_list *list, struct text item)
+{
+    list->items = mem_realloc_array(list->items, list->count + 1, sizeof *list->items);
+    list->items[list->count++] = mem_strndup(item.data, item.length);
+}
+
+void option_list_free(struct option_list *list)
+{
+    for (size_t i = 0; i < list->count; i++) free(list->items[i]);
+    free(list->items);
+    *list = (struct option_list){0};
+}
+
 static void list_add(struct option_list *list, struct text values)
 {
     struct text item;
     for (bool more = true; more;) {
         more = text_cut(values, ',', &item, &values);
         item = text_trim(item);
-        if (item.length == 0) continue;
-        list->items = mem_realloc_array(list->items, list->count + 1, sizeof *list->items);
-        list->items[list->count++] = mem_strndup(item.data, item.length);
+        if (item.length > 0) option_list_add(list, item);
     }
 }
 
@@ -67,11 +78,12 @@ static int bool_parse(struct text value, bool *out)
     return 0;
 }
 
-static int set_duration(enum option_kind kind, void *field, struct text value)
+static int set_duration(const struct option *option, void *field, struct text value)
 {
-    double ms;
-    if (duration_parse(value, kind == OPTION_SECONDS ? 1000 : 1, &ms) != 0) return ERR_INVALID;
-    if (kind == OPTION_SECONDS)
+    double ms = -1;
+    bool is_auto = text_is(value, "auto") && text_equal(value, text_of(option->fallback));
+    if (!is_auto && duration_parse(value, option->kind == OPTION_SECONDS ? 1000 : 1, &ms) != 0) return ERR_INVALID;
+    if (option->kind == OPTION_SECONDS)
         *(double *)field = ms / 1000;
     else
         *(uint64_t *)field = (uint64_t)(ms + 0.5);
@@ -99,7 +111,7 @@ static int set_value(const struct option *option, void *target, struct text valu
         return ERR_INVALID;
     case OPTION_SECONDS:
     case OPTION_MILLIS:
-        if (set_duration(option->kind, field, value) == 0) return 0;
+        if (set_duration(option, field, value) == 0) return 0;
         text_append_format(why, "%s takes a duration such as 250ms, 5s, 10m, 24h or 7d, or a number of %s, not '%.*s'",
                            origin, option->kind == OPTION_SECONDS ? "seconds" : "milliseconds", TEXT_ARGS(value));
         return ERR_INVALID;
@@ -239,7 +251,8 @@ static int parse_flag(const struct option *table, size_t count, void *target, co
 static int parse_arguments(const struct option *table, size_t count, void *target, const struct option_sources *sources,
                            struct option_rest *rest, bool *seen, struct text_builder *why)
 {
-    bool is_after_separator = false;
+    const struct option *file = find(table, count, TEXT("file"));
+    bool is_after_separator = false, skips_file_flag = sources->takes_files && file == NULL;
     for (int i = 0; i < sources->argc; i++) {
         struct text argument = text_of(sources->argv[i]);
         if (is_after_separator || argument.length < 2 || argument.data[0] != '-') {
@@ -249,11 +262,16 @@ static int parse_arguments(const struct option *table, size_t count, void *targe
         } else if (text_is(argument, "--help") || text_is(argument, "-h")) {
             rest->is_help = true;
             return 0;
+        } else if (skips_file_flag && (text_is(argument, "-f") || text_is(argument, "--file")) &&
+                   i + 1 < sources->argc) {
+            add_positional(rest, sources->argv[++i]);
         } else {
             int rc = parse_flag(table, count, target, sources, &i, seen, why);
             if (rc != 0) return rc;
         }
     }
+    /* A positional file overrides the variable and the config key of --file, as the flag does. */
+    if (file != NULL && rest->positional_count > 0) seen[file - table] = true;
     return 0;
 }
 
@@ -310,14 +328,8 @@ void options_free(const struct option *table, size_t count, void *target)
 {
     for (size_t i = 0; i < count; i++) {
         void *field = field_of(&table[i], target);
-        if (table[i].kind == OPTION_TEXT) {
-            mem_free_at(field);
-        } else if (table[i].kind == OPTION_LIST) {
-            struct option_list *list = field;
-            for (size_t n = 0; n < list->count; n++) free(list->items[n]);
-            free(list->items);
-            *list = (struct option_list){0};
-        }
+        if (table[i].kind == OPTION_TEXT) mem_free_at(field);
+        if (table[i].kind == OPTION_LIST) option_list_free(field);
     }
 }
 

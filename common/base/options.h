@@ -8,13 +8,17 @@
 #include "common/base/text.h"
 
 /* SECONDS and MILLIS accept a duration such as "5s" (duration.h). They are named after the unit of their field, which
- * is also the unit of a bare number. */
+ * is also the unit of a bare number. A SECONDS option whose default is "auto" accepts that word, as a negative value.
+ */
 enum option_kind { OPTION_TEXT, OPTION_U64, OPTION_F64, OPTION_BOOL, OPTION_LIST, OPTION_SECONDS, OPTION_MILLIS };
 
 struct option_list {
     char **items; /* The list owns the array and its strings. */
     size_t count;
 };
+
+void option_list_add(struct option_list *list, struct text item); /* Copies the item. */
+void option_list_free(struct option_list *list);
 
 /* Describes one option. `names` is "flag", optionally followed by "|alias" and "|$VARIABLE". A one-letter alias is a
  * short flag. A longer alias is a compatibility spelling, which the help omits. $VARIABLE replaces the default variable
@@ -50,6 +54,7 @@ struct option_sources {
     char **argv; /* Borrowed. */
     const char *(*variable)(const char *name); /* Usually getenv. NULL ignores the environment. */
     const struct map *config; /* Maps flag names to string values, with list items joined by commas. May be NULL. */
+    bool takes_files; /* Accept -f or --file before a positional argument, unless the table defines that flag. */
 };
 
 struct option_rest {
