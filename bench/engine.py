@@ -222,7 +222,7 @@ def simulate(count, repetitions):
         started, used = time.monotonic(), resource.getrusage(resource.RUSAGE_CHILDREN)
         with open(OUT / "simulate.out", "wb") as out:
             subprocess.run(
-                [str(PERUN), "simulate", "-p", str(OUT / "F.vpl"), "-e", str(OUT / "F.ndjson")],
+                [str(PERUN), "simulate", str(OUT / "F.vpl"), str(OUT / "F.ndjson")],
                 stdout=out,
                 stderr=subprocess.DEVNULL,
                 check=True,

@@ -48,8 +48,8 @@ def alert_rule(c):
 
 
 def runbook(c):
-    fix, _, command = c.fix.replace("{}", "GROUP PIPELINE").replace("{group}", "GROUP").partition(": perun ")
-    clearing = " Run `perun acknowledge GROUP PIPELINE` to clear the condition." if c.kind == "LOSS" else ""
+    fix, _, command = c.fix.replace("{}", "GROUP/PIPELINE").replace("{group}", "GROUP").partition(": perun ")
+    clearing = " Run `perun acknowledge GROUP/PIPELINE` to clear the condition." if c.kind == "LOSS" else ""
     items = {
         "Impact": sentence(c.impact),
         "Diagnosis": f"`perun get conditions` shows the details of `{c.name}`.",

@@ -50,7 +50,7 @@ def children_cpu_s():
 
 def run_perun(name):
     """Writes the results to perun.ndjson. Returns the CPU time in seconds, including the start of the process."""
-    command = [PERUN, "simulate", "-p", f"{name}.vpl", "-e", "events.ndjson"]
+    command = [PERUN, "simulate", f"{name}.vpl", "events.ndjson"]
     if QUERIES[name].uses_arrival_time:
         command += ["--time", "dateTime", "--order", "file"]
     started = children_cpu_s()

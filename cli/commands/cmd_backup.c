@@ -89,7 +89,7 @@ static void print_summary(const struct json *summary)
            json_u64_or(policy, "min_workers", 0), json_u64_or(policy, "max_workers", 0));
     if (json_count(json_get(summary, "missing")) == 0) return;
     print_names(summary, "missing", "omitted secrets");
-    printf("after restoring, supply these secrets with 'perun apply -f FILE' so that the affected pipelines can run\n");
+    printf("after restoring, supply these secrets with 'perun apply FILE' so that the affected pipelines can run\n");
 }
 
 static int run(const struct read_options *options, const char *path)

@@ -111,9 +111,7 @@ def simulated(directory, payloads):
     argv = [
         binary(),
         "simulate",
-        "--program",
         directory / "patterns.vpl",
-        "--events",
         directory / "readings",
         "--topic",
         "--end",

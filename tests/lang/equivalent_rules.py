@@ -104,7 +104,7 @@ def write_events(path, keys, count):
 
 def simulate(perun, folder, rule):
     (folder / "rule.vpl").write_text("stream S = %s\n" % rule)
-    command = [perun, "simulate", "-p", folder / "rule.vpl", "-e", folder / "input.evt"]
+    command = [perun, "simulate", folder / "rule.vpl", folder / "input.evt"]
     process = subprocess.run(command, capture_output=True, timeout=TIMEOUT_S)
     if process.returncode != 0:
         sys.exit("FAILED %s\n%s" % (rule, process.stderr.decode()))

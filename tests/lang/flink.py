@@ -153,7 +153,7 @@ def simulate(perun, program, events, results):
     source.write_text(SOURCE + program + "\n", encoding="utf-8")
     with open(results, "w", encoding="utf-8") as file:
         process = subprocess.run(
-            [perun, "simulate", "-p", str(source), "-e", str(events)],
+            [perun, "simulate", str(source), str(events)],
             check=True,
             stdout=file,
             stderr=subprocess.PIPE,

@@ -78,7 +78,7 @@ def run_vpl(perun, program, tables):
     lines = "".join(f"@{event.get('ts', 0)}s {json.dumps(event)}\n" for event in events)
     with tempfile.NamedTemporaryFile("w", suffix=".vpl") as file:
         print(program, file=file, flush=True)
-        command = [perun, "simulate", "-p", file.name, "-e", "-"]
+        command = [perun, "simulate", file.name, "-"]
         process = subprocess.run(command, input=lines, capture_output=True, text=True, timeout=TIMEOUT_S)
     # W031 reports the missing `.from`, which the page omits on purpose.
     if process.returncode != 0 or re.search(r": warning (?!W031)", process.stderr):

@@ -49,7 +49,7 @@ def simulate(streams, events, is_event_time, *options):
         program.write(source + "".join(f"stream S{i} = {text}\n" for i, text in enumerate(streams)))
         program.flush()
         done = subprocess.run(
-            [sys.argv[1], "simulate", "-p", program.name, "-e", "-", "--start", start, *options],
+            [sys.argv[1], "simulate", program.name, "-", "--start", start, *options],
             input="".join(f"@{e['s'] - events[0]['s']}s >t {json.dumps(e)}\n" for e in events),
             capture_output=True,
             text=True,

@@ -263,7 +263,7 @@ def simulate(binary, streams, messages, is_event_time, flags):
         program.flush()
         start = datetime.utcfromtimestamp(START_S).isoformat() + "Z"
         done = subprocess.run(
-            [binary, "simulate", "-p", program.name, "-e", "-", "--start", start, *flags],
+            [binary, "simulate", program.name, "-", "--start", start, *flags],
             input="".join(f"@{m['at'] - START_S}s >t {json.dumps(m)}\n" for m in messages),
             capture_output=True,
             text=True,

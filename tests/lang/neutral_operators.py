@@ -189,7 +189,7 @@ def simulate(perun, folder, clock, variants):
         names = "|".join(re.findall(r"^(?:stream|table|fn) (\w+)", variant, re.MULTILINE))
         program.append(re.sub(rf"\b({names})\b", rf"\1_{number}", variant))
     (folder / "rule.vpl").write_text("\n".join(program) + "\n")
-    command = [perun, "simulate", "-p", folder / "rule.vpl", "-e", folder / f"{clock}.evt", "--topic", "--start", START]
+    command = [perun, "simulate", folder / "rule.vpl", folder / f"{clock}.evt", "--topic", "--start", START]
     process = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
     if process.returncode != 0:
         sys.exit("FAILED\n" + process.stderr)

@@ -208,7 +208,7 @@ def simulate(perun, folder, rules, events, is_event_time, flags):
     (folder / "alarms.vpl").write_text(program)
     lines = [f"@{e['ts'] - START_S}s " * (not is_event_time) + f">d/{e['id']} {json.dumps(e)}\n" for e in events]
     start = datetime.datetime.fromtimestamp(START_S, datetime.timezone.utc).isoformat()
-    command = [perun, "simulate", "-p", folder / "alarms.vpl", "-e", "-", "--start", start, *flags]
+    command = [perun, "simulate", folder / "alarms.vpl", "-", "--start", start, *flags]
     done = subprocess.run(command, input="".join(lines), capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, program + done.stderr
     found = [{} for _ in rules]

@@ -364,7 +364,7 @@ def run(perun, program, events, end, extra_flags=()):
         file.write(program)
         file.flush()
         process = subprocess.run(
-            [perun, "simulate", "-p", file.name, "-e", "-", "--end", end, *extra_flags],
+            [perun, "simulate", file.name, "-", "--end", end, *extra_flags],
             text=True,
             timeout=TIMEOUT_S,
             input="\n".join(events) + "\n",

@@ -127,7 +127,7 @@ def simulate(perun, path, cases, mode):
     """Returns a list of (output lines, outcomes) per input, and the raw transcript. The list is None if the program did
     not start."""
     process = subprocess.run(
-        [perun, "simulate", "-p", str(path), "-e", "-", "--topic", "-v", *mode],
+        [perun, "simulate", str(path), "-", "--topic", "-v", *mode],
         text=True,
         timeout=TIMEOUT_S,
         input="".join(case.line + "\n" for case in cases),

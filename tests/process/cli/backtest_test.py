@@ -20,7 +20,7 @@ def backtest(tmp_path, name, content, *flags, parameters="", operators=ECHO):
     (tmp_path / "p.vpl").write_text(SOURCE % parameters + operators)
     if content is not None:
         (tmp_path / name).write_bytes(content.encode())
-    return perun("simulate", "-p", tmp_path / "p.vpl", "-e", tmp_path / name, *flags)
+    return perun("simulate", tmp_path / "p.vpl", tmp_path / name, *flags)
 
 
 def outputs(result, *fields):

@@ -31,9 +31,9 @@ def write_specs(tmp_path, cluster):
 
 def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
     spec = write_specs(tmp_path, cluster)
-    result = perun(cluster, "apply", "-f", str(spec))
+    result = perun(cluster, "apply", str(spec))
     assert (result.returncode, result.stdout) == (0, "connector mq: created\ngroup plant: created, running\n"), result
-    result = perun(cluster, "apply", "-f", str(spec))
+    result = perun(cluster, "apply", str(spec))
     assert (result.returncode, result.stdout) == (
         0,
         "connector mq: up to date\ngroup plant: up to date, running\n",
@@ -45,11 +45,11 @@ def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
     assert row.split()[:2] == ["plant", "hot"] and row.split()[3:7] == ["Running", "1", "-", "healthy"]
     source = row.split()[2]
     target = next(w.id for w in cluster.workers if w.id != source)
-    result = perun(cluster, "migrate", "plant", "hot", "--to", target)
+    result = perun(cluster, "migrate", "plant/hot", "--to", target)
     assert result.returncode == 0 and f"plant/hot: {source} -> {target} completed" in result.stdout, result
     back = perun(cluster, "migrate", "plant/hot", "--to", source, "-o", "json")
     assert json.loads(back.stdout)["pipeline"] == "hot" and "completed" in back.stderr, back
-    assert perun(cluster, "migrate", "plant", "hot", "--to", target).returncode == 0
+    assert perun(cluster, "migrate", "plant/hot", "--to", target).returncode == 0
     result = perun(cluster, "drain", target)
     assert result.returncode == 0 and result.stdout == f"worker {target}: drained, 1 pipelines moved\n", result
     assert cluster.worker_states()[target] == "draining"
@@ -109,7 +109,6 @@ def test_why_uses_the_state_of_a_running_pipeline_without_changing_it(single):
         perun(
             single,
             "apply",
-            "-f",
             "-",
             stdin=json.dumps({"name": "why", "pipelines": [{"name": "p", "source": source}]}),
         ).returncode
@@ -124,25 +123,25 @@ def test_why_uses_the_state_of_a_running_pipeline_without_changing_it(single):
     wait_until(lambda: inputs_processed() == 7, 30, "the inputs to be processed")
     event_lines = '>in/0 {"event_type":"SensorReading","seq":1}\n>in/0 {"event_type":"SensorReading","seq":7}\n'
     for _ in range(2):
-        result = perun(single, "why", "why", "p", "-", stdin=event_lines)
+        result = perun(single, "why", "why/p", "-", stdin=event_lines)
         assert result.returncode == 0 and [
             line for line in result.stderr.splitlines() if line.startswith("event ")
         ] == [
             "event 1: filtered: seq > 2 is false (seq = 1)",
             "event 2: filtered: sum > 30 is false (sum = 25)",
         ], result
-    result = perun(single, "why", "why", "p", "-", stdin=event_lines.replace('"seq":7', '"seq":17'))
+    result = perun(single, "why", "why/p", "-", stdin=event_lines.replace('"seq":7', '"seq":17'))
     assert json.loads(result.stdout.strip().split("\t")[-1])["sum"] == 35 and inputs_processed() == 7, result
     pretty = json.dumps({"event_type": "SensorReading", "seq": 1}, indent=2)  # Pretty-printed JSON is also accepted.
     for end in ("", "\n"):
-        result = perun(single, "why", "why", "p", "-", stdin=pretty + end)
+        result = perun(single, "why", "why/p", "-", stdin=pretty + end)
         assert (result.returncode, result.stdout, result.stderr) == (
             0,
             "",
             "event 1: filtered: seq > 2 is false (seq = 1)\n",
         ), result
-    assert perun(single, "why", "why", "p", "-", "-o", "json", stdin=pretty).returncode == 2
-    assert perun(single, "why", "why", "absent", "-", stdin="").returncode == 1
+    assert perun(single, "why", "why/p", "-", "-o", "json", stdin=pretty).returncode == 2
+    assert perun(single, "why", "why/absent", "-", stdin="").returncode == 1
     assert perun(single, "delete", "group", "why").returncode == 0
 
 
@@ -150,7 +149,7 @@ def test_why_reports_the_outcome_for_each_replica(single, tmp_path):
     single.add_mqtt_connector()
     source = 'stream A = R.from(mq, topic: "in").where(v > 2).to(mq, topic: "out")'
     group = {"name": "g", "pipelines": [{"name": "p", "source": source, "replicas": 2, "partition_key": "id"}]}
-    assert perun(single, "apply", "-f", "-", stdin=json.dumps(group)).returncode == 0
+    assert perun(single, "apply", "-", stdin=json.dumps(group)).returncode == 0
     event_lines = '>in {"id":3,"v":1}\n{"id":3,"v":1}\nR { id: 3, v: 1 }\n'
     (tmp_path / "asked").write_text(event_lines)
     other, own = (
@@ -158,10 +157,10 @@ def test_why_reports_the_outcome_for_each_replica(single, tmp_path):
         for outcome in ("unmatched: handled by another replica", "filtered: v > 2 is false (v = 1)")
     )
     for events in "-", "/dev/stdin", str(tmp_path / "asked"):
-        result = perun(single, "why", "g", "p", events, stdin=event_lines)
+        result = perun(single, "why", "g/p", events, stdin=event_lines)
         assert (result.returncode, result.stderr.splitlines()) == (0, ["g/p#0:", *other, "g/p#1:", *own]), result
-    assert perun(single, "why", "g", "p#0", "-", stdin=event_lines).stderr.splitlines() == other
-    assert perun(single, "why", "g", "p#0", "-", stdin="").stderr == "perun why: - contains no events\n"
+    assert perun(single, "why", "g/p#0", "-", stdin=event_lines).stderr.splitlines() == other
+    assert perun(single, "why", "g/p#0", "-", stdin="").stderr == "perun why: - contains no events\n"
 
 
 def test_diff_does_not_report_a_rescale_as_a_migration(single):
@@ -175,8 +174,8 @@ def test_diff_does_not_report_a_rescale_as_a_migration(single):
             }
         )
 
-    assert perun(single, "apply", "-f", "-", stdin=group(2)).returncode == 0
-    assert [perun(single, "diff", "-f", "-", stdin=group(replicas)).stdout.splitlines()[1] for replicas in (1, 3)] == [
+    assert perun(single, "apply", "-", stdin=group(2)).returncode == 0
+    assert [perun(single, "diff", "-", stdin=group(replicas)).stdout.splitlines()[1] for replicas in (1, 3)] == [
         "  pipeline p: changed, will restart on w1",
         "  pipeline p: changed, will restart on w1, w1, w1",
     ]
@@ -185,7 +184,7 @@ def test_diff_does_not_report_a_rescale_as_a_migration(single):
 def test_describe_does_not_blame_the_worker_for_a_broker_outage(single):
     single.add_mqtt_connector(url="mqtt://127.0.0.1:9")
     group = {"name": "g", "pipelines": [{"name": "p", "source": 'stream A = R.from(mq, topic: "in")'}]}
-    assert perun(single, "apply", "-f", "-", "--wait", "0", stdin=json.dumps(group)).returncode == 0
+    assert perun(single, "apply", "-", "--wait", "0", stdin=json.dumps(group)).returncode == 0
     wait_until(lambda: single.api().get("pipelines/g/p").json["error"], 30, "the connection error")
     assert (
         "\noperator statistics are unavailable because the pipeline is not running\n"
@@ -207,7 +206,7 @@ def test_apply_reports_the_result_of_an_update(single):
 
     def apply(source):
         result = perun(
-            single, "apply", "-f", "-", stdin=json.dumps({"name": "g", "pipelines": [{"name": "p", "source": source}]})
+            single, "apply", "-", stdin=json.dumps({"name": "g", "pipelines": [{"name": "p", "source": source}]})
         )
         return result.returncode, result.stdout, result.stderr
 
@@ -224,7 +223,7 @@ def test_apply_reports_the_result_of_an_update(single):
         "name": "h",
         "pipelines": [{"name": "p", "source": filter_program("d", "e"), "worker_selector": {"zone": "none"}}],
     }
-    result = perun(single, "apply", "-f", "-", "--wait", "0.1", stdin=json.dumps(unplaceable))
+    result = perun(single, "apply", "-", "--wait", "0.1", stdin=json.dumps(unplaceable))
     assert (result.returncode, result.stdout) == (4, "group h: created, deploying\n"), result
     assert (
         result.stderr
@@ -243,7 +242,7 @@ def test_apply_reports_the_result_of_an_update(single):
 def test_apply_reports_pipelines_that_fail_after_a_connector_update(single):
     single.add_mqtt_connector()
     spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("a", "b")}]}
-    assert perun(single, "apply", "-f", "-", stdin=json.dumps(spec)).returncode == 0
+    assert perun(single, "apply", "-", stdin=json.dumps(spec)).returncode == 0
 
     def apply(*flags, **params):
         connector = {
@@ -251,7 +250,7 @@ def test_apply_reports_pipelines_that_fail_after_a_connector_update(single):
             "connector_type": "mqtt",
             "params": {"host": "127.0.0.1", "port": str(free_port()), **params},
         }
-        result = perun(single, "apply", "-f", "-", *flags, stdin=json.dumps({"connectors": [connector]}))
+        result = perun(single, "apply", "-", *flags, stdin=json.dumps({"connectors": [connector]}))
         return result.returncode, result.stdout, result.stderr
 
     code, output, reason = apply(password="env:PERUN_SECRET_NOT_SET")
@@ -271,7 +270,6 @@ def test_apply_reports_validation_errors_of_a_new_connector(single):
     result = perun(
         single,
         "apply",
-        "-f",
         "-",
         stdin=json.dumps({"connectors": [{"name": "k", "connector_type": "redis", "params": {}}], "groups": []}),
     )
@@ -286,7 +284,7 @@ def test_duplicate_names_are_rejected_before_anything_is_applied(single, tmp_pat
     spec.write_text(
         json.dumps({"connectors": [{"name": "g", "connector_type": "console", "params": {}}], "groups": [group, group]})
     )
-    result = perun(single, "apply", "-f", str(spec))
+    result = perun(single, "apply", str(spec))
     assert (result.returncode, result.stdout, result.stderr) == (
         1,
         "",
@@ -311,7 +309,7 @@ def test_apply_locates_each_error_and_continues_with_the_other_objects(single, t
     spec.write_text(
         json.dumps({"groups": groups, "connectors": [{"name": "x", "connector_type": "mqt", "params": {}}]})
     )
-    result = perun(single, "apply", "-f", str(spec))
+    result = perun(single, "apply", str(spec))
     assert (result.returncode, result.stdout) == (
         1,
         "group odd: created, running\ngroup good: created, running\n",
@@ -383,7 +381,7 @@ def test_control_characters_are_escaped_on_a_terminal(single, tmp_path):
                 {"connectors": [connector], "groups": [{"name": "g", "pipelines": [{"name": "p", "source": source}]}]}
             )
         )
-    assert perun(single, "apply", "-f", str(tmp_path / "now")).returncode == 0
+    assert perun(single, "apply", str(tmp_path / "now")).returncode == 0
     # The event is larger than the output buffer, so a buffer boundary splits a UTF-8 character.
     event = f'{{"event_type":"E","text":"{(words + controls) * 5000}"}}'
     (tmp_path / "event").write_text(f">in {event}\n")
@@ -391,7 +389,7 @@ def test_control_characters_are_escaped_on_a_terminal(single, tmp_path):
     for argv, exit_code in (
         (["get", "connectors"], 0),
         (["describe", "connector", "odd"], 0),
-        (["diff", "-f", str(tmp_path / "next")], 6),
+        (["diff", str(tmp_path / "next")], 6),
         (why, 0),
         (["describe", "group", words + controls], 1),
         (["trace", "g", words + controls], 1),
@@ -423,7 +421,7 @@ def test_output_adapts_to_a_narrow_terminal(single):
 
     mq = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": "1"}}
     wide = [{**mq, "description": "炉子在大厅后面"}, {**mq, "name": "other", "description": "x"}]
-    assert perun(single, "apply", "-f", "-", stdin=json.dumps({"connectors": wide})).returncode == 0
+    assert perun(single, "apply", "-", stdin=json.dumps({"connectors": wide})).returncode == 0
     assert (
         shown(40, "get", "connectors") == "CONNECTOR  TYPE  DESCRIPTION\nmq         mqtt  炉子在大厅后面\nother      mqtt  x\n"
     )
@@ -448,7 +446,7 @@ def test_apply_reports_a_state_reset_and_drain_reports_remaining_pipelines(singl
         (tmp_path / "w.json").write_text(
             json.dumps({"groups": [{"name": "g", "pipelines": [{"name": "p", "source": source}]}]})
         )
-        return perun(single, "apply", "-f", str(tmp_path / "w.json"), "--allow-state-reset")
+        return perun(single, "apply", str(tmp_path / "w.json"), "--allow-state-reset")
 
     single.add_mqtt_connector()
     assert apply(50).returncode == 0
@@ -549,7 +547,7 @@ def test_exit_codes(single, tmp_path):
         ),
     ):
         (tmp_path / "broken.json").write_text(content)
-        result = perun(single, "apply", "-f", str(tmp_path / "broken.json"))
+        result = perun(single, "apply", str(tmp_path / "broken.json"))
         assert result.returncode == 1 and output in result.stderr, result
 
 
@@ -665,8 +663,8 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
         (tmp_path / "g.json").write_text(json.dumps(group))
         (tmp_path / "p.vpl").write_text(filter_program("a", "b"))
         read_only = [
-            "diff -f g.json",
-            "explain -f g.json",
+            "diff g.json",
+            "explain g.json",
             "doctor",
             "get pipelines",
             "describe pipeline filters/p0",
@@ -679,7 +677,7 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "top --interval 0.1",
         ]
         others = [
-            "apply -f g.json",
+            "apply g.json",
             "deploy -f g.json",
             "rollback filters",
             "pause filters",

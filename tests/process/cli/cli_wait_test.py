@@ -44,13 +44,13 @@ def test_apply_waits_for_group_and_connector_rollouts(single):
     late = Broker(single.folder, name="late")
     deploy_filters(single, 1)
     connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(late.port)}}
-    assert run_blocked(single, ["apply", "-f", "-"], "pipeline-groups/", late.start, {"connectors": [connector]}) == (
+    assert run_blocked(single, ["apply", "-"], "pipeline-groups/", late.start, {"connectors": [connector]}) == (
         0,
         "connector mq: updated\n",
     )
     assert late.process.terminate() == 0
     group = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("a", "b")}]}
-    assert run_blocked(single, ["apply", "-f", "-"], "pipeline-groups/", late.start, group) == (
+    assert run_blocked(single, ["apply", "-"], "pipeline-groups/", late.start, group) == (
         0,
         "group g: created, running\n",
     )

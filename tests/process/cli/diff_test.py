@@ -25,7 +25,7 @@ def change(spec, **changed):
 
 def test_diff_shows_changes_without_applying_them(single, tmp_path):
     spec = write_specs(tmp_path, single)
-    result = perun(single, "diff", "-f", spec)
+    result = perun(single, "diff", spec)
     assert (result.returncode, result.stdout) == (
         6,
         "connector mq: new\ngroup plant: new\n  pipeline hot: new\n",
@@ -39,13 +39,13 @@ def test_diff_shows_changes_without_applying_them(single, tmp_path):
             pipelines=[{"name": "broken", "source": 'stream A = B.from(mq, topic: "in").wher(t > 1)'}]
         ),
     )
-    result = perun(single, "apply", "--dry-run", "-f", spec)
+    result = perun(single, "apply", "--dry-run", spec)
     # The program is checked even though its connector does not exist yet.
     assert result.returncode == 1 and "did you mean `where`" in result.stderr, result
     spec.write_text(content)
 
-    assert perun(single, "apply", "-f", spec).returncode == 0
-    result = perun(single, "diff", "-f", spec)
+    assert perun(single, "apply", spec).returncode == 0
+    result = perun(single, "diff", spec)
     assert (result.returncode, result.stdout, result.stderr) == (
         0,
         "connector mq: up to date\ngroup plant: up to date\n",
@@ -83,21 +83,21 @@ group plant: changed
     assert json.loads(perun(single, "describe", "group", "plant", "-o", "json").stdout)["version"] == 1
 
     change(spec, group=lambda g: g.update(pipelines=[{"name": "broken", "source": "stream A = B.frm(mq)"}]))
-    result = perun(single, "diff", "-f", spec)
+    result = perun(single, "diff", spec)
     assert result.returncode == 1 and "did you mean `from`" in result.stderr, result
 
 
 def test_diff_validates_a_connector_and_lists_all_affected_pipelines(single, tmp_path):
     spec = write_specs(tmp_path, single)
     change(spec, connector=lambda c: c["params"].update(pasword="x"))
-    result = perun(single, "diff", "-f", spec)
+    result = perun(single, "diff", spec)
     assert result.returncode == 1 and "did you mean" in result.stderr and "connector mq" not in result.stdout, result
     change(spec, connector=lambda c: c["params"].update(username="u", password=c["params"].pop("pasword")))
     assert (
-        perun(single, "apply", "--dry-run", "-f", spec).returncode == 0
+        perun(single, "apply", "--dry-run", spec).returncode == 0
         and single.api().get("connectors/mq").status == 404
     )
-    assert perun(single, "apply", "-f", spec).returncode == 0
+    assert perun(single, "apply", spec).returncode == 0
     pipelines = [
         {"name": "p", "source": filter_program("in/1", "out/1"), "replicas": 2},
         {"name": "apart", "source": "stream A = B.where(x > 1)"},
@@ -111,7 +111,7 @@ def test_diff_validates_a_connector_and_lists_all_affected_pipelines(single, tmp
         for name in ("other/p#0", "other/p#1", "plant/hot")
     )
     for _ in range(2):  # The second run shows that the first run changed nothing.
-        result = perun(single, "diff", "-f", spec)
+        result = perun(single, "diff", spec)
         assert (result.returncode, result.stdout) == (
             6,
             f"connector mq: changed\n  a password changed, or a change that was rolled back will be retried\n{users}"
@@ -119,7 +119,7 @@ def test_diff_validates_a_connector_and_lists_all_affected_pipelines(single, tmp
         ), result
     assert single.placements() == before
     change(spec, connector=lambda c: c["params"].update(keepalive="soon"))
-    result = perun(single, "diff", "-f", spec)
+    result = perun(single, "diff", spec)
     assert result.returncode == 1 and "keepalive" in result.stderr, result
 
 
@@ -129,7 +129,7 @@ def test_apply_and_rollback_require_confirmation_to_reset_state(single, tmp_path
     def apply(items, *flags, name="p"):
         source = f"stream Total = Pour.aggregate({items})"
         path.write_text(json.dumps({"name": "g", "pipelines": [{"name": name, "source": source}]}))
-        return perun(single, "apply", "-f", path, *flags)
+        return perun(single, "apply", path, *flags)
 
     def pour():
         response = single.api().post("pipeline-groups/g/inject", {"event_type": "Pour", "fields": {"l": 3}})
@@ -167,11 +167,11 @@ def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
     spec = {"name": "g", "pipelines": [{"name": "p", "source": program}]}
     path = tmp_path / "g.json"
     path.write_text(json.dumps(spec))
-    assert perun(single, "apply", "-f", path).returncode == 0
-    result = perun(single, "diff", "-f", path)
+    assert perun(single, "apply", path).returncode == 0
+    result = perun(single, "diff", path)
     assert (result.returncode, result.stdout) == (0, "group g: up to date\n"), result
     path.write_text(json.dumps(spec).replace("s3cret", "0ther"))
-    result = perun(single, "diff", "-f", path)
+    result = perun(single, "diff", path)
     assert (result.returncode, result.stdout) == (
         6,
         "group g: changed\n  pipeline p: changed, will restart on w1\n    a password changed\n",
@@ -184,7 +184,7 @@ def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
         30,
         "the pipeline to report state",
     )
-    result = perun(single, "diff", "-f", path)
+    result = perun(single, "diff", path)
     assert (
         result.returncode == 6
         and "s3cret" not in result.stdout
@@ -193,7 +193,7 @@ def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
     ), result
     assert "state will be kept" not in result.stdout and "some of its state will be reset" in result.stdout
     path.write_text(json.dumps(spec).replace("Sums", "Renamed"))
-    assert "some of its state will be reset" in perun(single, "diff", "-f", path).stdout
+    assert "some of its state will be reset" in perun(single, "diff", path).stdout
 
 
 def test_update_matches_the_placement_and_state_that_diff_predicted(tmp_path):
@@ -237,11 +237,11 @@ def test_update_matches_the_placement_and_state_that_diff_predicted(tmp_path):
 
 def test_history_and_rollback(single, tmp_path):
     spec = write_specs(tmp_path, single)
-    assert perun(single, "apply", "-f", spec).returncode == 0
+    assert perun(single, "apply", spec).returncode == 0
     result = perun(single, "rollback", "plant")
     assert result.returncode == 1 and "has no previous version" in result.stderr, result
     (tmp_path / "hot.vpl").write_text(filter_program("in/0", "out/0").replace("50.0", "60.0"))
-    assert perun(single, "apply", "-f", spec).returncode == 0
+    assert perun(single, "apply", spec).returncode == 0
     result = perun(single, "rollback", "plant")
     assert (result.returncode, result.stdout) == (0, "group plant: restored version 1 as version 3, running\n"), result
     rows = [line.split()[:4] for line in perun(single, "history", "plant").stdout.splitlines()]
@@ -291,7 +291,7 @@ def test_directory_of_yaml_and_json_files_is_applied(single, tmp_path):
         )
     )
     (tmp_path / "notes.txt").write_text("no spec")
-    result = perun(single, "apply", "-f", tmp_path)
+    result = perun(single, "apply", tmp_path)
     assert (result.returncode, result.stdout) == (
         0,
         "connector plant: created\ngroup ovens: created, running\ngroup no: created, running\n"
@@ -300,13 +300,13 @@ def test_directory_of_yaml_and_json_files_is_applied(single, tmp_path):
     assert (
         single.api().get("pipeline-groups/ovens").json["sources"]["hot"].endswith('.to(plant, topic: "alerts/hot")\n')
     )
-    result = perun(single, "diff", "-f", tmp_path)
+    result = perun(single, "diff", tmp_path)
     assert (result.returncode, result.stdout.count("up to date")) == (0, 4), result
     assert (
         "the directory contains no .vpl, .json, .yaml or .yml files"
-        in perun(single, "apply", "-f", "/proc/self/fd").stderr
+        in perun(single, "apply", "/proc/self/fd").stderr
     )
-    assert "rule.vpl: No such file" in perun(single, "apply", "-f", "rule.vpl").stderr
+    assert "rule.vpl: No such file" in perun(single, "apply", "rule.vpl").stderr
 
 
 @pytest.mark.parametrize(
@@ -321,7 +321,7 @@ def test_directory_of_yaml_and_json_files_is_applied(single, tmp_path):
 )
 def test_parse_errors_include_the_location(single, tmp_path, text, output):
     (tmp_path / "x.yml").write_text(text)
-    result = perun(single, "diff", "-f", tmp_path / "x.yml")
+    result = perun(single, "diff", tmp_path / "x.yml")
     assert result.returncode == 1 and f"{tmp_path}/x.yml" in result.stderr and output in result.stderr, result
 
 
@@ -344,8 +344,8 @@ def test_diff_reports_only_effective_changes(single, tmp_path):
         "dead_letter": {"topic": "dead", "connector": "mq"},
     }
     path.write_text(json.dumps({"connectors": [connector], "groups": [group]}))
-    assert perun(single, "apply", "-f", path).returncode == 0
-    result = perun(single, "diff", "-f", path)
+    assert perun(single, "apply", path).returncode == 0
+    result = perun(single, "diff", path)
     assert (result.returncode, result.stdout) == (
         0,
         "connector mq: up to date (passwords are not compared)\ngroup g: up to date\n",
@@ -357,28 +357,28 @@ def test_diff_reports_only_effective_changes(single, tmp_path):
     ):
         change()
         path.write_text(json.dumps({"connectors": [connector], "groups": [group]}))
-        result = perun(single, "diff", "-f", path)
+        result = perun(single, "diff", path)
         assert result.returncode == 6 and output in result.stdout and "s3cret" not in result.stdout.lower(), result
 
 
 def test_explain_shows_placement_decisions(single, tmp_path):
     spec = write_specs(tmp_path, single)
-    assert perun(single, "apply", "-f", spec).returncode == 0
-    result = perun(single, "explain", "-f", spec)
+    assert perun(single, "apply", spec).returncode == 0
+    result = perun(single, "explain", spec)
     assert result.returncode == 0 and result.stdout.startswith(
         "plant/hot: on w1: stays on its current worker\n  WORKER  ELIGIBLE  REASON\n  w1      yes  "
     ), result
     change(spec, group=lambda g: g["pipelines"][0].update(worker_selector={"zone": "a"}))
-    result = perun(single, "explain", "-f", spec)
+    result = perun(single, "explain", spec)
     assert (result.returncode, result.stdout) == (
         1,
         "plant/hot: cannot be placed: no worker is eligible\n  WORKER  ELIGIBLE  REASON\n  w1      no        labels do not match\n",
     ), result
-    assert json.loads(perun(single, "explain", "-f", spec, "-o", "json").stdout)["feasible"] is False
+    assert json.loads(perun(single, "explain", spec, "-o", "json").stdout)["feasible"] is False
 
 
 def test_explain_warns_that_it_ignores_connectors_in_the_file(single, tmp_path):
-    result = perun(single, "explain", "-f", write_specs(tmp_path, single))
+    result = perun(single, "explain", write_specs(tmp_path, single))
     assert (result.returncode, result.stderr.splitlines()[0]) == (
         1,
         "perun: group plant: explain uses only connectors that exist in the cluster; apply the new connectors first",
@@ -396,7 +396,7 @@ def test_the_paho_warning_follows_the_current_cluster_connector(single, tmp_path
     for client, count in (("paho", 1), ("native", 0), ("paho", 1)):
         change(spec, connector=lambda c: c["params"].update(client=client))
         # Both the connector and the program that reads from it get a warning.
-        assert warnings("apply", "-f", spec) == warnings("diff", "-f", spec) == 2 * count
+        assert warnings("apply", spec) == warnings("diff", spec) == 2 * count
         assert warnings("check", program, "--server", single.peer_urls[0]) == count
         assert warnings("check", program, "--connectors", spec) == count
 
@@ -412,14 +412,14 @@ def test_connector_update_keeps_state_and_a_viewer_gets_a_partial_diff(tmp_path)
         connector, path = cluster.api().get("connectors/mq").json, tmp_path / "x.json"
         connector["params"]["keepalive"] = "30"
         path.write_text(json.dumps({"connectors": [connector]}))
-        result = perun(cluster, "diff", "-f", path, "--api-key", "look")
+        result = perun(cluster, "diff", path, "--api-key", "look")
         assert (result.returncode, result.stdout) == (
             6,
             "connector mq: changed\n  keepalive: none -> 30\n",
         ) and "an operator key is required" in result.stderr, result
         assert (
             "g/p: will restart with the new settings and keep its state"
-            in perun(cluster, "diff", "-f", path, "--api-key", "boss").stdout
+            in perun(cluster, "diff", path, "--api-key", "boss").stdout
         )
-        assert perun(cluster, "apply", "-f", path, "--api-key", "boss").returncode == 0
+        assert perun(cluster, "apply", path, "--api-key", "boss").returncode == 0
         assert stateful.finish(source.publish(13), results) == results.results and cluster.events_of("state_lost") == []

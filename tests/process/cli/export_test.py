@@ -43,7 +43,7 @@ def write_rule_with_imports(folder, port):
 
 def test_an_export_applies_without_a_change(cluster, tmp_path):
     rule = write_rule_with_imports(tmp_path, cluster.broker.port)
-    assert run(cluster, "apply", "-f", rule) == "group sites: created, running\n"
+    assert run(cluster, "apply", rule) == "group sites: created, running\n"
     sources = [RULE + "\n\n", " \t" + RULE + "# \u0085 \u2028 \U0001f525 ", RULE.strip() + " # a: b", "\n " + RULE]
     settings = {"replicas": 2, "partition_key": "true", "state": {"disk": "off", "wait": 5}}
     spec = {
@@ -65,13 +65,13 @@ def test_an_export_applies_without_a_change(cluster, tmp_path):
             assert result.returncode == 0 and all("up to date" in line for line in result.stdout.splitlines()), result
 
     # The actual secrets are still stored after an edited export is applied.
-    assert perun(cluster, "apply", "-f", "-", stdin=manifest.replace("n: count", "m: count")).returncode == 0
+    assert perun(cluster, "apply", "-", stdin=manifest.replace("n: count", "m: count")).returncode == 0
     rule.write_text(rule.read_text().replace("n: count", "m: count"))
-    assert run(cluster, "apply", "-f", rule) == "group sites: up to date, running\n"
+    assert run(cluster, "apply", rule) == "group sites: up to date, running\n"
     connector = json.loads(manifest.replace("***", "s3cret-1"))["connectors"][0]
     assert cluster.api().post("connectors", connector).status == 200
     copy = perun(
-        cluster, "apply", "-f", "-", stdin=manifest.replace('"sites"', '"copy"').replace('"name":"mq"', '"name":"mq2"')
+        cluster, "apply", "-", stdin=manifest.replace('"sites"', '"copy"').replace('"name":"mq"', '"name":"mq2"')
     )
     assert copy.returncode == 1 and "no stored value to keep" in copy.stderr and "E034" in copy.stderr, copy
     assert "There is no pipeline group 'copy'" in perun(cluster, "export", "copy").stderr
@@ -80,10 +80,10 @@ def test_an_export_applies_without_a_change(cluster, tmp_path):
 def test_errors_are_located_in_the_original_files(cluster, tmp_path):
     (tmp_path / "lib.vpl").write_text("\n\n\nstream A = R.where(abz(x))")
     (tmp_path / "bad.vpl").write_text('#\nimport "lib.vpl"\nstream B = R.where(abz(y))\n')
-    errors = perun(cluster, "apply", "-f", tmp_path / "bad.vpl").stderr
+    errors = perun(cluster, "apply", tmp_path / "bad.vpl").stderr
     assert re.findall(r"(\w+\.vpl:\d+:\d+): error", errors) == ["lib.vpl:4:20", "bad.vpl:3:20"], errors
     (tmp_path / "lib.vpl").unlink()
-    assert "bad.vpl:2:1: cannot import `lib.vpl`" in perun(cluster, "apply", "-f", tmp_path / "bad.vpl").stderr
+    assert "bad.vpl:2:1: cannot import `lib.vpl`" in perun(cluster, "apply", tmp_path / "bad.vpl").stderr
 
 
 @pytest.mark.parametrize("client", ["perun", "curl"])
@@ -94,7 +94,7 @@ def test_a_program_replaces_only_the_program_of_its_group(cluster, tmp_path, cli
     def deploy(source):
         (tmp_path / "rule.vpl").write_text(source)
         if client == "perun":
-            return perun(cluster, "apply", "-f", tmp_path / "rule.vpl").stderr
+            return perun(cluster, "apply", tmp_path / "rule.vpl").stderr
         command = curl.replace("http://127.0.0.1:9100", follower.url)
         return subprocess.run(command, shell=True, cwd=tmp_path, capture_output=True, text=True, check=True).stdout
 

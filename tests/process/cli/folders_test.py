@@ -219,7 +219,7 @@ def test_prune_needs_confirmation(cluster, site):
         keyboard, terminal = pty.openpty()
         with open(keyboard, "wb"), open(terminal, "wb"):
             os.write(keyboard, answer)
-            argv = [binary(), "apply", "-f", site, "--prune", "--server", cluster.peer_urls[0], "--wait", "30"]
+            argv = [binary(), "apply", site, "--prune", "--server", cluster.peer_urls[0], "--wait", "30"]
             return subprocess.run(argv, stdin=terminal, stderr=terminal, timeout=60, check=False).returncode
 
     apply(cluster, write(site, {"a-total.vpl": "stream Total = Pour.aggregate(s: sum(l))"}))
@@ -233,7 +233,7 @@ def test_prune_needs_confirmation(cluster, site):
     errors = apply(cluster, site, "--prune", "--allow-state-reset", status=1).stderr
     assert "pipeline a-total, with its state" in errors and "pass --yes" in errors
     spec = {"name": "site", "pipelines": [{"name": "low", "source": rule("low")}]}
-    assert "--allow-state-reset" in perun(cluster, "apply", "-f", "-", "--yes", stdin=json.dumps(spec)).stderr
+    assert "--allow-state-reset" in perun(cluster, "apply", "-", "--yes", stdin=json.dumps(spec)).stderr
     assert (prune_on_terminal(b"\n"), names(cluster)) == (1, {"site": ["a-total", "high", "low"]})
     assert (prune_on_terminal(b"y\n"), names(cluster)) == (0, {"site": ["high", "low"]})
 

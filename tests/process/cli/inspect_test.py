@@ -262,7 +262,7 @@ def test_tail_continues_over_an_update_a_migration_and_a_failover(cluster):
         deploy(cluster, source.replace('"out"', '"out2"'))
         shown = next_output()
         target = next(worker for worker in cluster.workers if worker.id != placement()["worker_id"])
-        assert run(cluster, "migrate", "g", "p", "--to", target.id).returncode == 0
+        assert run(cluster, "migrate", "g/p", "--to", target.id).returncode == 0
         shown += next_output()
         assert re.findall(r'"n":(\d)', shown) == ["2", "3"] and "shown" not in shown
         wait_until(lambda: placement()["standby"]["in_sync"])

@@ -33,7 +33,7 @@ def perun(*argv, stdin=None, timeout=60):
 def simulate(tmp_path, events, *flags, program=PROGRAM):
     path = tmp_path / "p.vpl"
     path.write_bytes(program if isinstance(program, bytes) else program.encode())
-    return perun("simulate", "-p", path, "-e", "-", *flags, stdin=events)
+    return perun("simulate", path, "-", *flags, stdin=events)
 
 
 def summary(result):
@@ -77,7 +77,7 @@ def test_check_and_simulate_read_connectors_from_a_file(tmp_path):
     )
     assert b"warning W033" in perun("check", program).stderr
     assert perun("check", "--connectors", known, program).stderr == b""
-    result = perun("simulate", "-p", program, "-e", "-", "--topic", "--connectors", known, stdin=b'>in/1 {"x":1}\n')
+    result = perun("simulate", program, "-", "--topic", "--connectors", known, stdin=b'>in/1 {"x":1}\n')
     assert (result.returncode, result.stdout) == (0, b'out\t{"x":1}\n'), result
     # The spec file format of `perun apply` is also accepted.
     known.write_text(
@@ -142,7 +142,7 @@ def test_errors_in_imports_name_the_imported_file(tmp_path):
     lib.write_text("let b = sqrt(a)\n  let c = sqrt(0 - b)\n")
     shown = f"{lib}:2:11: error E042: `c` has no value (`sqrt` at 2:11 evaluates to null)\n    let c = sqrt(0 - b)\n            ^\n"
     assert perun("check", main).stderr.decode() == shown
-    assert perun("simulate", "-p", main, "-e", "-", stdin=b"").stderr.decode() == shown
+    assert perun("simulate", main, "-", stdin=b"").stderr.decode() == shown
     assert [(d["file"], d["line"]) for d in json.loads(perun("check", "-o", "json", main).stdout)["diagnostics"]] == [
         (str(lib), 2)
     ]
@@ -204,11 +204,11 @@ def test_check_severity_depends_on_the_intended_use(tmp_path, use, codes):
         ["run", "-c", "", "x"],
         ["simulate", "-p", "x"],
         ["simulate", "-e", "x"],
-        ["simulate", "-p", "-", "-e", "-"],
-        ["simulate", "-p", "x", "-e", "x", "y"],
-        ["simulate", "-p", "x", "-e", "x", "--end", "never"],
-        ["simulate", "-p", "x", "-e", "x", "--start", "noon"],
-        ["simulate", "-p", "x", "-e", "x", "-w", "many"],
+        ["simulate", "-", "-"],
+        ["simulate", "x", "x", "y"],
+        ["simulate", "x", "x", "--end", "never"],
+        ["simulate", "x", "x", "--start", "noon"],
+        ["simulate", "x", "x", "-w", "many"],
     ],
 )
 def test_usage_error_exits_with_2(argv):
@@ -231,11 +231,11 @@ def test_check_handles_arbitrary_bytes(tmp_path, program):
 
 def test_unreadable_files_are_reported(tmp_path):
     for path in (tmp_path, tmp_path / "none"):
-        for argv in (["check", path], ["run", "-f", path], ["simulate", "-p", path, "-e", "-"]):
+        for argv in (["check", path], ["run", "-f", path], ["simulate", path, "-"]):
             result = perun(*argv)
             assert result.returncode == 1 and str(path).encode() in result.stderr, result
     (tmp_path / "p.vpl").write_text(PROGRAM)
-    result = perun("simulate", "-p", tmp_path / "p.vpl", "-e", tmp_path / "none")
+    result = perun("simulate", tmp_path / "p.vpl", tmp_path / "none")
     assert result.returncode == 1 and b"none: No such file" in result.stderr, result
     (tmp_path / "large").write_bytes(b"#" * 65537)
     assert b"E019" in perun("check", tmp_path / "large").stderr
@@ -253,8 +253,8 @@ def test_pipes_and_files_give_the_same_output_in_both_formats(tmp_path):
     expected = b"".join(b'{"event_type":"S","timestamp":"1970-01-01T00:00:01.000Z","x":%d}\n' % x for x in (2, 3, 4))
     for name, content in lines.items():
         (tmp_path / name).write_bytes(content)
-        from_file = perun("simulate", "-p", tmp_path / "p.vpl", "-e", tmp_path / name)
-        from_pipe = perun("simulate", "-p", tmp_path / "p.vpl", "-e", "-", stdin=content)
+        from_file = perun("simulate", tmp_path / "p.vpl", tmp_path / name)
+        from_pipe = perun("simulate", tmp_path / "p.vpl", "-", stdin=content)
         for result in (from_file, from_pipe):
             assert (result.returncode, result.stdout) == (0, expected), result
             assert (
@@ -461,7 +461,7 @@ class Simulation:
         (tmp_path / "p.vpl").write_text(program)
         streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams}
         self.child = subprocess.Popen(
-            [binary(), "simulate", "-p", str(tmp_path / "p.vpl"), "-e", "-", *flags],
+            [binary(), "simulate", str(tmp_path / "p.vpl"), "-", *flags],
             env={},
             stdin=subprocess.PIPE,
             **streams,
@@ -547,7 +547,7 @@ def test_signal_interrupts_a_long_input_file(tmp_path):
     (tmp_path / "events").write_bytes(event(1) * 2_000_000)
     (tmp_path / "p.vpl").write_text(SLOW)
     child = subprocess.Popen(
-        [binary(), "simulate", "-p", str(tmp_path / "p.vpl"), "-e", str(tmp_path / "events")],
+        [binary(), "simulate", str(tmp_path / "p.vpl"), str(tmp_path / "events")],
         env={},
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -629,7 +629,7 @@ def test_progress_bar_shows_a_percentage_for_files(tmp_path):
     (tmp_path / "events").write_bytes(event(1) * 40_000)
     terminal = Terminal()
     child = subprocess.Popen(
-        [binary(), "simulate", "-p", str(tmp_path / "p.vpl"), "-e", str(tmp_path / "events")],
+        [binary(), "simulate", str(tmp_path / "p.vpl"), str(tmp_path / "events")],
         env={},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
@@ -646,7 +646,7 @@ def test_progress_bar_shows_a_percentage_for_files(tmp_path):
 def test_progress_is_hidden_without_a_terminal_or_when_outputs_go_to_it(tmp_path):
     (tmp_path / "events").write_bytes(event(1) * 2000)
     (tmp_path / "p.vpl").write_text(SLOW)
-    argv = [binary(), "simulate", "-p", str(tmp_path / "p.vpl"), "-e", str(tmp_path / "events")]
+    argv = [binary(), "simulate", str(tmp_path / "p.vpl"), str(tmp_path / "events")]
     result = subprocess.run(argv, env={}, capture_output=True, timeout=120, check=True)
     assert b"\r" not in result.stderr and b"\x1b" not in result.stderr, result.stderr
     terminal = Terminal()

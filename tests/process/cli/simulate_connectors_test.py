@@ -25,7 +25,7 @@ def test_nats_subjects_need_the_connector_type(tmp_path, topic, status, message)
     (tmp_path / "c.json").write_text(json.dumps({"connectors": [bus]}))
     (tmp_path / "p.vpl").write_text(f'stream S = E.from(bus, topic: "{topic}").to(bus, topic: "o", payload: topic(1))')
     assert run("check", "p.vpl").returncode == 0
-    unknown = run("simulate", "-p", "p.vpl", "-e", "-")
+    unknown = run("simulate", "p.vpl", "-")
     assert unknown.returncode == status and message in unknown.stderr
-    known = run("simulate", "-p", "p.vpl", "-e", "-", "--connectors", "c.json")
+    known = run("simulate", "p.vpl", "-", "--connectors", "c.json")
     assert known.stdout == "oven\n" and "`bus`" not in known.stderr

@@ -131,7 +131,7 @@ def test_program_refuses_the_file(folder, files, source):
 def test_endless_input_is_refused(folder, files):
     (folder / "p.vpl").write_text("stream S = E.where(x > 1)\n")
     for path in "/dev/zero", folder / "sparse":
-        assert f"{path}: a line is longer than 64 MiB" in perun(folder, "simulate", "-p", "p.vpl", "-e", path)
+        assert f"{path}: a line is longer than 64 MiB" in perun(folder, "simulate", "p.vpl", path)
     assert "larger than 64 MiB" in perun(folder, "backup", "inspect", "/dev/zero")
 
 

@@ -301,7 +301,7 @@ def test_inputs_around_a_migration_or_an_update_are_traced():
         def move():
             assert (
                 perun(
-                    cluster, "migrate", "g", "p", "--to", "w2" if placement_of(cluster)[0] == "w1" else "w1"
+                    cluster, "migrate", "g/p", "--to", "w2" if placement_of(cluster)[0] == "w1" else "w1"
                 ).returncode
                 == 0
             )
@@ -378,7 +378,7 @@ def test_trace_samples_a_busy_pipeline_and_exits_after_the_limit():
             assert trace.child.returncode == 0 and len([line for line in out.splitlines() if "in/0" in line]) == 25
         wait_processed(cluster.workers[0], source.sent)
         # A new trace does not replay the inputs of an earlier trace.
-        assert perun(cluster, "trace", "g", "p", "--for", "0.1").stdout.count("in/0") == 0
+        assert perun(cluster, "trace", "g/p", "--for", "0.1").stdout.count("in/0") == 0
         source.close()
 
 
@@ -510,7 +510,7 @@ def test_trace_of_a_large_group_names_the_traced_range(single):
         "--offset skips all pipelines; it must be less than 49"
         in perun(single, "trace", "filters", "--offset", "49").stderr
     )
-    assert perun(single, "trace", "filters", "q").stderr.endswith(
+    assert perun(single, "trace", "filters/q").stderr.endswith(
         f"{names[19]} and 29 more (see 'perun get pipelines')\n"
     )
 
@@ -605,7 +605,7 @@ def test_viewer_sees_failure_causes_but_cannot_access_the_worker(tmp_path):
 
 def test_why_uses_the_pipeline_name_in_diagnostics(single):
     deploy(single, FILTER + "stream Lost = Nothing.where(x > 1)\n")
-    output = perun(single, "why", "g", "p", "-", stdin="").stderr
+    output = perun(single, "why", "g/p", "-", stdin="").stderr
     assert output.startswith("g/p:4:15: warning W031"), output
 
 

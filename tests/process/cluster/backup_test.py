@@ -237,7 +237,7 @@ def test_backup_without_secrets_lists_them_and_works_once_they_are_supplied():
             files = new.folder / "all.json"
             mq = {"name": "mq", "connector_type": "mqtt", "params": {**params, "password": SECRET}}
             files.write_text(json.dumps({"connectors": [mq], "groups": [spec]}))
-            perun("apply", "-f", files, "--server", new.coordinators[0].url)
+            perun("apply", files, "--server", new.coordinators[0].url)
             wait_running(new)
 
 

@@ -433,7 +433,7 @@ def test_simulate_counts(tmp_path, events, name):
     (tmp_path / "p.vpl").write_text(PROGRAM)
     (tmp_path / name).write_text(events)
     for flags in ([], ["--immediate"], ["--preload"], ["-q"], ["-v"], ["-w", "2", "--partition-by", "temperature"]):
-        result = perun("simulate", "-p", tmp_path / "p.vpl", "-e", tmp_path / name, *flags)
+        result = perun("simulate", tmp_path / "p.vpl", tmp_path / name, *flags)
         assert result.returncode == 0, result
         for part in ("Events processed: 2", "Output events emitted: 1", "Event rate:"):
             assert part in " ".join((result.stdout + result.stderr).split()), (flags, result)

@@ -140,7 +140,7 @@ def test_a_release_processes_the_backlog_after_a_restart_of_all_workers(scene):
     for worker in cluster.workers:
         worker.start()
     scene.wait_only_quarantined(epoch)
-    assert perun(cluster, "release", "g", "p").returncode == 0
+    assert perun(cluster, "release", "g/p").returncode == 0
     scene.finish(sums())
 
 

@@ -140,7 +140,7 @@ def test_the_guide_inhibits_and_silences(single, tmp_path):
     with Alertmanager(tmp_path, config=config) as server:
         single.add_mqtt_connector("plant")
         single.add_connector("pager", "alertmanager", {"url": server.url + "/api/v2/alerts"})
-        assert perun(single, "apply", "-f", str(ROOT / "examples/alertmanager/group.yaml")).returncode == 0
+        assert perun(single, "apply", str(ROOT / "examples/alertmanager/group.yaml")).returncode == 0
         publish(single, [{"level": 20}], "water/north/tank/t1")
         publish(single, [{"level": 5}], "water/north/tank/t2")
         silence = re.search(r"^    (amtool silence add .*)", guide, re.M)[1]

@@ -51,7 +51,7 @@ def scene(shared, influx):
 
 
 def run_example(scene, name):
-    result = perun(scene.cluster, "apply", "-f", str(ROOT / "examples" / name / "group.yaml"))
+    result = perun(scene.cluster, "apply", str(ROOT / "examples" / name / "group.yaml"))
     assert (result.stdout, result.stderr) == (f"group {name}: created, running\n", "")
     scene.callback(scene.api.discard_group, name)
     for line in (ROOT / "examples" / name / "rule.evt").read_text().splitlines():

@@ -69,9 +69,9 @@ def test_apply_deploys_a_descriptor_set_and_trace_shows_the_decoded_event(plant,
     (tmp_path / "plant.desc").write_bytes(descriptor_set())
     source = f'stream S = R.from(mq, topic: "in", compression: "gzip", {schema("Reading")}).to(mq, topic: "out/json")'
     (tmp_path / "g.json").write_text(json.dumps({"name": "proto", "pipelines": [{"name": "p", "source": source}]}))
-    result = perun(plant.cluster, "apply", "-f", tmp_path / "g.json")
+    result = perun(plant.cluster, "apply", tmp_path / "g.json")
     assert (result.returncode, result.stderr) == (0, "")
-    assert perun(plant.cluster, "diff", "-f", tmp_path / "g.json").returncode == 0
+    assert perun(plant.cluster, "diff", tmp_path / "g.json").returncode == 0
     reading = {"sensor": "a", "value": 21.5, "battery": -1, "active": False, "timestamp": 7}
     payload = gzip.compress(protobuf("plant.Reading", **reading))
     with Tracing(plant.cluster, "proto", "p", "--output", "json") as trace:
@@ -80,7 +80,7 @@ def test_apply_deploys_a_descriptor_set_and_trace_shows_the_decoded_event(plant,
         (traced,) = trace.events("input", 1)
     assert json.loads(traced["decoded"]) == json.loads(plant.take("out/json", 1)[0]) == reading
     assert traced["payload"] == "base64:" + base64.b64encode(payload).decode()
-    assert '"battery":-1' in perun(plant.cluster, "why", "proto", "p", "-", stdin=f">in {traced['payload']}\n").stdout
+    assert '"battery":-1' in perun(plant.cluster, "why", "proto/p", "-", stdin=f">in {traced['payload']}\n").stdout
 
 
 def test_trial_reads_headers_and_shows_binary_outputs(plant):

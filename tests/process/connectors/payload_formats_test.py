@@ -49,7 +49,7 @@ class Run:
         pairs = [m if isinstance(m, tuple) else ("spBv1.0/x", m) for m in messages]
         lines = "".join(f"@{i}s >{t} base64:{base64.b64encode(p).decode()}\n" for i, (t, p) in enumerate(pairs))
         flags += ("--topic", "-v", "--standby", "--restart-every", "1", "--start", "2026-01-01T01:00:00Z")
-        result = perun(None, "simulate", "-p", folder / "p.vpl", "-e", "-", *flags, stdin=lines)
+        result = perun(None, "simulate", folder / "p.vpl", "-", *flags, stdin=lines)
         self.log, self.status = result.stderr, result.returncode
         assert self.status == 0 or not messages, self.log
         self.outputs = [

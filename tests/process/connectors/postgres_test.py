@@ -711,7 +711,7 @@ def test_grafana_guide_stores_rows_that_its_dashboard_can_read(scene, db, tmp_pa
     (tmp_path / "connectors.yaml").write_text(connectors)
     for path in (ROOT / "examples/postgres-grafana").iterdir():
         (tmp_path / path.name).write_text(path.read_text().replace("window(1m)", "window(100ms)"))
-    result = perun(scene.cluster, "apply", "-f", tmp_path, "--api-key", KEY)
+    result = perun(scene.cluster, "apply", tmp_path, "--api-key", KEY)
     assert result.returncode == 0 and ["is not verified" in line for line in result.stderr.splitlines()] == [
         True
     ], result

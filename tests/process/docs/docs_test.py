@@ -205,7 +205,7 @@ def test_quickstart_program_works_with_check_simulate_and_test(single, tmp_path)
             [binary(), *line.split()], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
         )
 
-    assert perun("check hot.vpl").returncode == 0 and perun("simulate -p hot.vpl -e hot.evt").stdout == f"{hot}\n"
+    assert perun("check hot.vpl").returncode == 0 and perun("simulate hot.vpl hot.evt").stdout == f"{hot}\n"
     assert perun("test --update hot.vpl").returncode == 0 and hot in (tmp_path / "hot.out").read_text()
     with_cluster = f"test hot.vpl --server {single.peer_urls[0]}"
     assert perun(with_cluster).returncode == 1  # The connector does not exist yet.

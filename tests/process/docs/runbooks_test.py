@@ -55,7 +55,7 @@ class Operator:
     def apply(self, name, pipelines):
         file = self.cluster.folder / "group.json"
         file.write_text(json.dumps({"name": name, "pipelines": pipelines}))
-        assert "running" in self.run("perun apply -f FILE", FILE=file)
+        assert "running" in self.run("perun apply FILE", FILE=file)
 
 
 def roll_back_update(cluster, operator):
@@ -76,7 +76,7 @@ def roll_back_update(cluster, operator):
 
 def trace_invalid_message(cluster, operator):
     source = Source(cluster.broker.port, [])
-    with operator.start("perun trace GROUP PIPELINE --outcome rejected", GROUP="g", PIPELINE="hot") as tracing:
+    with operator.start("perun trace GROUP/PIPELINE --outcome rejected", GROUP="g", PIPELINE="hot") as tracing:
         try:
             assert "g/hot is running on" in tracing.stdout.readline()
             for payload in '{"event_type":"SensorReading","temperature":20}', "nonsense":
@@ -88,9 +88,9 @@ def trace_invalid_message(cluster, operator):
             source.close()
     operator.wait_for_output("perun get conditions", r"hot +inputs_rejected")
     operator.run("perun get backlogs")
-    assert "g/hot: healthy" in operator.run("perun acknowledge GROUP PIPELINE", GROUP="g", PIPELINE="hot")
-    assert "operators:" in operator.run("perun describe pipeline GROUP/NAME", **{"GROUP/NAME": "g/hot"})
-    for command in "perun trace GROUP PIPELINE", "perun trace GROUP PIPELINE --outcome failed":
+    assert "g/hot: healthy" in operator.run("perun acknowledge GROUP/PIPELINE", GROUP="g", PIPELINE="hot")
+    assert "operators:" in operator.run("perun describe pipeline GROUP/PIPELINE", **{"GROUP/PIPELINE": "g/hot"})
+    for command in "perun trace GROUP/PIPELINE", "perun trace GROUP/PIPELINE --outcome failed":
         with operator.start(command, GROUP="g", PIPELINE="hot") as tracing:
             first_line = tracing.stdout.readline()
             tracing.kill()
@@ -151,7 +151,7 @@ def release_quarantined_pipeline(cluster, operator):
         wait_until(lambda: cluster.worker_states()["small"] == "unhealthy", 60, "the worker to become unhealthy")
         worker = start_worker(number)
     operator.wait_for_output("perun get pipelines", "Quarantined")
-    operator.run("perun release GROUP PIPELINE", GROUP="greedy", PIPELINE="p")
+    operator.run("perun release GROUP/PIPELINE", GROUP="greedy", PIPELINE="p")
     wait_until(lambda: status() == "Running", 60, "the pipeline to run again")
     worker.close()
 

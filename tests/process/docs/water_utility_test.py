@@ -146,7 +146,7 @@ def test_a_day_with_faults_gives_the_calculated_results(single):
     assert len({topic.split("/")[2] for topic in expected if topic.startswith("alarms/")}) == 7
     single.add_mqtt_connector("plant")
     assert perun(single, "probe", "plant").returncode == 0
-    applied = perun(single, "apply", "-f", str(FOLDER))
+    applied = perun(single, "apply", str(FOLDER))
     assert (applied.returncode, applied.stderr) == (0, "")
     assert len(single.api().get("pipeline-groups/water-utility").json["sources"]) == 12
     client = new_client("operator")

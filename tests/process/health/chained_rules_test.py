@@ -65,7 +65,7 @@ def test_a_worker_logs_a_source_that_accepts_nothing_once(single):
 def test_simulate_reports_a_source_that_accepts_nothing(tmp_path, program, events, count):
     (tmp_path / "p.vpl").write_text(program)
     result = subprocess.run(
-        [binary(), "simulate", "-p", tmp_path / "p.vpl", "-e", "-"],
+        [binary(), "simulate", tmp_path / "p.vpl", "-"],
         input=events,
         text=True,
         capture_output=True,

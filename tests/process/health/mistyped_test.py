@@ -50,7 +50,7 @@ def test_simulate_counts_each_value_once_per_operator(tmp_path, time, flags):
     (tmp_path / "p.vpl").write_text(f'stream In = E.from(mq, topic: "in"{time})\n{streams}')
     events = "".join(f'>in {{"t":1772359200000,"v":{v}}}\n' for v in VALUES)
     done = subprocess.run(
-        [binary(), "simulate", "-p", tmp_path / "p.vpl", "-e", "-", *flags],
+        [binary(), "simulate", tmp_path / "p.vpl", "-", *flags],
         input=events,
         capture_output=True,
         text=True,

@@ -62,7 +62,7 @@ def test_rules_and_trace_read_headers_and_the_retain_flag(plant, client):
 def test_home_assistant_finds_the_sensor_and_its_state_after_a_restart(plant):
     """Each subscriber connects after the reading was sent, and follows the announcement as Home Assistant does."""
     publish(plant, "climate/hall", payload='{"celsius":5}', retain=True)
-    assert perun(plant, "apply", "-f", str(EXAMPLES / "home-assistant")).returncode == 0
+    assert perun(plant, "apply", str(EXAMPLES / "home-assistant")).returncode == 0
     publish(plant, "climate/hall", payload='{"celsius":20.5}', retain=True)
     for _ in range(2):
         [config] = Outputs(plant, "homeassistant/sensor/+/+/config").wait(1)

@@ -94,7 +94,7 @@ def test_wider_filter_reads_the_waiting_records_although_the_program_changes(sce
     scene.wait_missing("1.k1")
     pipeline = {"name": "p", "source": scene.source() + ".to(web)", "shards": [f"{scene.name}.*.*"]}
     spec = json.dumps({"name": scene.name, "pipelines": [pipeline]})
-    assert perun(scene.cluster, "apply", "-f", "-", stdin=spec).returncode == 0
+    assert perun(scene.cluster, "apply", "-", stdin=spec).returncode == 0
     scene.send(4)
     scene.expect(range(6))
 

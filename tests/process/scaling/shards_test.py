@@ -103,7 +103,7 @@ class Plant:
         return result.stdout + result.stderr
 
     def diff(self, sites):
-        return self.run("diff", "-f", "-", stdin=json.dumps(spec(sites)))
+        return self.run("diff", "-", stdin=json.dumps(spec(sites)))
 
     def findings(self, kind):
         return [f for f in json.loads(self.run("doctor", "-o", "json"))["findings"] if kind in f.values()]
@@ -167,8 +167,8 @@ def test_unchanged_shards_keep_running_when_others_change(cluster, plant):
     cluster.coordinators[0].start()
     cluster.wait_leader()
     cluster.wait_workers_ready()
-    assert perun(cluster, "diff", "-f", "-", stdin=plant.run("export")).returncode == 0
-    assert "g/p#3:" in (why := plant.run("why", "g", "p", "-", stdin='>plant/d/1 {"seq":1,"kind":0}\n'))
+    assert perun(cluster, "diff", "-", stdin=plant.run("export")).returncode == 0
+    assert "g/p#3:" in (why := plant.run("why", "g/p", "-", stdin='>plant/d/1 {"seq":1,"kind":0}\n'))
     assert why.count('"site":"d"') == 1, why
 
     assert "group g was not changed" in plant.run("rollback", "g")
@@ -184,7 +184,7 @@ def test_state_follows_its_keys_through_splits_and_merges(plant):
     for sites in "ab", ["a"] + [f"b/{device}" for device in range(DEVICES)], "ab", "":
         plant.check_each_device("ab")
         assert "twice" in (diff := plant.diff(sites)) and "discarded" not in diff
-        assert "--allow-duplicates" in plant.run("apply", "-f", "-", stdin=json.dumps(spec(sites)))
+        assert "--allow-duplicates" in plant.run("apply", "-", stdin=json.dumps(spec(sites)))
         plant.deploy(sites)
     plant.check_each_device("ab")
 
@@ -231,7 +231,7 @@ def test_pipelines_that_share_a_subscription_count_once_and_show_only_their_own_
 
 def test_the_example_runs_as_the_guide_describes(cluster, plant):
     cluster.add_mqtt_connector("plant")
-    assert "W047" in plant.run("apply", "-f", str(ROOT / "examples/scale-out"))
+    assert "W047" in plant.run("apply", str(ROOT / "examples/scale-out"))
     row = plant.run("get", "shards").splitlines()[2].split()
     assert row[:3] == ["scale-out", "meters#1", "plant/oslo/#"] and "Running" in row
     plant.api.discard_group("scale-out").require_success()

@@ -248,8 +248,8 @@ def test_a_reset_clears_one_pipeline_once_and_loses_no_input(rig):
     source.start(200)
     assert results.wait_distinct(20, topic="out/fives")
     assert "pass --yes" in perun(cluster, "reset-state", "g").stderr
-    assert "has no pipeline 'q'" in perun(cluster, "reset-state", "g", "q", "--yes").stderr
-    assert run(cluster, "reset-state", "g", "p", "--yes") == "pipeline g/p: state reset\n"
+    assert "has no pipeline 'q'" in perun(cluster, "reset-state", "g/q", "--yes").stderr
+    assert run(cluster, "reset-state", "g/p", "--yes") == "pipeline g/p: state reset\n"
     assert results.wait_distinct(source.sent + 20, topic="out/fives")
     restart(cluster, cluster.workers, lambda process: process.kill())
     source.stop()
@@ -283,7 +283,7 @@ def test_one_pipeline_is_paused_while_its_neighbour_runs(rig):
     deploy(cluster, p=SUMS, neighbour=copy)
     wait_in_sync(cluster)
     epoch = cluster.api().get("pipelines/g/neighbour").json["epoch"]
-    output = run(cluster, "pause", "g", "p")
+    output = run(cluster, "pause", "g/p")
     assert output.startswith("pipeline g/p: paused\n  pipeline p,") and "neighbour" not in output, output
     assert cluster.api().get("pipelines/g/neighbour").json["epoch"] == epoch
     assert [line.split()[1] for line in run(cluster, "get", "pipelines").splitlines() if "Paused" in line] == ["p"]
@@ -291,13 +291,13 @@ def test_one_pipeline_is_paused_while_its_neighbour_runs(rig):
 
     run(cluster, "pause", "g")
     assert cluster.api().post("pipeline-groups/g/resume?pipeline=p").json["code"] == "group_paused"
-    assert "pipeline p stays paused; run 'perun resume g p'" in run(cluster, "resume", "g")
+    assert "pipeline p stays paused; run 'perun resume g/p'" in run(cluster, "resume", "g")
     source.publish(1500)  # More than the broker's queue.
     assert copies.wait_distinct(1500)
     restart(cluster, cluster.coordinators + cluster.workers, lambda process: process.terminate())
     assert deploy(cluster, p=SUMS + "# edited", neighbour=copy) == "running"
     assert results.distinct() == 0
-    assert run(cluster, "resume", "g", "p") == "pipeline g/p: resumed\n"
+    assert run(cluster, "resume", "g/p") == "pipeline g/p: resumed\n"
     assert results.wait_distinct(1500)
     copies.close()
 
@@ -305,7 +305,7 @@ def test_one_pipeline_is_paused_while_its_neighbour_runs(rig):
 def test_pause_ends_with_its_pipeline(rig):
     cluster, source, results = rig
     deploy(cluster, p=SUMS, neighbour=INPUT)
-    run(cluster, "pause", "g", "p")
+    run(cluster, "pause", "g/p")
     assert cluster.api().post("pipeline-groups/g/pause?pipeline=typo").json["code"] == "pipeline_not_found"
     run(cluster, "delete", "pipeline", "g/p", "--discard-backlog")
     assert deploy(cluster, p=SUMS, neighbour=INPUT) == "running"
@@ -325,6 +325,6 @@ def test_pause_of_one_pipeline_depends_only_on_its_workers(rig):
         assert run(cluster, "resume", "g", name, "--wait", "9") == f"pipeline g/{name}: resumed\n"
     worker = cluster.worker(placement_of(cluster)[0]).process
     worker.freeze()
-    result = perun(cluster, "pause", "g", "p", "--wait", "0.2")
+    result = perun(cluster, "pause", "g/p", "--wait", "0.2")
     worker.thaw()
     assert result.returncode != 0 and "not yet confirmed" in result.stdout, result

@@ -350,14 +350,14 @@ def test_discarded_queue_is_counted_and_stays_discarded(scene):
     hook = Hook(scene)
     scene.deploy(READ + ECHO + hook.to)
     scene.publish(1000)
-    assert "pass --yes" in perun(scene.cluster, "discard-queue", "g", "p", "slow").stderr
-    assert "has no queue" in perun(scene.cluster, "discard-queue", "g", "p", "typo", "--yes").stderr
+    assert "pass --yes" in perun(scene.cluster, "discard-queue", "g/p", "slow").stderr
+    assert "has no queue" in perun(scene.cluster, "discard-queue", "g/p", "typo", "--yes").stderr
     first = scene.cluster.api().post("pipelines/g/p/discard-queue", {"connector": "slow"}).json
     assert first["discarded"] > 0 and first["discarded"] + first["remaining"] == 1000
     wait_until(lambda: scene.lost() == first["discarded"], 30, "the count of discards")
     scene.deploy(READ + ECHO)
     wait_in_sync(scene.cluster)
-    result = perun(scene.cluster, "discard-queue", "g", "p", "slow", "--yes")
+    result = perun(scene.cluster, "discard-queue", "g/p", "slow", "--yes")
     assert result.stdout == f"connector slow: {first['remaining']} outputs discarded\n", result
     wait_until(lambda: scene.lost() == 1000, 30, "the count of discards")
     scene.kill_primary()

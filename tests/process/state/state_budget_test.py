@@ -45,7 +45,7 @@ def simulate(directory, program, events, *flags):
     """Returns the outputs and the report. The field `ts` is also the arrival time."""
     (directory / "p.vpl").write_text(program)
     lines = "".join(f'@{e["ts"]}ms {json.dumps({"type": "R", **e})}\n' for e in events)
-    command = [binary(), "simulate", "-p", directory / "p.vpl", "-e", "-", *flags]
+    command = [binary(), "simulate", directory / "p.vpl", "-", *flags]
     result = subprocess.run(command, input=lines, capture_output=True, text=True, timeout=120)
     assert result.returncode == 0, result.stderr
     return [json.loads(line) for line in result.stdout.splitlines()], result.stderr

@@ -112,9 +112,9 @@ def test_ending_the_wait_continues_from_the_newest_spare(ending):
         primary.process.terminate()
         standby.start()
         wait_for_state_of(cluster, primary)
-        assert "perun release g p" in cli(cluster, "doctor")
+        assert "perun release g/p" in cli(cluster, "doctor")
         if ending == "release":
-            cli(cluster, "release", "g", "p")
+            cli(cluster, "release", "g/p")
         elif ending == "delete":
             assert cluster.api().delete(f"workers/{primary.id}").status < 300
         else:
@@ -188,7 +188,7 @@ def test_release_sets_unreadable_journals_aside():
             worker.start()
             wait_until(lambda: "cannot read" in (placement_field(cluster, "error")["p"] or ""), what="the wait")
             wait_until(lambda: placement_of(cluster)[1] == "WaitingForState", what="the wait")
-            cli(cluster, "release", "g", "p")
+            cli(cluster, "release", "g/p")
             total.feed()
             assert len(cluster.wait_events("state_lost", losses)) == losses
         total.source.close()

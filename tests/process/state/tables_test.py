@@ -196,16 +196,16 @@ def test_a_file_is_deployed_compared_and_rolled_back(plant, tmp_path):
         return subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=60)
 
     table.write_text(rows)
-    assert perun("apply", "-f", spec).returncode == 0
+    assert perun("apply", spec).returncode == 0
     assert devices.look_up(0, 9999) == [1, 10000]
     table.write_text(rows.replace("\n0,1,", "\n0,7,"))
-    assert "file limits.csv: changed\n      - 0,1," in perun("diff", "-f", spec).stdout
-    assert perun("apply", "-f", spec).returncode == 0
+    assert "file limits.csv: changed\n      - 0,1," in perun("diff", spec).stdout
+    assert perun("apply", spec).returncode == 0
     assert devices.look_up(0, 0) == [7, 7]
     assert perun("rollback", "g").returncode == 0
     for content, error in ((rows + "1,2,3,4\n", "line 10002"), (rows * 2, "the limit is 900 KiB")):
         table.write_text(content)
-        result = perun("apply", "-f", spec)
+        result = perun("apply", spec)
         assert result.returncode == 1 and error in result.stdout, result.stdout
     assert devices.look_up(0, 0) == [1, 1]
 

@@ -139,7 +139,7 @@ static void on_done(void *self, const char *error)
         text_append_cstr(&coverage->fix, "remove the cause; if the log has very many topics, raise timeout_ms");
     } else if (coverage->topic.length > 0) {
         text_append_format(&coverage->cause, "no shard reads \"%s\"", coverage->topic.data);
-        text_append_format(&coverage->fix, "add \"%s\" to the pipeline's shards and run: perun apply -f FILE",
+        text_append_format(&coverage->fix, "add \"%s\" to the pipeline's shards and run: perun apply FILE",
                            coverage->shard.data);
     }
 }
