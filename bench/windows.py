@@ -99,7 +99,7 @@ def time_slices(program, events, first, count, simulate=SIMULATE):
     Progress is read from the file offset, which the child shares with this process. The times are wall-clock times,
     because the child's CPU time is updated only once per tick."""
     (OUT / "windows.vpl").write_text(HEAD + program + "\n")
-    command = [*simulate, "-q", "-p", OUT / "windows.vpl", "-e", "-"]
+    command = [*simulate, "-q", OUT / "windows.vpl", "-"]
     offsets, times, size, memory = [0], [time.monotonic_ns()], events.stat().st_size, 0
     with open(events, "rb", buffering=0) as file:
         child = subprocess.Popen(command, stdin=file, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)

@@ -148,10 +148,11 @@ int cmd_run(int argc, char **argv)
     int exit_code = EXIT_OK;
     if (!command_options("run", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code))
         return exit_code;
+    option_rest_take(&rest, &options.file);
     if (rest.positional_count > 0)
         exit_code = command_usage("run", "unexpected argument '%s'", rest.positional[0]);
     else if ((options.file == NULL) == (options.text == NULL))
-        exit_code = command_usage("run", "specify exactly one of --file and --text");
+        exit_code = command_usage("run", "specify either a program file or --text");
     else if (state_budget_parse(options.state_budget) == 0)
         exit_code = command_usage("run", "--state-budget " STATE_BUDGET_SYNTAX);
     else if ((exit_code = configure_log(&options)) == EXIT_OK)

@@ -346,7 +346,7 @@ def check_example(perun, directory, program, events, expected, ignored, mode=())
     (directory / "example.vpl").write_text(program, encoding="utf-8")
     options = " ".join(re.findall(r"^# (?:with|simulate:) (--.*)$", events, re.M)).split() + list(mode)
     process = subprocess.run(
-        [perun, "simulate", "--topic", "-p", directory / "example.vpl", "-e", "-", *options],
+        [perun, "simulate", "--topic", directory / "example.vpl", "-", *options],
         input=events,
         text=True,
         timeout=TIMEOUT_S,

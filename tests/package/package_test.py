@@ -153,9 +153,7 @@ def test_install_start_upgrade_and_purge(tmp_path):
             """echo '{"connectors":[{"name":"mq","connector_type":"mqtt","params":{"host":"127.0.0.1"}}]}' >/tmp/c.json""",
         )
         machine("systemctl", "start", "mosquitto")
-        assert machine("perun", "apply", "/tmp/c.json", "-f", "/tmp/g.json").endswith(
-            "group g: created, running\n"
-        )
+        assert machine("perun", "apply", "/tmp/c.json", "/tmp/g.json").endswith("group g: created, running\n")
 
         before = machine("systemctl", "show", "-p", "MainPID", "perun-coordinator")
         machine.install(make_package(tmp_path, "0.1.1"))

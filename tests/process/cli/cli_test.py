@@ -10,7 +10,7 @@ import subprocess
 import termios
 import threading
 
-from tests.harness.cli import perun
+from tests.harness.cli import listed_commands, perun
 from tests.harness.cluster import Cluster, binary
 from tests.harness.filters import deploy_filters, filter_program
 from tests.harness.load import Source
@@ -41,9 +41,9 @@ def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
 
     result = perun(cluster, "get", "pipelines")
     header, row = result.stdout.split("\n")[:2]
-    assert header.split() == ["GROUP", "PIPELINE", "WORKER", "STATUS", "EPOCH", "STANDBY", "HEALTH", "REASON"]
-    assert row.split()[:2] == ["plant", "hot"] and row.split()[3:7] == ["Running", "1", "-", "healthy"]
-    source = row.split()[2]
+    assert header.split() == ["PIPELINE", "WORKER", "STATUS", "EPOCH", "STANDBY", "HEALTH", "REASON"]
+    assert row.split()[0] == "plant/hot" and row.split()[2:6] == ["Running", "1", "-", "healthy"]
+    source = row.split()[1]
     target = next(w.id for w in cluster.workers if w.id != source)
     result = perun(cluster, "migrate", "plant/hot", "--to", target)
     assert result.returncode == 0 and f"plant/hot: {source} -> {target} completed" in result.stdout, result
@@ -229,8 +229,8 @@ def test_apply_reports_the_result_of_an_update(single):
         result.stderr
         == "perun: group h, pipeline p: Deploying: no ready worker has free capacity and the required labels\n"
     )
-    row = next(line for line in perun(single, "get", "pipelines").stdout.split("\n") if line.startswith("h "))
-    assert row.split(maxsplit=6)[2:] == [
+    row = next(line for line in perun(single, "get", "pipelines").stdout.split("\n") if line.startswith("h/p "))
+    assert row.split(maxsplit=5)[1:] == [
         "(unplaced)",
         "Deploying",
         "0",
@@ -428,7 +428,7 @@ def test_output_adapts_to_a_narrow_terminal(single):
     assert shown(30, "get", "connectors").startswith(
         "CONNECTOR    mq\nTYPE         mqtt\nDESCRIPTION  炉子在大厅后面\n\nCONNECTOR    other\n"
     )
-    assert shown(20, "get", "migrations").startswith("GROUP ")  # An empty table still prints its header.
+    assert shown(20, "get", "migrations").startswith("PIPELINE ")  # An empty table still prints its header.
     assert shown(80, "get", "workers").startswith("WORKER  STATUS ")
     assert "(PERUN_STRONG)" in shown(4, "trace", "--help")  # Wrapping must terminate even if no word fits on a line.
     for columns in (40, 80):
@@ -487,15 +487,6 @@ def test_client_suggests_https_if_the_server_closes_the_connection():
     assert result.returncode == 3 and "if the coordinator uses TLS, use an https:// URL" in result.stderr, result
 
 
-def test_deploy_reads_stdin_and_rejects_an_existing_group(single):
-    single.add_mqtt_connector()
-    spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("a", "b")}]}
-    assert perun(single, "deploy", "-f", "-", stdin=json.dumps(spec)).returncode == 0
-    spec["pipelines"][0]["source"] = filter_program("a", "c")
-    result = perun(single, "deploy", "-f", "-", stdin=json.dumps(spec))
-    assert result.returncode == 1 and "group_exists" in result.stderr, result
-
-
 def test_events_follow_accepts_a_server_url_with_a_trailing_slash(single, tmp_path):
     following = Process(
         "events", [binary(), "events", "--follow", "--server", single.peer_urls[0] + "/"], tmp_path
@@ -508,14 +499,14 @@ def test_events_follow_accepts_a_server_url_with_a_trailing_slash(single, tmp_pa
     following.stop()
 
 
-def test_validate_prints_errors_with_their_location(single, tmp_path):
+def test_check_uses_the_connectors_of_the_cluster(single, tmp_path):
     single.add_mqtt_connector()
     good, bad = tmp_path / "good.vpl", tmp_path / "bad.vpl"
     good.write_text(filter_program("a", "b"))
     bad.write_text('stream A = B.from(mqq, topic: "x")\n')
     assert perun(single, "validate", str(good)).returncode == 0
     result = perun(single, "validate", str(bad))
-    assert result.returncode == 1 and ":1:" in result.stdout and "mqq" in result.stdout, result
+    assert result.returncode == 1 and ":1:" in result.stderr and "mqq" in result.stderr, result
     result = perun(single, "check", str(good))  # The check command ignores PERUN_SERVER.
     assert result.returncode == 0 and "warning W033" in result.stderr, result
     result = perun(None, "check", "--server", single.peer_urls[0], str(good))
@@ -592,9 +583,7 @@ def test_the_manual_page_has_every_flag_of_every_command():
         check=True,
     ).stdout
     parts = dict(part.split("\n", 1) for part in page.replace("\\-", "-").split("\n.SS perun ")[1:])
-    assert [name for name in parts if " " not in name] == re.findall(
-        r"^  ([a-z-]+) ", perun(None, "--help").stdout, re.M
-    )
+    assert [name for name in parts if " " not in name] == listed_commands()
     assert "--with-secrets" in parts["backup save"] and "--spare" in parts["members add"]
     for command, part in parts.items():
         flags = re.findall(r"^  (--.*?)  ", perun(None, *command.split(), "--help").stdout, re.M)
@@ -619,8 +608,8 @@ def test_help_version_and_completion(single):
         ("perun backup ins", "inspect"),
         ("perun drain w", "w1"),
         ("perun describe worker w", "w1"),
-        ("perun trace fil", "filters"),
-        ("perun trace filters p", "p0 p1 p2 p3"),
+        ("perun history fil", "filters"),
+        ("perun trace filters/", "filters/p0 filters/p1 filters/p2 filters/p3"),
         ("perun backup save --for", "--force"),
         ("perun describe pipeline filters/p1", "filters/p1"),
     ):
@@ -672,37 +661,32 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "export",
             "members",
             "trace filters --for 0.1",
-            "validate p.vpl",
             "events",
             "top --interval 0.1",
         ]
         others = [
             "apply g.json",
-            "deploy -f g.json",
             "rollback filters",
             "pause filters",
             "resume filters",
             "reset-state filters --yes",
-            "discard-queue filters p0 mq --yes",
+            "discard-queue filters/p0 mq --yes",
             "delete group filters",
             "drain w1",
-            "migrate filters p0 --to w2",
-            "release filters p0",
+            "migrate filters/p0 --to w2",
+            "release filters/p0",
             "probe mq",
             "acknowledge filters",
             "members remove 1",
             "leader transfer",
             "backup save copy",
-            "why filters p0 p.vpl",
+            "why filters/p0 p.vpl",
             "tail filters",
             "state filters",
             "rebalance",
         ]
-        listed = re.findall(
-            r"^  ([a-z-]+) ", perun(None, "--help").stdout.split("client commands:")[1].split("\n\n")[0], re.M
-        )
-        # The restore command does not contact a server.
-        assert {line.split()[0] for line in read_only + others} == set(listed) - {"restore"}
+        local = {"run", "init", "check", "test", "simulate", "coordinator", "worker", "completion"}
+        assert {line.split()[0] for line in read_only + others} == set(listed_commands()) - local
         for line in read_only + others:
             argv = [str(tmp_path / word) if word in ("g.json", "p.vpl", "copy") else word for word in line.split()]
             no_server, wrong, viewer = (

@@ -78,7 +78,7 @@ group plant: changed
   pipeline more: new, on w1, w1
 """
     for command, code in ((["diff"], 6), (["apply", "--dry-run"], 0)):
-        result = perun(single, *command, "-f", spec)
+        result = perun(single, *command, spec)
         assert (result.returncode, result.stdout) == (code, expected), result
     assert json.loads(perun(single, "describe", "group", "plant", "-o", "json").stdout)["version"] == 1
 
@@ -93,10 +93,7 @@ def test_diff_validates_a_connector_and_lists_all_affected_pipelines(single, tmp
     result = perun(single, "diff", spec)
     assert result.returncode == 1 and "did you mean" in result.stderr and "connector mq" not in result.stdout, result
     change(spec, connector=lambda c: c["params"].update(username="u", password=c["params"].pop("pasword")))
-    assert (
-        perun(single, "apply", "--dry-run", spec).returncode == 0
-        and single.api().get("connectors/mq").status == 404
-    )
+    assert perun(single, "apply", "--dry-run", spec).returncode == 0 and single.api().get("connectors/mq").status == 404
     assert perun(single, "apply", spec).returncode == 0
     pipelines = [
         {"name": "p", "source": filter_program("in/1", "out/1"), "replicas": 2},
@@ -208,7 +205,7 @@ def test_update_matches_the_placement_and_state_that_diff_predicted(tmp_path):
 
         def run(command):
             path.write_text(json.dumps({"name": "g", "pipelines": pipelines}))
-            return perun(cluster, command, "-f", path, "--wait", "9")
+            return perun(cluster, command, path, "--wait", "9")
 
         def inject(n):
             return cluster.api().post("pipeline-groups/g/inject", {"event_type": "Reading", "fields": {"n": n}}).json
@@ -303,8 +300,7 @@ def test_directory_of_yaml_and_json_files_is_applied(single, tmp_path):
     result = perun(single, "diff", tmp_path)
     assert (result.returncode, result.stdout.count("up to date")) == (0, 4), result
     assert (
-        "the directory contains no .vpl, .json, .yaml or .yml files"
-        in perun(single, "apply", "/proc/self/fd").stderr
+        "the directory contains no .vpl, .json, .yaml or .yml files" in perun(single, "apply", "/proc/self/fd").stderr
     )
     assert "rule.vpl: No such file" in perun(single, "apply", "rule.vpl").stderr
 

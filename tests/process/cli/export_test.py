@@ -61,7 +61,7 @@ def test_an_export_applies_without_a_change(cluster, tmp_path):
         manifest = run(cluster, "export", *flags)
         assert "s3cret" not in manifest and manifest.count("***") == 2 and "unused" in manifest
         for command in ("diff", "apply"):
-            result = perun(cluster, command, "-f", "-", stdin=manifest)
+            result = perun(cluster, command, "-", stdin=manifest)
             assert result.returncode == 0 and all("up to date" in line for line in result.stdout.splitlines()), result
 
     # The actual secrets are still stored after an edited export is applied.

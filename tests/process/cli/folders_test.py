@@ -64,7 +64,7 @@ def epochs(cluster):
 
 
 def run(cluster, command, path, *flags, status=0):
-    result = perun(cluster, command, "-f", path, *flags)
+    result = perun(cluster, command, path, *flags)
     assert result.returncode == status, result
     return result
 
@@ -106,7 +106,7 @@ def test_only_rules_become_pipelines(cluster, site):
     ignored = [".hidden.vpl", ".git/x.vpl", "low.vpl~", "#low.vpl#", "low.vpl.orig", "low.evt", "low.out", "README.md"]
     write(site, files | dict.fromkeys(ignored, BROKEN))
     (site / "loop").symlink_to(".")
-    errors = apply(cluster, f"{site}//", "-f", site / "low.vpl").stderr
+    errors = apply(cluster, f"{site}//", site / "low.vpl").stderr
     assert names(cluster) == {"site": ["high", "low", "uses"], "special": ["p"], "hall": ["low"]}
     assert "unused.vpl: skipped, because it has no stream" in errors and "loop: skipped" in errors
 

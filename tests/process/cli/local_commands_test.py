@@ -196,7 +196,6 @@ def test_check_severity_depends_on_the_intended_use(tmp_path, use, codes):
     "argv",
     [
         ["check"],
-        ["check", "a", "b"],
         ["check", "-o", "xml", "a"],
         ["check", "--for", "fun", "a"],
         ["run"],
@@ -661,7 +660,7 @@ def test_explanations_escape_control_characters_from_events(tmp_path):
     events = '{"event_type":"E","c":"\u009b2J"}\n{"event_type":"\u009b2J"}\n'
     for flags, count in (["--why"], 2), ([], 1):
         output = subprocess.run(
-            [binary(), "simulate", *flags, "-p", tmp_path / "p.vpl", "-e", "-"],
+            [binary(), "simulate", *flags, tmp_path / "p.vpl", "-"],
             input=events.encode(),
             capture_output=True,
             check=True,

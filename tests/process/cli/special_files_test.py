@@ -123,7 +123,7 @@ def test_option_refuses_the_file(folder, files, command):
 def test_program_refuses_the_file(folder, files, source):
     for path, reason in files.items():
         (folder / "p.vpl").write_text(source.format(path))
-        for command in ["check"], ["apply", "--server", f"http://127.0.0.1:{free_port()}", "-f"]:
+        for command in ["check"], ["apply", "--server", f"http://127.0.0.1:{free_port()}"]:
             output = perun(folder, *command, "p.vpl")
             assert path in output and reason in output
 

@@ -109,7 +109,7 @@ def simulated(folder, program, payloads):
     (folder / "p.vpl").write_text('connector mq = mqtt(host: "127.0.0.1")\n' + program)
     (folder / "events").write_text("".join(f">in/1 {payload}\n" for payload in payloads))
     result = subprocess.run(
-        [binary(), "simulate", "--why", "--end", "drop", "-p", folder / "p.vpl", "-e", folder / "events"],
+        [binary(), "simulate", "--why", "--end", "drop", folder / "p.vpl", folder / "events"],
         capture_output=True,
         text=True,
         check=True,
@@ -300,9 +300,7 @@ def test_inputs_around_a_migration_or_an_update_are_traced():
 
         def move():
             assert (
-                perun(
-                    cluster, "migrate", "g/p", "--to", "w2" if placement_of(cluster)[0] == "w1" else "w1"
-                ).returncode
+                perun(cluster, "migrate", "g/p", "--to", "w2" if placement_of(cluster)[0] == "w1" else "w1").returncode
                 == 0
             )
 
@@ -410,9 +408,9 @@ def test_trace_reports_invalid_arguments_and_idle_pipelines(single):
     for argv, code, output in [
         (["nothing"], 1, "'nothing'"),
         (["g", "q"], 1, "pipeline 'q' not found in group 'g'; available pipelines: p"),
-        ([], 2, "expected a group name"),
+        ([], 2, "expected GROUP or GROUP/PIPELINE"),
         (["g", "p", "--outcome", "filtered,gone"], 2, "invalid --outcome; valid values are out, filtered, skip"),
-        (["g", "p", "x"], 2, "expected a group name"),
+        (["g", "p", "x"], 2, "expected GROUP or GROUP/PIPELINE"),
     ]:
         result = perun(single, "trace", *argv)
         assert result.returncode == code and output in result.stderr, result
@@ -451,8 +449,7 @@ def test_trace_follows_a_rescale_and_exits_when_the_group_is_deleted(tmp_path):
             event = tmp_path / "event.evt"
             event.write_text('>in/1 {"dev":1}\n')
             whys = sorted(
-                perun(cluster, "why", "g", f"p#{replica}", str(event), "--api-key", "secret").stderr
-                for replica in (0, 1)
+                perun(cluster, "why", f"g/p#{replica}", str(event), "--api-key", "secret").stderr for replica in (0, 1)
             )
             assert whys == ["event 1: out: out/a\n", "event 1: unmatched: handled by another replica\n"], whys
             response = cluster.api().put(
@@ -494,7 +491,7 @@ def test_inputs_in_a_sequence_or_join_are_shown_as_buffered():
 def test_trace_of_a_large_group_names_the_traced_range(single):
     deploy_filters(single, 49)
     names = [p["pipeline_name"] for p in single.api().get("pipeline-groups/filters").json["placements"]]
-    more = "only pipelines 1 to 48 of 49 are traced; use `--offset 48` for the next pipelines, or `perun trace filters PIPELINE` for a specific one"
+    more = "only pipelines 1 to 48 of 49 are traced; use `--offset 48` for the next pipelines, or `perun trace filters/PIPELINE` for a specific one"
     for offset, output in (
         (0, more),
         (1, "only pipelines 2 to 49 of 49 are traced"),
@@ -510,9 +507,7 @@ def test_trace_of_a_large_group_names_the_traced_range(single):
         "--offset skips all pipelines; it must be less than 49"
         in perun(single, "trace", "filters", "--offset", "49").stderr
     )
-    assert perun(single, "trace", "filters/q").stderr.endswith(
-        f"{names[19]} and 29 more (see 'perun get pipelines')\n"
-    )
+    assert perun(single, "trace", "filters/q").stderr.endswith(f"{names[19]} and 29 more (see 'perun get pipelines')\n")
 
 
 def test_traces_on_one_thread_share_a_cpu_budget():

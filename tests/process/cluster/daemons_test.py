@@ -15,12 +15,12 @@ from tests.harness.http import Api
 from tests.harness.process import TIMEOUT_S_MIN, Process, free_port, wait_until
 
 COORDINATOR_FLAGS = """port bind advertise-address api-key api-keys heartbeat-interval heartbeat-timeout reconnect-grace worker-forget-after ping-interval-ms
-ping-misses raft raft-node-id raft-peers raft-join join raft-bind raft-heartbeat-ms raft-election-ms data-dir raft-data-dir ephemeral cluster-secret-file
+ping-misses raft-node-id raft-peers raft-join join raft-bind raft-heartbeat-ms raft-election-ms data-dir ephemeral cluster-secret-file
 scaling-min-workers scaling-max-workers scaling-up-threshold scaling-down-threshold scaling-webhook-url tls-cert tls-key tls-ca-cert tls-client-cert
 tls-client-key rate-limit log-format log-level""".split()
 WORKER_FLAGS = """port bind workdir secrets-dir coordinator worker-id label advertise-address api-key max-pipelines state-dir metrics metrics-port tls-cert tls-key
 tls-ca-cert tls-client-cert tls-client-key rate-limit ping-interval-ms ping-misses log-format log-level""".split()
-COMMANDS = """coordinator server worker run check simulate apply get describe deploy delete drain migrate members validate events top""".split()
+COMMANDS = """coordinator server worker run check simulate apply get describe delete drain migrate members validate events top""".split()
 PROGRAM = "stream Hot = Reading.where(temperature > 50.0)\n"
 
 
@@ -443,7 +443,7 @@ def test_wait_timeout_exits_with_4_and_unreachable_server_with_3():
     with Cluster(coordinators=1, workers=1, broker=False) as cluster:
         env = {"PERUN_SERVER": cluster.peer_urls[0], "PERUN_WAIT": "30"}
         group = json.dumps({"name": "g", "pipelines": [{"name": "p", "source": PROGRAM}]})
-        assert perun("deploy", "-f", "-", env=env, stdin=group).returncode == 0
+        assert perun("apply", "-", env=env, stdin=group).returncode == 0
         result = perun("drain", "w1", "--wait", "0.3", env=env)
         assert result.returncode == 4, result
     assert perun("get", "workers", env=env).returncode == 3

@@ -10,6 +10,7 @@ import urllib.request
 import pytest
 
 from tests.harness.certificates import client_context, sign
+from tests.harness.cli import listed_commands
 from tests.harness.cluster import RELAXED_PINGS, Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import ROOT, Process, free_port, wait_until
@@ -181,11 +182,7 @@ def test_diagnostic_example_matches_output(tmp_path):
 
 def test_cli_reference_lists_every_command():
     contract = (ROOT / "docs/reference/cli.md").read_text()
-    listed = re.findall(
-        r"^  ([a-z-]+) ",
-        subprocess.run([binary(), "--help"], capture_output=True, text=True, timeout=60, check=True).stdout,
-        re.M,
-    )
+    listed = listed_commands()
     assert len(listed) > 20 and [name for name in listed if not re.search(rf"`(perun )?{name}\b", contract)] == []
 
 

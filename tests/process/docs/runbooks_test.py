@@ -33,7 +33,7 @@ class Operator:
             "PERUN_TIMEOUT": "70",
             "PERUN_SERVER": ",".join(c.url for c in self.cluster.alive()),
         }
-        words = [str(values.get(word, word)) for word in command.split()[1:]]
+        words = ["/".join(str(values.get(part, part)) for part in word.split("/")) for word in command.split()[1:]]
         return subprocess.Popen(
             [binary(), *words], env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, bufsize=1
         )
@@ -89,7 +89,7 @@ def trace_invalid_message(cluster, operator):
     operator.wait_for_output("perun get conditions", r"hot +inputs_rejected")
     operator.run("perun get backlogs")
     assert "g/hot: healthy" in operator.run("perun acknowledge GROUP/PIPELINE", GROUP="g", PIPELINE="hot")
-    assert "operators:" in operator.run("perun describe pipeline GROUP/PIPELINE", **{"GROUP/PIPELINE": "g/hot"})
+    assert "operators:" in operator.run("perun describe pipeline GROUP/PIPELINE", GROUP="g", PIPELINE="hot")
     for command in "perun trace GROUP/PIPELINE", "perun trace GROUP/PIPELINE --outcome failed":
         with operator.start(command, GROUP="g", PIPELINE="hot") as tracing:
             first_line = tracing.stdout.readline()

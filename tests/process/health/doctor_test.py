@@ -156,7 +156,7 @@ def test_pipeline_problems_are_reported_with_a_fix():
         assert (
             found["standby_missing"]["subjects"] == ["g/avg"] and found["standby_missing"]["cause"] == "only one worker"
         )
-        assert re.search("perun trace g (hot|avg) --outcome rejected", found["inputs_rejected"]["fix"])
+        assert re.search("perun trace g/(hot|avg) --outcome rejected", found["inputs_rejected"]["fix"])
         assert found["worker_full"]["cause"] == "4 pipelines"
         wait_until(
             lambda: findings(url)[1]["inputs_rejected"]["count"] == 2,

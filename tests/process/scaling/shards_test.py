@@ -233,7 +233,7 @@ def test_the_example_runs_as_the_guide_describes(cluster, plant):
     cluster.add_mqtt_connector("plant")
     assert "W047" in plant.run("apply", str(ROOT / "examples/scale-out"))
     row = plant.run("get", "shards").splitlines()[2].split()
-    assert row[:3] == ["scale-out", "meters#1", "plant/oslo/#"] and "Running" in row
+    assert row[:2] == ["scale-out/meters#1", "plant/oslo/#"] and "Running" in row
     plant.api.discard_group("scale-out").require_success()
 
 

@@ -286,7 +286,7 @@ def test_one_pipeline_is_paused_while_its_neighbour_runs(rig):
     output = run(cluster, "pause", "g/p")
     assert output.startswith("pipeline g/p: paused\n  pipeline p,") and "neighbour" not in output, output
     assert cluster.api().get("pipelines/g/neighbour").json["epoch"] == epoch
-    assert [line.split()[1] for line in run(cluster, "get", "pipelines").splitlines() if "Paused" in line] == ["p"]
+    assert [line.split()[0] for line in run(cluster, "get", "pipelines").splitlines() if "Paused" in line] == ["g/p"]
     assert "it is paused" in cluster.api().post("pipeline-groups/g/inject", {"event_type": "E"}).json["error"]
 
     run(cluster, "pause", "g")

@@ -1,6 +1,7 @@
 /* Tests option parsing from flags, environment variables and configuration files. */
 #include "common/base/options.h"
 
+#include "common/base/duration.h"
 #include "common/base/mem.h"
 #include "tests/unit/test.h"
 
@@ -15,7 +16,7 @@ struct sample {
 static const struct option table[] = {
     OPTION_ROW(struct sample, bind, "bind", TEXT, "127.0.0.1", "address")
         OPTION_ROW(struct sample, port, "port|p", U64, "9100", "port")
-            OPTION_ROW(struct sample, interval, "heartbeat-interval", F64, "5", "seconds")
+            OPTION_ROW(struct sample, interval, "heartbeat-interval", SECONDS, "5s", "time")
                 OPTION_ROW(struct sample, raft, "raft", BOOL, "false", "raft")
                     OPTION_ROW(struct sample, peers, "raft-peers", LIST, NULL, "urls")
                         OPTION_ROW(struct sample, rate, "rate-limit|$PERUN_COORDINATOR_RATE_LIMIT", U64, "0", "limit")};
@@ -28,7 +29,7 @@ static const char *no_variable(const char *name)
 
 static const char *some_variables(const char *name)
 {
-    if (strcmp(name, "PERUN_HEARTBEAT_INTERVAL") == 0) return "0.5";
+    if (strcmp(name, "PERUN_HEARTBEAT_INTERVAL") == 0) return "500ms";
     if (strcmp(name, "PERUN_PORT") == 0 || strcmp(name, "PERUN_BIND") == 0) return "7";
     if (strcmp(name, "PERUN_COORDINATOR_RATE_LIMIT") == 0) return "9";
     if (strcmp(name, "PERUN_RAFT_PEERS") == 0) return "http://a, http://b";
@@ -89,6 +90,22 @@ TEST(option_errors_name_the_option_and_suggest_a_fix)
         CHECK_INT(parse(&s, &rest, &why, no_variable, NULL, cases[i].b == NULL ? 1 : 2, argv), ERR_INVALID);
         CHECK_STR(text_builder_cstr(&why), cases[i].why);
         text_builder_free(&why);
+    }
+}
+
+TEST(durations_take_units_and_bare_numbers)
+{
+    static const struct {
+        const char *text;
+        double ms; /* Negative if the text is invalid. */
+    } cases[] = {{"5", 5000},     {"0.5", 500},      {"0", 0},          {"250ms", 250},     {"5s", 5000},
+                 {"1.5m", 90000}, {"24h", 86400000}, {"7d", 604800000}, {"1h30m", 5400000}, {"", -1},
+                 {"s", -1},       {"-1", -1},        {"-1s", -1},       {"5 s", -1},        {"5sec", -1},
+                 {"1h30", -1},    {"1..2s", -1},     {"1e300", -1}};
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        double ms = -1;
+        CHECK_INT(duration_parse(text_of(cases[i].text), 1000, &ms), cases[i].ms < 0 ? ERR_PARSE : 0);
+        CHECK(ms == cases[i].ms);
     }
 }
 
