@@ -639,7 +639,7 @@ static void print_summary(const struct simulation *s, uint64_t start_ns)
     print_mistyped(s->file.pipeline);
     print_meter_counts(s->file.pipeline);
     print_limits(s);
-    if (s->events > 0) missing_fields_print(&s->missing);
+    if (s->events > 0) missing_fields_print(&s->missing, s->file.pipeline);
     if (s->checkpoint != NULL && s->events + s->input->reader.bad_lines == 0)
         fprintf(stderr, "perun why: %s contains no events\n", s->options->events);
     if (s->is_embedded) return;

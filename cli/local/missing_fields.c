@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "common/base/mem.h"
+#include "common/engine/operators/tables.h"
 
 static void mark_seen(struct missing_fields *fields, uint32_t field)
 {
@@ -79,14 +80,63 @@ void missing_fields_scan(struct missing_fields *fields, struct text events)
     for (uint32_t i = 0; fields->unseen_count > 0 && i < fields->program->fields_count; i++)
         if (!fields->is_seen[i] && has_word(events, fields->program->fields[i])) mark_seen(fields, i);
 }
-void missing_fields_print(const struct missing_fields *fields)
+
+/* Adds the reads of each field in `code`, multiplied by `sign`. */
+static void count_reads(const struct program *program, struct program_code code, int sign, int *reads)
 {
-    if (fields->unseen_count == 0) return;
-    fprintf(stderr, "no event contains");
-    for (uint32_t i = 0, shown = 0; i < fields->program->fields_count; i++)
-        if (!fields->is_seen[i])
-            fprintf(stderr, "%s `%.*s`", shown++ == 0 ? "" : ",", TEXT_ARGS(fields->program->fields[i]));
-    fprintf(stderr, "; check the field names for typos\n");
+    for (const struct instruction *at = program->instructions + code.start; code.count-- > 0; at++)
+        if (at->opcode == OP_FIELD) reads[program->paths[at->a].field] += sign;
+}
+
+static bool has_rows(const struct pipeline *pipeline, const struct program_table *table)
+{
+    for (uint32_t i = 0; i < pipeline_tables_count(pipeline); i++)
+        if (text_equal(pipeline_table(pipeline, i).name, table->name) && pipeline_table(pipeline, i).rows > 0)
+            return true;
+    return false;
+}
+
+/* Marks the table's columns, and subtracts the reads of its keys, which apply to rows and not to events. */
+static void discount_table(const struct program *program, const struct program_lookup *lookup, int *reads,
+                           bool *is_column)
+{
+    for (uint32_t i = 0; i < lookup->table->columns_count; i++)
+        if (lookup->table->columns[i] != PROGRAM_NONE)
+            is_column[program->paths[lookup->table->columns[i]].field] = true;
+    for (uint32_t i = 0; i < lookup->fields_count; i++) {
+        const struct instruction *key = &program->instructions[lookup->fields[i].code.start];
+        if (key->opcode == OP_FIELD) is_column[program->paths[key->a].field] = true;
+        count_reads(program, lookup->fields[i].code, -1, reads);
+    }
+}
+
+/* Flags the fields that are read only as columns of a file, which the compiler checks, or of a table without rows. The
+ * caller frees the array. */
+static bool *find_columns(const struct program *program, const struct pipeline *pipeline)
+{
+    int *reads = mem_zalloc_array(program->fields_count + 1, sizeof *reads);
+    bool *is_column = mem_zalloc_array(program->fields_count + 1, sizeof *is_column);
+    count_reads(program, (struct program_code){.count = program->instructions_count}, 1, reads);
+    for (const struct program_stream *s = program->streams; s < program->streams + program->streams_count; s++)
+        for (const struct program_operator *op = s->operators; op < s->operators + s->operators_count; op++)
+            if (op->lookup != NULL &&
+                (op->lookup->kind == PROGRAM_TABLE_FILE || !has_rows(pipeline, op->lookup->table)))
+                discount_table(program, op->lookup, reads, is_column);
+    for (uint32_t i = 0; i < program->fields_count; i++) is_column[i] &= reads[i] <= 0;
+    free(reads);
+    return is_column;
+}
+
+void missing_fields_print(const struct missing_fields *fields, const struct pipeline *pipeline)
+{
+    bool *is_column = find_columns(fields->program, pipeline);
+    uint32_t shown = 0;
+    for (uint32_t i = 0; i < fields->program->fields_count; i++)
+        if (!fields->is_seen[i] && !is_column[i])
+            fprintf(stderr, "%s `%.*s`", shown++ == 0 ? "no event contains" : ",",
+                    TEXT_ARGS(fields->program->fields[i]));
+    if (shown > 0) fprintf(stderr, "; check the field names for typos\n");
+    free(is_column);
 }
 void missing_fields_close(struct missing_fields *fields)
 {

@@ -4,6 +4,8 @@
 
 #include "common/vpl/program/program.h"
 
+struct pipeline;
+
 struct missing_fields {
     const struct program *program; /* Borrowed. */
     bool *is_seen; /* Indexed like program->fields. True if an event contains the field or an operator produces it. */
@@ -12,6 +14,6 @@ struct missing_fields {
 void missing_fields_open(struct missing_fields *fields, const struct program *program);
 /* Searches `events`, a block of complete raw input lines, for the field names not seen so far. */
 void missing_fields_scan(struct missing_fields *fields, struct text events);
-/* Prints the fields that were never seen, if any, to stderr. */
-void missing_fields_print(const struct missing_fields *fields);
+/* Prints the fields that were never seen, if any, to stderr. `pipeline` has processed the events. */
+void missing_fields_print(const struct missing_fields *fields, const struct pipeline *pipeline);
 void missing_fields_close(struct missing_fields *fields);

@@ -423,6 +423,19 @@ stream S = E.partition_by(dev).alarm(absent: 5m, expect: Assets.id, labels: {hal
     assert "outputs=1" in report and "no event contains" not in report
 
 
+@pytest.mark.parametrize("rows", ['from(mq, topic: "limits")', 'from(db, query: "SELECT * FROM limits")'])
+def test_simulate_does_not_call_the_columns_of_a_table_without_rows_typos(tmp_path, rows):
+    program = f"""connector mq = mqtt(host: "x")
+connector db = postgres(host: "x", database: "plant")
+stream Limits = L.{rows}
+stream S = E.from(mq, topic: "in").lookup(Limits, serial: dev).where(valeu > Limits.ceiling).to(mq, topic: "out")
+"""
+    event = b'{"event_type":"E","dev":"a","value":1}\n'
+    assert "no event contains `valeu`; check" in simulate(tmp_path, event, program=program).stderr.decode()
+    row = b'{"event_type":"L","serial":"a","floor":1}\n'
+    assert "`ceiling`" in simulate(tmp_path, row + event, program=program).stderr.decode()
+
+
 def test_simulate_counts_unknown_inputs_and_knows_the_fields_of_an_alarm(tmp_path):
     program = 'stream S = E.alarm(when: t > 80, labels: {zone}).where(transition == "raised" and active)\n'
     events = b'{"type":"E","t":90}\n{"type":"E"}\n{"type":"E","t":"n/a"}\n'
