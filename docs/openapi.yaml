@@ -312,7 +312,7 @@ coordinator:
     errors: [pipeline_not_found, invalid_events, routing_failed]
 
   conditions_list:
-    summary: List the health conditions of all pipelines
+    summary: List the health conditions of all pipelines and connectors
     responses:
       200:
         properties:
@@ -911,6 +911,7 @@ schemas:
       reason: string
   Topology:
     properties:
+      connector_conditions: {items: Condition}
       workers:
         items:
           properties:
@@ -954,8 +955,10 @@ schemas:
   Condition:
     properties:
       type: {enum: condition_type}
-      group: string
-      pipeline: string
+      group: [string, "null"]
+      pipeline: [string, "null"]
+      connector: string
+      affected: {items: {properties: {group: string, pipeline: string}}}
       severity: {enum: [info, degraded, failing]}
       since: Time
       count: integer
@@ -966,6 +969,7 @@ schemas:
       fix: string
       acknowledgeable: boolean
       alert: [string, "null"]
+    optional: [connector, affected]
   Migration:
     properties:
       id: string

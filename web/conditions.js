@@ -10,35 +10,47 @@ const SEVERITIES = ['failing', 'degraded', 'info'],
 // Texts mark commands with backticks.
 const withCode = text => text.split('`').map((part, i) => (i % 2 ? html`<code>${part}</code>` : part));
 
+const subjectOf = c => (c.connector ? `connector ${c.connector}` : `${c.group}/${c.pipeline}`);
+// Returns the pipelines that a condition concerns. A connector's condition has several.
+const affectedBy = c => c.affected || [c];
+
 function subjects(list) {
-  const name = c => html`<a href="${link('p', c.group, c.pipeline)}">${c.group}/${c.pipeline}</a>`,
+  const name = c => html`<a href="${c.connector ? link('connectors', c.connector) : link('p', c.group, c.pipeline)}">${subjectOf(c)}</a>`,
     more = list.length - NAMES_MAX;
   return html`${list.slice(0, NAMES_MAX).map(name)}${
     more > 0 ? html`<a href="${link('pipelines', list[0].type)}">and ${more} more</a>` : ''
   }`;
 }
 
-// Renders conditions of one type as one row, with the cause and fix of the first.
-function row(list, { group, pipeline }) {
+// Renders conditions with the same problem, using the cause and fix of the first.
+function problem(list, pipeline) {
   const [c] = list,
     total = list.reduce((sum, each) => sum + each.count, 0),
     [since] = list.map(each => each.since).sort();
   const detail = (label, text) => (text ? html`<dt>${label}</dt><dd>${withCode(text)}</dd>` : '');
-  const cause = list.some(each => each.cause !== c.cause) && c.cause ? `${c.group}/${c.pipeline}: ${c.cause}` : c.cause;
-  return html`<li data-key="${c.type}" class="${c.severity}">${icon(c.severity, c.severity)}<div>
-    <p><b>${capitalized(c.problem)}</b>${pipeline ? '' : subjects(list)}
+  const cause = list.some(each => each.cause !== c.cause) && c.cause ? `${subjectOf(c)}: ${c.cause}` : c.cause;
+  return html`<p><b>${capitalized(c.problem)}</b>${pipeline ? '' : subjects(list)}
       <span class="why">${total && c.unit ? `${plural(total, c.unit)}, ` : ''}began ${ago(since)} ago</span></p>
-    <dl>${detail('Cause', cause)}${detail('Impact', pipeline && c.impact)}${detail('Fix', c.fix)}</dl></div>${
-      c.acknowledgeable
-        ? html`<button type="button" class="button" data-acknowledge="${c.type}" data-group="${group}"
+    <dl>${detail('Cause', cause)}${detail('Impact', pipeline && c.impact)}${detail('Fix', c.fix)}</dl>`;
+}
+
+// Renders conditions of one type as one row.
+function row(list, { group, pipeline }) {
+  const [c] = list,
+    problems = [...Map.groupBy(list, each => each.problem).values()].map(same => problem(same, pipeline));
+  return html`<li data-key="${c.type}" class="${c.severity}">${icon(c.severity, c.severity)}<div>${problems}</div>${
+    list.some(each => each.acknowledgeable)
+      ? html`<button type="button" class="button" data-acknowledge="${c.type}" data-group="${group}"
           data-pipeline="${pipeline}">Acknowledge</button>`
-        : ''
-    }</li>`;
+      : ''
+  }</li>`;
 }
 
 const inScope = ({ group, pipeline }) =>
   state.conditions.filter(
-    c => (!group || c.group === group) && (pipeline ? c.pipeline === pipeline : c.severity !== 'info'),
+    c =>
+      (pipeline || c.severity !== 'info') &&
+      affectedBy(c).some(p => (!group || p.group === group) && (!pipeline || p.pipeline === pipeline)),
   );
 
 // Lists the conditions of the cluster, a group or a pipeline, worst first. Only a pipeline's list includes information.
@@ -56,7 +68,7 @@ export function acknowledge(button) {
     query = new URLSearchParams({ type, ...(pipeline && { pipeline }) }),
     shown = inScope(button.dataset).filter(c => c.type === type);
   attempt('acknowledge the condition', async () => {
-    for (const group of new Set(shown.map(c => c.group)))
+    for (const group of new Set(shown.map(c => button.dataset.group || affectedBy(c)[0].group)))
       await send('POST', `/pipeline-groups/${segments(group)}/acknowledge?${query}`);
     await refresh();
   });

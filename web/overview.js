@@ -72,6 +72,8 @@ function healthSummary(s) {
   const share = healthy < s.pipelines.length ? `${count(healthy)} of ` : healthy > 1 ? 'All ' : '',
     headline = `${share}${all} healthy${also(paused, 'paused')}`;
   if (unreachable) return ['warn', `${headline}, ${plural(unreachable, 'coordinator')} unreachable`, explanation];
+  const dropping = s.conditions.find(c => c.connector && c.severity !== 'info');
+  if (dropping) return ['warn', `The broker of ${dropping.connector} dropped messages`, explanation || `${headline}.`];
   return [healthy + paused === s.pipelines.length ? 'ok' : 'plain', headline, explanation];
 }
 

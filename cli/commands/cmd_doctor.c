@@ -53,7 +53,7 @@ struct doctor {
     struct client_options options;
     bool has_run;
     struct client *client;
-    struct map findings; /* Maps kind and cause to an owned struct finding. */
+    struct map findings; /* Maps problem and cause to an owned struct finding. */
     struct client_response conditions;
     struct map skipped; /* Set of messages that describe the checks that could not run. */
     struct node *nodes; /* Coordinators and workers whose metrics are fetched. */
@@ -63,13 +63,13 @@ struct doctor {
     const char *coordinator_url; /* Coordinator URL to use in suggested commands. Borrowed from the options. */
 };
 
-/* Records a finding. Subjects with the same kind and cause are merged into one finding. `cause` is optional, and
+/* Records a finding. Subjects with the same problem and cause are merged into one finding. `cause` is optional, and
  * `subject` is NULL for a cluster-wide problem. */
 static struct finding *record_finding(struct doctor *d, const struct finding_text *text, const char *subject,
                                       const char *cause)
 {
     OWNED(text_builder) key = {0};
-    text_append_format(&key, "%s %s", text->name, cause == NULL ? "" : cause);
+    text_append_format(&key, "%s %s", text->problem, cause == NULL ? "" : cause);
     struct finding *finding = map_get(&d->findings, text_builder_view(&key));
     if (finding == NULL) {
         finding = mem_zalloc(sizeof *finding);
@@ -439,8 +439,10 @@ static void add_condition(struct doctor *d, const struct json *c)
                                 .impact = json_text_or(c, "impact", ""),
                                 .fix = json_text_or(c, "fix", "")};
     OWNED(text_builder) path = {0};
+    const char *connector = json_text_or(c, "connector", NULL);
     text_append_format(&path, "%s/%s", json_text_or(c, "group", ""), json_text_or(c, "pipeline", ""));
-    struct finding *finding = record_finding(d, &text, text_builder_cstr(&path), json_text_or(c, "cause", NULL));
+    struct finding *finding =
+        record_finding(d, &text, connector != NULL ? connector : path.data, json_text_or(c, "cause", NULL));
     finding->count += json_u64_or(c, "count", 0);
     if (finding->condition == NULL) finding->condition = c;
 }
@@ -600,12 +602,13 @@ static void append_fix(struct text_builder *out, const struct doctor *d, const s
 
 static void print_condition(const struct finding *finding)
 {
-    const struct json *c = finding->condition;
+    const struct json *c = finding->condition, *affected = json_first(json_get(c, "affected"));
+    const struct json *owner = affected != NULL ? affected : c;
     printf("   since  %s", json_text_or(c, "since", ""));
     if (json_bool_or(c, "acknowledgeable", false))
         printf(", %llu %s%s\n   clear  perun acknowledge %s/%s", (unsigned long long)finding->count,
-               json_text_or(c, "unit", ""), finding->count == 1 ? "" : "s", json_text_or(c, "group", ""),
-               json_text_or(c, "pipeline", ""));
+               json_text_or(c, "unit", ""), finding->count == 1 ? "" : "s", json_text_or(owner, "group", ""),
+               json_text_or(owner, "pipeline", ""));
     putchar('\n');
 }
 

@@ -188,7 +188,7 @@ static bool is_in_transition(const struct cluster_view *view)
         for (const struct json *c = json_first(json_get(view->pipelines[i].json, "conditions")); c != NULL;
              c = json_next(c)) {
             enum condition_type type = condition_find(json_text_or(c, "type", NULL));
-            if (type == CONDITION_STARTING || type == CONDITION_STANDBY_COPYING) return true;
+            if (type == CONDITION_STARTING) return true;
         }
     return false;
 }

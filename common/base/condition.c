@@ -1,18 +1,40 @@
 /* The table of health conditions. */
 #include "common/base/condition.h"
 
-const struct condition_def condition_defs[CONDITION_TYPES] = {
+static const struct row {
+    enum condition_type condition; /* The row that supplies the name, the severity, the alert and the impact. */
+    struct condition_def def;
+} rows[CONDITION_TYPES] = {
 #define X(TYPE, name, severity, kind, alert, unit, problem, impact, fix, notes) \
-    {name, SEVERITY_##severity, CONDITION_KIND_##kind, alert, unit, problem, impact, fix},
+    {CONDITION_##TYPE, {name, name, SEVERITY_##severity, CONDITION_KIND_##kind, alert, unit, problem, impact, fix}},
+#define CAUSE(TYPE, key, CONDITION, kind, unit, problem, fix) \
+    {CONDITION_##CONDITION, {key, NULL, 0, CONDITION_KIND_##kind, NULL, unit, problem, NULL, fix}},
 #include "common/base/conditions.def"
+#undef CAUSE
 #undef X
 };
 
-enum condition_type condition_find(const char *name)
+struct condition_def condition_def(enum condition_type type)
 {
-    for (enum condition_type type = 0; name != NULL && type < CONDITION_TYPES; type++)
-        if (strcmp(condition_defs[type].name, name) == 0) return type;
+    struct condition_def def = rows[type].def;
+    const struct condition_def *shared = &rows[rows[type].condition].def;
+    def.name = shared->name;
+    def.severity = shared->severity;
+    def.alert = shared->alert;
+    def.impact = shared->impact;
+    return def;
+}
+
+enum condition_type condition_find(const char *key)
+{
+    for (enum condition_type type = 0; key != NULL && type < CONDITION_TYPES; type++)
+        if (strcmp(rows[type].def.key, key) == 0) return type;
     return CONDITION_TYPES;
+}
+
+bool condition_is_named(enum condition_type type, const char *name)
+{
+    return name == NULL || strcmp(condition_def(type).name, name) == 0 || strcmp(rows[type].def.key, name) == 0;
 }
 
 const char *severity_name(enum severity severity)
@@ -28,7 +50,7 @@ const char *severity_health(enum severity worst)
 
 void condition_append_fix(struct text_builder *out, enum condition_type type, const char *group, const char *pipeline)
 {
-    const char *fix = condition_defs[type].fix, *at = strchr(fix, '{');
+    const char *fix = condition_def(type).fix, *at = strchr(fix, '{');
     if (at != NULL) {
         text_append_format(out, "%.*s%s", (int)(at - fix), fix, group);
         if (at[1] == '}') text_append_format(out, "/%s", pipeline);

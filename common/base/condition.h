@@ -9,11 +9,13 @@
 /* Starts the reason for a state reset that is the expected effect of an update. */
 #define CONDITION_UPDATE_PREFIX "the update changed "
 
-enum condition_type {
+enum condition_type { /* A row of conditions.def, which is a condition or a further cause of one. */
 #define X(TYPE, ...) CONDITION_##TYPE,
+#define CAUSE X
 #include "common/base/conditions.def"
+#undef CAUSE
 #undef X
-    CONDITION_TYPES
+                      CONDITION_TYPES
 };
 
 enum severity { SEVERITY_INFO, SEVERITY_DEGRADED, SEVERITY_FAILING, SEVERITIES };
@@ -24,13 +26,14 @@ enum condition_kind {
     CONDITION_KIND_LOSS, /* Counts occurrences. Clears only when they are acknowledged. */
 };
 
-struct condition_def { /* A row of conditions.def. */
-    const char *name;
+struct condition_def { /* The strings are static. */
+    const char *key; /* Identifies the row in heartbeats and in the Raft log. */
+    const char *name; /* The name that users see. The causes of a condition share it. */
     enum severity severity;
     enum condition_kind kind;
     const char *alert, *unit, *problem, *impact, *fix;
 };
-extern const struct condition_def condition_defs[CONDITION_TYPES];
+struct condition_def condition_def(enum condition_type type);
 
 /* Readings of a counter that outlasts an epoch, which is a broker's count of dropped messages or a pipeline's count of
  * discarded records. The coordinators store the latest reading, and compare it with the first one of the next epoch to
@@ -43,7 +46,7 @@ struct drop_readings {
 /* A worker's latest observation of one condition of one instance. */
 struct condition_report {
     const char *pipeline_id;
-    const char *type; /* A condition's name. */
+    const char *type; /* See condition_def.key. */
     uint64_t epoch;
     uint64_t seq; /* Increases with each change within the epoch. */
     uint64_t count; /* Occurrences in this epoch. */
@@ -53,7 +56,9 @@ struct condition_report {
     const char *fix; /* NULL selects the fix in the table. */
 };
 
-enum condition_type condition_find(const char *name); /* Returns CONDITION_TYPES for NULL or an unknown name. */
+enum condition_type condition_find(const char *key); /* Returns CONDITION_TYPES for NULL or an unknown key. */
+/* True if `name` is NULL, or is the row's name or key. */
+bool condition_is_named(enum condition_type type, const char *name);
 const char *severity_name(enum severity severity); /* "info", "degraded" or "failing". */
 const char *severity_health(enum severity worst); /* "healthy", "degraded" or "failing". */
 /* Appends the fix from the table with its placeholders expanded. */

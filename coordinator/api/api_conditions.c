@@ -7,12 +7,12 @@ void api_conditions_list(struct request *req)
 {
     const struct control *control = backend_control(req->backend);
     uint64_t counts[SEVERITIES] = {0}, wall_ms = clock_wall_ms();
-    enum severity worst = SEVERITY_INFO;
     size_t groups_count;
     void **groups = view_sorted(&control->groups_by_name, &groups_count);
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     json_field_array(w, "conditions");
+    enum severity worst = view_connector_conditions(w, control);
     for (size_t g = 0; g < groups_count; g++) {
         const struct group *group = groups[g];
         for (uint32_t i = 0; i < group->instances.count; i++) {
@@ -44,20 +44,26 @@ static void on_acknowledged(struct request *req, uint64_t index, int result)
     if (group != NULL) api_respond_group(req, 200, group);
 }
 
+static bool is_acknowledgeable(const char *name)
+{
+    for (enum condition_type type = 0; type < CONDITION_TYPES; type++)
+        if (condition_is_named(type, name) && condition_def(type).kind != CONDITION_KIND_ONGOING) return true;
+    return false;
+}
+
 void api_group_acknowledge(struct request *req)
 {
     const struct group *group = api_group(req);
     if (group == NULL) return;
     const char *pipeline = api_query_text(req, "pipeline"), *name = api_query_text(req, "type");
-    enum condition_type type = condition_find(name);
     bool is_found = pipeline == NULL;
     for (uint32_t i = 0; i < group->instances.count; i++)
         is_found |= health_selects(group->instances.items[i], pipeline);
     if (!is_found) {
         request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%s' in '%s'", pipeline, group->name);
-    } else if (name != NULL && type == CONDITION_TYPES) {
+    } else if (name != NULL && condition_find(name) == CONDITION_TYPES) {
         request_fail(req, 400, "invalid_parameter", "type '%s' is not a known condition", name);
-    } else if (name != NULL && condition_defs[type].kind == CONDITION_KIND_ONGOING) {
+    } else if (!is_acknowledgeable(name)) {
         request_fail(req, 400, "invalid_parameter", "type '%s' cannot be acknowledged; it clears when its cause ends",
                      name);
     } else {

@@ -101,7 +101,7 @@ void cluster_metrics_open(struct api *api)
 }
 
 /* ---- Metrics computed at each scrape ---- */
-#define CONDITION_SERIES_MAX 200u /* Per type. perun_cluster_pipelines still counts every instance. */
+#define CONDITION_SERIES_MAX 200u /* Per cause. perun_cluster_pipelines still counts every instance. */
 
 static void export_problem(struct api *api, const char *kind, const struct worker *worker)
 {
@@ -123,16 +123,35 @@ static void collect_problems(struct api *api)
     }
 }
 
-static void export_condition(struct api *api, const struct instance *instance, const struct condition_def *def)
+/* `subject` has the labels of a pipeline or a connector. */
+static void export_condition(struct api *api, enum condition_type type, const struct text_builder *subject)
 {
     OWNED(text_builder) labels = {0};
-    metric_labels(&labels, "type", def->name);
-    metric_labels(&labels, "severity", severity_name(def->severity));
-    metric_labels(&labels, "group", instance->group->name);
-    metric_labels(&labels, "pipeline", instance->name);
-    metric_set(metrics_gauge(api->metrics, NAME("condition"), "1 for each health condition of a pipeline",
+    metric_labels(&labels, "type", condition_def(type).name);
+    metric_labels(&labels, "severity", severity_name(condition_def(type).severity));
+    text_append_format(&labels, ",%s", subject->data);
+    metric_set(metrics_gauge(api->metrics, NAME("condition"), "1 for each health condition of a pipeline or connector",
                              text_builder_cstr(&labels)),
                1);
+}
+
+static void export_pipeline_condition(struct api *api, enum condition_type type, const struct instance *instance)
+{
+    OWNED(text_builder) subject = {0};
+    metric_labels(&subject, "group", instance->group->name);
+    metric_labels(&subject, "pipeline", instance->name);
+    export_condition(api, type, &subject);
+}
+
+static void export_connector_conditions(struct api *api)
+{
+    OWNED(connector_health) health = health_of_connectors(backend_control(api->backend), clock_wall_ms());
+    for (uint32_t i = 0; i < health.count && i < CONDITION_SERIES_MAX; i++) {
+        OWNED(text_builder) name = {0}, subject = {0};
+        text_append(&name, health.items[i].connector);
+        metric_labels(&subject, "connector", text_builder_cstr(&name));
+        export_condition(api, health.items[i].type, &subject);
+    }
 }
 
 static void collect_health(struct api *api)
@@ -147,8 +166,9 @@ static void collect_health(struct api *api)
         pipelines[health.worst]++;
         for (enum condition_type type = 0; type < CONDITION_TYPES; type++)
             if (health.conditions[type].is_present && series[type]++ < CONDITION_SERIES_MAX)
-                export_condition(api, entry->value, &condition_defs[type]);
+                export_pipeline_condition(api, type, entry->value);
     }
+    export_connector_conditions(api);
     for (enum severity i = 0; i < SEVERITIES; i++)
         labelled_gauge(api, NAME("pipelines"), "Instances, by health", "health", severity_health(i), pipelines[i]);
 }

@@ -111,30 +111,62 @@ const char *view_reason(const struct instance *instance)
     return host->quarantine.reason != NULL ? host->quarantine.reason : health_placement_reason(instance);
 }
 
+/* Writes the fields that the conditions of pipelines and connectors have in common. */
+static void put_condition(struct json_writer *w, enum condition_type type, const struct health_condition *condition,
+                          const struct instance *instance)
+{
+    struct condition_def def = condition_def(type);
+    OWNED(text_builder) fix = {0};
+    condition_append_fix(&fix, type, instance->group->name, instance->name);
+    json_field_cstr(w, "severity", severity_name(def.severity));
+    json_field_time(w, "since", condition->since_ms);
+    json_field_u64(w, "count", condition->count);
+    field_or_null(w, "unit", def.unit);
+    json_field_cstr(w, "problem", def.problem);
+    json_field_cstr(w, "cause", condition->cause);
+    json_field_cstr(w, "impact", def.impact);
+    json_field_cstr(w, "fix", condition->fix != NULL ? condition->fix : text_builder_cstr(&fix));
+    json_field_bool(w, "acknowledgeable", def.kind != CONDITION_KIND_ONGOING);
+    field_or_null(w, "alert", def.alert);
+}
+
 void view_conditions(struct json_writer *w, const struct instance *instance, const struct instance_health *health)
 {
     for (enum condition_type type = 0; type < CONDITION_TYPES; type++) {
-        const struct health_condition *condition = &health->conditions[type];
-        const struct condition_def *def = &condition_defs[type];
-        if (!condition->is_present) continue;
-        OWNED(text_builder) fix = {0};
-        condition_append_fix(&fix, type, instance->group->name, instance->name);
+        if (!health->conditions[type].is_present) continue;
         json_begin_object(w);
-        json_field_cstr(w, "type", def->name);
+        json_field_cstr(w, "type", condition_def(type).name);
         json_field_cstr(w, "group", instance->group->name);
         json_field_cstr(w, "pipeline", instance->name);
-        json_field_cstr(w, "severity", severity_name(def->severity));
-        json_field_time(w, "since", condition->since_ms);
-        json_field_u64(w, "count", condition->count);
-        field_or_null(w, "unit", def->unit);
-        json_field_cstr(w, "problem", def->problem);
-        json_field_cstr(w, "cause", condition->cause);
-        json_field_cstr(w, "impact", def->impact);
-        json_field_cstr(w, "fix", condition->fix != NULL ? condition->fix : text_builder_cstr(&fix));
-        json_field_bool(w, "acknowledgeable", def->kind != CONDITION_KIND_ONGOING);
-        field_or_null(w, "alert", def->alert);
+        put_condition(w, type, &health->conditions[type], instance);
         json_end_object(w);
     }
+}
+
+enum severity view_connector_conditions(struct json_writer *w, const struct control *control)
+{
+    enum severity worst = SEVERITY_INFO;
+    OWNED(connector_health) health = health_of_connectors(control, clock_wall_ms());
+    for (const struct connector_condition *c = health.items; c < health.items + health.count; c++) {
+        struct condition_def def = condition_def(c->type);
+        if (def.severity > worst) worst = def.severity;
+        json_begin_object(w);
+        json_field_cstr(w, "type", def.name);
+        json_field_cstr(w, "group", NULL);
+        json_field_cstr(w, "pipeline", NULL);
+        json_field_text(w, "connector", c->connector);
+        json_field_array(w, "affected");
+        for (uint32_t i = 0; i < c->instances_count; i++) {
+            json_begin_object(w);
+            json_field_cstr(w, "group", c->instances[i]->group->name);
+            json_field_cstr(w, "pipeline", c->instances[i]->name);
+            json_end_object(w);
+        }
+        json_end_array(w);
+        put_condition(w, c->type, &c->condition, c->instances[0]);
+        json_end_object(w);
+    }
+    return worst;
 }
 
 static void put_health(struct json_writer *w, const struct control *control, const struct instance *instance)
@@ -407,6 +439,9 @@ void view_topology(struct json_writer *w, const struct control *control)
     json_end_array(w);
     json_field_array(w, "groups");
     for (size_t i = 0; i < groups_count; i++) put_topology_group(w, control, groups[i]);
+    json_end_array(w);
+    json_field_array(w, "connector_conditions");
+    (void)view_connector_conditions(w, control);
     json_end_array(w);
     json_end_object(w);
     free((void *)workers);

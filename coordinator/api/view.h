@@ -16,6 +16,8 @@ void view_group_fields(struct json_writer *w, const struct control *control, con
 void view_placement(struct json_writer *w, const struct control *control, const struct instance *instance);
 /* Writes the conditions, most severe first, into a JSON array that the caller has opened. */
 void view_conditions(struct json_writer *w, const struct instance *instance, const struct instance_health *health);
+/* Like view_conditions, for the conditions of all connectors. Returns the worst severity. */
+enum severity view_connector_conditions(struct json_writer *w, const struct control *control);
 void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms);
 void view_event(struct json_writer *w, const struct history_event *event);
 void view_topology(struct json_writer *w, const struct control *control);

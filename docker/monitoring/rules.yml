@@ -90,19 +90,12 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline is waiting for a worker that has its state."
           runbook: docs/operations/runbooks.md#perunwaitingforstate
-      - alert: PerunPipelineUnplaced
-        expr: max by (group, pipeline) (perun_cluster_condition{type="unplaced"}) > 0
-        for: 10s
-        labels: { severity: critical }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline is not assigned to a worker."
-          runbook: docs/operations/runbooks.md#perunpipelineunplaced
       - alert: PerunPipelineNotRunning
         expr: max by (group, pipeline) (perun_cluster_condition{type="not_running"}) > 0
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline has failed or does not start."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: not_running; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunpipelinenotrunning
       - alert: PerunBrokerUnreachable
         expr: max by (group, pipeline) (perun_cluster_condition{type="connector_down"}) > 0
@@ -158,22 +151,15 @@ groups:
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline does not keep up with its inputs."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: falling_behind; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunfallingbehind
-      - alert: PerunConsumerLag
-        expr: max by (group, pipeline) (perun_cluster_condition{type="consumer_lag"}) > 0
+      - alert: PerunSourceSilent
+        expr: max by (group, pipeline) (perun_cluster_condition{type="source_silent"}) > 0
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline is behind the end of its log."
-          runbook: docs/operations/runbooks.md#perunconsumerlag
-      - alert: PerunShardMissing
-        expr: max by (group, pipeline) (perun_cluster_condition{type="shard_missing"}) > 0
-        for: 60s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a stream has records that match a source but none of its shards."
-          runbook: docs/operations/runbooks.md#perunshardmissing
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: source_silent; `perun doctor` shows the cause."
+          runbook: docs/operations/runbooks.md#perunsourcesilent
       - alert: PerunWatermarkStalled
         expr: max by (group, pipeline) (perun_cluster_condition{type="watermark_stalled"}) > 0
         for: 60s
@@ -181,13 +167,6 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: events arrive, but event time does not advance."
           runbook: docs/operations/runbooks.md#perunwatermarkstalled
-      - alert: PerunListeningPaused
-        expr: max by (group, pipeline) (perun_cluster_condition{type="listening_paused"}) > 0
-        for: 60s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a connected source delivers neither inputs nor ping responses."
-          runbook: docs/operations/runbooks.md#perunlisteningpaused
       - alert: PerunOutputsRejected
         expr: max by (group, pipeline) (perun_cluster_condition{type="outputs_rejected"}) > 0
         for: 0s
@@ -200,91 +179,42 @@ groups:
         for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline rejected inputs that are not valid events."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: inputs_rejected; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perundeadletters
-      - alert: PerunInputsLate
-        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_late"}) > 0
-        for: 0s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: events arrived after the watermark."
-          runbook: docs/operations/runbooks.md#peruninputslate
-      - alert: PerunInputsMistyped
-        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_mistyped"}) > 0
-        for: 0s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: operators received values of the wrong type."
-          runbook: docs/operations/runbooks.md#peruninputsmistyped
       - alert: PerunInputsUnrouted
         expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_unrouted"}) > 0
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a stream has received only events of other types."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: inputs_unrouted; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#peruninputsunrouted
-      - alert: PerunInputsIgnored
-        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_ignored"}) > 0
-        for: 60s
+      - alert: PerunFieldMismatch
+        expr: max by (group, pipeline) (perun_cluster_condition{type="field_mismatch"}) > 0
+        for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a source drops messages of an event type that no stream of the group reads."
-          runbook: docs/operations/runbooks.md#peruninputsignored
-      - alert: PerunFieldMisspelled
-        expr: max by (group, pipeline) (perun_cluster_condition{type="field_misspelled"}) > 0
-        for: 60s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a rule reads a field that the events have under a similar name."
-          runbook: docs/operations/runbooks.md#perunfieldmisspelled
-      - alert: PerunFieldMistyped
-        expr: max by (group, pipeline) (perun_cluster_condition{type="field_mistyped"}) > 0
-        for: 60s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a rule compares a field with a constant or lookup key of another type."
-          runbook: docs/operations/runbooks.md#perunfieldmistyped
-      - alert: PerunKeyMissing
-        expr: max by (group, pipeline) (perun_cluster_condition{type="key_missing"}) > 0
-        for: 60s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: no event has a field that a rule uses as a key."
-          runbook: docs/operations/runbooks.md#perunkeymissing
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: field_mismatch; `perun doctor` shows the cause."
+          runbook: docs/operations/runbooks.md#perunfieldmismatch
       - alert: PerunStateSplit
         expr: max by (group, pipeline) (perun_cluster_condition{type="state_split"}) > 0
-        for: 60s
+        for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a stateful operator is not keyed by the pipeline's partition key."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: state_split; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunstatesplit
-      - alert: PerunPipelineErrors
-        expr: max by (group, pipeline) (perun_cluster_condition{type="evaluation_failed"}) > 0
-        for: 0s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: expressions exceeded a limit on steps, loops or call depth."
-          runbook: docs/operations/runbooks.md#perunpipelineerrors
-      - alert: PerunInputsAtMostOnce
-        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_at_most_once"}) > 0
-        for: 0s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: devices publish at QoS 0 although the source requests a higher QoS."
-          runbook: docs/operations/runbooks.md#peruninputsatmostonce
       - alert: PerunGuaranteeWeakened
         expr: max by (group, pipeline) (perun_cluster_condition{type="guarantee_weakened"}) > 0
-        for: 60s
+        for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a broker or sink does not support a feature that the pipeline requests."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: guarantee_weakened; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunguaranteeweakened
       - alert: PerunStateAtLimit
         expr: max by (group, pipeline) (perun_cluster_condition{type="state_at_limit"}) > 0
-        for: 60s
+        for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline's state has almost reached its budget."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: state_at_limit; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunstateatlimit
       - alert: PerunStandbyMissing
         expr: max by (group, pipeline) (perun_cluster_condition{type="standby_missing"}) > 0
@@ -305,29 +235,15 @@ groups:
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline's lookup table lacks rows."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: table_incomplete; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#peruntableincomplete
-      - alert: PerunTableEmpty
-        expr: max by (group, pipeline) (perun_cluster_condition{type="table_empty"}) > 0
-        for: 60s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a lookup table has no rows."
-          runbook: docs/operations/runbooks.md#peruntableempty
       - alert: PerunUpdateBlocked
         expr: max by (group, pipeline) (perun_cluster_condition{type="update_blocked"}) > 0
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: an update or migration cannot start."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: update_blocked; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunupdateblocked
-      - alert: PerunConnectorOutdated
-        expr: max by (group, pipeline) (perun_cluster_condition{type="connector_outdated"}) > 0
-        for: 60s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline uses earlier settings of a connector because a change was rolled back."
-          runbook: docs/operations/runbooks.md#perunconnectoroutdated
       - alert: PerunStateLost
         expr: max by (group, pipeline) (perun_cluster_condition{type="state_lost"}) > 0
         for: 0s
@@ -335,13 +251,6 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline's state was reset."
           runbook: docs/operations/runbooks.md#perunstatelost
-      - alert: PerunStateOverflow
-        expr: max by (group, pipeline) (perun_cluster_condition{type="state_overflow"}) > 0
-        for: 0s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: events were rejected at the pipeline's state budget."
-          runbook: docs/operations/runbooks.md#perunstateoverflow
       - alert: PerunOutputsLost
         expr: max by (group, pipeline) (perun_cluster_condition{type="outputs_lost"}) > 0
         for: 0s
@@ -354,40 +263,12 @@ groups:
         for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: inputs were lost before the pipeline processed them."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: inputs_lost; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#peruninputgaps
-      - alert: PerunPositionReset
-        expr: max by (group, pipeline) (perun_cluster_condition{type="position_reset"}) > 0
-        for: 0s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a source could not resume at its exact position."
-          runbook: docs/operations/runbooks.md#perunpositionreset
-      - alert: PerunPartitionsChanged
-        expr: max by (group, pipeline) (perun_cluster_condition{type="partitions_changed"}) > 0
-        for: 0s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: the number of partitions of a source changed."
-          runbook: docs/operations/runbooks.md#perunpartitionschanged
       - alert: PerunBrokerDrops
-        expr: max by (group, pipeline) (perun_cluster_condition{type="broker_drops"}) > 0
+        expr: max by (group, pipeline, connector) (perun_cluster_condition{type="broker_drops"}) > 0
         for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: the broker dropped messages while the pipeline was busy, paused or not running."
+          summary: "{{ if $labels.connector }}connector {{ $labels.connector }}{{ else }}{{ $labels.group }}/{{ $labels.pipeline }}{{ end }}: the broker dropped messages while a pipeline was busy, paused or not running."
           runbook: docs/operations/runbooks.md#perunbrokerdrops
-      - alert: PerunSessionLost
-        expr: max by (group, pipeline) (perun_cluster_condition{type="session_lost"}) > 0
-        for: 0s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: the broker no longer had the pipeline's MQTT session when the pipeline reconnected."
-          runbook: docs/operations/runbooks.md#perunsessionlost
-      - alert: PerunLateRedelivery
-        expr: max by (group, pipeline) (perun_cluster_condition{type="late_redelivery"}) > 0
-        for: 0s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: the broker redelivered inputs after newer ones."
-          runbook: docs/operations/runbooks.md#perunlateredelivery

@@ -275,7 +275,7 @@ class Campaign:
         if not group:
             return f"{pipeline.name} cannot be read"
         counted = [c for placement in group["placements"] for c in placement["conditions"] if c["count"]]
-        counted = [c for c in counted if not (pipeline.has_alarms and c["type"] == "inputs_mistyped")]
+        counted = [c for c in counted if not (pipeline.has_alarms and c["type"] == "field_mismatch")]
         resets = sum(c["count"] for c in counted if c["type"] in RESETS)
         assert resets >= pipeline.resets, f"{pipeline.name} has conditions for {resets} of {pipeline.resets} resets"
         assert all(c["type"] in (*RESETS, "outputs_lost") for c in counted), f"false alarm: {counted}"
@@ -288,7 +288,8 @@ class Campaign:
         """Allows no warning, except for dirty inputs. The test's own webhook can also be too slow on a busy machine."""
         slow = [pipeline.group.name for pipeline in self.pipelines if "webhook" in pipeline.servers]
         excused = [(name, kind) for name in slow for kind in ("falling_behind", "sink_backlog")]
-        excused += [(pipeline.group.name, "inputs_mistyped") for pipeline in self.pipelines if pipeline.has_alarms]
+        excused += [(pipeline.group.name, "field_mismatch") for pipeline in self.pipelines if pipeline.has_alarms]
+        excused += [(pipeline.group.name, "source_silent") for pipeline in self.pipelines if pipeline.group.is_idle]
         for _ in range(UNDISTURBED_S):
             yield 1
             for condition in (self.get("conditions") or {"conditions": []})["conditions"]:

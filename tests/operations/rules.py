@@ -252,8 +252,8 @@ NEIGHBOUR_KINDS = ["table", "arrival"]  # These need an MQTT source without filt
 
 # Rules that must not affect their neighbours, by the condition that each of them raises. They have no model.
 FAULTY = {
-    "state_overflow": "All.select(n, parts: range(100)).unnest(parts).partition_by([n, value]).aggregate(r: count())",
-    "evaluation_failed": "All.where(n % 50 == 0).emit(r: fib(40))",
+    "state_at_limit": "All.select(n, parts: range(100)).unnest(parts).partition_by([n, value]).aggregate(r: count())",
+    "inputs_rejected": "All.where(n % 50 == 0).emit(r: fib(40))",
     "quarantined": f"All.emit(r: sin(if v < {RETAINED} then 1 else 0))",  # See tests/harness/faulty_sin.c.
 }
 

@@ -486,14 +486,17 @@ def faulty_neighbour(test, random):
     pipeline = random.choice(eligible_pipelines(test, faulty_neighbour))
     group, name = pipeline.group, f"faulty{test.step}"
     crashes = not test.cluster.is_simulated and random.random() < 0.6
-    condition = "quarantined" if crashes else random.choice(["state_overflow", "evaluation_failed"])
+    condition = "quarantined" if crashes else random.choice(["state_at_limit", "inputs_rejected"])
 
     def problem(is_expected):
         placement = test.get(f"pipelines/{group.name}/{name}?consistency=strong")
         return not (placement and is_expected(placement)) and f"{name} is {placement}"
 
+    def is_expected_condition(found):
+        return found["type"] == condition and (crashes or found["count"] > 0)
+
     def await_condition():
-        return test.wait(lambda: problem(lambda found: any(c["type"] == condition for c in found["conditions"])))
+        return test.wait(lambda: problem(lambda found: any(is_expected_condition(c) for c in found["conditions"])))
 
     test.note(f"add {name} to {group.name}, which must raise {condition}")
     spec = {"source": faulty_program(group.rule, condition), "state": {"budget": "1MiB"}}

@@ -65,7 +65,7 @@ static bool has_expired(struct host *host, struct host_condition *condition)
 {
     const struct pipeline_slot *slot = host_slot(host, condition->pipeline_id);
     if (slot != NULL && slot->instance != NULL && slot->instance->epoch == condition->epoch) return false;
-    if (condition_defs[condition->type].kind != CONDITION_KIND_LOSS) return true;
+    if (condition_def(condition->type).kind != CONDITION_KIND_LOSS) return true;
     return host->link == HOST_LINK_UP && ++condition->final_repeats >= FINAL_REPEATS;
 }
 
@@ -78,7 +78,7 @@ uint32_t host_list_conditions(struct host *host, struct arena *arena, const stru
         struct text cause = {0}, fix = {0};
         if (condition->is_active) (void)text_cut(text_builder_view(&condition->text), '\n', &cause, &fix);
         reports[i] = (struct condition_report){.pipeline_id = copy(arena, text_of(condition->pipeline_id)),
-                                               .type = condition_defs[condition->type].name,
+                                               .type = condition_def(condition->type).key,
                                                .epoch = condition->epoch,
                                                .seq = condition->seq,
                                                .count = condition->count,

@@ -26,6 +26,7 @@ static const uint32_t delays[CONDITION_TYPES] = {
     [CONDITION_KEY_MISSING] = SUSTAINED_CHECKS,
     [CONDITION_FIELD_MISSING] = SUSTAINED_CHECKS,
     [CONDITION_NO_INPUT] = SUSTAINED_CHECKS,
+    [CONDITION_LOSS_UNDETECTABLE] = 2 * SUSTAINED_CHECKS, /* mosquitto publishes its statistics every 10 s. */
 };
 
 bool condition_count(struct instance *instance, enum condition_type type, uint64_t count)
@@ -84,7 +85,7 @@ static bool is_recurring(struct condition *condition, uint64_t attempts)
 
 static bool evaluate(struct condition *condition, enum condition_type type, uint64_t attempts)
 {
-    switch (condition_defs[type].kind) {
+    switch (condition_def(type).kind) {
     case CONDITION_KIND_ONGOING:
         condition->streak = condition->is_observed ? condition->streak + 1 : 0;
         return condition->is_observed && condition->streak >= delays[type];
@@ -96,14 +97,14 @@ static bool evaluate(struct condition *condition, enum condition_type type, uint
 
 static void log_change(const struct instance *instance, enum condition_type type, const struct condition *condition)
 {
-    const struct condition_def *def = &condition_defs[type];
-    if (def->severity == SEVERITY_INFO || instance_is_closing(instance)) return;
+    struct condition_def def = condition_def(type);
+    if (def.severity == SEVERITY_INFO || instance_is_closing(instance)) return;
     if (type == CONDITION_INPUTS_IGNORED) return; /* The coordinators decide whether another pipeline reads them. */
     if (condition->is_active)
-        log_event(EVENT_CONDITION_RAISED, "pipeline=%s type=%s cause=%s", log_quote(instance->label), def->name,
-                  log_quote(condition->cause == NULL ? def->problem : condition->cause));
+        log_event(EVENT_CONDITION_RAISED, "pipeline=%s type=%s cause=%s", log_quote(instance->label), def.name,
+                  log_quote(condition->cause == NULL ? def.problem : condition->cause));
     else
-        log_event(EVENT_CONDITION_CLEARED, "pipeline=%s type=%s", log_quote(instance->label), def->name);
+        log_event(EVENT_CONDITION_CLEARED, "pipeline=%s type=%s", log_quote(instance->label), def.name);
 }
 
 /* The coordinators need the readings even if this instance has counted no drops. */

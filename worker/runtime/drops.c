@@ -115,13 +115,27 @@ static void report_reading(const struct channel *channel, uint64_t reading)
     condition->is_changed = true;
 }
 
+static void check_detection(const struct channel *channel, const struct peer_drops *drops)
+{
+    const char *topic = channel->class->source->drops_topic;
+    if (topic == NULL || channel->is_retired || (drops != NULL && drops->has_reading)) return;
+    if (channel->instance->thread->watches_drops)
+        condition_observe(channel->instance, CONDITION_LOSS_UNDETECTABLE, NULL,
+                          "connector %s: the broker does not publish %s, or denies access to it", channel->name, topic);
+    else
+        condition_observe(channel->instance, CONDITION_LOSS_UNDETECTABLE, NULL,
+                          "connector %s: the worker runs with --no-broker-stats", channel->name);
+}
+
 void drops_check(struct channel *channel, bool has_backlog)
 {
     struct channel_drops *seen = &channel->data->health.drops;
     const struct peer_drops *drops = breaker_drops(&channel->data->breaker);
     bool is_busy = was_busy(channel, has_backlog);
     drops_watch(channel);
-    if (drops == NULL || !drops->has_reading || channel->data->phase != CHANNEL_READY) return;
+    if (channel->data->phase != CHANNEL_READY) return;
+    check_detection(channel, drops);
+    if (drops == NULL || !drops->has_reading) return;
     seen->undecided += drops->total - seen->total;
     seen->total = drops->total;
     if (seen->is_resumed && seen->ready_checks < EVIDENCE_CHECKS) {

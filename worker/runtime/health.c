@@ -54,7 +54,7 @@ static void observe_channel(const struct channel *channel, enum condition_type t
 void health_on_problem(void *self, const struct connection_problem *problem)
 {
     struct channel *channel = self;
-    if (condition_defs[problem->type].kind != CONDITION_KIND_ONGOING) {
+    if (condition_def(problem->type).kind != CONDITION_KIND_ONGOING) {
         if (condition_count(channel->instance, problem->type, problem->count == 0 ? 1 : problem->count))
             observe_channel(channel, problem->type, problem->cause, problem->fix);
         return;
@@ -313,17 +313,46 @@ static void check_streams(struct instance *instance)
     }
 }
 
+/* True if the instance, or the carrier of its feed, does not take its inputs as they are published. */
+static bool is_input_disturbed(const struct instance *instance)
+{
+    static const enum condition_type causes[] = {
+        CONDITION_POSITION_LOST, CONDITION_BUFFER_FULL,    CONDITION_STALLED,         CONDITION_INPUTS_UNUSABLE,
+        CONDITION_CONSUMER_LAG,  CONDITION_FALLING_BEHIND, CONDITION_LISTENING_PAUSED};
+    const struct instance_data *data = instance->data;
+    bool is_disturbed =
+        data->is_paused || data->is_frozen || data->loads.is_active || instance->handoff.input_gate != GATE_OPEN;
+    for (size_t i = 0; i < ARRAY_COUNT(causes); i++) is_disturbed |= data->health.conditions[causes[i]].is_active;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = instance->channels[i];
+        is_disturbed |= channel->has_inputs && !channel->is_retired && channel->data->phase != CHANNEL_READY;
+    }
+    return is_disturbed || (instance->is_member && is_input_disturbed(instance->feed->instance));
+}
+
+static void check_silence(struct instance *instance)
+{
+    OWNED(text_builder) source = {0};
+    if (silence_watch_check(&instance->data->health.silence, instance->pipeline, CHECK_MS, is_input_disturbed(instance),
+                            &source))
+        condition_observe(instance, CONDITION_SOURCE_SILENT, NULL, "%s", text_builder_cstr(&source));
+}
+
 static void check_fields(struct instance *instance)
 {
-    OWNED(text_builder) misspelled = {0}, missing = {0}, mistyped = {0}, key = {0};
+    static const enum condition_type types[FIELD_PROBLEMS] = {[FIELD_VANISHED] = CONDITION_FIELD_MISMATCH,
+                                                              [FIELD_MISSPELLED] = CONDITION_FIELD_MISSPELLED,
+                                                              [FIELD_MISSING] = CONDITION_FIELD_MISSING};
+    OWNED(text_builder) mistyped = {0}, key = {0};
     if (value_watch_describe(instance->pipeline, VALUE_MISTYPED, &mistyped))
         condition_observe(instance, CONDITION_FIELD_MISTYPED, NULL, "%s", text_builder_cstr(&mistyped));
     if (value_watch_describe(instance->pipeline, VALUE_KEY_MISSING, &key))
         condition_observe(instance, CONDITION_KEY_MISSING, NULL, "%s", text_builder_cstr(&key));
-    if (field_watch_describe(instance->pipeline, true, &misspelled))
-        condition_observe(instance, CONDITION_FIELD_MISSPELLED, NULL, "%s", text_builder_cstr(&misspelled));
-    if (field_watch_describe(instance->pipeline, false, &missing))
-        condition_observe(instance, CONDITION_FIELD_MISSING, NULL, "%s", text_builder_cstr(&missing));
+    for (enum field_problem problem = 0; problem < FIELD_PROBLEMS; problem++) {
+        OWNED(text_builder) field = {0};
+        if (field_watch_describe(instance->pipeline, problem, &field))
+            condition_observe(instance, types[problem], NULL, "%s", text_builder_cstr(&field));
+    }
     const struct program_split_state *split = &instance->program->split_state;
     if (split->name != NULL && instance->partition_replicas > 1)
         condition_observe(instance, CONDITION_STATE_SPLIT, NULL,
@@ -333,7 +362,7 @@ static void check_fields(struct instance *instance)
         condition_observe(instance, CONDITION_STATE_SPLIT,
                           "partition by a field of the whole message that its elements do not have, or use one replica",
                           "an element of `.unnest` overrides the partition key `%s`", instance->partition_key);
-    field_watch_sample(instance->pipeline);
+    field_watch_sample(instance->pipeline, CHECK_MS);
     value_watch_sample(instance->pipeline);
 }
 
@@ -425,7 +454,7 @@ static void check_state(struct instance *instance)
     for (uint32_t i = 0;
          !instance->data->loads.is_active && !instance->data->is_paused && i < pipeline_tables_count(pipeline); i++) {
         struct pipeline_table table = pipeline_table(pipeline, i);
-        if (table.rows == 0)
+        if (table.rows == 0 && !field_watch_is_table_optional(instance->program, table.name))
             condition_observe(instance, CONDITION_TABLE_EMPTY, NULL, "table %.*s", TEXT_ARGS(table.name));
         if (table.duplicates > 0)
             condition_observe(instance, CONDITION_TABLE_INCOMPLETE,
@@ -520,6 +549,7 @@ static void on_check(uv_timer_t *timer)
     }
     check_usable(instance, now);
     check_type_change(instance, now);
+    if (!instance->is_carrier) check_silence(instance);
     check_fields(instance);
     check_mistyped(instance);
     (void)condition_count(instance, CONDITION_EVALUATION_FAILED, now->errors_eval - health->counters.errors_eval);
@@ -548,7 +578,7 @@ void health_start(struct instance *instance)
         data->health.expects_durable = expects_durable && !requests_lost_inputs(instance->channels[i]);
         data->health.drops.total = drops_total(instance->channels[i]);
     }
-    field_watch_sample(instance->pipeline);
+    field_watch_sample(instance->pipeline, CHECK_MS);
     value_watch_sample(instance->pipeline);
     schedule(&health->timer);
 }
@@ -573,6 +603,7 @@ void health_stop(struct instance *instance, uv_close_cb on_closed)
     health->on_closed = on_closed;
     if (health->drops_watches == 0) uv_close((uv_handle_t *)&health->timer, on_closed);
     free(health->operators_mistyped);
+    silence_watch_free(&health->silence);
     for (enum condition_type type = 0; type < CONDITION_TYPES; type++) {
         mem_free_at(&health->conditions[type].cause);
         mem_free_at(&health->conditions[type].fix);

@@ -2,6 +2,7 @@
  * only. */
 #pragma once
 
+#include "common/engine/diagnose/silence_watch.h"
 #include "worker/connectors/api/problem.h"
 #include "worker/runtime/conditions.h"
 #include "worker/runtime/instance.h"
@@ -61,6 +62,7 @@ struct health {
     struct pipeline_counters counters; /* These members are as of the last check. */
     uint64_t mistyped, rejected, steps;
     struct pipeline_time_progress time;
+    struct silence_watch silence;
     uint64_t *operators_mistyped; /* Indexed like pipeline_operator. NULL until a value is mistyped. */
     uint32_t backlog_samples; /* One bit per check. The lowest bit is the latest. */
     uint32_t watermark_idle_checks, watermark_input_checks; /* Since the watermark last moved. */

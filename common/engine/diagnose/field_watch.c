@@ -6,30 +6,66 @@
 
 #include "common/base/mem.h"
 #include "common/base/nearest.h"
+#include "common/engine/diagnose/cadence.h"
 #include "common/engine/streams.h"
 
 #define SAMPLES_PER_PERIOD 64u
 #define SAMPLES_MIN 3u /* Before a field is reported. */
-#define SEARCHED_SAMPLES 16u /* Only the first events are searched for similar names. */
+#define SEARCHED_SAMPLES 16u /* Only the first events without a field are searched for similar names. */
+#define REGULAR_PERCENT 90u /* A field that appears in fewer periods is optional. */
+#define SAMPLES_PER_WEIGHT 4u /* This many events that all have a field are as good evidence as one more period. */
 #define SEARCHED_BYTES_MAX 8192u
+#define COALESCE_DISTANCE_MAX 4u /* Instructions between an argument of coalesce() and the call. */
 #define FIELDS_MAX 64u /* Per source or table. */
 #define SIMILAR_BYTES_MIN 4u /* Shorter names resemble each other by chance. */
 
-struct unseen_field {
+struct watched_field {
     const struct program_path *path;
     struct text owner; /* The name of the stream that reads the field, or of the table. */
     char *similar; /* The dotted path of a field that the events have instead, or NULL. Owned. */
+    uint32_t searches_left;
+    bool is_direct; /* The rule certainly reads the field from this source or table. */
+    bool is_optional; /* The rule tests the field for null or supplies a default. */
+    bool has_appeared; /* Even with the value null. */
+    uint32_t period_values; /* The samples of this period in which the field has a value. */
+    uint64_t present_ms, absent_ms; /* The periods with and without a value, up to the latest value. */
+    struct cadence cadence; /* Of the periods with a value, in the time of the watch. */
 };
+
+/* ---- Values that the rules expect to be null ---- */
+
+/* True if the value that the instruction at `index` pushes is tested for null, has a default or is a default. */
+static bool tolerates_null(const struct program *program, uint32_t index)
+{
+    const struct instruction *at = &program->instructions[index]; /* OP_RETURN ends each code range. */
+    if (at[1].opcode == OP_IS_NULL || at[1].opcode == OP_IS_NOT_NULL || at[1].opcode == OP_COALESCE) return true;
+    if (index > 0 && at[-1].opcode == OP_COALESCE) return true;
+    if (at[1].opcode == OP_NULL && (at[2].opcode == OP_EQUAL || at[2].opcode == OP_NOT_EQUAL)) return true;
+    for (uint32_t distance = 1; distance <= COALESCE_DISTANCE_MAX && at[distance].opcode != OP_RETURN; distance++)
+        if (at[distance].opcode == OP_BUILTIN && at[distance].a == BUILTIN_COALESCE) return distance <= at[distance].b;
+    return false;
+}
+
+bool field_watch_is_table_optional(const struct program *program, struct text table)
+{
+    for (uint32_t i = 0; i < program->instructions_count; i++) {
+        const struct instruction *at = &program->instructions[i];
+        if (at->opcode != OP_LOOKED_UP || !text_equal(program->tables[at->a]->name, table)) continue;
+        if (tolerates_null(program, i) || at[1].opcode == OP_NOT) return true;
+    }
+    return false;
+}
 
 /* ---- Fields that the rules read ---- */
 
-static void watch_path(struct field_watch *watch, const struct program_path *path, struct text owner)
+static void watch_path(struct field_watch *watch, const struct program_path *path, struct text owner, bool is_direct)
 {
+    if (watch->count == FIELDS_MAX) return;
     for (uint32_t i = 0; i < watch->count; i++)
         if (watch->fields[i].path == path) return;
-    if (watch->count == FIELDS_MAX) return;
     watch->fields = mem_realloc_array(watch->fields, watch->count + 1, sizeof *watch->fields);
-    watch->fields[watch->count++] = (struct unseen_field){.path = path, .owner = owner};
+    watch->fields[watch->count++] =
+        (struct watched_field){.path = path, .owner = owner, .searches_left = SEARCHED_SAMPLES, .is_direct = is_direct};
 }
 
 static void watch_code(struct field_watch *watch, const struct program *program, const struct program_stream *stream,
@@ -37,7 +73,7 @@ static void watch_code(struct field_watch *watch, const struct program *program,
 {
     for (uint32_t i = 0; i < code.count; i++) {
         const struct instruction *instruction = &program->instructions[code.start + i];
-        if (instruction->opcode == OP_FIELD) watch_path(watch, &program->paths[instruction->a], stream->name);
+        if (instruction->opcode == OP_FIELD) watch_path(watch, &program->paths[instruction->a], stream->name, true);
     }
 }
 
@@ -82,22 +118,95 @@ static void watch_tables(struct row_watches *rows, const struct program *program
             if (table->columns[i] == PROGRAM_NONE) continue;
             const struct program_path *path = &program->paths[table->columns[i]];
             /* A row has an implicit `timestamp`. */
-            if (!text_is(path->segments[0], "timestamp")) watch_path(&rows->tables[t], path, table->name);
+            if (!text_is(path->segments[0], "timestamp")) watch_path(&rows->tables[t], path, table->name, true);
         }
     }
 }
 
-void field_watch_sample(struct pipeline *p)
+/* The source of the other fields is unknown, as after a merge or in a sequence. They matter wherever they appear. */
+static void watch_other_paths(struct pipeline *p)
+{
+    const struct program *program = p->program;
+    struct source *end = p->routes.sources + p->routes.sources_count;
+    bool *is_direct = mem_zalloc(program->paths_count + 1);
+    for (const struct source *source = p->routes.sources; source < end; source++)
+        for (uint32_t i = 0; i < source->field_watch.count; i++)
+            is_direct[source->field_watch.fields[i].path - program->paths] = true;
+    for (struct source *source = p->routes.sources; source < end; source++)
+        for (uint32_t i = 0; source->canonical == source && !source->from->is_table_only && i < program->paths_count;
+             i++)
+            if (!is_direct[i])
+                watch_path(&source->field_watch, &program->paths[i], program->streams[source->stream].name, false);
+    free(is_direct);
+}
+
+static void mark_optional_fields(struct pipeline *p)
+{
+    const struct program *program = p->program;
+    bool *is_optional = mem_zalloc(program->paths_count + 1);
+    for (uint32_t i = 0; i < program->instructions_count; i++)
+        if (program->instructions[i].opcode == OP_FIELD)
+            is_optional[program->instructions[i].a] |= tolerates_null(program, i);
+    for (uint32_t s = 0; s < p->routes.sources_count; s++) {
+        const struct field_watch *watch = &p->routes.sources[s].field_watch;
+        for (uint32_t i = 0; i < watch->count; i++)
+            watch->fields[i].is_optional = is_optional[watch->fields[i].path - program->paths];
+    }
+    free(is_optional);
+}
+
+static void watch_sources(struct pipeline *p)
+{
+    for (struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count; source++) {
+        if (source->from == &p->program->streams[source->stream].inputs[0].from)
+            watch_stream(&source->canonical->field_watch, p->program, source->stream);
+        source->field_watch.is_started = true;
+    }
+    watch_other_paths(p);
+    mark_optional_fields(p);
+}
+
+/* ---- Periods ---- */
+
+static bool has_vanished(const struct field_watch *watch, const struct watched_field *field)
+{
+    return !field->is_optional && cadence_is_overdue(&field->cadence, watch->now_ms) &&
+           100 * field->present_ms >= REGULAR_PERCENT * (field->present_ms + field->absent_ms);
+}
+
+/* The time stands still without events, so that a silent source does not make its fields vanish. */
+static void end_period(struct field_watch *watch, uint32_t period_ms)
+{
+    if (watch->period_samples == 0) return;
+    watch->now_ms += period_ms;
+    for (struct watched_field *field = watch->fields; field < watch->fields + watch->count; field++) {
+        if (field->period_values == 0) continue;
+        if (!has_vanished(watch, field)) field->absent_ms += watch->now_ms - period_ms - field->cadence.last_ms;
+        field->present_ms += period_ms;
+        bool is_in_all = field->period_values == watch->period_samples;
+        cadence_arrive(&field->cadence, watch->now_ms, 1 + (is_in_all ? field->period_values / SAMPLES_PER_WEIGHT : 0));
+        field->period_values = 0;
+    }
+    watch->period_samples = 0;
+}
+
+static bool has_unseen_field(const struct field_watch *watch)
+{
+    for (uint32_t i = 0; i < watch->count; i++)
+        if (!watch->fields[i].has_appeared) return true;
+    return false;
+}
+
+void field_watch_sample(struct pipeline *p, uint32_t period_ms)
 {
     struct row_watches *rows = &p->row_watches;
     if (rows->count < p->program->tables_count) watch_tables(rows, p->program);
     for (uint32_t i = 0; i < rows->count; i++)
-        rows->tables[i].samples_left = rows->tables[i].count > 0 ? SAMPLES_PER_PERIOD : 0;
-    for (struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count; source++) {
-        struct field_watch *watch = &source->canonical->field_watch;
-        if (!source->field_watch.is_started && source->from == &p->program->streams[source->stream].inputs[0].from)
-            watch_stream(watch, p->program, source->stream);
-        source->field_watch.is_started = true;
+        rows->tables[i].samples_left = has_unseen_field(&rows->tables[i]) ? SAMPLES_PER_PERIOD : 0;
+    if (p->routes.sources_count > 0 && !p->routes.sources->field_watch.is_started) watch_sources(p);
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        struct field_watch *watch = &p->routes.sources[i].field_watch;
+        end_period(watch, period_ms);
         watch->samples_left = watch->count > 0 ? SAMPLES_PER_PERIOD : 0;
     }
 }
@@ -140,7 +249,7 @@ static bool is_similar(struct text a, struct text b)
 
 /* Searches `object` for the path's segments from `matched` on. The path may also start in a nested object. A field that
  * the program reads too is a deliberate alternative, as in `temp ?? temperature`. */
-static void find_similar(const struct program *program, struct unseen_field *field, struct text object,
+static void find_similar(const struct program *program, struct watched_field *field, struct text object,
                          struct text parent, uint32_t matched)
 {
     struct scan_cursor cursor = scan_cursor_of(object);
@@ -160,31 +269,32 @@ static void find_similar(const struct program *program, struct unseen_field *fie
 
 /* ---- Events and rows ---- */
 
-static bool has_field(struct text body, const struct scan_value *scanned, const struct program_path *path)
+static enum scan_kind kind_of_field(struct text body, const struct scan_value *scanned, const struct program_path *path)
 {
     struct scan_value top = scanned != NULL ? scanned[path->field] : scan_member(body, path->segments[0]);
-    return top.kind != SCAN_MISSING &&
-           (path->segments_count == 1 || scan_path(&top, path->segments, path->segments_count).kind != SCAN_MISSING);
+    if (top.kind == SCAN_MISSING || path->segments_count == 1) return top.kind;
+    return scan_path(&top, path->segments, path->segments_count).kind;
 }
 
 /* `scanned` holds the top-level fields of `body`, or is NULL. */
 static void examine(const struct pipeline *p, struct field_watch *watch, struct text body,
                     const struct scan_value *scanned)
 {
-    uint32_t unseen = 0;
-    for (uint32_t i = 0; i < watch->count; i++) {
-        struct unseen_field field = watch->fields[i];
-        if (has_field(body, scanned, field.path)) {
-            free(field.similar);
-            continue;
+    for (struct watched_field *field = watch->fields; field < watch->fields + watch->count; field++) {
+        enum scan_kind kind = kind_of_field(body, scanned, field->path);
+        if (kind != SCAN_MISSING) {
+            field->has_appeared = true;
+            field->period_values += kind != SCAN_NULL;
+            field->searches_left = SEARCHED_SAMPLES;
+            mem_free_at(&field->similar);
+        } else if (field->searches_left > 0 && (field->has_appeared ? has_vanished(watch, field) : field->is_direct)) {
+            field->searches_left--;
+            if (body.length <= SEARCHED_BYTES_MAX) find_similar(p->program, field, body, TEXT(""), 0);
         }
-        if (watch->samples < SEARCHED_SAMPLES && body.length <= SEARCHED_BYTES_MAX)
-            find_similar(p->program, &field, body, TEXT(""), 0);
-        watch->fields[unseen++] = field;
     }
-    watch->count = unseen;
     watch->samples++;
-    watch->samples_left = unseen > 0 ? watch->samples_left - 1 : 0;
+    watch->period_samples++;
+    watch->samples_left--;
 }
 
 void field_watch_examine(struct pipeline *p, struct source *source)
@@ -205,27 +315,39 @@ void field_watch_offer_row(struct pipeline *p, uint32_t table, const struct valu
 
 /* ---- Reports ---- */
 
-static bool describe(const struct field_watch *watch, bool is_table, bool is_misspelled, struct text_builder *out)
+/* Returns FIELD_PROBLEMS if the field has no problem. */
+static enum field_problem problem_of(const struct field_watch *watch, const struct watched_field *field)
 {
-    for (uint32_t i = 0; watch->samples >= SAMPLES_MIN && i < watch->count; i++) {
-        const struct unseen_field *field = &watch->fields[i];
-        if ((field->similar != NULL) != is_misspelled) continue;
-        text_append_format(out, is_table ? "a rule reads `%.*s." : "stream %.*s reads `", TEXT_ARGS(field->owner));
+    if (field->has_appeared)
+        return field->period_values == 0 && has_vanished(watch, field) ? FIELD_VANISHED : FIELD_PROBLEMS;
+    if (!field->is_direct || watch->samples < SAMPLES_MIN) return FIELD_PROBLEMS;
+    return field->similar != NULL ? FIELD_MISSPELLED : FIELD_MISSING;
+}
+
+static bool describe(const struct field_watch *watch, bool is_table, enum field_problem problem,
+                     struct text_builder *out)
+{
+    for (const struct watched_field *field = watch->fields; field < watch->fields + watch->count; field++) {
+        if (problem_of(watch, field) != problem) continue;
+        if (field->is_direct)
+            text_append_format(out, is_table ? "a rule reads `%.*s." : "stream %.*s reads `", TEXT_ARGS(field->owner));
+        else
+            text_append_format(out, "stream %.*s lacks `", TEXT_ARGS(field->owner));
         field_watch_append_path(out, field->path);
         text_append_cstr(out, "`");
-        if (is_misspelled)
+        if (field->similar != NULL)
             text_append_format(out, ", but the %s have `%s`", is_table ? "rows" : "events", field->similar);
         return true;
     }
     return false;
 }
 
-bool field_watch_describe(const struct pipeline *p, bool is_misspelled, struct text_builder *out)
+bool field_watch_describe(const struct pipeline *p, enum field_problem problem, struct text_builder *out)
 {
     for (uint32_t i = 0; i < p->routes.sources_count; i++)
-        if (describe(&p->routes.sources[i].field_watch, false, is_misspelled, out)) return true;
+        if (describe(&p->routes.sources[i].field_watch, false, problem, out)) return true;
     for (uint32_t i = 0; i < p->row_watches.count; i++)
-        if (describe(&p->row_watches.tables[i], true, is_misspelled, out)) return true;
+        if (describe(&p->row_watches.tables[i], true, problem, out)) return true;
     return false;
 }
 

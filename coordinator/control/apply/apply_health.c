@@ -1,5 +1,6 @@
 /* Stores reported conditions, losses and acknowledgements. */
 #include "common/base/mem.h"
+#include "coordinator/control/state/format.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/control/apply/machine.h"
 
@@ -24,7 +25,7 @@ void health_on_assigned(struct instance *instance, bool is_same_program, uint64_
         /* These describe one worker or one copy of the state. */
         bool is_local = record->type == CONDITION_JOURNAL_FAILED || record->type == CONDITION_STATE_AT_LIMIT ||
                         record->type == CONDITION_STANDBY_MISSING;
-        if (!is_same_program || is_local || condition_defs[record->type].severity == SEVERITY_INFO)
+        if (!is_same_program || is_local || condition_def(record->type).severity == SEVERITY_INFO)
             record->retained_until_ms = 1;
         else if (record->retained_until_ms == 0 || at_ms < record->retained_until_ms)
             record->retained_until_ms = at_ms + RETAIN_MS;
@@ -55,7 +56,7 @@ void health_keep_losses(const struct instance *leaving)
     struct instance *first = first_remaining(leaving);
     for (uint32_t i = 0; first != NULL && i < leaving->conditions.count; i++) {
         struct condition_record *record = &leaving->conditions.items[i];
-        if (condition_defs[record->type].kind != CONDITION_KIND_LOSS || record->count == 0) continue;
+        if (condition_def(record->type).kind != CONDITION_KIND_LOSS || record->count == 0) continue;
         health_count(first, record->type, record->count, record->cause, record->since_ms);
         record->count = 0;
     }
@@ -102,16 +103,29 @@ int apply_conditions_reported(struct change *change, const struct command_condit
     return 0;
 }
 
+/* All pipelines of a connector report the same drops. */
+static void acknowledge_drops(const struct control *c, const char *cause)
+{
+    MAP_EACH (entry, &c->instances) {
+        struct condition_record *record = health_record(entry->value, CONDITION_BROKER_DROPS);
+        if (record != NULL && text_equal(text_of(record->cause), text_of(cause))) record->count = 0;
+    }
+}
+
 static void acknowledge(struct change *change, struct instance *instance, const char *type)
 {
     OWNED(text_builder) names = {0};
+    bool is_merged = change->c->format >= CONTROL_FORMAT_MERGES_CONDITIONS;
     for (uint32_t i = 0; i < instance->conditions.count; i++) {
         struct condition_record *record = &instance->conditions.items[i];
         if (record->count == 0 || !health_is_present(record, instance->current.epoch, change->cmd->at_ms)) continue;
-        if (type != NULL && condition_find(type) != record->type) continue;
-        text_append_format(&names, "%s%s (%llu)", names.length == 0 ? "" : ", ", condition_defs[record->type].name,
+        if (is_merged ? !condition_is_named(record->type, type) : type != NULL && condition_find(type) != record->type)
+            continue;
+        struct condition_def def = condition_def(record->type);
+        text_append_format(&names, "%s%s (%llu)", names.length == 0 ? "" : ", ", is_merged ? def.name : def.key,
                            (unsigned long long)record->count);
         record->count = 0;
+        if (is_merged && record->type == CONDITION_BROKER_DROPS) acknowledge_drops(change->c, record->cause);
     }
     if (names.length > 0)
         history_add_instance(change, HISTORY_CONDITIONS_ACKNOWLEDGED, instance, text_builder_cstr(&names));

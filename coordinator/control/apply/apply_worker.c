@@ -417,6 +417,12 @@ static void evict(struct change *change, struct worker *worker)
     }
 }
 
+/* The operator has chosen a cluster of one worker, so the pipelines no longer miss their standbys. */
+static void forget_lost_standbys(struct control *c)
+{
+    MAP_EACH (entry, &c->instances) ((struct instance *)entry->value)->standby.lost_at_ms = 0;
+}
+
 int apply_worker_removed(struct change *change, const struct command_worker_removed *cmd)
 {
     struct worker *worker = control_worker(change->c, cmd->id);
@@ -431,5 +437,6 @@ int apply_worker_removed(struct change *change, const struct command_worker_remo
     add_tombstone(change->c, worker);
     map_remove_cstr(&change->c->workers, worker->id);
     worker_free(worker);
+    if (is_requested && change->c->workers.count <= 1) forget_lost_standbys(change->c);
     return 0;
 }

@@ -28,6 +28,8 @@
 #define CONTROL_FORMAT_PAUSES_IN_QUARANTINE 9u
 /* From this format on, an in-sync standby stays through an update on the same worker. */
 #define CONTROL_FORMAT_EDITS_IN_PLACE 9u
+/* From this format on, an acknowledgement covers all causes of a condition, and broker drops in all groups. */
+#define CONTROL_FORMAT_MERGES_CONDITIONS 9u
 
 static inline bool control_format_is_obsolete(uint32_t format)
 {

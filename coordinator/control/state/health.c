@@ -1,8 +1,9 @@
-/* Derives the health of an instance. */
+/* Derives the health of instances and connectors. */
 #include "coordinator/control/state/health.h"
 
 #include <stdio.h>
 
+#include "common/base/mem.h"
 #include "coordinator/control/state/state_internal.h"
 
 #define UPDATE_MS 5000u /* A new count or cause of a visible condition is committed at most once per period. */
@@ -23,7 +24,7 @@ struct condition_record *health_record(const struct instance *instance, enum con
 
 bool health_is_present(const struct condition_record *record, uint64_t epoch, uint64_t wall_ms)
 {
-    enum condition_kind kind = condition_defs[record->type].kind;
+    enum condition_kind kind = condition_def(record->type).kind;
     if (kind != CONDITION_KIND_ONGOING && record->count == 0) return false;
     return kind == CONDITION_KIND_LOSS ||
            (record->is_active && (record->epoch >= epoch || wall_ms < record->retained_until_ms));
@@ -40,7 +41,7 @@ bool health_report_is_due(const struct control *c, const struct worker *worker, 
     const struct instance *instance = control_instance(c, report->pipeline_id);
     enum condition_type type = condition_find(report->type);
     if (instance == NULL || type == CONDITION_TYPES) return false;
-    bool is_past_loss = condition_defs[type].kind == CONDITION_KIND_LOSS && report->epoch < instance->current.epoch;
+    bool is_past_loss = condition_def(type).kind == CONDITION_KIND_LOSS && report->epoch < instance->current.epoch;
     if (!is_past_loss && instance_seq(instance, worker, report->epoch) == NULL) return false;
     const struct condition_record *record = health_record(instance, type);
     if (!health_is_newer(record, report->epoch, report->seq)) return false;
@@ -52,6 +53,83 @@ bool health_report_is_due(const struct control *c, const struct worker *worker, 
 bool health_selects(const struct instance *instance, const char *name)
 {
     return name == NULL || strcmp(instance->name, name) == 0 || strcmp(instance_spec(instance)->name, name) == 0;
+}
+
+/* ---- Connectors. A broker's count of dropped messages covers all of its clients. ---- */
+
+static uint64_t running_epoch(const struct instance *instance)
+{
+    return instance->current.worker == NULL ? UINT64_MAX : instance->current.epoch;
+}
+
+/* Returns the present record of a pipeline or of its feed, or NULL. Its cause starts with "connector NAME:". */
+static const struct condition_record *broker_record(const struct instance *instance, enum condition_type type,
+                                                    uint64_t wall_ms)
+{
+    const struct instance *owners[] = {instance_host(instance), instance};
+    for (size_t i = 0; !instance_is_carrier(instance) && i < ARRAY_COUNT(owners); i++) {
+        const struct condition_record *record = health_record(owners[i], type);
+        if (record != NULL && record->cause != NULL && health_is_present(record, running_epoch(owners[i]), wall_ms))
+            return record;
+    }
+    return NULL;
+}
+
+/* Drops are attributed to an instance only if no other instance can be affected by them. */
+static bool belongs_to_connector(const struct control *c, const struct instance *instance, enum condition_type type,
+                                 uint64_t wall_ms)
+{
+    const struct condition_record *own = broker_record(instance, type, wall_ms);
+    if (own == NULL) return false;
+    if (type != CONDITION_BROKER_DROPS) return true;
+    MAP_EACH (entry, &c->instances) {
+        const struct condition_record *other = broker_record(entry->value, type, wall_ms);
+        if (entry->value != instance && other != NULL && strcmp(other->cause, own->cause) == 0) return true;
+    }
+    return false;
+}
+
+static const enum condition_type broker_types[] = {CONDITION_BROKER_DROPS, CONDITION_LOSS_UNDETECTABLE};
+
+static struct connector_condition *connector_condition_of(struct connector_health *health,
+                                                          const struct condition_record *record)
+{
+    for (struct connector_condition *known = health->items; known < health->items + health->count; known++)
+        if (known->type == record->type && strcmp(known->condition.cause, record->cause) == 0) return known;
+    struct text word, name, details;
+    (void)text_cut(text_of(record->cause), ':', &name, &details);
+    (void)text_cut(name, ' ', &word, &name);
+    health->items = mem_realloc_array(health->items, health->count + 1, sizeof *health->items);
+    health->items[health->count] = (struct connector_condition){
+        .type = record->type, .connector = name, .condition = {true, record->since_ms, 0, record->cause, record->fix}};
+    return &health->items[health->count++];
+}
+
+static void add_to_connector(struct connector_health *health, const struct instance *instance,
+                             const struct condition_record *record)
+{
+    struct connector_condition *shared = connector_condition_of(health, record);
+    if (record->count > shared->condition.count) shared->condition.count = record->count;
+    if (record->since_ms < shared->condition.since_ms) shared->condition.since_ms = record->since_ms;
+    shared->instances =
+        mem_realloc_array((void *)shared->instances, shared->instances_count + 1, sizeof *shared->instances);
+    shared->instances[shared->instances_count++] = instance;
+}
+
+struct connector_health health_of_connectors(const struct control *c, uint64_t wall_ms)
+{
+    struct connector_health health = {0};
+    for (size_t i = 0; i < ARRAY_COUNT(broker_types); i++)
+        MAP_EACH (entry, &c->instances)
+            if (belongs_to_connector(c, entry->value, broker_types[i], wall_ms))
+                add_to_connector(&health, entry->value, broker_record(entry->value, broker_types[i], wall_ms));
+    return health;
+}
+
+void connector_health_free(struct connector_health *health)
+{
+    for (uint32_t i = 0; i < health->count; i++) free((void *)health->items[i].instances);
+    free(health->items);
 }
 
 /* ---- Derived conditions ---- */
@@ -94,6 +172,13 @@ static enum condition_type placement_condition(const struct instance *instance, 
     return is_overdue ? CONDITION_NOT_RUNNING : CONDITION_STARTING;
 }
 
+/* A lost worker stays registered until it is deleted. See apply_worker_removed for an automatic removal. */
+static bool expects_standby(const struct control *c, const struct instance *instance)
+{
+    return c->workers.count > 1 || instance->standby.lost_at_ms != 0 ||
+           text_is(text_of(instance_spec(instance)->state_disk), "off");
+}
+
 static void add_standby(struct instance_health *health, const struct control *c, const struct instance *instance,
                         uint64_t wall_ms)
 {
@@ -102,6 +187,7 @@ static void add_standby(struct instance_health *health, const struct control *c,
     const char *reported = missing->is_present ? missing->cause : NULL; /* The primary reports why a sync fails. */
     missing->is_present = false;
     if (!instance_is_stateful(instance) || !instance_is_processing(instance) || standby->is_in_sync) return;
+    if (!expects_standby(c, instance)) return;
     uint64_t since_ms = standby->since_ms > instance->since_ms ? standby->since_ms : instance->since_ms;
     uint64_t alone_ms = standby->lost_at_ms > instance->since_ms ? standby->lost_at_ms : instance->since_ms;
     if (standby->worker == NULL && (c->workers.count < 2 || wall_ms >= since_ms + STANDBY_GRACE_MS)) {
@@ -213,7 +299,7 @@ void health_of_instance(const struct control *c, const struct instance *instance
                         struct instance_health *out)
 {
     *out = (struct instance_health){0};
-    uint64_t epoch = instance->current.worker == NULL ? UINT64_MAX : instance->current.epoch;
+    uint64_t epoch = running_epoch(instance);
     for (uint32_t i = 0; i < instance->conditions.count; i++) {
         const struct condition_record *record = &instance->conditions.items[i];
         out->conditions[record->type] = (struct health_condition){
@@ -240,7 +326,10 @@ void health_of_instance(const struct control *c, const struct instance *instance
     else
         add_standby(out, c, instance, wall_ms);
     add_outdated_connector(out, c, instance);
+    for (size_t i = 0; i < ARRAY_COUNT(broker_types); i++)
+        if (belongs_to_connector(c, instance, broker_types[i], wall_ms))
+            out->conditions[broker_types[i]].is_present = false;
     for (enum condition_type type = 0; type < CONDITION_TYPES; type++)
-        if (out->conditions[type].is_present && condition_defs[type].severity > out->worst)
-            out->worst = condition_defs[type].severity;
+        if (out->conditions[type].is_present && condition_def(type).severity > out->worst)
+            out->worst = condition_def(type).severity;
 }

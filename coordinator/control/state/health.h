@@ -19,6 +19,24 @@ struct instance_health {
     char ignored[256]; /* Storage for the cause of CONDITION_INPUTS_IGNORED. */
 };
 
+/* A condition of a broker that is not attributed to one pipeline. The pointers are valid until the next apply. */
+struct connector_condition {
+    enum condition_type type;
+    struct text connector; /* The name. */
+    struct health_condition condition; /* Has the highest count that any of the instances has observed. */
+    const struct instance **instances; /* The instances that may be affected. There is at least one. */
+    uint32_t instances_count;
+};
+
+struct connector_health {
+    struct connector_condition *items;
+    uint32_t count;
+};
+
+/* The caller frees the result. These conditions are not part of the health of any instance. */
+struct connector_health health_of_connectors(const struct control *c, uint64_t wall_ms);
+void connector_health_free(struct connector_health *health);
+
 void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,
                         struct instance_health *out);
 /* Returns the reason why the instance is not running, or NULL if it is running or the reason is unknown. */

@@ -225,7 +225,9 @@ static const struct fields *holder_fields(void)
 
 static const char *const condition_texts[] = {
 #define X(TYPE, name, ...) name,
+#define CAUSE X
 #include "common/base/conditions.def"
+#undef CAUSE
 #undef X
 };
 const struct names condition_type_names = {condition_texts, CONDITION_TYPES};

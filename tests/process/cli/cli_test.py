@@ -235,7 +235,7 @@ def test_apply_reports_the_result_of_an_update(single):
         "Deploying",
         "0",
         "-",
-        "failing  unplaced: no ready worker has free capacity and the required labels",
+        "failing  not_running: no ready worker has free capacity and the required labels",
     ], row
 
 
@@ -456,7 +456,7 @@ def test_apply_reports_a_state_reset_and_drain_reports_remaining_pipelines(singl
         30,
         "the pipeline to report state",
     )
-    ending = " none: only one worker  degraded  standby_missing: only one worker\n"
+    ending = " none: only one worker  healthy "
     wait_until(lambda: ending in perun(single, "get", "pipelines").stdout, 30, ending)
     result = apply(60)
     assert (result.returncode, result.stdout) == (
@@ -701,6 +701,5 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             assert (
                 wrong.returncode == (2 if line == "doctor" else 1) and "--api-key or PERUN_API_KEY" in wrong.stderr
             ), wrong
-            # Doctor exits with status 1 because it warns about the single coordinator.
-            assert viewer.returncode == (line in others or line == "doctor"), viewer
+            assert viewer.returncode == (line in others), viewer
             assert ("use a key with a higher role" in viewer.stderr) == (line in others), viewer

@@ -151,7 +151,7 @@ def test_shards_read_each_record_once_even_from_an_added_partition(scene):
     scene.log.add_partition(scene.name)
     scene.log.produce(scene.name, [Record(b'{"seq": 300}', partition=3)])
     scene.expect(range(301))
-    assert f"reset-state {scene.name}" in scene.wait_condition("partitions_changed")["fix"]
+    assert f"reset-state {scene.name}" in scene.wait_condition("state_split")["fix"]
 
 
 @needs_mock
@@ -254,7 +254,7 @@ def test_deleted_group_neither_stops_a_running_pipeline_nor_repeats_records(scen
         scene.log.delete_commits(scene.name)
         scene.send(4)
         scene.expect(range(3, scene.sent))
-    assert not {"position_lost", "position_reset"} & set(scene.conditions())
+    assert not {"position_lost", "inputs_lost"} & set(scene.conditions())
 
 
 def test_recreated_topic_is_noticed_before_the_first_input(scene):

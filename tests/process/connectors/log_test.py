@@ -344,7 +344,7 @@ def test_slower_partition_is_not_late_across_an_edit_a_failover_and_a_deleted_gr
         send(second, [2])
     send(9, range(PARTITIONS))
     wait_until(lambda: len(counts()) >= 5, 60, "all windows")
-    assert counts() == [3] * 5 and "inputs_late" not in scene.conditions()
+    assert counts() == [3] * 5 and "inputs_rejected" not in scene.conditions()
 
 
 def test_lag_counts_unprocessed_records(scene):
@@ -411,7 +411,7 @@ def test_lost_position_stops_the_source_until_the_loss_is_accepted(scene, log, d
     scene.expect(range(30))
     scene.configure(on_data_loss="continue")
     scene.expect([*range(30), *range(60, 66)])
-    assert cause in scene.wait_condition("inputs_lost" if damage == "expire" else "position_reset")["cause"]
+    assert cause in scene.wait_condition("inputs_lost")["cause"]
     wait_until(lambda: "position_lost" not in scene.conditions(), 30, "the condition to end")
 
 
@@ -427,10 +427,10 @@ def test_stateless_pipeline_without_its_commits_does_not_begin_at_start(scene, l
     assert "deleted" in scene.wait_condition("position_lost")["cause"]
     scene.configure(on_data_loss="continue")
     scene.expect(range(6))
-    scene.wait_condition("position_reset")
+    scene.wait_condition("inputs_lost")
     scene.configure()
     wait_until(lambda: "position_lost" not in scene.conditions(), 30, "the condition to end")
-    assert scene.conditions()["position_reset"]["count"] == 1
+    assert scene.conditions()["inputs_lost"]["count"] == 1
 
 
 def test_new_topic_and_recreated_group_begin_at_start(scene, log):

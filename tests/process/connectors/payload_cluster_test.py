@@ -148,7 +148,7 @@ def test_sparkplug_aliases_survive_failover_edits_restarts_and_rescaling(plant):
     plant.check_aliases(-5)
     assert len(plant.take("spBv1.0/g/NCMD/new", 1)) == len(plant.take("out/dead", 1)) == 1
     wait_until(lambda: "NDATA/new" in str(plant.cluster.api().get("conditions").json), 60, "the next health report")
-    assert "inputs_at_most_once" not in str(plant.cluster.api().get("conditions").json)
+    assert "publish at QoS 0" not in str(plant.cluster.api().get("conditions").json)
 
 
 def test_a_message_that_takes_several_slices_is_processed_once_in_each_format(plant):

@@ -123,20 +123,46 @@ def test_lost_broker_session_is_shown_everywhere_until_it_is_acknowledged(single
     page.wait_text("healthy", "h1")
     single.broker.restart_empty()
     for name in "filters/p0", "filters/p1":
-        page.wait_text(name, "[data-key=session_lost]")
+        page.wait_text(name, "[data-key=inputs_lost]")
     page.wait_text("2 of 2 pipelines degraded", "h1")
     page.wait_text("may have lost inputs", "#now")
     page.review("conditions")
-    (condition, _) = (c for c in single.api().get("conditions").json["conditions"] if c["type"] == "session_lost")
+    (condition, _) = (c for c in single.api().get("conditions").json["conditions"] if c["type"] == "inputs_lost")
     for screen in "pipelines", "graph", "g/filters", "p/filters/p0":
         page.run(f"location.hash = '#/{screen}'")
         assert "degraded" in page.wait_text(condition["problem"][1:], f"main.screen-{screen.split('/')[0]}")
-    page.click("[data-acknowledge=session_lost]")
+    page.click("[data-acknowledge=inputs_lost]")
     page.wait_text("healthy", ".state")
     page.click(".brand")
     page.wait_text("1 of 2 pipelines degraded", "h1")
-    page.click("[data-acknowledge=session_lost]")
+    page.click("[data-acknowledge=inputs_lost]")
     page.wait_text("All 2 pipelines healthy", "h1")
+
+
+def test_broker_drops_of_several_pipelines_are_shown_once(page):
+    with Cluster(coordinators=1, workers=1, coordinator_flags=["--ping-misses", "600"]) as cluster:
+        settings = "max_queued_messages 1000\nsys_interval 1\nlog_type all\n"
+        cluster.broker.config.write_text(
+            re.sub("max_queued_messages .*", "", cluster.broker.config.read_text()) + settings
+        )
+        cluster.broker.restart()
+        deploy_filters(cluster, 2)
+        cluster.broker.process.wait_line("'$SYS/broker/publish/messages/dropped'")
+        cluster.workers[0].process.freeze()
+        source = Source(cluster.broker.port, ["in/0", "in/1"]).publish(6000)
+        source.wait_acked()
+        source.close()
+        cluster.workers[0].process.thaw()
+        page.open(f"{cluster.coordinators[0].url}/ui")
+        page.wait_text("The broker of mq dropped messages", "h1")
+        assert "filters/p0" not in page.wait_text("connector mq", "[data-key=broker_drops]")
+        page.review("broker-drops")
+
+        def is_acknowledged():
+            page.run("document.querySelector('[data-acknowledge=broker_drops]')?.click()")
+            return "broker_drops" not in str(cluster.api().get("conditions").json)
+
+        wait_until(is_acknowledged, 30, "the acknowledgement", every=0.5)
 
 
 def test_repeated_inputs_are_counted_as_duplicates(single, page):

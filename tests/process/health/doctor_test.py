@@ -135,8 +135,6 @@ def test_pipeline_problems_are_reported_with_a_fix():
         code, found, skipped = wait_for(
             url,
             "connector_down",
-            "unplaced",
-            "standby_missing",
             "inputs_rejected",
             "worker_full",
             "not_running",
@@ -146,16 +144,16 @@ def test_pipeline_problems_are_reported_with_a_fix():
             found["connector_down"]["subjects"] == ["g/waits"]
             and "connection refused" in found["connector_down"]["cause"]
         )
-        assert (
-            found["not_running"]["subjects"] == ["g/fails"] and "PERUN_SECRET_NOT_SET" in found["not_running"]["cause"]
-        )
-        assert (
-            found["unplaced"]["subjects"] == ["h/p"]
-            and "no ready worker has free capacity and the required labels" in found["unplaced"]["cause"]
-        )
-        assert (
-            found["standby_missing"]["subjects"] == ["g/avg"] and found["standby_missing"]["cause"] == "only one worker"
-        )
+
+        def find_stopped():
+            listed = json.loads(doctor(url, "-o", "json").stdout)["findings"]
+            stopped = {" ".join(f["subjects"]): f for f in listed if f["kind"] == "not_running"}
+            return set(stopped) == {"g/fails", "h/p"} and stopped
+
+        stopped = wait_until(find_stopped, 30, "both pipelines that do not run")
+        assert "PERUN_SECRET_NOT_SET" in stopped["g/fails"]["cause"]
+        assert "no ready worker has free capacity and the required labels" in stopped["h/p"]["cause"]
+        assert "standby_missing" not in found
         assert re.search("perun trace g/(hot|avg) --outcome rejected", found["inputs_rejected"]["fix"])
         assert found["worker_full"]["cause"] == "4 pipelines"
         wait_until(
@@ -163,10 +161,10 @@ def test_pipeline_problems_are_reported_with_a_fix():
             30,
             "one finding that covers both pipelines",
         )
-        assert found["not_running"]["fix"].endswith("perun rollback g")
+        assert stopped["g/fails"]["fix"].endswith("perun rollback g")
         report = doctor(url).stdout
         assert re.search(
-            r"^critical  h/p: pipeline is not assigned to a worker: no ready worker .*\n  impact  .*\n     fix  .*\n   since  .*\n     see  PerunPipelineUnplaced in ",
+            r"^critical  h/p: pipeline is not assigned to a worker: no ready worker .*\n  impact  .*\n     fix  .*\n   since  .*\n     see  PerunPipelineNotRunning in ",
             report,
             re.M,
         ), report
@@ -227,7 +225,7 @@ def test_doctor_requires_at_least_a_viewer_key(tmp_path):
     )
     with Cluster(coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(keys)]) as cluster:
         code, found, skipped = findings(cluster.peer_urls, key="wall")
-        assert (code, set(found), skipped) == (1, {"one_coordinator", "one_worker"}, [])
+        assert (code, set(found), skipped) == (0, {"one_coordinator", "one_worker"}, [])
         for key, output in (
             ("guess", "set the key with --api-key or PERUN_API_KEY"),
             (None, "set the key with --api-key or PERUN_API_KEY"),

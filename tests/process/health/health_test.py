@@ -18,7 +18,14 @@ from tests.harness.nats import JetStream
 from tests.harness.preload import failing_sync, faulty_sin
 from tests.harness.process import ROOT, Process, free_port, wait_until
 
-SEVERITIES = dict(re.findall(r'^X\(\w+, "(\w+)", (\w+),', (ROOT / "common/base/conditions.def").read_text(), re.M))
+TABLE, TEXT = (ROOT / "common/base/conditions.def").read_text(), r'\s+"([^"]*)"'
+CONDITIONS = re.findall(rf"^X\(\w+,{TEXT}, (\w+), \w+,{TEXT},{TEXT},{TEXT}", TABLE, re.M)
+SEVERITIES = {name: severity for name, severity, *_ in CONDITIONS}
+# Scenarios refer to the rows of the table. Users see the name of the condition and the problem of the row.
+ROWS = {name: (name, problem) for name, *_, problem in CONDITIONS} | {
+    key: (condition.lower(), problem)
+    for key, condition, _, problem in re.findall(rf"^CAUSE\(\w+,{TEXT}, (\w+), \w+,{TEXT},{TEXT}", TABLE, re.M)
+}
 LEVELS = {"FAILING": "critical", "DEGRADED": "warning", "INFO": "info"}
 FROM, TO = 'stream S = E.from(mq, topic: "@/in")', '.to(mq, topic: "@/out")'
 TIMED = 'stream S = E.from(mq, topic: "@/in", time: ts).window(1s).aggregate(n: count())' + TO
@@ -100,7 +107,7 @@ class Rule(contextlib.ExitStack):
     def primary(self):
         return self.cluster.worker(self.placement()["worker_id"])
 
-    def wait(self, check, what, meanwhile=lambda: None):
+    def wait(self, check, what, meanwhile=lambda: None, timeout_s=60):
         def poll():
             meanwhile()
             placement = self.placement()
@@ -110,36 +117,46 @@ class Rule(contextlib.ExitStack):
                 )
             return placement
 
-        return wait_until(poll, 60, what, every=0.5)
+        return wait_until(poll, timeout_s, what, every=0.5)
 
     def wait_in_sync(self):
         self.wait(lambda p: p["status"] == "Running" and p["standby"]["in_sync"], "a standby")
 
     def expect(self, kind, cause="", count=None, **options):
         def matches(c):
-            return c["type"] == kind and cause in (c["cause"] or "") and count in (None, c["count"])
+            return (
+                (c["type"], c["problem"]) == ROWS[kind] and cause in (c["cause"] or "") and count in (None, c["count"])
+            )
 
         health = self.wait(lambda p: any(map(matches, p["conditions"])), kind, **options)["health"]
         print(f"{self.name}: {kind} {time.monotonic() - self.started:.1f} s after the deployment")
-        severity = SEVERITIES[kind]
+        name, problem = ROWS[kind]
+        severity = SEVERITIES[name]
         assert severity == "INFO" or health in (severity.lower(), "failing")
-        labels = f'type="{kind}",severity="{severity.lower()}",group="{self.name}",pipeline="{self.instance}"'
+        labels = f'type="{name}",severity="{severity.lower()}",group="{self.name}",pipeline="{self.instance}"'
         series = f"perun_cluster_condition{{{labels}}} 1"
         self.wait(lambda _: series in self.cluster.api().get("/metrics").body.decode(), series, **options)
-        self.wait(lambda _: (kind, LEVELS[severity]) in self.findings(), f"doctor to report {kind}", **options)
+        self.wait(lambda _: (name, problem, LEVELS[severity]) in self.findings(), f"doctor to report {kind}", **options)
         self.raised.add(kind)
 
     def findings(self):
         found = json.loads(self.cli("doctor", "-o", "json"))["findings"]
         subject = f"{self.name}/{self.instance}"
-        return [(f["kind"], f["level"]) for f in found if subject in f["subjects"] and f["fix"]]
+        return [(f["kind"], f["problem"], f["level"]) for f in found if subject in f["subjects"] and f["fix"]]
 
     def expect_cleared(self, *kinds, **options):
-        self.wait(lambda p: not any(c["type"] in kinds for c in p["conditions"]), f"{kinds} to clear", **options)
+        def is_cleared(placement):
+            return not {(c["type"], c["problem"]) for c in placement["conditions"]} & {ROWS[kind] for kind in kinds}
+
+        self.wait(is_cleared, f"{kinds} to clear", **options)
         self.cleared |= self.raised & set(kinds)
 
     def acknowledge(self, kind):
-        self.expect_cleared(kind, meanwhile=lambda: self.cli("acknowledge", self.name, "p", "--type", kind))
+        self.expect_cleared(kind, meanwhile=lambda: self.cli("acknowledge", self.name, "p", "--type", ROWS[kind][0]))
+
+    def connector_conditions(self, kind):
+        found = self.cluster.api().get("conditions").json["conditions"]
+        return [c for c in found if c["type"] == kind and c["pipeline"] is None]
 
     def assert_never_unhealthy(self):
         lines = [line for worker in self.cluster.workers for line in worker.process.lines]
@@ -233,6 +250,41 @@ def misspelled(rule):
 
 
 @scenario
+def renamed_field(rule):
+    rule.deploy(FROM + ".where(level < 20)" + TO)
+    rule.publish(*[{"level": 50}] * 200, "{")
+    rule.expect("inputs_rejected")  # A health check has seen the inputs.
+    cause = "stream S reads `level`, but the events have `Level`"
+    rule.expect("field_mismatch", cause, meanwhile=lambda: rule.publish({"Level": 50}), timeout_s=180)
+    rule.publish({"level": 50})
+    rule.expect_cleared("field_mismatch")
+
+
+@scenario
+def silent_source(rule):
+    rule.deploy(FROM + TO)
+    for _ in range(40):  # A source is steady after 14 health checks with events.
+        rule.publish({})
+        time.sleep(0.5)
+    rule.expect("source_silent", "silent_source/in", timeout_s=180)
+    rule.publish({})
+    rule.expect_cleared("source_silent")
+
+
+@scenario
+def one_machine(rule):
+    """The rule is stateful, tests an empty table for null, and receives QoS 0 messages."""
+    cluster = rule.own_cluster(workers=1)
+    rule.deploy(LOOKUP.replace(TO, ".where(Limits is null).window(9).aggregate(n: count())" + TO))
+    rule.publish({"k": 1}, qos=0)
+    rule.expect("inputs_at_most_once")
+    rule.expect("no_input", "stream Limits")  # It takes as long to appear as an empty table.
+    rule.assert_never_unhealthy()
+    assert cluster.api().get("conditions").json["health"] == "healthy"
+    assert {f["level"] for f in json.loads(rule.cli("doctor", "-o", "json"))["findings"]} == {"info"}
+
+
+@scenario
 def wrong_type_and_no_key(rule):
     rule.deploy(FROM + '.where(v != "50").partition_by(k).window(9).aggregate(n: count())' + TO)
     rule.publish(*[{"v": 50}] * 10)
@@ -251,8 +303,9 @@ def seconds_as_milliseconds(rule):
 @scenario
 def sloppy(rule):
     rule.deploy(f"fn depth(n): if n < 1 then 0 else 1 + depth(n - 1)\n{FROM}.where(k > 1 and depth(k) > 0){TO}")
-    rule.publish({"k": "hot"}, {"k": 100000}, qos=0)
+    rule.publish({"k": "hot"}, qos=0)  # Each condition lasts until another input succeeds.
     rule.expect("inputs_mistyped", "stream S, where", 1)
+    rule.publish({"k": 100000}, qos=0)
     rule.expect("evaluation_failed", count=1)
     rule.expect("inputs_at_most_once", "sloppy/in", 2)
     rule.publish({"k": 2})
@@ -463,6 +516,44 @@ def small_queue(rule):
 
 
 @scenario
+def drops_of_several_pipelines(rule):
+    other = Rule(rule.cluster, "second")
+    cluster = other.cluster = rule.own_cluster(workers=1, coordinator_flags=PATIENT)
+    broker = rule.own_broker("max_queued_messages 1000\nsys_interval 1\nlog_type all")
+    other.port = broker.port
+    for each in rule, other:
+        each.deploy(FROM.replace("@", rule.name) + TO, ", inflight: 20")
+    broker.process.wait_line("'$SYS/broker/publish/messages/dropped'")
+    cluster.workers[0].process.freeze()
+    rule.publish(*[{}] * 1100)
+    cluster.workers[0].process.thaw()
+
+    def reported():
+        return [(c["connector"], c["count"], len(c["affected"])) for c in rule.connector_conditions("broker_drops")]
+
+    wait_until(lambda: reported() == [("mq", 2 * (1100 - 20 - 1000), 2)], 60, "the connector's drops", every=0.5)
+    assert cluster.api().get("conditions").json["health"] != "healthy"
+    assert "broker_drops" not in str(rule.placement()["conditions"] + other.placement()["conditions"])
+    assert 'type="broker_drops",severity="degraded",connector="mq"} 1' in cluster.api().get("/metrics").body.decode()
+    assert rule.cli("doctor").count("mq: the broker dropped messages") == 1
+    rule.wait(lambda _: not reported(), "the acknowledgement", meanwhile=lambda: other.cli("acknowledge", other.name))
+    assert "broker_drops" not in str(cluster.api().get("conditions").json)
+
+
+@scenario
+def broker_without_statistics(rule):
+    rule.own_cluster(workers=1)
+    rule.own_broker("sys_interval 0")
+    rule.deploy(FROM + TO)
+    rule.wait(lambda _: "mq: messages that the broker drops cannot be detected" in rule.cli("doctor"), "the note")
+    assert rule.cluster.api().get("conditions").json["health"] == "healthy"
+    rule.own_broker("sys_interval 1")
+    rule.deploy(FROM + TO)
+    rule.wait(lambda _: not rule.connector_conditions("loss_undetectable"), "the note to clear")
+    rule.cleared.add("loss_undetectable")
+
+
+@scenario
 def drops_without_a_worker(rule):
     """The second outage must not count the drops of the first one again."""
     (worker,) = rule.own_cluster(workers=1).workers
@@ -661,4 +752,4 @@ def test_every_condition_appears_and_clears():
         runs = [pool.submit(run, function) for function in SCENARIOS]
     errors = ["".join(traceback.format_exception(run.exception())) for run in runs if run.exception()]
     assert not errors, "\n".join(errors)
-    assert set().union(*(run.result() for run in runs)) == set(SEVERITIES)
+    assert set().union(*(run.result() for run in runs)) == set(ROWS)

@@ -29,7 +29,8 @@ def test_only_types_that_the_group_does_not_read_are_reported():
 
         def reported():
             found = scene.api.get("conditions").json["conditions"]
-            return {c["group"]: c["cause"] for c in found if (c["type"], c["pipeline"]) == ("inputs_ignored", "p0")}
+            dropped = [c for c in found if c["type"] == "inputs_unrouted" and "drops messages" in c["problem"]]
+            return {c["group"]: c["cause"] for c in dropped if c["pipeline"] == "p0"}
 
         for group, (sources, _) in GROUPS.items():
             deploy(group, sources)

@@ -6,9 +6,10 @@ from tests.harness.sink_scene import SinkScene
 FROM = 'E.from(mq, topic: "in")'
 HEAD = f'let limit = "50"\nstream In = {FROM}\nstream Other = In.emit(k: id)\nstream S = '
 COUNT = ".window(9).aggregate(c: count())"
-QUOTED = ("field_mistyped", "`id` is a number, but is compared with a string")
-NO_KEY, NO_SIDE = ("key_missing", "`k` is missing or null"), ("key_missing", "`k` is missing or null (events of In)")
-TYPO = "field_misspelled"
+# Each problem is identified by a part of its description.
+QUOTED = ("another type", "`id` is a number, but is compared with a string")
+NO_KEY, NO_SIDE = ("as a key", "`k` is missing or null"), ("as a key", "`k` is missing or null (events of In)")
+TYPO = "similar name"
 RULES = {
     FROM + '.where(id == "50")': QUOTED,
     'E.where(id == "50")' + "".join(f'\nstream S{i} = E.where(id == "{i}")' for i in range(20)): QUOTED,
@@ -56,9 +57,10 @@ def test_only_rules_that_fail_for_every_event_are_reported():
         def reported():
             found = scene.api.get("conditions").json["conditions"]
             return {
-                rules[c["pipeline"]]: (c["type"], c["cause"].removeprefix("stream S, line 4: "))
+                rules[c["pipeline"]]: (problem, c["cause"].removeprefix("stream S, line 4: "))
                 for c in found
-                if c["type"] in (QUOTED[0], NO_KEY[0], TYPO)
+                for problem in (QUOTED[0], NO_KEY[0], TYPO)
+                if c["type"] == "field_mismatch" and problem in c["problem"]
             }
 
         event = {"id": 1, "v": "50", "deep": {"n": 1}, "flag": "true", "mixed": "50", "word": "n/a", "nothing": None}

@@ -106,6 +106,7 @@ def test_late_redelivery_by_nats_server_is_reported(tmp_path):
 
             wait_until(is_logged, 60, "a late redelivery")
             source.close()
-            assert wait_for(cluster.peer_urls, "late_redelivery")[1]["late_redelivery"]["subjects"] == ["g/state"]
+            found = wait_for(cluster.peer_urls, "guarantee_weakened")[1]["guarantee_weakened"]
+            assert found["subjects"] == ["g/state"] and "redelivered" in found["problem"]
     finally:
         nats.stop()

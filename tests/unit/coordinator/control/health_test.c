@@ -102,3 +102,58 @@ TEST(counts_are_committed_periodically_and_only_from_the_owner)
     CHECK(!health_report_is_due(w.control, control_worker(w.control, "w2"), &next, w.wall_ms));
     world_free(&w);
 }
+
+static int remove_worker(struct world *w, const char *id, bool is_automatic)
+{
+    struct command *cmd = world_command(w, COMMAND_WORKER_REMOVED);
+    cmd->worker_removed =
+        (struct command_worker_removed){.id = command_text(cmd, text_of(id)), .must_be_empty = is_automatic};
+    return world_apply(w, cmd);
+}
+
+static bool misses_standby(struct world *w)
+{
+    world_advance(w, 60000);
+    return condition(w, CONDITION_STANDBY_MISSING).is_present;
+}
+
+TEST(a_standby_is_expected_until_the_operator_deletes_the_second_worker)
+{
+    for (int is_automatic = 0; is_automatic <= 1; is_automatic++) {
+        struct world w;
+        world_init(&w);
+        CHECK(world_join(&w, "w1", 1) == 0 && world_deploy(&w, 1) == 0 && world_report_primary(&w, "p0", 0, 0) == 0);
+        CHECK(!misses_standby(&w));
+        CHECK(world_join(&w, "w2", 1) == 0 && world_run(&w) > 0);
+        CHECK_INT(world_report_primary(&w, "p0", world_instance(&w, "p0")->standby.epoch, 0), 0);
+        CHECK(!misses_standby(&w) && world_lose(&w, "w2") == 0 && misses_standby(&w));
+        CHECK(remove_worker(&w, "w2", is_automatic) == 0 && world_survives_snapshot(&w));
+        CHECK_INT(misses_standby(&w), is_automatic);
+        world_free(&w);
+    }
+}
+
+TEST(a_pipeline_without_a_disk_expects_a_standby_on_one_worker)
+{
+    struct world w;
+    world_init(&w);
+    CHECK_INT(world_join(&w, "w1", 1), 0);
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'s','state':{'disk':'off'}}]}", NULL), 0);
+    CHECK(world_report_primary(&w, "p0", 0, 0) == 0 && misses_standby(&w));
+    world_free(&w);
+}
+
+TEST(the_causes_of_a_condition_are_stored_by_key_and_counted_separately)
+{
+    struct world w;
+    CHECK(start(&w) && report(&w, CONDITION_INPUTS_LOST, 1, 1, 7) == 0);
+    CHECK(report(&w, condition_find("position_reset"), 1, 2, 1) == 0 && world_survives_snapshot(&w));
+    CHECK(condition(&w, CONDITION_INPUTS_LOST).count == 7 && condition(&w, CONDITION_POSITION_RESET).count == 1);
+    CHECK_STR(condition_def(CONDITION_POSITION_RESET).name, "inputs_lost");
+    struct command *cmd = world_command(&w, COMMAND_CONDITIONS_ACKNOWLEDGED);
+    cmd->conditions_acknowledged.group_id = command_text(cmd, TEXT("g"));
+    cmd->conditions_acknowledged.type = command_text(cmd, TEXT("inputs_lost"));
+    CHECK_INT(world_apply(&w, cmd), 0);
+    CHECK(!condition(&w, CONDITION_INPUTS_LOST).is_present && !condition(&w, CONDITION_POSITION_RESET).is_present);
+    world_free(&w);
+}
