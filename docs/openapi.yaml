@@ -1049,13 +1049,15 @@ schemas:
     properties:
       <<: &preview {topic: string, payload: string, encoding: {enum: [utf8, base64]}, bytes: integer, truncated: boolean}
       count: integer
+      has_retained: boolean
+      at: [Time, "null"]
   ConnectorSample:
     properties:
       <<: *connector_test
       received: integer
       topics: {items: SampledTopic}
       topics_truncated: boolean
-      messages: {items: {properties: {<<: *preview, at: Time, retained: boolean}}}
+      messages: {items: {properties: {<<: *preview, at: [Time, "null"], retained: boolean}}}
   StateOperator:
     properties:
       <<: &state_operator {stream: string, operator: string, position: integer, line: integer}
@@ -1171,6 +1173,8 @@ schemas:
       connector_name: string
       connector_type: string
       connected: boolean
+      source: boolean
+      has_live_message: boolean
       last_error: [string, "null"]
       messages_received: integer
       seconds_since_last_message: integer

@@ -232,7 +232,7 @@ void api_headers_add_cors(struct api_headers *headers, const char *origin)
     api_headers_add(headers, "vary", "origin");
     api_headers_add(headers, "access-control-expose-headers",
                     "x-request-id, x-perun-node, x-perun-leader, x-perun-index, etag, idempotency-replayed, location, "
-                    "allow, retry-after");
+                    "allow, retry-after, date");
 }
 void api_append_cors(struct text_builder *lines, const char *origin)
 {

@@ -10,6 +10,8 @@ struct wire_connector_health {
     const char *connector_name;
     const char *connector_type;
     bool is_connected;
+    bool is_source;
+    bool has_live_message; /* If false, seconds_since_last_message counts from the start of the instance. */
     const char *last_error; /* May be NULL. */
     uint64_t messages_received;
     uint64_t seconds_since_last_message;

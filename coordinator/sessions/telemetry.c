@@ -76,6 +76,8 @@ static void health_write(struct json_writer *w, const struct wire_connector_heal
     json_field_cstr(w, "connector_name", health->connector_name);
     json_field_cstr(w, "connector_type", health->connector_type);
     json_field_bool(w, "connected", health->is_connected);
+    json_field_bool(w, "source", health->is_source);
+    json_field_bool(w, "has_live_message", health->has_live_message);
     json_field_cstr(w, "last_error", health->last_error);
     json_field_u64(w, "messages_received", health->messages_received);
     json_field_u64(w, "seconds_since_last_message", health->seconds_since_last_message);

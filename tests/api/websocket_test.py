@@ -130,7 +130,7 @@ def test_heartbeats_are_acknowledged_and_counted(fresh_cluster, add_worker):
         "repeated": 0,
         "lost": 0,
         "sessions_lost": 0,
-        "connector_health": [dict(health, last_error=None)],
+        "connector_health": [dict(health, source=False, has_live_message=False, last_error=None)],
     }
     worker.send({"type": "Heartbeat", "events_processed": "many"})
     assert worker.wait("Error")["message"].startswith("Invalid message: ")

@@ -155,9 +155,10 @@ struct host_connection_view { /* The source of connector health and of the conne
     const char *connector_name;
     const char *connector_type;
     bool is_connected;
+    bool is_source;
     const char *last_error; /* May be NULL. */
     uint64_t messages_received;
-    uint64_t last_message_wall_ms; /* 0 before the first message. */
+    uint64_t last_message_wall_ms; /* 0 before the first live message. */
     uint64_t inflight_messages; /* Outputs that the broker has not acknowledged yet. */
     uint64_t reconnects;
     uint64_t session_takeovers;

@@ -16,12 +16,15 @@
 #define PROBE_TIMEOUT_MS 5000u
 #define SECONDS_MAX 8u
 #define RECEIVED_MAX 100000u /* Sampling ends early after this many messages. */
-#define TOPICS_MAX 1000u
+#define TOPICS_MAX 20000u
+#define TOPICS_BYTES_MAX (8u << 20)
 #define MESSAGES_BYTES_MAX (2u << 20)
 
 struct sampled_topic {
-    struct text_builder json; /* An open JSON object with the topic's first message. */
-    uint64_t count;
+    struct text_builder json; /* An open JSON object with the topic's latest message. */
+    uint64_t count; /* Live messages. */
+    uint64_t last_wall_ms; /* Arrival time of the last live message, or 0. */
+    bool has_retained;
 };
 
 struct sample {
@@ -30,6 +33,7 @@ struct sample {
     struct loader *loader;
     struct text_builder messages; /* The elements of a JSON array. */
     struct map topics; /* The values are struct sampled_topic. */
+    size_t topics_bytes; /* Total length of sampled_topic.json. */
     bool has_more_topics;
 };
 
@@ -51,6 +55,15 @@ struct attempt { /* Belongs to its thread from on_start until on_result. */
 
 /* ---- The reply ---- */
 
+/* Writes null for 0. A retained message has no time, because the broker does not send the time of its publication. */
+static void put_arrival(struct json_writer *w, uint64_t wall_ms)
+{
+    if (wall_ms == 0)
+        json_field_null(w, "at");
+    else
+        json_field_time(w, "at", wall_ms);
+}
+
 static void put_sample(struct json_writer *w, const struct sample *sample)
 {
     json_field_u64(w, "received", sample->received);
@@ -59,6 +72,8 @@ static void put_sample(struct json_writer *w, const struct sample *sample)
         const struct sampled_topic *topic = entry->value;
         json_put_raw(w, text_builder_view(&topic->json));
         json_field_u64(w, "count", topic->count);
+        json_field_bool(w, "has_retained", topic->has_retained);
+        put_arrival(w, topic->last_wall_ms);
         json_end_object(w);
     }
     json_end_array(w);
@@ -135,31 +150,39 @@ static void on_result(void *self, const char *error)
     mailbox_post(attempt->host->mailbox, &attempt->task.item);
 }
 
-static void count_topic(struct sample *sample, const struct connection_message *message)
+static void count_topic(struct sample *sample, const struct connection_message *message, uint64_t wall_ms)
 {
     struct sampled_topic *topic = map_get(&sample->topics, message->topic);
-    if (topic == NULL && sample->topics.count < TOPICS_MAX) {
+    if (topic == NULL && (sample->topics.count == TOPICS_MAX || sample->topics_bytes > TOPICS_BYTES_MAX)) {
+        sample->has_more_topics = true;
+        return;
+    }
+    if (topic == NULL) {
         topic = mem_zalloc(sizeof *topic);
-        struct json_writer w = json_writer_of(&topic->json);
-        json_begin_object(&w);
-        preview_message(&w, message->topic, message->payload, PREVIEW_SHORT_BYTES);
         (void)map_put(&sample->topics, message->topic, topic);
     }
-    if (topic == NULL)
-        sample->has_more_topics = true;
-    else
-        topic->count++;
+    topic->has_retained |= message->is_retained;
+    if (message->is_retained && topic->count > 0) return;
+    topic->count += !message->is_retained;
+    topic->last_wall_ms = wall_ms;
+    sample->topics_bytes -= topic->json.length;
+    text_builder_clear(&topic->json);
+    struct json_writer w = json_writer_of(&topic->json);
+    json_begin_object(&w);
+    preview_message(&w, message->topic, message->payload, PREVIEW_SHORT_BYTES);
+    sample->topics_bytes += topic->json.length;
 }
 
 static void on_message(void *self, const struct connection_message *message)
 {
     struct sample *sample = &((struct attempt *)self)->sample;
-    count_topic(sample, message);
+    uint64_t wall_ms = message->is_retained ? 0 : clock_wall_ms();
+    count_topic(sample, message, wall_ms);
     if (++sample->received == RECEIVED_MAX) sample->loader->cancel(sample->loader, NULL);
     if (sample->received > sample->limit || sample->messages.length > MESSAGES_BYTES_MAX) return;
     struct json_writer w = {.out = &sample->messages, .needs_comma = sample->received > 1};
     json_begin_object(&w);
-    json_field_time(&w, "at", clock_wall_ms());
+    put_arrival(&w, wall_ms);
     json_field_bool(&w, "retained", message->is_retained);
     preview_message(&w, message->topic, message->payload, PREVIEW_BYTES);
     json_end_object(&w);

@@ -15,7 +15,8 @@ static uint64_t stat_read(const _Atomic uint64_t *value)
 }
 static void channel_add_to(const struct channel *channel, struct host_connection_view *out)
 {
-    uint64_t last_ms = stat_read(&channel->shared.stats.last_message_wall_ms);
+    uint64_t last_ms = stat_read(&channel->shared.last_message_wall_ms);
+    out->is_source |= channel->has_inputs;
     out->is_connected &= channel->status.is_connected;
     if (out->last_error == NULL) out->last_error = channel->status.last_error;
     if (last_ms > out->last_message_wall_ms) out->last_message_wall_ms = last_ms;
@@ -61,12 +62,19 @@ static void slot_view(struct pipeline_slot *slot, struct host_view *out)
                               .source = text_slice(slot->source, slot->source_bytes),
                               .started_wall_ms = slot->started_wall_ms};
     if (instance == NULL) return;
-    if (instance->channels_count > host->views_capacity) {
-        host->views_capacity = instance->channels_count;
+    if (instance->channels_count + instance->program->connectors_count > host->views_capacity) {
+        host->views_capacity = instance->channels_count + instance->program->connectors_count;
         host->views = mem_realloc_array(host->views, host->views_capacity, sizeof *host->views);
     }
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (channel_is_shown(instance, i)) host->views[out->connections_count++] = channel_view(instance, i);
+    /* Connectors with equal settings share a channel, which has the name of the first. */
+    for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
+        struct host_connection_view shared = channel_view(instance, instance->channel_of_connector[i]);
+        if (text_is(instance->program->connectors[i].name, shared.connector_name)) continue;
+        shared.connector_name = instance->program->connectors[i].name.data;
+        host->views[out->connections_count++] = shared;
+    }
     out->pipeline = instance->pipeline;
     out->streams_count = instance->program->streams_count;
     out->sessions_lost = instance_sessions_lost(instance);

@@ -62,12 +62,12 @@ void instance_count_inputs(struct instance *instance)
     uint64_t count = instance->member->uncounted_inputs;
     if (count == 0) return;
     const struct channel_data *source = instance_source(instance->feed->instance)->data;
-    struct connection_stats *stats = &instance_source(instance)->shared.stats;
+    struct channel_shared *shared = &instance_source(instance)->shared;
     instance->member->uncounted_inputs = 0;
     instance->data->consumed += count;
-    atomic_store_explicit(&stats->messages_received, instance->data->consumed, memory_order_relaxed);
+    atomic_store_explicit(&shared->stats.messages_received, instance->data->consumed, memory_order_relaxed);
+    atomic_store_explicit(&shared->last_message_wall_ms, instance->member->last_message_wall_ms, memory_order_relaxed);
     if (source->received_ns == 0) return; /* The messages came from a retired channel. */
-    atomic_store_explicit(&stats->last_message_wall_ms, source->received_wall_ms, memory_order_relaxed);
     if (instance->processing_seconds != NULL)
         metric_observe_many(instance->processing_seconds, (double)(clock_monotonic_ns() - source->received_ns) / 1e9,
                             count);

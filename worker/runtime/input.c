@@ -1,6 +1,7 @@
 /* The data path from source connections to the engine. acks.c decides when an input is acknowledged. Once
  * buffers have grown, this code makes no allocation, lock or system call per event. */
 #include "common/base/clock.h"
+#include "common/base/topic.h"
 #include "worker/runtime/runtime.h"
 
 static struct input_record record_of(const struct channel *channel, const struct connection_message *message)
@@ -49,6 +50,18 @@ static bool process(struct channel *channel, const struct connection_message *me
     return true;
 }
 
+/* False for a probe, and for a retained message that the broker sent on subscription. A live message has the retain
+ * flag only if its filter skips the stored messages. */
+static bool is_live(const struct channel *channel, const struct connection_message *message)
+{
+    if (LIKELY(!message->is_retained)) return !message->is_probe;
+    if (message->is_stored || message->is_probe) return false;
+    const struct source_session *session = &channel->data->session;
+    for (uint32_t i = 0; i < session->filters_count; i++)
+        if (topic_matches(text_of(session->filters[i].filter), message->topic)) return session->filters[i].skips_stored;
+    return false;
+}
+
 void channel_on_message(void *self, const struct connection_message *message)
 {
     struct channel *channel = self;
@@ -58,6 +71,9 @@ void channel_on_message(void *self, const struct connection_message *message)
         channel->data->received_ns = message->received_ns;
         channel->data->received_wall_ms = listening_on_input(channel);
     }
+    if (is_live(channel, message))
+        atomic_store_explicit(&channel->shared.last_message_wall_ms, channel->data->received_wall_ms,
+                              memory_order_relaxed);
     /* A closing source delivers its last inputs without waiting for the next slice. A queued input need not wait for
      * an acknowledged one, which may be the cause of a quarantine. */
     bool is_closing = instance_is_closing(instance), is_queued = instance_is_behind(instance);

@@ -23,6 +23,7 @@ struct standby_config;
 /* ---- Channels ---- */
 
 struct channel_shared { /* Any thread. */
+    _Atomic uint64_t last_message_wall_ms; /* 0 before the first live message. */
     struct connection_stats stats;
     _Atomic uint64_t dropped_before, expired_before; /* The parts of `stats` that belong to earlier instances. */
     _Atomic uint64_t reconnects;

@@ -142,6 +142,7 @@ static void share_message(struct feed *feed, const struct input_record *record)
         filters_hash = member->filters_hash;
         if (filter == NULL) continue;
         member->uncounted_inputs++;
+        member->last_message_wall_ms = record->number;
         member->is_touched = true;
         if (member->cursor.is_behind) continue;
         uint64_t first_step = pipeline_steps(instance->pipeline);

@@ -115,6 +115,7 @@ struct member {
     bool is_touched; /* The current batch has changed the instance. */
     uint64_t filters_hash; /* Equal for members whose sources match the same messages in the same way. */
     uint64_t uncounted_inputs; /* The matching messages that have arrived since instance_count_inputs. */
+    uint64_t last_message_wall_ms; /* Arrival time of the last of those messages. */
 
     /* These are part of the state, and unused for number 0. */
     char *id;

@@ -241,7 +241,9 @@ def test_sample_returns_retained_and_live_messages(cluster):
     kept, live = found["messages"]
     assert (base64.b64decode(kept["payload"]), kept["encoding"], kept["retained"]) == (b"\xff\0\1", "base64", True)
     assert json.loads(live["payload"])["v"] == 1 and not live["retained"]
-    assert {t["topic"]: t["count"] for t in found["topics"]} == {"s/kept": 1, "s/live": found["received"] - 1}
+    assert kept["at"] is None and live["at"]
+    topics = {t["topic"]: (t["count"], t["has_retained"], bool(t["at"])) for t in found["topics"]}
+    assert topics == {"s/kept": (0, True, False), "s/live": (found["received"] - 1, False, True)}
     assert "shared subscription" in sample(topic="$share/perun-g-p/in")["error"]
     assert "not a valid topic filter" in sample(topic="a/#/b")["error"]
 

@@ -133,7 +133,6 @@ struct connection_stats { /* Written by the connection. Any thread may read. */
     _Atomic uint64_t messages_received;
     /* Received messages that were dropped on queue overflow or close. They count as failed inputs. */
     _Atomic uint64_t messages_dropped;
-    _Atomic uint64_t last_message_wall_ms;
     _Atomic uint64_t inflight_messages;
     _Atomic uint64_t window_exceeded; /* Inputs that the broker sent in excess of the client's Receive Maximum. */
     /* Redeliveries to a stateful pipeline that arrived after newer inputs. */

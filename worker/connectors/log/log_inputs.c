@@ -138,7 +138,6 @@ bool log_inputs_deliver(struct log_inputs *inputs, const struct connection_optio
     }
     if (inputs->batch.count == 0 && can_deliver(inputs, owner)) finish_batch(inputs, owner);
     owner->stats->messages_received += delivered;
-    if (delivered > 0) owner->stats->last_message_wall_ms = clock_wall_ms();
     owner->events->on_batch_end(owner->self);
     return !inputs->is_pending;
 }

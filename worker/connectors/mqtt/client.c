@@ -572,7 +572,6 @@ void client_end_batch(struct mqtt_client *c)
     void *self = c->base.options.self;
     c->batch.is_ending = true; /* The flushes below need no wake-up, because this function reports their results. */
     if (c->batch.messages > 0) {
-        atomic_store_explicit(&c->base.options.stats->last_message_wall_ms, clock_wall_ms(), memory_order_relaxed);
         c->batch.messages = 0;
         events->on_batch_end(self);
     }

@@ -73,7 +73,6 @@ static int on_message(void *context, char *topic, int topic_length, MQTTAsync_me
         paho_queue_push_end(&link->messages);
     }
     atomic_fetch_add_explicit(&link->stats->messages_received, 1, memory_order_relaxed);
-    atomic_store_explicit(&link->stats->last_message_wall_ms, clock_wall_ms(), memory_order_relaxed);
     MQTTAsync_freeMessage(&message);
     MQTTAsync_free(topic);
     link->wake(link);

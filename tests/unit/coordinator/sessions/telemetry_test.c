@@ -10,9 +10,8 @@
     "{\"pipeline_name\":\"p\",\"group\":\"grp\",\"worker_id\":\"" worker "\",\"events_in\":9,\"events_out\":4," \
     "\"events_filtered\":5,\"errors\":0,\"rejected\":0,\"missing\":2,\"unaccounted\":0,\"repeated\":0,\"lost\":0," \
     "\"sessions_lost\":0,\"connector_health\":[" \
-    "{\"connector_name\":\"mq\",\"connector_type\":\"mqtt\",\"connected\":true,\"last_error\":null,\"messages_" \
-    "received\":3," \
-    "\"seconds_since_last_message\":1}]}"
+    "{\"connector_name\":\"mq\",\"connector_type\":\"mqtt\",\"connected\":true,\"source\":false," \
+    "\"has_live_message\":false,\"last_error\":null,\"messages_received\":3,\"seconds_since_last_message\":1}]}"
 
 static const struct wire_connector_health health = {.connector_name = "mq",
                                                     .connector_type = "mqtt",
