@@ -1,5 +1,7 @@
 // HTTP client for the cluster API. Requests fail over between coordinators, so the page keeps working if the
 // coordinator that served it goes down.
+import { correctClock } from './dom.js';
+
 const PREFIX = '/api/v1/cluster';
 const baseUrls = [location.origin];
 export const currentCoordinator = () => baseUrls[0];
@@ -29,11 +31,13 @@ async function request(path, options = {}) {
         ...(apiKey() && { 'x-api-key': apiKey() }),
         ...options.headers,
       };
+      const sentMs = performance.now();
       const response = await fetch(baseUrls[0] + path, {
         ...options,
         headers,
         signal: options.signal || AbortSignal.timeout(options.wait || 2500),
       });
+      correctClock(response.headers.get('date'), sentMs);
       if (response.status !== 421 && response.status !== 503) return response;
       lastError = new ApiError(response.status, await response.json());
     } catch (e) {

@@ -1,21 +1,33 @@
 // Cluster screen. Lists the coordinators and workers, and shows how many coordinator failures the cluster can tolerate.
 import { html, icon, render, table, ago, count, plural } from './dom.js';
-import { state, watch } from './store.js';
-import { faultTolerance, memberStatus, versions } from './overview.js';
+import { isWorkerDown, state, watch } from './store.js';
+import { countUnreachable, faultTolerance, memberStatus, versions, whyStale } from './overview.js';
 
 const REJOIN_HINT = 'This node rejoins automatically when its process is running again.';
 
+// Returns [icon, text].
+function headline(s) {
+  const leader = s.members.find(m => m.is_leader);
+  if (s.downSince || s.denied) return ['degraded', `${whyStale(s)}: cluster status is unknown`];
+  if (!leader) return ['wait', 'The cluster has no leader'];
+  const problems = [
+    [countUnreachable(s), 'coordinator', 'unreachable'],
+    [s.workers.filter(isWorkerDown).length, 'worker', 'down'],
+  ].flatMap(([n, noun, status]) => (n ? `${plural(n, noun)} ${status}` : []));
+  if (problems.length) return ['degraded', `${problems.join(', ')}. ${faultTolerance(s)}`];
+  if (s.members.length === 1) return ['run', `1 coordinator and ${plural(s.workers.length, 'worker')} are up`];
+  return ['run', `Coordinator ${leader.node_id} is the leader. ${faultTolerance(s)}`];
+}
+
 function summary(s) {
-  const leader = s.members.find(m => m.is_leader),
+  const [mark, text] = headline(s),
     voters = s.members.filter(m => m.role === 'voter').length;
-  return html`<section class="verdict ${leader ? '' : 'warn'}">
-    <h1>${icon(leader ? 'run' : 'wait')}${
-      leader ? `Coordinator ${leader.node_id} is the leader. ${faultTolerance(s)}` : 'The cluster has no leader'
-    }</h1>
-    <p>Configuration changes require ${s.quorum} of ${plural(voters, 'coordinator')}.
-    Running pipelines do not depend on the coordinators. ${
-      versions(s) || `All nodes run version ${s.members[0]?.version}.`
-    }</p></section>`;
+  return html`<section class="verdict ${mark === 'run' ? '' : 'warn'}"><h1>${icon(mark)}${text}</h1><p>${
+    s.members.length === 1
+      ? 'Configuration changes and failovers require this coordinator.'
+      : `Configuration changes require ${s.quorum} of ${plural(voters, 'coordinator')}. ` +
+        'Running pipelines do not depend on the coordinators.'
+  } ${versions(s) || `All nodes run version ${s.members[0]?.version}.`}</p></section>`;
 }
 
 function coordinator(m) {
@@ -38,7 +50,7 @@ const WORKER = {
 
 function worker(w) {
   const [mark, label] = WORKER[w.status] || ['wait', w.status],
-    isDown = /unhealthy|dead/.test(w.status);
+    isDown = isWorkerDown(w);
   return html`<tr class="row" data-key="w${w.id}"><td>${icon(mark)}</td>
     <td><a href="#/pipelines/${encodeURIComponent(`worker:${w.id}`)}"><b>${w.id}</b></a>
     <small>${w.address}</small></td><td>${label}${isDown ? ` (${ago(w.status_since)})` : ''}</td>

@@ -7,11 +7,10 @@ import { overlaps } from './samples.js';
 const PIPELINES_MAX = 40,
   ENDPOINTS_MAX = 12, // Sources or sinks drawn per pipeline.
   TIMEOUT_MS = 10000;
-const NODE_WIDTH = 208,
-  NODE_HEIGHT = 50,
-  COLUMN_PX_MIN = 260,
+const NODE_WIDTH_MAX = 208,
+  GAP_PX_MIN = 32, // Between columns.
   COLUMN_PX_MAX = 520,
-  ROW_PX = 64;
+  ROW_GAP_PX = 14;
 
 // Returns the nodes. Each has a `pipeline` or an `endpoint`, and the set of its `inputs`. A pipeline that subscribes to
 // the output topic of another pipeline is connected to that topic.
@@ -91,14 +90,20 @@ function describe(node) {
   };
 }
 
-function drawing(nodes, availablePx) {
+// Lets a long name wrap after its separators.
+const breakable = name => name.split(/(?<=[/_])/).map(part => html`${part}<wbr>`);
+
+// `rowPx` is the distance between rows. Nodes are narrower on a phone, so that a topic, its pipeline and the
+// start of the next edge are visible.
+function drawing(nodes, availablePx, rowPx) {
   const lastColumn = Math.max(...nodes.map(n => n.column)),
-    columnPx = Math.max(COLUMN_PX_MIN, Math.min(COLUMN_PX_MAX, (availablePx - NODE_WIDTH) / lastColumn)),
+    width = Math.min(NODE_WIDTH_MAX, Math.floor((availablePx - 1.5 * GAP_PX_MIN) / 2)),
+    columnPx = Math.max(width + GAP_PX_MIN, Math.min(COLUMN_PX_MAX, (availablePx - width) / lastColumn)),
     x = node => Math.floor(node.column * columnPx),
-    y = node => Math.round(node.row * ROW_PX);
+    y = node => Math.round((node.row + 0.5) * rowPx);
   const edge = (from, to) => {
-    const [x1, y1, x2, y2] = [x(from) + NODE_WIDTH, y(from) + NODE_HEIGHT / 2, x(to) - 1, y(to) + NODE_HEIGHT / 2],
-      bend = (columnPx - NODE_WIDTH) / 2,
+    const [x1, y1, x2, y2] = [x(from) + width, y(from), x(to) - 1, y(to)],
+      bend = (columnPx - width) / 2,
       flow = to.pipeline ? total(instancesOf(to), 'inRate') : total(instancesOf(from), 'outRate');
     return html`<path class="${flow ? 'flowing' : ''}"
       d="M${x1},${y1}C${x1 + bend},${y1} ${x2 - bend},${y2} ${x2 - 6},${y2}h6m-5,-4l5,4l-5,4"/>`;
@@ -106,11 +111,11 @@ function drawing(nodes, availablePx) {
   const box = node => {
     const { href, kind, mark, name, note } = describe(node);
     return html`<a data-key="${node.id}" class="node ${kind}" ${href ? html`href="${href}"` : ''} title="${name}: ${note}"
-      css="left:${x(node)}px;top:${y(node)}px;width:${NODE_WIDTH}px;height:${NODE_HEIGHT}px"
-      ><b>${mark} ${name}</b><span>${note}</span></a>`;
+      css="left:${x(node)}px;top:${y(node)}px;width:${width}px"
+      ><b>${mark} ${breakable(name)}</b><span>${note}</span></a>`;
   };
-  return html`<div><svg width="${Math.max(...nodes.map(x)) + NODE_WIDTH}"
-    height="${Math.max(...nodes.map(y)) + NODE_HEIGHT}"
+  return html`<div><svg width="${Math.max(...nodes.map(x)) + width}"
+    height="${Math.max(...nodes.map(y)) + rowPx / 2}"
     aria-hidden="true">${nodes.map(to => [...to.inputs].map(from => edge(from, to)))}</svg>${nodes.map(box)}</div>`;
 }
 
@@ -129,12 +134,18 @@ export function mount(root, [text = '']) {
   const area = $('#graph');
   let pipelines = [],
     nodes = [],
+    rowPx = 0,
     problem = 'Loading …',
     loadedIndex = null; // The last group event that `pipelines` reflects.
 
   const draw = () => {
     const empty = problem || (pipelines.length ? 'No pipeline matches.' : 'No pipelines yet.');
-    render(area, nodes.length ? drawing(nodes, area.clientWidth) : html`<p class="placeholder">${empty}</p>`);
+    render(area, nodes.length ? drawing(nodes, area.clientWidth, rowPx) : html`<p class="placeholder">${empty}</p>`);
+    // Long names wrap, so the tallest node decides the distance between rows.
+    const neededPx = Math.max(0, ...[...area.querySelectorAll('.node')].map(e => e.offsetHeight)) + ROW_GAP_PX;
+    if (neededPx === rowPx) return;
+    rowPx = neededPx;
+    if (nodes.length) render(area, drawing(nodes, area.clientWidth, rowPx));
   };
   const select = () => {
     const words = $('#q').value.toLowerCase().split(/\s+/),

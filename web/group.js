@@ -1,6 +1,6 @@
 // Group screen. Shows the version history of a pipeline group, compares versions and offers rollback.
 import { html, icon, render, ago, link, $ } from './dom.js';
-import { workersInGroup, state, watch, worstFirst, STATE_LABELS } from './store.js';
+import { isStale, workersInGroup, state, watch, worstFirst, STATE_LABELS } from './store.js';
 import { get, send } from './api.js';
 import { confirm, groupButtons } from './actions.js';
 import { conditionList } from './conditions.js';
@@ -66,7 +66,7 @@ export function mount(root, [group]) {
       html`<div class="titled"><h1>${group}</h1><span class="state">${
         history
           ? html`${icon(worst)}
-      version ${history.current}, ${pipelines.filter(p => p.state === worst).length} of ${pipelines.length}
+      version ${history.current}, ${isStale() ? 'last known: ' : ''}${pipelines.filter(p => p.state === worst).length} of ${pipelines.length}
       ${STATE_LABELS[worst]}`
           : ''
       }</span><span class="end"><a class="button" id="add"

@@ -1,6 +1,6 @@
 // Entry point of the dashboard: routing, navigation, connection status, search and the API key prompt.
-import { $, html, icon, render, ago } from './dom.js';
-import { refresh, start, state, watch, STATE_LABELS } from './store.js';
+import { $, html, icon, render, ago, now } from './dom.js';
+import { isStale, refresh, start, state, watch, STATE_LABELS } from './store.js';
 import { currentCoordinator } from './api.js';
 import { dismiss, operate } from './actions.js';
 import { acknowledge } from './conditions.js';
@@ -113,7 +113,7 @@ function renderHeader() {
         title="Connected to ${currentCoordinator()}">${currentCoordinator().replace(/^https?:\/\//, '')}</span>`,
   );
   $('#link').className = `link ${state.downSince || state.denied ? 'bad' : 'ok'}`;
-  document.body.classList.toggle('stale', Boolean(state.downSince || state.staleSince || state.denied));
+  document.body.classList.toggle('stale', isStale());
   const hasNoLeader = state.ready && !state.downSince && !leader;
   const up = state.members.filter(m => m.status !== 'UNREACHABLE'),
     isMajority = up.length * 2 > state.members.length;
@@ -122,12 +122,12 @@ function renderHeader() {
     state.denied && state.ready
       ? html`<p class="notice bad">${icon('fail')}<span><b>Your API key was rejected.</b>
       Showing the last known status. <a href="./">Enter another key</a></span></p>`
-      : state.downSince && Date.now() - state.downSince > 1200
+      : state.downSince && now() - state.downSince > 1200
         ? html`<p class="notice bad">${icon('fail')}<span><b>No coordinator has responded for
           ${ago(state.downSince)}.</b>
         ${
           state.ready
-            ? 'Showing the last known status. Running pipelines do not depend on the coordinators.'
+            ? 'Showing the last known status.'
             : `Tried ${currentCoordinator()}: ${state.why}.`
         } Retrying …</span></p>`
         : hasNoLeader

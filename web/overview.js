@@ -1,6 +1,6 @@
 // Overview screen. Shows active alarms and pipeline health, followed by throughput, workers and recent activity.
-import { html, icon, render, count, rate, clock, ago, plural, $ } from './dom.js';
-import { state, watch } from './store.js';
+import { html, icon, render, count, rate, clock, ago, now, plural, $ } from './dom.js';
+import { isStale, isWorkerDown, state, watch, STATE_LABELS } from './store.js';
 import { describeFailover, activities, describeActivity } from './activity.js';
 import { mountNewestAlarms } from './alarms.js';
 import { board } from './board.js';
@@ -16,10 +16,13 @@ export const faultTolerance = s =>
   s.tolerated
     ? `The cluster can tolerate ${plural(s.tolerated, 'coordinator failure')}.`
     : 'The cluster cannot tolerate a coordinator failure.';
-const countUnreachable = s => s.members.filter(m => m.status === 'UNREACHABLE').length;
-const nodeSummary = s =>
-  `${plural(s.workers.filter(w => w.status === 'ready').length, 'worker')} and ` +
-  `${plural(s.members.length - countUnreachable(s), 'coordinator')} are up. ${faultTolerance(s)}`;
+export const countUnreachable = s => s.members.filter(m => m.status === 'UNREACHABLE').length;
+const nodesUp = s =>
+  `${plural(s.workers.filter(w => !isWorkerDown(w)).length, 'worker')} and ` +
+  `${plural(s.members.length - countUnreachable(s), 'coordinator')} are up.`;
+// Returns the reason why the state is only the last known one.
+export const whyStale = s =>
+  s.denied ? 'API key rejected' : s.downSince ? 'Not connected' : `No leader for ${ago(s.staleSince)}`;
 
 // Returns a reminder of an unfinished upgrade, or "" if all nodes run the same version.
 export function versions(s) {
@@ -38,43 +41,52 @@ export function versions(s) {
     : '';
 }
 
+// Returns a text such as "9 of 12 pipelines healthy, 3 paused". It starts with the first of `states` that occurs.
+function pipelineSummary(s, states) {
+  const [[first, n], ...others] = states.map(name => [STATE_LABELS[name], countState(s, name)]).filter(([, n]) => n),
+    share = n < s.pipelines.length || states[0] === 'failing' ? `${count(n)} of ` : n > 1 ? 'All ' : '';
+  const rest = others.map(([label, n]) => `, ${count(n)} ${label}`).join('');
+  return `${share}${plural(s.pipelines.length, 'pipeline')} ${first}${rest}`;
+}
+
 function healthSummary(s) {
-  const healthy = countState(s, 'run'),
-    unreachable = countUnreachable(s),
-    all = plural(s.pipelines.length, 'pipeline');
-  if (s.staleSince)
+  const unreachable = countUnreachable(s),
+    has = name => countState(s, name) > 0;
+  if (isStale())
     return [
       'warn',
-      `No leader for ${ago(s.staleSince)}: pipeline status is unknown`,
-      `Last known status: ${count(healthy)} of ${all} healthy. ` +
-        'Pipelines cannot fail over until a leader is elected.',
+      `${whyStale(s)}: pipeline status is unknown`,
+      `Last known status: ${count(countState(s, 'run'))} of ${plural(s.pipelines.length, 'pipeline')} healthy.` +
+        (s.staleSince ? ' Pipelines cannot fail over until a leader is elected.' : ''),
     ];
-  if (!s.workers.length)
-    return [
-      'plain',
-      'No workers yet',
-      'Pipelines run on workers. Start a worker with the command below, and it will appear here.',
-    ];
-  if (!s.pipelines.length)
-    return [
-      'plain',
-      'Ready for the first pipeline',
-      `${plural(s.workers.length, 'worker')} and ${plural(s.members.length, 'coordinator')} are up.`,
-    ];
+  if (!s.pipelines.length) {
+    if (!s.workers.length)
+      return [
+        'plain',
+        'No workers yet',
+        'Pipelines run on workers. Start a worker with the command below, and it will appear here.',
+      ];
+    return s.workers.some(w => w.status === 'ready')
+      ? ['plain', 'Ready for the first pipeline', nodesUp(s)]
+      : ['warn', 'No worker is ready', nodesUp(s)];
+  }
   const loss = activities(s.events).find(
-    x => x.kind === 'loss' && x.moves.length && Date.now() - new Date(x.at) < RECENT_FAILOVER_MS,
+    x => x.kind === 'loss' && (x.moves.length || x.pipelines) && now() - new Date(x.at) < RECENT_FAILOVER_MS,
   );
-  const explanation = loss ? `${loss.worker} was lost ${ago(loss.at)} ago. ${describeFailover(loss)}.` : '';
-  const [failing, degraded, paused] = ['failing', 'degraded', 'held'].map(name => countState(s, name)),
-    also = (n, label) => (n ? `, ${count(n)} ${label}` : '');
-  if (failing) return ['bad', `${count(failing)} of ${all} failing${also(degraded, 'degraded')}`, explanation];
-  if (degraded) return ['warn', `${count(degraded)} of ${all} degraded`, explanation];
-  const share = healthy < s.pipelines.length ? `${count(healthy)} of ` : healthy > 1 ? 'All ' : '',
-    headline = `${share}${all} healthy${also(paused, 'paused')}`;
+  const isBack = s.workers.some(w => w.id === loss?.worker && w.status === 'ready' && w.status_since > loss.at),
+    explanation = loss
+      ? `${loss.worker} was lost ${ago(loss.at)} ago${isBack ? ' and has recovered' : ''}. ${describeFailover(loss)}.`
+      : '';
+  if (has('failing') || has('degraded')) {
+    const paused = s.pipelines.filter(p => p.isPaused).length,
+      headline = pipelineSummary(s, ['failing', 'degraded']) + (paused ? `, ${count(paused)} paused` : '');
+    return [has('failing') ? 'bad' : 'warn', headline, explanation];
+  }
+  const headline = pipelineSummary(s, ['run', 'wait', 'move', 'no', 'held']);
   if (unreachable) return ['warn', `${headline}, ${plural(unreachable, 'coordinator')} unreachable`, explanation];
   const dropping = s.conditions.find(c => c.connector && c.severity !== 'info');
   if (dropping) return ['warn', `The broker of ${dropping.connector} dropped messages`, explanation || `${headline}.`];
-  return [healthy + paused === s.pipelines.length ? 'ok' : 'plain', headline, explanation];
+  return [has('run') && !['wait', 'move', 'no'].some(has) ? 'ok' : 'plain', headline, explanation];
 }
 
 // ---- Problems ----
@@ -109,8 +121,8 @@ function firstSteps(s) {
 const figures = s => html`
   <div><dt>In</dt><dd>${rate(s.inRate)}<small>/s</small></dd><p>events received</p></div>
   <div><dt>Out</dt><dd>${rate(s.outRate)}<small>/s</small></dd><p>results produced</p></div>
-  <div><dt>Duplicates</dt><dd>${count(s.duplicates)}</dd><p>redelivered inputs (upper bound)</p></div>
-  <div><dt>Rejected</dt><dd>${count(s.rejected)}</dd><p>inputs that failed to decode</p></div>`;
+  <div><dt>Duplicates</dt><dd>${count(s.duplicates)}</dd><p>redelivered inputs (upper bound), since the pipelines started</p></div>
+  <div><dt>Rejected</dt><dd>${count(s.rejected)}</dd><p>undecodable inputs since the pipelines started</p></div>`;
 
 // ---- Failover timeline, with at most four phases for any number of pipelines ----
 function phases(n, chosen, done) {
@@ -206,7 +218,7 @@ function sidebar(s, list) {
       : '';
   return html`<section><h2>Coordinators</h2>
     <ul class="members">${s.members.map(m => member(m, s.term))}</ul>
-    <p class="before">${nodeSummary(s)}</p>${
+    <p class="before">${isStale() ? '' : `${nodesUp(s)} ${faultTolerance(s)}`}</p>${
       versions(s) ? html`<p class="before">${versions(s)}</p>` : ''
     }</section>
     <section><h2>Last failover</h2>${

@@ -1,6 +1,16 @@
 // Pipeline screen. Shows one pipeline's health, with tabs for its results, its program and inputs, and its state.
 import { html, icon, render, rate, count, clock, link, $ } from './dom.js';
-import { baseOf, replicas, state, total, watch, watchOperators, STATE_LABELS } from './store.js';
+import {
+  baseOf,
+  describeLastMessage,
+  isStale,
+  replicas,
+  state,
+  total,
+  watch,
+  watchOperators,
+  STATE_LABELS,
+} from './store.js';
 import { get, send } from './api.js';
 import { highlight } from './vpl.js';
 import { describeEvent, activities, describeActivity } from './activity.js';
@@ -61,16 +71,17 @@ function head(p, { base, version, refused }) {
   return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="#/g/${encodeURIComponent(p.group)}"
     title="Version history and rollback">${p.group}</a></p>
     <div class="titled"><h1>${p.name}</h1>
-    <span class="state">${icon(p.state)}${STATE_LABELS[p.state]}${p.isPaused && p.state !== 'held' ? ' and paused' : ''}${
+    <span class="state">${icon(p.state)}${isStale() ? 'last known: ' : ''}${STATE_LABELS[p.state]}${p.isPaused && p.state !== 'held' ? ' and paused' : ''}${
       p.worker_id ? ` on ${p.worker_id}` : ', unassigned'
     }</span>
       <span class="end">
-        <select class="button" id="target" aria-label="Move to another worker">
+        <select class="button" id="target" aria-label="Move to another worker" ${others.length ? '' : html`hidden`}>
         <option value="">Move to …</option>${others.map(w => html`<option>${w.id}</option>`)}</select>
         <a class="button"
         href="${link('deploy', p.group, base)}">Edit</a>${pipelineButtons(p)}</span></div>
     <p class="facts"><span><b>${rate(p.inRate)}</b>/s in</span><span><b>${rate(p.outRate)}</b>/s out</span>
-      <span><b>${count(p.in || 0)}</b> in, <b>${count(p.out || 0)}</b> out since starting on this worker</span>
+      ${p.worker_id && p.lastMessage ? html`<span id="last">${describeLastMessage(p.lastMessage)}</span>` : ''}
+      <span><b>${count(p.in)}</b> in, <b>${count(p.out)}</b> out since starting on this worker</span>
       ${
         p.filtered >= 0
           ? html`<span><b>${count(p.filtered)}</b> without output</span><span

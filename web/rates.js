@@ -1,5 +1,5 @@
 // Throughput panel. Loads the last 15 minutes of rates from the coordinator, and extends them from the live counters.
-import { html, render, $ } from './dom.js';
+import { html, render, now, $ } from './dom.js';
 import { get } from './api.js';
 import { state, watch } from './store.js';
 import { chart } from './chart.js';
@@ -23,15 +23,15 @@ export function mountRates(root, path, current) {
     problem = '';
 
   const draw = () => {
-    const now = Date.now();
-    rows = rows.filter(([at]) => at >= now - SPAN_MS);
+    const end = now();
+    rows = rows.filter(([at]) => at >= end - SPAN_MS);
     $('.end', root).textContent = problem || 'events per second, last 15 minutes';
-    plot.draw({ series: SERIES, rows, range: [Math.min(rows[0]?.[0] ?? now, now - SPAN_MS_MIN), now] });
+    plot.draw({ series: SERIES, rows, range: [Math.min(rows[0]?.[0] ?? end, end - SPAN_MS_MIN), end] });
   };
   const load = async () => {
     try {
       const history = await get(path),
-        timeOf = i => new Date(Date.now() - history.age_ms - (history.in.length - 1 - i) * history.step_ms);
+        timeOf = i => new Date(now() - history.age_ms - (history.in.length - 1 - i) * history.step_ms);
       rows = history.in.map((value, i) => [timeOf(i), value, history.out[i], history.errors[i]]);
       problem = '';
     } catch (e) {
@@ -40,16 +40,16 @@ export function mountRates(root, path, current) {
     draw();
   };
   const update = () => {
-    const elapsedMs = Date.now() - updatedMs;
+    const elapsedMs = now() - updatedMs;
     if (elapsedMs < STEP_MS || state.downSince) return;
-    updatedMs = Date.now();
+    updatedMs = now();
     // Reload after a gap, for example while the page was hidden.
     if (problem || elapsedMs > 3 * STEP_MS) {
       load();
       return;
     }
     const { inRate = null, outRate = null, errorRate = null } = current() || {};
-    rows.push([new Date(), ...[inRate, outRate, errorRate].map(value => value && Number(value.toFixed(2)))]);
+    rows.push([new Date(now()), ...[inRate, outRate, errorRate].map(value => value && Number(value.toFixed(2)))]);
     draw();
   };
   update();

@@ -9,8 +9,14 @@ const DEPTH_MAX = 4,
 // The connector types whose topics can be browsed. `all` is the filter for all topics, and `prompt` asks for a filter
 // if there is none. Each sample of a log starts with its latest stored records.
 export const BROWSABLE = {
-  mqtt: { separator: '/', anyLevel: '+', all: '#' },
-  nats: { separator: '.', anyLevel: '*', isLog: true, prompt: 'Enter the subjects of one stream, such as orders.>' },
+  mqtt: { separator: '/', anyLevel: '+', anyRest: '#', all: '#' },
+  nats: {
+    separator: '.',
+    anyLevel: '*',
+    anyRest: '>',
+    isLog: true,
+    prompt: 'Enter the subjects of one stream, such as orders.>',
+  },
   kafka: { isLog: true, prompt: 'Enter the name of a topic.' },
 };
 export const isSparkplug = topic => topic.startsWith('spBv1.0/');
@@ -22,7 +28,8 @@ export async function sample(connector, topic, seconds, limit) {
   return response;
 }
 
-// Converts sampled messages, oldest first, to the events of a trial. Truncated messages are left out.
+// Converts sampled messages, oldest first, to the events of a trial. Truncated messages are left out. Retained
+// messages have no time, and start the trial.
 export const toEvents = messages =>
   messages
     .filter(m => !m.truncated)
@@ -31,7 +38,7 @@ export const toEvents = messages =>
       payload: encoding === 'base64' ? `base64:${payload}` : payload,
       retained,
       headers,
-      after_ms: Math.max(0, new Date(at) - new Date(messages[0].at)),
+      after_ms: at ? new Date(at) - new Date(messages.find(m => m.at).at) : 0,
     }));
 
 // Formats a message's payload. Binary payloads are shown in hexadecimal.
@@ -61,10 +68,10 @@ export function fieldsOf({ payload }) {
 }
 
 // True if a topic exists that matches both topic filters.
-export function overlaps(a, b, { separator, anyLevel } = BROWSABLE.mqtt) {
+export function overlaps(a, b, { separator, anyLevel, anyRest } = BROWSABLE.mqtt) {
   const [x, y] = [a.split(separator), b.split(separator)];
   for (let i = 0; i < Math.max(x.length, y.length); i++) {
-    if (x[i] === '#' || y[i] === '#') return true;
+    if (anyRest && (x[i] === anyRest || y[i] === anyRest)) return true;
     if (i >= x.length || i >= y.length || (x[i] !== y[i] && x[i] !== anyLevel && y[i] !== anyLevel)) return false;
   }
   return true;

@@ -2,7 +2,7 @@
 // pipelines and workers and notifies the screens.
 import { get, followEvents, addCoordinators } from './api.js';
 import { isSameOutage } from './activity.js';
-import { compareNames } from './dom.js';
+import { ago, compareNames, now } from './dom.js';
 
 export const state = {
   ready: false,
@@ -25,6 +25,10 @@ export const state = {
   outRate: null,
   errorRate: null,
 };
+// True if the state is only the last known one.
+export const isStale = () => Boolean(state.downSince || state.staleSince || state.denied);
+export const isWorkerDown = w => /unhealthy|dead/.test(w.status);
+
 const listeners = new Set();
 export const watch = f => {
   listeners.add(f);
@@ -46,7 +50,7 @@ async function guarded(work) {
     Object.assign(state, { downSince: 0, ready: true, denied: false });
   } catch (e) {
     const denied = e.status === 401;
-    Object.assign(state, { denied, downSince: denied ? 0 : state.downSince || Date.now(), why: e.message });
+    Object.assign(state, { denied, downSince: denied ? 0 : state.downSince || now(), why: e.message });
   }
   changed();
 }
@@ -162,12 +166,27 @@ export const worstOf = list => worstFirst(list)[0];
 
 const rows = new Map(); // Maps "group/pipeline" to the latest metrics reported by its worker.
 
+// A last message is { at, isExact }. An instance knows only the messages since its start. If there was none, `at` is
+// that start, and `isExact` is false.
+const JUST_NOW_MS = 10000; // Workers report every few seconds, so a smaller age would be imprecise.
+export function latestMessage(list) {
+  // Prefer an exact time to a start that is only slightly later.
+  const rank = ({ at, isExact }) => at + (isExact ? JUST_NOW_MS : 0);
+  return list.reduce((a, b) => (rank(b) > rank(a) ? b : a), list[0]);
+}
+export function describeLastMessage({ at, isExact }) {
+  if (isStale()) return 'Last message unknown';
+  if (!isExact) return `No message in the last ${ago(at)}`;
+  return now() - at < JUST_NOW_MS ? 'Last message just now' : `Last message ${ago(at)} ago`;
+}
+
 // Merges the changed counters, which arrive every second, and recomputes rates, totals and connector health.
 function updateCounters({ pipelines }) {
-  const now = performance.now(),
+  const sampledMs = performance.now(),
+    downWorkers = new Set(state.workers.filter(isWorkerDown).map(w => w.id)),
     sum = { inRate: 0, outRate: 0, errorRate: 0, rejected: 0, duplicates: 0 },
     connections = new Map();
-  for (const m of pipelines) rows.set(`${m.group}/${m.pipeline_name}`, { ...m, at: now });
+  for (const m of pipelines) rows.set(`${m.group}/${m.pipeline_name}`, { ...m, at: now() });
   for (const p of state.pipelines) {
     const m = rows.get(p.path),
       old = counters.get(p.path);
@@ -175,12 +194,11 @@ function updateCounters({ pipelines }) {
     // Rates are averaged over the last 5 s. A new instance counts from 0, so the earlier samples are discarded.
     const isSame = old && m.events_in >= old.in && m.worker_id === old.worker,
       seen = isSame ? old.seen : [];
-    seen.push([now, m.events_in, m.events_out, m.errors + m.rejected]);
+    seen.push([sampledMs, m.events_in, m.events_out, m.errors + m.rejected]);
     if (seen.length > 6) seen.shift();
-    const span = (now - seen[0][0]) / 1000,
+    const span = (sampledMs - seen[0][0]) / 1000,
       per = (i, before) => (span ? Math.max(0, seen.at(-1)[i] - seen[0][i]) / span : before);
-    // Carry over the duplicate counts of earlier instances.
-    const pastDuplicates = old ? old.pastDuplicates + (isSame ? 0 : old.duplicates) : 0;
+    const lastMessageOf = h => ({ at: m.at - h.seconds_since_last_message * 1000, isExact: h.has_live_message });
     const c = {
       in: m.events_in,
       out: m.events_out,
@@ -192,7 +210,7 @@ function updateCounters({ pipelines }) {
       filtered: m.events_filtered,
       errors: m.errors,
       rejected: m.rejected,
-      pastDuplicates,
+      lastMessage: latestMessage(m.connector_health.filter(h => h.source).map(lastMessageOf)),
       duplicates: m.repeated || 0,
       backlogs: m.backlogs || [],
     };
@@ -202,14 +220,15 @@ function updateCounters({ pipelines }) {
     sum.outRate += c.outRate || 0;
     sum.errorRate += c.errorRate || 0;
     sum.rejected += m.rejected;
-    sum.duplicates += pastDuplicates + c.duplicates;
+    sum.duplicates += c.duplicates;
+    // The last report of a lost worker still lists its connections as up.
+    if (m.worker_id !== p.worker_id || downWorkers.has(m.worker_id)) continue;
     for (const h of m.connector_health) {
-      const all = connections.get(h.connector_name) || { up: 0, of: 0, last: Infinity, waiting: [] };
+      const all = connections.get(h.connector_name) || { up: 0, of: 0, lastMessages: [], waiting: [] };
       all.of++;
-      if (h.connected) {
-        all.up++;
-        all.last = Math.min(all.last, Math.round(h.seconds_since_last_message + (now - m.at) / 1000));
-      } else {
+      if (h.source) all.lastMessages.push(lastMessageOf(h));
+      if (h.connected) all.up++;
+      else {
         all.error = h.last_error;
         all.waiting.push(p.path);
       }

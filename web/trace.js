@@ -1,5 +1,5 @@
 // Live trace panel. Shows the outcome of each input and the conditions that filter inputs out.
-import { html, icon, render, count, clock, plural, $ } from './dom.js';
+import { html, icon, render, count, clock, plural, now, $ } from './dom.js';
 import { follow } from './api.js';
 
 const BUFFERED_MAX = 400,
@@ -122,7 +122,7 @@ export function mount(root, [group, name], onReasons) {
     });
   };
   const put = t => {
-    list.unshift({ at: Date.now(), ...t, serial: ++serial });
+    list.unshift({ at: now(), ...t, serial: ++serial });
     list.length = Math.min(list.length, BUFFERED_MAX);
   };
   const on = {

@@ -13,6 +13,7 @@ from .preload import no_netlink
 from .process import Process, WaitTimeout, wait_until
 
 START_TIMEOUT_S = 60
+KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, "End": 35, "ArrowLeft": 37, "ArrowRight": 39, "ArrowDown": 40}
 LOADED_BYTES_SCRIPT = (
     "[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
     ".filter(e => e.name.includes('/ui/') && !e.name.endsWith('/dygraphs.js'))"
@@ -149,6 +150,13 @@ class Page:
             if (e.value !== {json.dumps(value)}) return false;
             for (const type of ['input', 'change']) e.dispatchEvent(new Event(type, {{bubbles: true}}));""",
         )
+
+    def press(self, *keys):
+        """Presses keys, which are characters or names such as "Enter"."""
+        for key in keys:
+            text = {"text": key} if len(key) == 1 else {"text": "\r"} if key == "Enter" else {}
+            self("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=KEY_CODES.get(key, 0), **text)
+            self("Input.dispatchKeyEvent", type="keyUp", key=key)
 
     def _use(self, selector, action):
         script = f"""(e => {{

@@ -234,7 +234,7 @@ def test_topics_omit_databases_and_show_each_record_of_a_log_once(site, page, tm
         page.click(".tools button")
         for subject in "orders.a", "orders.b":
             client.request_all([(subject, b'{"eur":1}')])
-            page.wait_text(subject, "#topics")
+            page.click(f"[data-topic='{subject}']")
         assert page.text("#create") == "Create a rule for orders.*"
         page.run(REFUSE_TRIALS)
         page.click("#create")

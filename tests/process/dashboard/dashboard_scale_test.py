@@ -24,7 +24,6 @@ SCREENS = {
     "events": "hall-0 was created",
     "cluster": "edge-7",
 }
-KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, "End": 35, "ArrowLeft": 37, "ArrowRight": 39, "ArrowDown": 40}
 
 
 @pytest.fixture(scope="module")
@@ -96,13 +95,6 @@ def show(page, screen):
         )
 
 
-def press(page, *keys):
-    for key in keys:
-        text = {"text": key} if len(key) == 1 else {"text": "\r"} if key == "Enter" else {}
-        page("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=KEY_CODES.get(key, 0), **text)
-        page("Input.dispatchKeyEvent", type="keyUp", key=key)
-
-
 def test_keyboard_navigation(page):
     def focus(what="title"):
         return page.run(f"document.activeElement.{what}")
@@ -111,24 +103,24 @@ def test_keyboard_navigation(page):
     page.run("document.querySelector('.tile').focus()")
     names = page.run("[...document.querySelector('.tiles').children].map(tile => tile.title)")
     for key, name in ("ArrowRight", names[1]), ("End", names[-1]), ("ArrowLeft", names[-2]):
-        press(page, key)
+        page.press(key)
         assert focus() == name
     assert page.run("(s => [s.outlineStyle, s.outlineWidth])(getComputedStyle(document.activeElement))") == [
         "solid",
         "2px",
     ]
-    press(page, "Tab")
+    page.press("Tab")
     assert focus("textContent") == "edge-1"  # All tiles of a worker share one tab stop.
     for digit, screen in enumerate(
         ("alarms", "pipelines", "graph", "topics", "deploy", "connectors", "events", "cluster"), 2
     ):
-        press(page, str(digit))
+        page.press(str(digit))
         wait_until(lambda s=screen: page.run("document.querySelector('main').className") == f"screen-{s}", 60, screen)
-    press(page, "/", *"press-77", "ArrowDown", "Enter")
+    page.press("/", *"press-77", "ArrowDown", "Enter")
     page.wait_text("press-770", "h1")
     show(page, "deploy/hall-0/press-3")
     page.run("document.querySelector('#source').focus()")
-    press(page, "Escape", "Tab")
+    page.press("Escape", "Tab")
     assert focus("id") != "source" and page.run("document.querySelector('#source').value") == SOURCE
 
 

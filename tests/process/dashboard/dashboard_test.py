@@ -110,7 +110,7 @@ def test_page_reports_missing_failover_capacity_and_a_lost_majority(cluster, pag
         wait_until(
             lambda w=worker: cluster.worker_states()[w.id] == "unhealthy", 30, "the worker to be marked unhealthy"
         )
-    page.wait_text("No other worker can take over its pipeline", "body")
+    page.wait_text("No other worker could take over its pipeline", "body")
     for coordinator in cluster.coordinators[1:]:
         coordinator.kill()
     page.wait_text("1 of 3 reachable", "#notice")
