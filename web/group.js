@@ -66,7 +66,8 @@ export function mount(root, [group]) {
       html`<div class="titled"><h1>${group}</h1><span class="state">${
         history
           ? html`${icon(worst)}
-      version ${history.current}, ${isStale() ? 'last known: ' : ''}${pipelines.filter(p => p.state === worst).length} of ${pipelines.length}
+      version ${history.current}, ${isStale() ? 'last known:' : ''}
+      ${pipelines.filter(p => p.state === worst).length} of ${pipelines.length}
       ${STATE_LABELS[worst]}`
           : ''
       }</span><span class="end"><a class="button" id="add"

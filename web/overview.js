@@ -121,7 +121,8 @@ function firstSteps(s) {
 const figures = s => html`
   <div><dt>In</dt><dd>${rate(s.inRate)}<small>/s</small></dd><p>events received</p></div>
   <div><dt>Out</dt><dd>${rate(s.outRate)}<small>/s</small></dd><p>results produced</p></div>
-  <div><dt>Duplicates</dt><dd>${count(s.duplicates)}</dd><p>redelivered inputs (upper bound), since the pipelines started</p></div>
+  <div><dt>Duplicates</dt><dd>${count(s.duplicates)}</dd>
+    <p>redelivered inputs since the pipelines started (upper bound)</p></div>
   <div><dt>Rejected</dt><dd>${count(s.rejected)}</dd><p>undecodable inputs since the pipelines started</p></div>`;
 
 // ---- Failover timeline, with at most four phases for any number of pipelines ----

@@ -71,9 +71,9 @@ function head(p, { base, version, refused }) {
   return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="#/g/${encodeURIComponent(p.group)}"
     title="Version history and rollback">${p.group}</a></p>
     <div class="titled"><h1>${p.name}</h1>
-    <span class="state">${icon(p.state)}${isStale() ? 'last known: ' : ''}${STATE_LABELS[p.state]}${p.isPaused && p.state !== 'held' ? ' and paused' : ''}${
-      p.worker_id ? ` on ${p.worker_id}` : ', unassigned'
-    }</span>
+    <span class="state">${icon(p.state)}${isStale() ? 'last known: ' : ''}${STATE_LABELS[p.state]}${
+      p.isPaused && p.state !== 'held' ? ' and paused' : ''
+    }${p.worker_id ? ` on ${p.worker_id}` : ', unassigned'}</span>
       <span class="end">
         <select class="button" id="target" aria-label="Move to another worker" ${others.length ? '' : html`hidden`}>
         <option value="">Move to …</option>${others.map(w => html`<option>${w.id}</option>`)}</select>

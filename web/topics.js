@@ -15,9 +15,9 @@ const TOPICS_MAX = 20000,
   LARGE_SAMPLE_S = 8,
   RETRY_MS = 3000;
 
-// Adds a sample to `topics`, which maps each name to { name, levels, count, isRetained, messages }. `count` is the number
-// of live messages. `messages` has the newest first. It has the retained message only if that differs from the latest
-// live one, because a broker usually retains the latest message.
+// Adds a sample to `topics`, which maps each name to { name, levels, count, isRetained, messages }. `count` is the
+// number of live messages. `messages` has the newest first. It has the retained message only if that differs from the
+// latest live one, because a broker usually retains the latest message.
 function merge(topics, response, separator) {
   const byTopic = Map.groupBy(response.messages, m => m.topic);
   if (!response.topics_truncated) for (const topic of topics.values()) topic.isRetained = false;

@@ -332,7 +332,12 @@ def test_a_new_rule_joins_the_group_that_reads_its_topics_and_is_deleted_alone(s
     page.click("[data-operation=delete]")
     page.wait_text("The other pipelines of g keep running", "dialog[open]")
     page.click("#sure")
-    page.wait_text("1 of 1", ".state")
+    # A second question appears if the backlog of the pause has not been processed yet.
+    wait_until(
+        lambda: "1 of 1" in page.text(".state") or page.run("document.querySelector('dialog[open] #sure')?.click()"),
+        120,
+        "the deletion",
+    )
     assert sources() == {"hot": first}
 
 

@@ -64,12 +64,18 @@ def show(page, screen):
 
 
 def test_tree_of_ten_thousand_topics_separates_retained_from_live_messages(site, page, publish):
-    for n in range(10000):
-        publish(f"water/zone{n // 1000}/meter{n % 1000}", {"liters": n}, retain=True, qos=0)
     publish("gone", {"a": 1}, retain=True)
     page.open(f"{site.coordinators[0].url}/ui/#/topics")
+    page.wait_text("retained", "[data-topic=gone]")
+    publish("gone", None, retain=True)
+    wait_until(lambda: page.texts("#topics .tag") == [], 120, "the retained message to disappear")
+
+    for n in range(10000):
+        publish(f"water/zone{n // 1000}/meter{n % 1000}", {"liters": n}, retain=True, qos=0)
+    publish("status", {"a": 1}, retain=True)
+    page.open(f"{site.coordinators[0].url}/ui/?reload#/topics")
     page.wait_text("10\u202f001 topics", "#listed")
-    assert page.texts("[role=treeitem] b") == ["gone", "water"]
+    assert page.texts("[role=treeitem] b") == ["status", "water"]
     assert page.texts("[role=treeitem] small") == ["", ""]
     assert "No live message seen" in page.text("#topic")
     assert (page.texts("#topic .tag"), page.texts("#topic time")) == (["retained"], [])
@@ -86,7 +92,6 @@ def test_tree_of_ten_thousand_topics_separates_retained_from_live_messages(site,
     assert len(page.texts("[role=treeitem]")) < 50
     assert "liters\tnumber\t9001" in page.text("#topic")
 
-    publish("gone", None, retain=True)
     # A message that arrives between two samples is not seen.
     wait_until(
         lambda: publish("water/zone9/meter1", {"liters": 1}, retain=True) or page.texts("#topic time"),
@@ -95,8 +100,8 @@ def test_tree_of_ten_thousand_topics_separates_retained_from_live_messages(site,
         every=1,
     )
     assert page.text(SELECTED) == "meter1" and page.texts("#topic .tag") == []
-    (live,) = set(page.texts("[role=treeitem] small")[1:]) - {""}
-    assert page.text("#traffic-seen").startswith(f"{live} live message")
+    *counts, summary = page.texts("[role=treeitem] small, #traffic-seen")
+    assert set(counts) == {"", summary.split()[0]}
     page.review("topics")
 
     page.fill("#search", "zone3/meter77")
