@@ -583,7 +583,8 @@ HOLD = """window.hold = (part, fails) => {
     if (!url.includes(part)) return response;
     const body = await response.json();
     await new Promise(go => held.push(go));
-    return fails ? { ok: false, status: 500, json: async () => ({ error: 'late' }) } : { ok: response.ok, status: response.status, json: async () => body };
+    const { ok, status, headers } = response;
+    return fails ? { ok: false, status: 500, headers, json: async () => ({ error: 'late' }) } : { ok, status, headers, json: async () => body };
   };
   window.release = async () => {
     const main = document.querySelector('main'), before = main.innerHTML, effects = [];
