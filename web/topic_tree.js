@@ -50,7 +50,7 @@ export const retainedTag = html`<span class="tag">retained</span>`;
 const row = (node, i, isSelected) => html`<li role="treeitem" id="level${i}" data-key="/${node.path}" data-row="${i}"
   ${node.topic ? html`data-topic="${node.path}"` : ''} css="top:${i * ROW_PX}px;--depth:${node.depth - 1}"
   aria-level="${node.depth}" aria-posinset="${node.position}" aria-setsize="${node.parent.children.size}"
-  aria-selected="${isSelected}" ${node.children.size ? html`aria-expanded="${node.isExpanded}"` : ''}>${icon('next')}
+  aria-selected="${isSelected}" ${node.children.size ? html`aria-expanded="${node.isExpanded}"` : ''}>${icon('chevron')}
   <b>${node.name || html`<i>(empty)</i>`}</b>${node.topic?.isRetained ? retainedTag : ''}${
     node.children.size ? html`<span>${plural(node.topics, 'topic')}</span>` : ''
   }<code>${node.topic ? payloadText(node.topic.messages[0]).slice(0, 200) : ''}</code>

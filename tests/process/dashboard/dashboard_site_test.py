@@ -35,7 +35,9 @@ CHECK_NAME = """(name => {
 
 @pytest.fixture
 def site():
-    with Cluster(coordinators=1, workers=1, coordinator_flags=["--heartbeat-interval", "0.5"]) as cluster:
+    flags = ["--heartbeat-interval", "0.5"]
+    # By default, Mosquitto drops retained messages for a slow reader.
+    with Cluster(coordinators=1, workers=1, coordinator_flags=flags, broker_extra="max_queued_messages 20000\n") as cluster:
         cluster.add_mqtt_connector("plant")
         yield cluster
 
@@ -69,13 +71,20 @@ def test_tree_of_ten_thousand_topics_separates_retained_from_live_messages(site,
     page.wait_text("retained", "[data-topic=gone]")
     publish("gone", None, retain=True)
     wait_until(lambda: page.texts("#topics .tag") == [], 120, "the retained message to disappear")
+    page.open("about:blank")
 
     for n in range(10000):
         publish(f"water/zone{n // 1000}/meter{n % 1000}", {"liters": n}, retain=True, qos=0)
     publish("status", {"a": 1}, retain=True)
-    page.open(f"{site.coordinators[0].url}/ui/?reload#/topics")
-    page.wait_text("10\u202f001 topics", "#listed")
-    assert page.texts("[role=treeitem] b") == ["status", "water"]
+
+    def starts_collapsed():
+        """A tree starts expanded if its first sample ends after a few topics."""
+        page.open("about:blank")
+        page.open(f"{site.coordinators[0].url}/ui/#/topics")
+        page.wait_text("10\u202f001 topics", "#listed")
+        return page.texts("[role=treeitem] b") == ["status", "water"] and page.text(SELECTED) == "status"
+
+    wait_until(starts_collapsed, 180, "a collapsed tree")
     assert page.texts("[role=treeitem] small") == ["", ""]
     assert "No live message seen" in page.text("#topic")
     assert (page.texts("#topic .tag"), page.texts("#topic time")) == (["retained"], [])
