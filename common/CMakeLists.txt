@@ -4,6 +4,7 @@ perun_library(common_catalog catalog common_json)
 add_subdirectory(codec)
 perun_library(common_vpl vpl RECURSE common_catalog common_codec common_json)
 perun_library(common_engine engine RECURSE HOT common_vpl common_json)
+perun_library(common_history history HOT common_engine)
 perun_library(common_wire wire common_json)
 perun_library(common_net net common_json PkgConfig::LWS PkgConfig::UV PkgConfig::SSL PkgConfig::CRYPTO)
 

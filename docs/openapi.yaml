@@ -361,6 +361,10 @@ coordinator:
     summary: List the state of a pipeline by key
     responses: {200: StatePage}
     errors: [group_not_found, pipeline_not_found, superseded]
+  pipeline_inputs:
+    summary: Stream the past inputs of a pipeline
+    responses: {200: application/vnd.perun.history}
+    errors: [group_not_found, pipeline_not_found, no_history, outside_history, not_ready]
   pipeline_operators:
     summary: List the operators of a pipeline with source positions and event counts
     responses: {200: Operators}
@@ -632,6 +636,13 @@ worker:
       properties: {connector: object, scratch_topic: string, topic: string, seconds: Count, limit: Count}
       optional: [connector, scratch_topic, topic, seconds, limit]
     responses: {200: [ConnectorTest, ConnectorSample]}
+  worker_api_pipeline_inputs:
+    summary: Read a page of the past inputs of a pipeline
+    request:
+      properties: {reader: string, since_ms: Count, until_ms: Count, is_only_injected: boolean}
+      optional: [since_ms, until_ms, is_only_injected]
+    responses: {200: application/vnd.perun.history}
+    errors: [pipeline_not_found, no_history, not_ready]
   worker_api_pipeline_logs:
     summary: Stream the outputs of a pipeline
     responses: {200: text/event-stream}
@@ -766,11 +777,12 @@ schemas:
       state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"], wait: [integer, string, "null"], budget: [{type: string, pattern: "^[0-9]+ ?[KMG]iB$"}, "null"]}, optional: [disk, wait, budget]}, "null"]
       buffer: [{type: string, pattern: "^[0-9]+ ?[KMG]iB$"}, "null"]
       on_full: [{enum: [discard, block]}, "null"]
+      history: [string, {enum: [false]}, "null"]
       feed: [string, "null"]
-    optional: [files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, feed]
+    optional: [files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, history, feed]
   SpecPipelineUpdate:
     properties: *pipeline_properties
-    optional: [name, files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, feed]
+    optional: [name, files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, history, feed]
   Route: {properties: {from_pipeline: string, to_pipeline: string, event_types: {items: string, minItems: 1}}}
   Group:
     properties:

@@ -144,8 +144,8 @@ static int diff_connector(struct client *client, const struct spec_item *item, c
 
 /* ---- Groups ---- */
 /* The pipeline settings that are compared. */
-static const char *const settings[] = {"worker_affinity", "worker_selector", "replicas", "partition_key",
-                                       "state",           "buffer",          "on_full",  "feed"};
+static const char *const settings[] = {"worker_affinity", "worker_selector", "replicas", "partition_key", "state",
+                                       "buffer",          "on_full",         "history",  "feed"};
 
 #define FILE_LINES_SHOWN_MAX 20u
 

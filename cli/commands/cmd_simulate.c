@@ -1,12 +1,15 @@
-/* Implements `perun simulate`, which replays a file of events through a program on a virtual clock. It opens no
- * connections or sinks. */
+/* Implements `perun simulate`, which replays a file of events or the history of a pipeline through a program on a
+ * virtual clock. It opens no sources or sinks. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <unistd.h>
 
+#include "cli/client/deployed.h"
+#include "cli/client/input_history.h"
 #include "cli/core/commands.h"
 #include "cli/core/input.h"
+#include "cli/core/pipeline_name.h"
 #include "cli/local/event_file.h"
 #include "cli/local/known_connectors.h"
 #include "cli/local/missing_fields.h"
@@ -16,6 +19,7 @@
 #include "cli/commands/simulate.h"
 #include "common/base/clock.h"
 #include "common/base/limits.h"
+#include "common/base/mem.h"
 #include "common/base/payload_text.h"
 #include "common/base/rng.h"
 #include "common/base/state_budget.h"
@@ -26,6 +30,7 @@
 #include "common/engine/diagnose/inspect.h"
 #include "common/engine/operators/rule_metrics.h"
 #include "common/engine/time/time_field.h"
+#include "common/history/replay.h"
 
 struct simulate_options {
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
@@ -53,6 +58,9 @@ struct simulation {
     struct program_file file;
     struct pipeline_options pipeline;
     struct event_file *input;
+    struct client *client; /* NULL unless the input is a history. `input` then stays zeroed. */
+    struct input_history_query history;
+    struct history_replay replay;
     const struct recorded_event *event; /* The current event. */
     FILE *late_file; /* NULL without --late. */
     struct time_problems time_problems;
@@ -483,6 +491,58 @@ static int run_events(struct simulation *s)
     return rc == ERR_IO || s->input->reader.bad_lines > 0 ? EXIT_FAILED : EXIT_OK;
 }
 
+/* ---- The history of a deployed pipeline ---- */
+static void on_history_result(void *self, const struct history_record *input, const struct pipeline_result *result)
+{
+    struct simulation *s = self;
+    s->event = &(struct recorded_event){.topic = input->topic, .line = s->events};
+    finish_input(s, result);
+    s->event = NULL;
+}
+
+static void print_coverage(struct simulation *s, const struct history_record *record)
+{
+    OWNED(text_builder) line = {0};
+    if (record->kind == HISTORY_GAP) {
+        history_describe_gap(&line, record);
+    } else {
+        text_append_format(&line, "%s/%s ", s->history.group, s->history.pipeline);
+        history_describe_period(&line, record->time_ms, record->number);
+        text_append_cstr(&line, ", starting with empty state");
+    }
+    fflush(stdout);
+    progress_clear(&s->progress);
+    fprintf(stderr, "history: %s\n", text_builder_cstr(&line));
+}
+
+static bool on_history_record(void *self, const struct history_record *record)
+{
+    struct simulation *s = self;
+    s->events += record->kind == HISTORY_MESSAGE || record->kind == HISTORY_EVENT;
+    if (UNLIKELY(record->kind == HISTORY_BEGIN || record->kind == HISTORY_GAP)) print_coverage(s, record);
+    missing_fields_scan(&s->missing, text_slice((const char *)record->payload.data, record->payload.length));
+    if (history_replay_apply(&s->replay, record) != 0) {
+        fprintf(stderr, "perun simulate: the lookup tables cannot be read; use the same version as the workers\n");
+        return false;
+    }
+    if (UNLIKELY(s->options->is_verbose)) explanation_clear(&s->explanation);
+    if (ferror_unlocked(stdout)) s->write_errno = errno;
+    return s->write_errno == 0 && !is_interrupted;
+}
+
+static int run_history(struct simulation *s)
+{
+    history_replay_init(&s->replay, s->file.pipeline, s->file.program, on_history_result, s);
+    s->history.progress = &s->progress;
+    s->history.is_interrupted = &is_interrupted;
+    int exit_code = input_history_download(s->client, &s->history, on_history_record, s);
+    struct text table = history_replay_missing_table(&s->replay);
+    if (exit_code == EXIT_OK && table.length > 0)
+        fprintf(stderr, "history: no rows for the lookup table %.*s, so its lookups found nothing\n", TEXT_ARGS(table));
+    history_replay_free(&s->replay);
+    return exit_code;
+}
+
 /* ---- Discarded events ---- */
 /* Summarizes discarded events, so that missing outputs are explained even without -v. */
 static void print_discarded(const struct simulation *s, const char *outcome, const struct discarded *discarded)
@@ -507,7 +567,7 @@ static void print_time_problems(const struct simulation *s)
         screen_sanitize(&line);
         fprintf(stderr, "%s)\n", text_builder_cstr(&line));
     }
-    if (s->late.count > 0 && !s->input->is_in_time_order && !s->is_embedded && !is_handwritten)
+    if (s->late.count > 0 && s->client == NULL && !s->input->is_in_time_order && !s->is_embedded && !is_handwritten)
         fprintf(stderr, "if the events are not in arrival order, sort them with --order time\n");
 }
 
@@ -630,7 +690,7 @@ static void print_summary(const struct simulation *s, uint64_t start_ns)
 {
     double seconds = (double)(clock_monotonic_ns() - start_ns) / 1e9;
     double rate = seconds > 0 ? (double)s->events / seconds : 0;
-    event_file_print_summary(s->input);
+    if (s->client == NULL) event_file_print_summary(s->input);
     print_discarded(s, "rejected", &s->rejected);
     print_discarded(s, "unmatched", &s->unrouted);
     print_discarded(s, "late", &s->late);
@@ -672,7 +732,9 @@ static int finish(struct simulation *s, int exit_code)
     if (fflush(stdout) != 0 && s->write_errno == 0) s->write_errno = errno;
     bool is_written = s->write_errno == 0 && !ferror(stdout);
     if (!is_written) fprintf(stderr, "perun %s: cannot write the outputs: %s\n", s->command, strerror(s->write_errno));
-    if (is_interrupted) fprintf(stderr, "perun %s: interrupted before the end of %s\n", s->command, s->options->events);
+    if (is_interrupted)
+        fprintf(stderr, "perun %s: interrupted before the end of %s\n", s->command,
+                s->client != NULL ? "the history" : s->options->events);
     return is_written && !is_interrupted && !s->has_diverged ? exit_code : EXIT_FAILED;
 }
 
@@ -697,7 +759,8 @@ static int open_files(struct simulation *s)
     /* No outputs appear while the input is being sorted, so the bar cannot disturb them yet. */
     progress_begin(&s->progress, true);
     missing_fields_open(&s->missing, s->file.program);
-    if (event_file_open(s->input, input, &flags, s->file.program) != 0) return finish(s, EXIT_FAILED);
+    if (s->client == NULL && event_file_open(s->input, input, &flags, s->file.program) != 0)
+        return finish(s, EXIT_FAILED);
     progress_begin(&s->progress, s->options->is_quiet || !isatty(STDOUT_FILENO));
     if (s->options->late != NULL && (s->late_file = fopen(s->options->late, "we")) == NULL) return fail_late_file(s);
     return EXIT_OK;
@@ -717,16 +780,17 @@ static int run_program(struct simulation *s)
     if (s->options->is_verbose && !s->is_embedded)
         fprintf(stderr, "program: %u streams\n", pipeline_streams_count(s->file.pipeline));
     /* Start the timers at the --start time. */
-    if (!s->input->has_arrival_times) pipeline_advance(s->file.pipeline, s->now_ms);
+    if (s->client == NULL && !s->input->has_arrival_times) pipeline_advance(s->file.pipeline, s->now_ms);
     struct simulate_options silent = {.is_quiet = true, .end = s->options->end};
     struct simulation standby = {
         .options = &silent, .callback_target = &(struct simulation *){NULL}, .is_standby = true};
     if (s->options->has_standby) start_standby(s, &standby);
-    int exit_code = run_events(s);
-    if (!s->has_diverged) end_of_input(s);
+    int exit_code = s->client != NULL ? run_history(s) : run_events(s);
+    bool is_cut_short = s->client != NULL && exit_code != EXIT_OK;
+    if (!s->has_diverged && !is_cut_short) end_of_input(s);
     stop_standby(s);
     exit_code = finish(s, exit_code);
-    print_summary(s, start_ns);
+    if (!is_cut_short) print_summary(s, start_ns);
     explanation_free(&s->explanation);
     text_builder_free(&s->rejected.reason);
     text_builder_free(&s->unrouted.reason);
@@ -737,18 +801,23 @@ static int run_program(struct simulation *s)
 static int simulate(const struct simulate_options *options, const struct simulate_context *context)
 {
     bool is_deployed = context != NULL && context->source != NULL;
+    struct client *client = context == NULL ? NULL : context->client;
     OWNED(event_file) input = {0};
     struct simulation s = {.options = options,
                            .input = &input,
-                           .command = is_deployed ? "why" : "simulate",
+                           .command = is_deployed && client == NULL ? "why" : "simulate",
+                           .client = client,
                            .checkpoint = is_deployed ? context->checkpoint : NULL,
                            .callback_target = &(struct simulation *){&s},
-                           .is_embedded = context != NULL};
+                           .is_embedded = context != NULL && client == NULL};
+    if (client != NULL)
+        s.history = (struct input_history_query){
+            .group = context->group, .pipeline = context->pipeline, .since = options->since, .until = options->until};
     s.pipeline = (struct pipeline_options){.on_output = on_output,
                                            .self = s.callback_target,
                                            .time_problems = &s.time_problems,
                                            .log_lines_per_s_max = UINT32_MAX,
-                                           .is_replay = text_of(options->time).length == 0,
+                                           .is_replay = client == NULL && text_of(options->time).length == 0,
                                            .has_virtual_clock = true,
                                            .seed = rng_seed_from_system()};
     s.pipeline.state_budget_bytes = state_budget_parse(options->state_budget);
@@ -761,8 +830,9 @@ static int simulate(const struct simulate_options *options, const struct simulat
         s.pipeline.replica = context->replica;
         s.pipeline.replicas = context->replicas;
         s.pipeline.partition_key = context->partition_key;
-        if (context->state_budget != NULL) s.pipeline.state_budget_bytes = state_budget_parse(context->state_budget);
-        s.pipeline.is_inject_broadcast = true;
+        if (context->state_budget != NULL && options->state_budget == NULL)
+            s.pipeline.state_budget_bytes = state_budget_parse(context->state_budget);
+        s.pipeline.is_inject_broadcast = client == NULL;
     }
     OWNED(known_connectors) known = {0};
     struct vpl_options vpl = context == NULL ? (struct vpl_options){0} : context->vpl;
@@ -778,6 +848,93 @@ static int simulate(const struct simulate_options *options, const struct simulat
     exit_code = run_program(&s);
     missing_fields_close(&s.missing);
     program_file_free(&s.file);
+    return exit_code;
+}
+
+struct simulate_context simulate_context_of(const struct deployed_program *program)
+{
+    return (struct simulate_context){.vpl = program->vpl,
+                                     .replica = program->replica,
+                                     .replicas = program->replicas,
+                                     .partition_key = program->partition_key,
+                                     .state_budget = program->state_budget,
+                                     .source = program->source};
+}
+
+/* ---- Choosing the pipeline and the program for --since ---- */
+static bool is_program_file(const char *argument)
+{
+    return argument != NULL && (text_ends_with(text_of(argument), ".vpl") || strcmp(argument, "-") == 0);
+}
+
+/* Appends the name of the pipeline that runs an earlier version of the rule file. */
+static int find_pipeline(struct client *client, const char *path, struct text_builder *name)
+{
+    OWNED(deployed) deployed = {0};
+    int exit_code = deployed_read(&deployed, client);
+    if (exit_code != EXIT_OK) return exit_code;
+    const struct deployed_pipeline *pipeline = deployed_find_rule(&deployed, path, NULL);
+    if (pipeline == NULL)
+        return command_usage("simulate", "no deployed pipeline matches %s; add its name as GROUP/PIPELINE", path);
+    text_append_format(name, "%s/%s", pipeline->group, pipeline->name);
+    return EXIT_OK;
+}
+
+static int simulate_pipeline(struct simulate_options options, struct client *client, char *file, const char *argument)
+{
+    OWNED(text_builder) label = {0};
+    OWNED(pipeline_name) name = {0};
+    OWNED(deployed_program) program = {0};
+    if (argument != NULL) text_append_cstr(&label, argument);
+    int exit_code = argument != NULL ? EXIT_OK : find_pipeline(client, file, &label);
+    if (exit_code != EXIT_OK) return exit_code;
+    if (!pipeline_name_parse("simulate", text_builder_cstr(&label), &name)) return EXIT_USAGE;
+    if (name.pipeline == NULL) return command_usage("simulate", "%s must have the form GROUP/PIPELINE", label.data);
+    exit_code = deployed_program_fetch(&program, client, name.group, name.instance);
+    if (exit_code != EXIT_OK) return exit_code;
+    struct simulate_context context = simulate_context_of(&program);
+    context.client = client;
+    context.group = name.group;
+    context.pipeline = name.instance;
+    if (file != NULL) {
+        context.source = NULL;
+        context.vpl.bundle = (struct file_bundle){0};
+        context.vpl.was_accepted = false;
+    }
+    options.program = file != NULL ? file : label.data;
+    return simulate(&options, &context);
+}
+
+/* Returns a usage error, or NULL. */
+static const char *check_history_flags(const struct simulate_options *o)
+{
+    uint64_t ms;
+    if (!history_parse_time(text_of(o->since), 0, &ms)) return "--since " HISTORY_TIME_SYNTAX;
+    if (o->until != NULL && !history_parse_time(text_of(o->until), 0, &ms)) return "--until " HISTORY_TIME_SYNTAX;
+    if (o->state != NULL || o->has_standby || o->restart_every > 0 || o->time != NULL || o->order != NULL ||
+        o->known.file != NULL)
+        return "--since cannot be combined with --state, --standby, --restart-every, --time, --order or --connectors";
+    if ((o->program == NULL && o->events == NULL) ||
+        (o->program != NULL && o->events != NULL && is_program_file(o->program) == is_program_file(o->events)))
+        return "--since requires GROUP/PIPELINE, a .vpl file or both, and reads no events file";
+    return NULL;
+}
+
+/* The two arguments are a program file and a pipeline, in any order. One of them may be missing. */
+static int simulate_history(const struct simulate_options *options)
+{
+    const char *problem = check_history_flags(options);
+    if (problem != NULL) return command_usage("simulate", "%s", problem);
+    bool is_file_first =
+        is_program_file(options->program) || (options->program == NULL && !is_program_file(options->events));
+    char *file = is_file_first ? options->program : options->events;
+    struct client client;
+    struct client_options connection = known_connectors_client_options(&options->known);
+    if (connection.servers.count == 0) connection.servers = options->cluster;
+    int exit_code = client_open(&client, &connection);
+    if (exit_code != EXIT_OK) return exit_code;
+    exit_code = simulate_pipeline(*options, &client, file, is_file_first ? options->events : options->program);
+    (void)client_close(&client, exit_code); /* A history does not depend on a leader. */
     return exit_code;
 }
 
@@ -798,9 +955,12 @@ int simulate_with(int argc, char **argv, const struct simulate_context *context)
     options.is_verbose |= options.has_reasons;
     option_rest_take(&rest, &options.program);
     option_rest_take(&rest, &options.events);
-    if (options.program == NULL || options.events == NULL)
-        exit_code = command_usage("simulate", "expected a program and a file of events: perun simulate PROGRAM EVENTS");
-    else if (strcmp(options.program, "-") == 0 && strcmp(options.events, "-") == 0)
+    bool reads_history = options.since != NULL;
+    if (options.end == NULL) options.end = mem_strdup(reads_history ? "drop" : "run-out");
+    if (!reads_history && (options.program == NULL || options.events == NULL || options.until != NULL))
+        exit_code = command_usage("simulate", "expected a program and a file of events: perun simulate PROGRAM EVENTS, "
+                                              "or perun simulate GROUP/PIPELINE --since 24h");
+    else if (text_is(text_of(options.program), "-") && text_is(text_of(options.events), "-"))
         exit_code = command_usage("simulate", "the program and the events cannot both be standard input");
     else if (rest.positional_count > 0)
         exit_code = command_usage("simulate", "unexpected argument %s", rest.positional[0]);
@@ -809,7 +969,7 @@ int simulate_with(int argc, char **argv, const struct simulate_context *context)
     else if (!is_valid_end_mode(options.end))
         exit_code = command_usage("simulate", "--end must be run-out, flush or drop");
     else
-        exit_code = simulate(&options, context);
+        exit_code = reads_history ? simulate_history(&options) : simulate(&options, context);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;
 }

@@ -5,79 +5,26 @@
 
 #include "cli/client/client.h"
 #include "cli/core/input.h"
-#include "cli/local/known_connectors.h"
 #include "cli/commands/simulate.h"
-#include "cli/client/spec_file.h"
-#include "cli/client/table_files.h"
 #include "common/base/clock.h"
-
-/* Sends a request to the pipeline's API path followed by `suffix`. */
-static int pipeline_request(struct client *client, char *const *arguments, enum http_method method, const char *suffix,
-                            struct client_response *out)
-{
-    OWNED(text_builder) path = {0};
-    client_append_pipeline(&path, arguments[0], arguments[1]);
-    text_append_cstr(&path, suffix);
-    return client_call_checked(client, method, text_builder_cstr(&path), method == HTTP_POST ? "{}" : NULL, out);
-}
-
-/* Fetches the program version that the pipeline is running, which may differ from the group's latest version. `context`
- * borrows strings from *version. */
-static int fetch_program(struct client *client, char *const *arguments, struct client_response *version,
-                         struct arena *arena, struct simulate_context *context)
-{
-    OWNED(client_response) placement = {0};
-    OWNED(text_builder) history = {0};
-    int exit_code = pipeline_request(client, arguments, HTTP_GET, "", &placement);
-    if (exit_code != EXIT_OK) return exit_code;
-    text_append_cstr(&history, "/pipeline-groups/");
-    client_append_segment(&history, arguments[0]);
-    text_append_format(&history, "/history?version=%llu",
-                       (unsigned long long)json_u64_or(placement.json, "version", 0));
-    exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&history), NULL, version);
-    if (exit_code != EXIT_OK) return exit_code;
-    struct text name, replica;
-    uint64_t number = 0;
-    /* The name "px#1" means replica 1 of the pipeline px. */
-    if (text_cut(text_of(arguments[1]), '#', &name, &replica)) (void)!text_parse_u64(replica, UINT32_MAX, &number);
-    const struct json *pipeline = spec_find_pipeline(json_get(version->json, "spec"), name);
-    context->replica = (uint32_t)number;
-    context->replicas = (uint32_t)json_u64_or(pipeline, "replicas", 1);
-    context->partition_key = json_text_or(pipeline, "partition_key", NULL);
-    const char *shard = json_text_or(placement.json, "shard", NULL);
-    context->vpl.own_shard = shard == NULL ? NULL : arena_text(arena, text_of(shard)).data;
-    context->state_budget = json_text_or(json_get(pipeline, "state"), "budget", NULL);
-    context->source = json_text_or(pipeline, "source", NULL);
-    context->vpl.bundle = table_files_of(json_get(pipeline, "files"), arena);
-    if (context->source != NULL) return EXIT_OK;
-    fprintf(stderr, "perun why: cannot read the program of %s/%s\n", arguments[0], arguments[1]);
-    return EXIT_FAILED;
-}
 
 static int simulate_instance(struct client *client, char *const *arguments)
 {
     char now[CLOCK_RFC3339_BYTES];
-    OWNED(text_builder) name = {0};
-    OWNED(client_response) checkpoint = {0}, version = {0};
-    OWNED(arena) arena = {0};
-    struct simulate_context context = {0};
-    OWNED(known_connectors) known = {0};
-    int exit_code = pipeline_request(client, arguments, HTTP_POST, "/checkpoint", &checkpoint);
-    if (exit_code == EXIT_OK) exit_code = fetch_program(client, arguments, &version, &arena, &context);
-    if (exit_code == EXIT_OK) exit_code = known_connectors_fetch(&known, client);
+    OWNED(text_builder) name = {0}, path = {0};
+    OWNED(client_response) checkpoint = {0};
+    OWNED(deployed_program) program = {0};
+    client_append_pipeline(&path, arguments[0], arguments[1]);
+    text_append_cstr(&path, "/checkpoint");
+    int exit_code = client_call_checked(client, HTTP_POST, text_builder_cstr(&path), "{}", &checkpoint);
+    if (exit_code == EXIT_OK) exit_code = deployed_program_fetch(&program, client, arguments[0], arguments[1]);
     if (exit_code != EXIT_OK) return exit_code;
     clock_format_rfc3339((int64_t)clock_wall_ms(), now);
     text_append_format(&name, "%s/%s", arguments[0], arguments[1]);
     char *simulate[] = {"--why", "--topic",   "--end",   "drop",     "--start",
                         now,     "--program", name.data, "--events", arguments[2]};
+    struct simulate_context context = simulate_context_of(&program);
     context.checkpoint = checkpoint.json;
-    context.vpl = (struct vpl_options){.bundle = context.vpl.bundle,
-                                       .own_shard = context.vpl.own_shard,
-                                       .partition_key = context.partition_key,
-                                       .connectors = known.items,
-                                       .connectors_count = known.count,
-                                       .has_all_connectors = true,
-                                       .was_accepted = true};
     return simulate_with(ARRAY_COUNT(simulate), simulate, &context);
 }
 

@@ -67,15 +67,20 @@ int known_connectors_fetch(struct known_connectors *out, struct client *client)
     return client_each(client, "/connectors?brokers=true", "connectors", add_connector, out);
 }
 
+struct client_options known_connectors_client_options(const struct known_connectors_options *options)
+{
+    return (struct client_options){.servers = options->servers,
+                                   .api_key = options->api_key,
+                                   .tls_ca_cert = options->tls_ca_cert,
+                                   .tls_client_cert = options->tls_client_cert,
+                                   .tls_client_key = options->tls_client_key,
+                                   .output = "table",
+                                   .timeout = 10};
+}
+
 static int load_from_cluster(struct known_connectors *known, const struct known_connectors_options *options)
 {
-    struct client_options connection = {.servers = options->servers,
-                                        .api_key = options->api_key,
-                                        .tls_ca_cert = options->tls_ca_cert,
-                                        .tls_client_cert = options->tls_client_cert,
-                                        .tls_client_key = options->tls_client_key,
-                                        .output = "table",
-                                        .timeout = 10};
+    struct client_options connection = known_connectors_client_options(options);
     struct client client;
     int exit_code = client_open(&client, &connection);
     if (exit_code != EXIT_OK) return exit_code;

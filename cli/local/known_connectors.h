@@ -2,7 +2,7 @@
  * Main thread only. */
 #pragma once
 
-#include "cli/core/commands.h"
+#include "cli/client/client.h"
 #include "common/vpl/program/program.h"
 
 struct known_connectors_options { /* Values of the flags in known_connectors.def. */
@@ -26,7 +26,7 @@ struct known_connectors {
  * EXIT_OK, or prints an error and returns another exit code. The caller frees *out in either case. */
 int known_connectors_load(struct known_connectors *out, const struct known_connectors_options *options,
                           struct vpl_options *vpl);
-struct client;
+struct client_options known_connectors_client_options(const struct known_connectors_options *options); /* Borrows. */
 /* Fetches the cluster's connectors and appends them to *out. Returns an exit code. */
 int known_connectors_fetch(struct known_connectors *out, struct client *client);
 void known_connectors_free(struct known_connectors *known);

@@ -169,6 +169,8 @@ struct run_assignment {
     uint64_t buffer_bytes; /* The limit for the pipeline's backlogs. 0 selects the default. */
     bool blocks_when_full; /* A full buffer stops the sources instead of discarding the oldest records. */
     bool declines_feed; /* See feed_context.is_declined. */
+    uint64_t history_ms; /* How long processed inputs are kept. 0 turns that off. */
+    bool requests_feed; /* See feed_context.is_requested. */
     bool is_paused; /* Prepare the instance, but do not connect until the same epoch is assigned without this flag. */
     bool is_standby; /* With is_paused, act as the standby and wait for the primary to connect. */
     /* With is_standby, continue like a primary if the journal cannot be written. */

@@ -7,6 +7,7 @@
 #include "common/base/mem.h"
 #include "common/engine/formats.h"
 #include "common/engine/operators/alarm.h"
+#include "common/engine/operators/tables.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/time/partitions.h"
 #include "common/engine/time/wall_clock.h"
@@ -229,7 +230,7 @@ static void snapshot_free(struct snapshot *snapshot)
     arena_free(&snapshot->arena);
 }
 
-static bool open_snapshot(const struct pipeline *p, struct bytes in, struct snapshot *out)
+static bool parse_snapshot(struct bytes in, struct snapshot *out)
 {
     uint64_t magic;
     if (!bytes_strip_crc(&in) || !bytes_take(&in, &magic, sizeof magic) || magic != STATE_MAGIC ||
@@ -237,6 +238,12 @@ static bool open_snapshot(const struct pipeline *p, struct bytes in, struct snap
         !state_manifest_read(&out->manifest, &in, &out->arena))
         return false;
     out->sections = in;
+    return true;
+}
+
+static bool open_snapshot(const struct pipeline *p, struct bytes in, struct snapshot *out)
+{
+    if (!parse_snapshot(in, out)) return false;
     out->changes = state_manifest_compare(&out->manifest, &p->program->manifest, &out->arena);
     out->keeps_clock = state_manifest_keeps_clock(&out->manifest, &p->program->manifest);
     return true;
@@ -449,6 +456,48 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     struct bytes in = bytes_buffer_view(&written_clocks);
     struct saved_clocks clocks;
     if (rc != 0 && wall_clock_read(&in, &clocks)) wall_clock_restore(p, &clocks);
+    return rc;
+}
+
+/* ---- Lookup tables for a replay of past inputs ---- */
+static bool is_table_section(const struct state_manifest *manifest, struct section section)
+{
+    if (section.role == ROLE_DECODERS) return section.bytes > 0;
+    return section.role == ROLE_OPERATOR && section.identity < manifest->count &&
+           manifest->operators[section.identity]->is_loaded_table;
+}
+
+bool pipeline_extract_tables(struct bytes state, struct bytes_buffer *out)
+{
+    OWNED(snapshot) snapshot = {0};
+    struct section section;
+    struct bytes content;
+    if (!parse_snapshot(state, &snapshot)) return false;
+    size_t begin = out->length, head_bytes = (size_t)(snapshot.sections.data - state.data);
+    bytes_buffer_append(out, state.data, head_bytes);
+    while (bytes_take(&snapshot.sections, &section, sizeof section) &&
+           bytes_cut(&snapshot.sections, section.bytes, &content))
+        if (is_table_section(&snapshot.manifest, section))
+            bytes_buffer_append(out, content.data - sizeof section, sizeof section + content.length);
+    bool has_tables = out->length > begin + head_bytes;
+    if (has_tables)
+        bytes_buffer_append_crc(out, begin);
+    else
+        out->length = begin;
+    return has_tables;
+}
+
+int pipeline_read_tables(struct pipeline *p, struct bytes tables)
+{
+    OWNED(snapshot) snapshot = {0};
+    OWNED(text_builder) reset_reason = {0};
+    int64_t clock_ms = p->scheduler.clock_ms;
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        if (stage_is_replicated(p->stages.stateful[i])) store_clear(&p->stages.stateful[i]->store);
+    int rc = open_snapshot(p, tables, &snapshot) ? read_sections(p, &snapshot, &reset_reason) : ERR_CORRUPT;
+    if (rc != 0) pipeline_clear_state(p);
+    p->vm.now_ms = p->scheduler.clock_ms = clock_ms;
+    p->scheduler.due_ms = INT64_MIN;
     return rc;
 }
 

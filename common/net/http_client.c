@@ -306,6 +306,11 @@ struct http_client_request *http_client_start(struct net_loop *loop, const struc
     return r;
 }
 
+unsigned http_client_status(const struct http_client_request *request)
+{
+    return request->head.status;
+}
+
 void http_client_cancel(struct http_client_request *request)
 {
     complete_call(request, ERR_CANCELED);

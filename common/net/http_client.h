@@ -50,6 +50,7 @@ struct http_call { /* http_client_start copies this struct and its strings. */
 };
 
 struct http_client_request *http_client_start(struct net_loop *loop, const struct http_call *call);
+unsigned http_client_status(const struct http_client_request *request); /* Valid from the first on_chunk on. */
 /* Cancels the request. on_done is called later with ERR_CANCELED. */
 void http_client_cancel(struct http_client_request *request);
 /* Returns the value of a response header, or NULL. `name` must be in lower case. */

@@ -162,6 +162,8 @@ static const struct wire_field assignment_rows[] = {
     {.key = "buffer_bytes", WIRE_U64, AT(run_assignment, buffer_bytes), .max = LIMIT_BUFFER_MAX_BYTES},
     {.key = "blocks_when_full", WIRE_BOOL, AT(run_assignment, blocks_when_full)},
     {.key = "declines_feed", WIRE_BOOL, AT(run_assignment, declines_feed)},
+    {.key = "history_ms", WIRE_U64, AT(run_assignment, history_ms), .max = LIMIT_VPL_DURATION_MS_MAX},
+    {.key = "requests_feed", WIRE_BOOL, AT(run_assignment, requests_feed)},
     {.key = "cluster_id", WIRE_STRING, AT(run_assignment, cluster_id), .max = LIMIT_NAME_BYTES_MAX},
     {.key = "hold", WIRE_BOOL, AT(run_assignment, is_paused)},
     {.key = "follow", WIRE_BOOL, AT(run_assignment, is_standby)},

@@ -35,6 +35,7 @@ void api_put_operators(struct json_writer *w, const struct http_response *respon
 /* Starts a stream of server-sent events. The caller must decrement api->streams_count when req is freed. Responds and
  * returns false for a HEAD request, or if too many streams are open. */
 bool api_stream_begin(struct request *req);
+bool api_stream_begin_as(struct request *req, const char *content_type);
 void api_stream_end(struct request *req); /* Closes the stream and frees req. */
 
 /* Each of these returns the object named in the path, or responds with 404 and returns NULL. */

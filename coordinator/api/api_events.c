@@ -174,14 +174,19 @@ static bool reserve_stream_slot(struct request *req)
 
 bool api_stream_begin(struct request *req)
 {
+    return api_stream_begin_as(req, "text/event-stream");
+}
+
+bool api_stream_begin_as(struct request *req, const char *content_type)
+{
     if (req->method == HTTP_HEAD) {
-        request_respond_as(req, 200, "text/event-stream", TEXT(""));
+        request_respond_as(req, 200, content_type, TEXT(""));
         return false;
     }
     if (!reserve_stream_slot(req)) return false;
     request_header(req, "cache-control", "no-store");
     request_add_common_headers(req);
-    http_stream_begin(req->http, req->headers.items, req->headers.count, "text/event-stream");
+    http_stream_begin(req->http, req->headers.items, req->headers.count, content_type);
     return true;
 }
 

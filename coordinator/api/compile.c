@@ -659,6 +659,7 @@ static void describe_update(struct compiled *out, const struct control *control,
     json_end_array(&w);
     out->state_losses[at] = arena_strndup(&out->arena, losses.data, losses.length);
     struct feed_context context = {.is_declined = pipeline->declines_feed,
+                                   .is_requested = spec_requests_feed(pipeline),
                                    .dead_letters = feed_find_connector(options, spec->dead_letter_connector)};
     put_feed_note(&notes, group, context);
     put_broker_messages(&notes, control, context);

@@ -259,6 +259,8 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .buffer_bytes = pipeline->buffer == NULL ? 0 : buffer_size_parse(pipeline->buffer),
         .blocks_when_full = pipeline->blocks_when_full,
         .declines_feed = pipeline->declines_feed,
+        .history_ms = spec_history_ms(pipeline),
+        .requests_feed = spec_requests_feed(pipeline),
         .is_paused = role->is_paused,
         .must_reach_brokers = role->must_reach,
         .is_draining = role->is_draining,

@@ -25,6 +25,7 @@ LAYERS = {
     "common/codec": ["common/json", "common/base"],
     "common/vpl": ["common/catalog", "common/codec", "common/json", "common/base"],
     "common/engine": ["common/vpl", "common/catalog", "common/codec", "common/json", "common/base"],
+    "common/history": ["common/engine", "common/vpl", "common/catalog", "common/base"],
     "common/wire": ["common/json", "common/base"],
     "common/net": ["common/json", "common/base"],
     "raft": ["common/net", "common/base"],
@@ -39,6 +40,7 @@ LAYERS = {
         "common/base",
     ],
     "coordinator/api": [
+        "common/history",
         "coordinator/control",
         "coordinator/sessions",
         "common/wire",
@@ -49,6 +51,7 @@ LAYERS = {
         "common/base",
     ],
     "coordinator": [
+        "common/history",
         "coordinator/api",
         "coordinator/sessions",
         "coordinator/control",
@@ -103,6 +106,7 @@ LAYERS = {
     "worker/buffer": ["common/base"],
     "worker/replication": ["worker/buffer", "worker/connectors/api", "common/net", "common/json", "common/base"],
     "worker/runtime": [
+        "common/history",
         "worker/replication",
         "worker/buffer",
         "worker/connectors/log",
@@ -116,6 +120,7 @@ LAYERS = {
         "common/base",
     ],
     "worker/host": [
+        "common/history",
         "worker/runtime",
         "worker/replication",
         "worker/buffer",
@@ -128,7 +133,15 @@ LAYERS = {
         "common/catalog",
         "common/base",
     ],
-    "worker/api": ["worker/host", "common/engine", "common/vpl", "common/net", "common/json", "common/base"],
+    "worker/api": [
+        "worker/host",
+        "common/history",
+        "common/engine",
+        "common/vpl",
+        "common/net",
+        "common/json",
+        "common/base",
+    ],
     "worker": [
         "worker/api",
         "worker/host",
@@ -142,6 +155,7 @@ LAYERS = {
         "common/base",
     ],
     "cli": [
+        "common/history",
         "coordinator",
         "worker",
         "worker/host",
@@ -205,6 +219,7 @@ FOREIGN = {
     "pcre2.h": {"common/base"},
 }
 PURE = [
+    "common/history",
     "common/catalog",
     "common/codec",
     "common/json",

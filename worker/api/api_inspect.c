@@ -1,4 +1,5 @@
 /* The routes through which coordinators read outputs, state and alarms, and try out connectors. */
+#include "common/history/stream.h"
 #include "common/json/known_fields.h"
 #include "common/json/alarm_page.h"
 #include "worker/api/call.h"
@@ -35,6 +36,24 @@ void worker_api_pipeline_inspect(struct call *call)
     struct host_view pipeline;
     if (!check_fields(call, "stream key skips_replicated limit position") || !call_pipeline(call, &pipeline)) return;
     call_wait(call, &pipeline, host_inspect(call->api->backend.host, call->id, call->body, on_reply, call));
+}
+
+static void on_inputs(void *arg, struct text records)
+{
+    if (call_resume(arg)) call_respond(arg, 200, HISTORY_CONTENT_TYPE, records);
+}
+
+void worker_api_pipeline_inputs(struct call *call)
+{
+    if (!check_fields(call, "reader since_ms until_ms is_only_injected")) return;
+    int rc = host_read_history(call->api->backend.host, call->id, call->body, on_inputs, call);
+    if (rc == ERR_UNSUPPORTED)
+        call_fail(call, 409, "no_history",
+                  "its inputs are not stored on disk; start the worker with --state-dir, and remove `state.disk: off`");
+    else if (rc == ERR_STALE)
+        call_fail(call, 503, "not_ready", "the worker has restarted, or the download was too slow; start it again");
+    else
+        call_wait(call, NULL, rc);
 }
 
 void worker_api_alarms(struct call *call)

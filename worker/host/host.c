@@ -69,6 +69,7 @@ static int host_start_threads(struct host *host, uint32_t count)
 static void on_journal_timer(uv_timer_t *timer)
 {
     struct host *host = container_of(timer, struct host, journal_timer);
+    host_trim_histories(host);
     MAP_EACH (entry, &host->copies.copies) {
         const struct stored_copy *copy = entry->value;
         if (copy->obstacle == NULL || copy->savepoint != NULL || clock_monotonic_ms() < copy->retry_at_ms) continue;
@@ -601,6 +602,9 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     free(slot->source);
     slot->source = mem_strdup(spec->source);
     slot->source_bytes = strlen(spec->source);
+    bool has_disk = slot->host->state_dir != NULL && !text_is(text_of(spec->state_disk), "off");
+    slot->history = (struct history_limits){has_disk ? spec->history_ms : 0,
+                                            spec->buffer_bytes != 0 ? spec->buffer_bytes : LIMIT_BUFFER_DEFAULT_BYTES};
     slot->replica = spec->replica;
     slot->replicas = spec->replicas == 0 ? 1 : spec->replicas;
     slot->epoch = spec->epoch;
@@ -711,6 +715,8 @@ static void on_builder_closed(struct host *host)
 {
     void (*done)(void *arg) = host->on_closed;
     void *done_arg = host->on_closed_arg;
+    host_close_histories(host, 0);
+    map_free(&host->histories);
     host_free(host);
     if (done != NULL) done(done_arg);
 }

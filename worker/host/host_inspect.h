@@ -25,6 +25,11 @@ void host_end_outputs(struct host *host, const char *pipeline_id, const char *re
  * instance. */
 MUST_CHECK int host_inspect(struct host *host, const char *pipeline_id, const struct json *request, host_reply_fn done,
                             void *arg);
+/* Reads one page of a pipeline's history. The reply consists of its records instead of JSON. A request with `since_ms`
+ * starts a download. Returns ERR_NOT_FOUND for an unknown pipeline, ERR_UNSUPPORTED if it has no history, and ERR_STALE
+ * if the download cannot continue. */
+MUST_CHECK int host_read_history(struct host *host, const char *pipeline_id, const struct json *request,
+                                 host_reply_fn done, void *arg);
 /* Reads one page of the active alarms. Returns ERR_INVALID if a field of the request is malformed. */
 MUST_CHECK int host_list_alarms(struct host *host, const struct json *request, host_reply_fn done, void *arg);
 /* Removes an alarm, with the order, durability and errors of host_inject. `accepted` is 0 if it was not active. */

@@ -5,6 +5,7 @@
 #include "common/base/map.h"
 #include "worker/host/copy_store.h"
 #include "worker/host/host.h"
+#include "worker/replication/history_files.h"
 #include "worker/runtime/feed.h"
 
 struct standby_link;
@@ -68,7 +69,9 @@ struct host {
     size_t views_capacity;
     struct host_builder builder;
     struct copy_store copies;
-    uv_timer_t journal_timer; /* Retries the journals that cannot be read. */
+    uv_timer_t journal_timer; /* Retries the journals that cannot be read, and trims the histories. */
+    struct map histories; /* The downloads in progress. See host_history.c. */
+    uint64_t next_trim_ms; /* Monotonic time, or UINT64_MAX while the histories are being trimmed. */
     uint32_t jobs; /* Queued or running asynchronous jobs, which delay host_close. */
     uint32_t connector_attempts; /* Connector tests and samples in progress. */
     uint32_t instances; /* Number of open instances. */
@@ -138,6 +141,7 @@ struct pipeline_slot {
     struct run_history coverage; /* Its strings are in coverage_arena. */
     struct arena coverage_arena;
     char *brokers; /* See run_assignment. */
+    struct history_limits history; /* Zero before the first assignment. */
     enum run_state state;
     char *error;
     bool is_previous_running; /* The last reported value. */
@@ -347,6 +351,11 @@ void host_counts_add(struct host_counts *sum, const struct host_counts *counts);
 /* host_inject.c */
 /* Gets the running instance. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not running. */
 int host_find_running(const struct host *host, const char *pipeline_id, struct instance **out);
+
+/* host_history.c */
+void host_trim_histories(struct host *host);
+void host_close_histories(struct host *host,
+                          uint64_t idle_ms); /* Ends the downloads that have been idle for so long. */
 
 /* host_trace.c */
 void slot_on_traced(struct pipeline_slot *slot, struct instance_report *report);

@@ -13,6 +13,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/buffer/segment_file.h"
+#include "worker/replication/history_files.h"
 
 #define MAGIC UINT64_C(0x4c4e4a4e55524550) /* "PERUNJNL" */
 #define FORMAT 2u
@@ -132,6 +133,7 @@ struct journal_file *journal_file_new(const char *state_dir, const char *pipelin
     *file = (struct journal_file){.status = *status, .fd = -1};
     (void)journal_path(&file->path, state_dir, pipeline_id);
     (void)segment_directory(&file->segments, state_dir, pipeline_id);
+    (void)history_directory(&file->history, state_dir, pipeline_id);
     bytes_buffer_append(&file->program, program.data, program.length);
     file->salt = head_of(program).crc;
     return file;
@@ -179,12 +181,14 @@ bool journal_file_copy_tail(struct journal_file *file, const struct journal_file
     file->status.generation = from->status.generation;
     file->status.held_epoch = from->status.held_epoch;
     file->status.committed_bytes += from->status.committed_bytes - offset;
+    file->copied_bytes = file->status.committed_bytes;
     if (!pad(file->fd, file->status.committed_bytes)) return false;
     return file->status.is_synced ? journal_file_sync(file) : write_header(file->fd, &file->status);
 }
 bool journal_file_install(struct journal_file *file, bool should_sync_directory)
 {
     const char *path = text_builder_cstr(&file->path);
+    if (file->error == 0) history_files_add(file->history.data, file->temp_path.data, file->copied_bytes);
     errno = file->error;
     if (file->error != 0 || rename(text_builder_cstr(&file->temp_path), path) != 0) return false;
     text_builder_clear(&file->temp_path);
@@ -213,6 +217,7 @@ void journal_file_free(struct journal_file *file)
     bytes_buffer_free(&file->program);
     bytes_buffer_free(&file->obsolete);
     text_builder_free(&file->segments);
+    text_builder_free(&file->history);
     text_builder_free(&file->path);
     text_builder_free(&file->temp_path);
     free(file);
@@ -298,22 +303,20 @@ static int fail_with(struct reader *reader, int error, struct journal_info *out)
 }
 /* Reads everything before the snapshot, and always sets *out. Returns ERR_NOT_FOUND, ERR_IO or ERR_CORRUPT if the
  * snapshot cannot be reached. */
-static int reader_open(struct reader *reader, const char *state_dir, const char *pipeline_id, struct journal_info *out)
+static int reader_open_path(struct reader *reader, const char *path, struct journal_info *out)
 {
-    OWNED(text_builder) path = {0};
     struct stat file_info;
     struct preamble preamble, now;
     struct status_block block;
     *out = (struct journal_info){.status.verdict = JOURNAL_UNREADABLE};
-    if (stat(journal_path(&path, state_dir, pipeline_id), &file_info) != 0) {
+    if (stat(path, &file_info) != 0) {
         int error = errno; /* A link can lead to a volume that is not mounted yet. */
-        bool is_absent = error == ENOENT && lstat(text_builder_cstr(&path), &file_info) != 0;
+        bool is_absent = error == ENOENT && lstat(path, &file_info) != 0;
         return is_absent ? ERR_NOT_FOUND : fail_with(reader, error, out);
     }
     if (!S_ISREG(file_info.st_mode)) /* Opening a pipe would block. */
         return fail_with(reader, S_ISDIR(file_info.st_mode) ? EISDIR : EINVAL, out);
-    if (!current_preamble(&now) || (reader->file = fopen(text_builder_cstr(&path), "rbe")) == NULL)
-        return fail_with(reader, errno, out);
+    if (!current_preamble(&now) || (reader->file = fopen(path, "rbe")) == NULL) return fail_with(reader, errno, out);
     reader->size = (uint64_t)file_info.st_size;
     reader->offset = sizeof preamble + sizeof block;
     bool is_journal = read_exactly(reader, &preamble, sizeof preamble) && preamble.magic == MAGIC;
@@ -333,6 +336,11 @@ static int reader_open(struct reader *reader, const char *state_dir, const char 
     out->status = block.status;
     out->status.verdict = judge(&preamble, &now, &block.status, reader->size);
     return 0;
+}
+static int reader_open(struct reader *reader, const char *state_dir, const char *pipeline_id, struct journal_info *out)
+{
+    OWNED(text_builder) path = {0};
+    return reader_open_path(reader, journal_path(&path, state_dir, pipeline_id), out);
 }
 void journal_info_free(struct journal_info *info)
 {
@@ -359,6 +367,59 @@ bool journal_scan(const char *state_dir, const char *pipeline_id, bool (*apply)(
     if (!is_complete && out->verdict == JOURNAL_INTACT) out->verdict = JOURNAL_DAMAGED;
     if (reader.error != 0) out->verdict = JOURNAL_IO_ERROR;
     return true;
+}
+
+/* ---- Reading block by block ---- */
+struct journal_reader {
+    struct reader in;
+    struct journal_info info;
+};
+struct journal_reader *journal_reader_open(const char *path)
+{
+    struct journal_reader *reader = mem_zalloc(sizeof *reader);
+    int rc = reader_open_path(&reader->in, path, &reader->info);
+    if (rc == 0 && reader->in.has_trailers) return reader;
+    journal_reader_free(reader);
+    errno = rc == ERR_NOT_FOUND || rc == 0 ? ENOENT : EIO; /* A journal of release 0.2 counts as missing. */
+    return NULL;
+}
+struct bytes journal_reader_program(const struct journal_reader *reader)
+{
+    return bytes_buffer_view(&reader->info.program);
+}
+int journal_reader_next(struct journal_reader *reader, struct bytes_buffer *content, uint64_t *index)
+{
+    struct status_block trailer;
+    if (!read_block(&reader->in, content))
+        return reader->in.offset < reader->info.status.committed_bytes ? ERR_CORRUPT : ERR_NOT_FOUND;
+    if (read_exactly(&reader->in, &trailer, sizeof trailer) && trailer.head.length > 0)
+        *index = trailer.status.version.index;
+    reader->in.offset += sizeof trailer;
+    return 0;
+}
+static void seek(struct reader *reader, uint64_t offset)
+{
+    reader->offset = offset;
+    (void)fseeko(reader->file, (off_t)offset, SEEK_SET);
+}
+bool journal_reader_skip(struct journal_reader *reader, uint64_t offset, uint64_t index)
+{
+    struct status_block trailer;
+    bool is_same = pread(fileno(reader->in.file), &trailer, sizeof trailer, (off_t)offset) == sizeof trailer &&
+                   trailer.status.version.index == index;
+    if (is_same) seek(&reader->in, offset + sizeof trailer);
+    return is_same;
+}
+void journal_reader_follow(struct journal_reader *reader, const struct journal_reader *other)
+{
+    seek(&reader->in, other->in.offset);
+}
+void journal_reader_free(struct journal_reader *reader)
+{
+    if (reader == NULL) return;
+    reader_free(&reader->in);
+    journal_info_free(&reader->info);
+    free(reader);
 }
 
 /* ---- The state directory ---- */
@@ -420,6 +481,7 @@ void journal_remove(const char *state_dir, const char *pipeline_id)
     if (unlink(journal_path(&path, state_dir, pipeline_id)) == 0) (void)!file_sync_parent_directory(path.data);
     text_builder_clear(&path);
     segment_files_remove_all(segment_directory(&path, state_dir, pipeline_id));
+    history_files_remove(state_dir, pipeline_id);
 }
 bool journal_set_aside(const char *state_dir, const char *pipeline_id, const char *cause)
 {
@@ -451,8 +513,8 @@ static void remove_if_orphaned(const char *state_dir, const char *name)
     OWNED(text_builder) id = {0}, path = {0};
     struct stat journal;
     const char *suffix = strrchr(name, '.');
-    if (suffix == NULL || strcmp(suffix, SEGMENT_DIRECTORY_SUFFIX) != 0 || strstr(name, SUFFIX ASIDE_SUFFIX) != NULL)
-        return;
+    if (suffix == NULL || strstr(name, SUFFIX ASIDE_SUFFIX) != NULL) return;
+    if (strcmp(suffix, SEGMENT_DIRECTORY_SUFFIX) != 0 && strcmp(suffix, HISTORY_DIRECTORY_SUFFIX) != 0) return;
     text_append(&id, text_slice(name, (size_t)(suffix - name)));
     if (lstat(journal_path(&path, state_dir, text_builder_cstr(&id)), &journal) != 0 && errno == ENOENT)
         journal_remove(state_dir, text_builder_cstr(&id));

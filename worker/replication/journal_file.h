@@ -63,12 +63,24 @@ bool journal_list(const char *state_dir,
 bool journal_scan(const char *state_dir, const char *pipeline_id, bool (*apply)(void *arg, struct bytes records),
                   void *arg, struct journal_status *out);
 
+/* ---- Reading a file of the history block by block. It may still be the journal. ---- */
+struct journal_reader;
+struct journal_reader *journal_reader_open(const char *path); /* Returns NULL and sets errno on failure. */
+struct bytes journal_reader_program(const struct journal_reader *reader);
+/* Reads the snapshot or the next block, and the state_version.index after it. Returns ERR_NOT_FOUND at the end, and
+ * ERR_CORRUPT if the rest of the file is unreadable. */
+MUST_CHECK int journal_reader_next(struct journal_reader *reader, struct bytes_buffer *content, uint64_t *index);
+/* Continues after the block that ends at `offset`. Returns false and does not move unless it has this index. */
+bool journal_reader_skip(struct journal_reader *reader, uint64_t offset, uint64_t index);
+void journal_reader_follow(struct journal_reader *reader, const struct journal_reader *other); /* Of the same file. */
+void journal_reader_free(struct journal_reader *reader); /* Accepts NULL. */
+
 /* ---- Changing a journal that is not open ---- */
 /* Durably replaces the status. Returns false and sets errno on failure. */
 bool journal_set_status(const char *state_dir, const char *pipeline_id, const struct journal_status *status);
 /* Durably ends a journal's claim to be intact. Succeeds if there is no journal. */
 MUST_CHECK bool journal_abandon(const char *state_dir, const char *pipeline_id);
-void journal_remove(const char *state_dir, const char *pipeline_id); /* Also removes the segment files. */
+void journal_remove(const char *state_dir, const char *pipeline_id); /* Also removes the queues and the history. */
 /* Durably renames the journal to the first unused name ID.journal.aside-N, and logs the outcome with `cause`. perun
  * never changes or deletes such a file. Its segment files are linked into ID.journal.aside-N.queue.
  * Succeeds if there is no journal. Sets errno on failure. */
@@ -82,9 +94,10 @@ struct journal_file {
     int fd;
     int error; /* The errno of a failed journal_file_store, or 0. */
     uint64_t snapshot_bytes; /* The end of the snapshot. */
+    uint64_t copied_bytes; /* The end of the blocks from journal_file_copy_tail, or 0. */
     uint32_t salt; /* For the checksums of the trailers. */
     struct bytes_buffer program;
-    struct text_builder segments; /* The directory of the segment files. */
+    struct text_builder segments, history; /* The directories of the segment files and of the history. */
     struct bytes_buffer obsolete; /* The owner's result of buffer_list_obsolete at the time of the snapshot. */
     struct text_builder path, temp_path; /* temp_path is empty unless the temporary file exists. */
 };
@@ -97,7 +110,7 @@ struct journal_file *journal_file_new(const char *state_dir, const char *pipelin
 void journal_file_store(struct journal_file *file, struct bytes snapshot);
 /* Copies the blocks that were appended to `from` since its committed_bytes was `offset`. */
 MUST_CHECK bool journal_file_copy_tail(struct journal_file *file, const struct journal_file *from, uint64_t offset);
-/* Atomically replaces the previous journal. */
+/* Atomically replaces the previous journal, which stays in the history. */
 MUST_CHECK bool journal_file_install(struct journal_file *file, bool should_sync_directory);
 /* Appends a block. Its first JOURNAL_BLOCK_HEAD_BYTES bytes are reserved for this function. */
 MUST_CHECK bool journal_file_append(struct journal_file *file, struct bytes_buffer *block);

@@ -74,6 +74,20 @@ static bool take_member(struct bytes *in, struct stored_member *out)
     return true;
 }
 
+bool feed_find_place(struct bytes snapshot, struct text pipeline_id, struct stored_place *out)
+{
+    struct bytes members;
+    struct stored_member stored;
+    if (!snapshot_take_members(&snapshot, &members)) return false;
+    while (take_member(&members, &stored)) {
+        if (!text_equal(text_slice((const char *)stored.id.data, stored.id.length), pipeline_id)) continue;
+        *out = (struct stored_place){stored.head.number, stored.head.cursor.is_behind != 0, stored.program,
+                                     stored.inherited.length > 0 ? stored.inherited : stored.snapshot};
+        return true;
+    }
+    return false;
+}
+
 static bool is_valid(const struct feed *feed, const struct cursor *cursor)
 {
     return cursor->index <= feed->backlog.records.count && cursor->time_ms <= CLOCK_MS_MAX;

@@ -93,6 +93,7 @@ static int make_program(struct build_context *build)
         struct feed_context context = {.is_stateful = pipeline_is_stateful(build->instance->pipeline),
                                        .is_local = build->spec->is_local,
                                        .is_declined = spec->declines_feed,
+                                       .is_requested = spec->requests_feed,
                                        .dead_letters = feed_find_connector(&options, spec->dead_letter.connector)};
         build->instance->is_stateful =
             spec->feed.id != NULL || feed_reason_of(build->instance->program, context) != FEED_NONE;

@@ -763,6 +763,7 @@ void tables_start(struct instance *instance, enum table_scope scope); /* Starts 
 /* Call on every connect. Reloads the channel's tables if its session may have missed updates. */
 void tables_on_connected(struct channel *channel, bool has_session);
 void tables_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the loads and closes their timer. */
+uint64_t tables_load_ms(const struct input_record *record); /* Identifies the load of INPUT_ROWS or INPUT_ROWS_END. */
 MUST_CHECK int tables_replay(struct instance *instance, const struct input_record *record);
 /* Replaces the staged result from byte `offset` on with a copy of `part`. Call only before the instance is open.
  * Returns false if the arguments are invalid. */

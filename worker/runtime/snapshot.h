@@ -23,5 +23,11 @@ size_t snapshot_begin_members(struct bytes_buffer *out);
 void snapshot_end_members(struct bytes_buffer *out, size_t body_at);
 /* Removes the members from the front of *snapshot, and verifies their checksum. Returns false if there are none. */
 bool snapshot_take_members(struct bytes *snapshot, struct bytes *out);
+struct stored_place { /* A member in the snapshot of a carrier. The parts may be empty. */
+    uint16_t number;
+    bool is_behind;
+    struct bytes program, snapshot;
+};
+bool feed_find_place(struct bytes snapshot, struct text pipeline_id, struct stored_place *out); /* See feed_state.c. */
 /* Appends a snapshot with only those parts that do not depend on the pipeline id, its sessions or its queues. */
 void snapshot_copy_rules(struct bytes snapshot, struct bytes_buffer *out);

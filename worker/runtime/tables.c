@@ -93,7 +93,7 @@ static enum table_scope scope_of(const struct input_record *record)
     return (enum table_scope)(record->position.offset & ((1u << SCOPE_BITS) - 1));
 }
 
-static uint64_t load_ms_of(const struct input_record *record)
+uint64_t tables_load_ms(const struct input_record *record)
 {
     uint64_t load_ms = record->position.offset >> SCOPE_BITS;
     return load_ms != 0 ? load_ms : record->number;
@@ -117,7 +117,7 @@ static const char *load_rows(struct instance *instance, const struct input_recor
     struct metadata metadata = {record->headers, .is_retained = true};
     pipeline_set_metadata(instance->pipeline, &metadata);
     const char *rejection = pipeline_load_rows(instance->pipeline, scope_of(record), record->channel, record->topic,
-                                               record->payload, record->number, load_ms_of(record));
+                                               record->payload, record->number, tables_load_ms(record));
     pipeline_set_metadata(instance->pipeline, NULL);
     activity_end();
     return rejection;
@@ -133,7 +133,7 @@ int tables_replay(struct instance *instance, const struct input_record *record)
     if (record->kind == INPUT_TABLES_STALE)
         (void)pipeline_mark_stale(instance->pipeline, record->channel);
     else if (record->kind == INPUT_ROWS_END)
-        (void)pipeline_sweep_rows(instance->pipeline, scope, record->channel, load_ms_of(record));
+        (void)pipeline_sweep_rows(instance->pipeline, scope, record->channel, tables_load_ms(record));
     else
         (void)load_rows(instance, record);
     return 0;

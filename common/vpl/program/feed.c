@@ -65,6 +65,7 @@ enum feed_reason feed_reason_of(const struct program *program, struct feed_conte
             has_several |= sink != NULL && !feed_shares_connection(sink, connector);
             sink = connector;
         }
+    if (context.is_requested) return FEED_FOR_HISTORY;
     if (context.is_local || context.is_declined) return FEED_NONE;
     /* Injected events have no source that could repeat them. */
     bool needs_queue = sink != NULL && (program_first_event_source(program) == NULL || holds_up_broker(program, sink));
@@ -79,6 +80,7 @@ const char *feed_reason_text(enum feed_reason reason)
     case FEED_FOR_SINKS: return "it publishes on a connection other than that of its source";
     case FEED_FOR_IDENTITIES: return "a sink needs output identities";
     case FEED_FOR_STATE: return "it has state";
+    case FEED_FOR_HISTORY: return "it keeps a history";
     }
     UNREACHABLE();
 }

@@ -10,12 +10,14 @@ enum feed_reason {
     FEED_FOR_SINKS, /* A slow sink would fill the broker's queue, or delay another sink. */
     FEED_FOR_IDENTITIES, /* An output must keep its identity when it is sent again, as with `qos: 2`. */
     FEED_FOR_STATE,
+    FEED_FOR_HISTORY,
 };
 
 struct feed_context {
     bool is_stateful; /* The engine has state for this program. */
     bool is_local; /* The program is meant for `perun run`, which has no queues. */
     bool is_declined; /* The pipeline has the setting `feed: none`. It overrides only FEED_FOR_SINKS. */
+    bool is_requested; /* The pipeline has a duration in its setting `history`. */
     const struct vpl_connector *dead_letters; /* The dead letter connector of the group, or NULL. */
 };
 

@@ -49,7 +49,7 @@ static bool pipelines_equal(const struct spec_pipeline *a, const struct spec_pip
            optional_equal(a->partition_key, b->partition_key) && optional_equal(a->state_disk, b->state_disk) &&
            optional_equal(a->state_budget, b->state_budget) && labels_equal(&a->worker_selector, &b->worker_selector) &&
            optional_equal(a->buffer, b->buffer) && a->blocks_when_full == b->blocks_when_full &&
-           a->declines_feed == b->declines_feed;
+           optional_equal(a->history, b->history) && a->declines_feed == b->declines_feed;
 }
 
 bool program_views_equal(struct program_view a, struct program_view b)
@@ -111,6 +111,7 @@ const struct fields *program_copy_fields(void)
         {"state_budget", FIELD_TEXT, offsetof(self, pipeline.state_budget), NULL, NULL},
         {"buffer", FIELD_TEXT, offsetof(self, pipeline.buffer), NULL, NULL},
         {"blocks_when_full", FIELD_BOOL, offsetof(self, pipeline.blocks_when_full), NULL, NULL},
+        {"history", FIELD_TEXT, offsetof(self, pipeline.history), NULL, NULL},
         {"declines_feed", FIELD_BOOL, offsetof(self, pipeline.declines_feed), NULL, NULL},
         {"feed_name", FIELD_TEXT, offsetof(self, pipeline.feed_name), NULL, NULL},
         {"reads_connector", FIELD_TEXT, offsetof(self, pipeline.reads.connector), NULL, NULL},

@@ -70,6 +70,7 @@ const char *sharing_difference(const struct spec_pipeline *a, const struct spec_
     if (!labels_equal(&a->worker_selector, &b->worker_selector)) return "worker_selector";
     if (!is_same(a->state_disk, b->state_disk)) return "state.disk";
     if (!is_same(a->buffer, b->buffer)) return "buffer";
+    if (spec_history_ms(a) != spec_history_ms(b)) return "history";
     return a->blocks_when_full != b->blocks_when_full ? "on_full" : NULL;
 }
 
@@ -254,6 +255,7 @@ struct program_copy *sharing_carrier_program(const struct control *c, const stru
                                      .replicas = 1,
                                      .state_disk = model->state_disk,
                                      .buffer = model->buffer,
+                                     .history = model->history,
                                      .blocks_when_full = model->blocks_when_full};
     struct program_copy *program =
         program_copy_of((struct program_view){.pipeline = &pipeline, .connectors = &(struct text_list){0}});

@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "common/base/duration.h"
 #include "common/base/limits.h"
 #include "common/base/map.h"
 #include "common/base/mem.h"
@@ -219,6 +220,32 @@ static int read_feed(struct reader *r, const struct json *item, struct spec_pipe
     return 0;
 }
 
+#define HISTORY_DEFAULT "24h"
+
+uint64_t spec_history_ms(const struct spec_pipeline *pipeline)
+{
+    double ms = 0;
+    const char *setting = pipeline->history != NULL ? pipeline->history : HISTORY_DEFAULT;
+    return duration_parse(text_of(setting), 1000, &ms) == 0 ? (uint64_t)ms : 0;
+}
+
+bool spec_requests_feed(const struct spec_pipeline *pipeline)
+{
+    return pipeline->history != NULL && spec_history_ms(pipeline) > 0;
+}
+
+/* YAML 1.1 tools convert `off` to false. */
+static int read_history(struct reader *r, const struct json *item, struct spec_pipeline *out)
+{
+    if (field_of(item, "history") == NULL) return 0;
+    out->history = mem_strdup(json_text_or(item, "history", json_bool_or(item, "history", true) ? "" : "off"));
+    if (breaks_rule(r, strcmp(out->history, "off") != 0 && !spec_requests_feed(out)))
+        return reject(r, ERR_INVALID, "history", "must be a duration such as 24h, or off");
+    if (breaks_rule(r, spec_requests_feed(out) && (out->declines_feed || text_is(text_of(out->state_disk), "off"))))
+        return reject(r, ERR_INVALID, "history", "needs a log on disk; remove `feed: none` and `state.disk: off`");
+    return 0;
+}
+
 static int read_partition_key(struct reader *r, const struct json *item, char **out)
 {
     int32_t level;
@@ -290,6 +317,7 @@ static int read_pipeline(struct reader *r, const struct json *item, struct spec_
     if (rc == 0) rc = read_shards(r, item, out);
     if (rc == 0) rc = read_state(r, item, out);
     if (rc == 0) rc = read_feed(r, item, out);
+    if (rc == 0) rc = read_history(r, item, out);
     return rc;
 }
 
@@ -470,7 +498,8 @@ int spec_check_fields(const struct json *body, struct text_builder *why)
     if (rc == 0)
         rc = known_fields_check_list(
             json_get(body, "pipelines"),
-            "name source files worker_affinity worker_selector replicas partition_key shards state buffer on_full feed",
+            "name source files worker_affinity worker_selector replicas partition_key shards state buffer on_full "
+            "history feed",
             "pipelines", why);
     if (rc == 0) rc = check_state_fields(json_get(body, "pipelines"), why);
     if (rc == 0)
@@ -556,6 +585,7 @@ static void free_pipeline(struct spec_pipeline *pipeline)
     free(pipeline->state_disk);
     free(pipeline->state_budget);
     free(pipeline->buffer);
+    free(pipeline->history);
     free(pipeline->feed_name);
     spec_reads_free(&pipeline->reads);
 }

@@ -45,12 +45,16 @@ struct spec_pipeline {
     char *state_budget; /* A size such as "512MiB", or NULL for the default. */
     char *buffer; /* A size such as "4GiB", or NULL for the default. */
     bool blocks_when_full; /* `on_full` is "block". */
+    char *history; /* A duration such as "7d", "off", or NULL for the default. */
     bool declines_feed; /* `feed` is "none". */
     char *feed_name; /* Any other value of `feed`, or NULL. */
     struct spec_reads reads;
     bool has_state_wait;
     uint64_t state_wait_ms; /* UINT64_MAX means forever. A change does not restart the pipeline. */
 };
+
+uint64_t spec_history_ms(const struct spec_pipeline *pipeline); /* 0 if the history is off. */
+bool spec_requests_feed(const struct spec_pipeline *pipeline); /* True if `history` is set to a duration. */
 
 struct spec_route {
     char *from_pipeline; /* A pipeline name or "_external". */

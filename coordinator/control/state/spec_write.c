@@ -49,6 +49,7 @@ static void write_pipeline(struct json_writer *w, const struct spec_pipeline *pi
     }
     if (pipeline->buffer != NULL) json_field_cstr(w, "buffer", pipeline->buffer);
     if (pipeline->blocks_when_full) json_field_cstr(w, "on_full", "block");
+    if (pipeline->history != NULL) json_field_cstr(w, "history", pipeline->history);
     if (pipeline->declines_feed) json_field_cstr(w, "feed", "none");
     if (pipeline->feed_name != NULL) json_field_cstr(w, "feed", pipeline->feed_name);
     json_end_object(w);

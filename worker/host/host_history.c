@@ -1,0 +1,158 @@
+/* Serves the histories of the pipelines in pages, and keeps them within their limits. Both happen on the thread pool.
+ */
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "worker/host/host_inspect.h"
+#include "worker/host/host_internal.h"
+#include "worker/runtime/history.h"
+
+#define READERS_MAX 256u /* A further reader replaces the one that has been idle for the longest time. */
+#define READER_IDLE_MS 120000u
+#define TRIM_INTERVAL_MS 2000u
+
+struct open_history { /* A download in progress. */
+    uv_work_t work;
+    struct host *host;
+    char *id;
+    struct history_reader *reader;
+    uint64_t used_ms; /* Monotonic time of the last page, or UINT64_MAX while a page is being read. */
+    struct bytes_buffer page;
+    bool has_more;
+    host_reply_fn done;
+    void *arg;
+};
+
+static void close_history(struct open_history *history)
+{
+    (void)map_remove_cstr(&history->host->histories, history->id);
+    history_reader_free(history->reader);
+    free(history->id);
+    free(history);
+}
+
+void host_close_histories(struct host *host, uint64_t idle_ms)
+{
+    uint64_t now_ms = clock_monotonic_ms();
+    MAP_EACH (entry, &host->histories) {
+        struct open_history *history = entry->value;
+        if (history->used_ms <= now_ms && now_ms - history->used_ms >= idle_ms) close_history(history);
+    }
+}
+
+/* ---- Reading ---- */
+
+static void on_read(uv_work_t *work)
+{
+    struct open_history *history = container_of(work, struct open_history, work);
+    history->has_more = history_reader_next(history->reader, &history->page);
+}
+
+static void on_page(uv_work_t *work, int status UNUSED)
+{
+    struct open_history *history = container_of(work, struct open_history, work);
+    struct host *host = history->host;
+    history->used_ms = clock_monotonic_ms();
+    history->done(history->arg, text_slice((const char *)history->page.data, history->page.length));
+    bytes_buffer_free(&history->page);
+    if (!history->has_more) close_history(history);
+    host->jobs--;
+    host_finish_if_closed(host);
+}
+
+static void make_room(struct host *host)
+{
+    struct open_history *oldest = NULL;
+    MAP_EACH (entry, &host->histories) {
+        struct open_history *history = entry->value;
+        if (history->used_ms < (oldest == NULL ? UINT64_MAX : oldest->used_ms)) oldest = history;
+    }
+    if (oldest != NULL && host->histories.count >= READERS_MAX) close_history(oldest);
+}
+
+static int open_history(struct host *host, const char *pipeline_id, const struct json *request,
+                        struct open_history **out)
+{
+    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    const struct pipeline_slot *feed = slot == NULL || slot->carrier_id == NULL ? slot : slot_carrier(slot);
+    if (feed == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
+    if (feed->history.age_ms == 0) return ERR_UNSUPPORTED;
+    uint64_t now_ms = clock_wall_ms(), oldest_ms = now_ms > feed->history.age_ms ? now_ms - feed->history.age_ms : 0;
+    struct history_query query = {.feed_id = feed->pipeline_id,
+                                  .pipeline_id = pipeline_id,
+                                  .name = slot->name,
+                                  .since_ms = json_u64_or(request, "since_ms", 0),
+                                  .until_ms = json_u64_or(request, "until_ms", now_ms),
+                                  .is_only_injected = json_bool_or(request, "is_only_injected", false)};
+    if (query.since_ms < oldest_ms) query.since_ms = oldest_ms;
+    make_room(host);
+    struct open_history *history = *out = mem_zalloc(sizeof *history);
+    *history = (struct open_history){.host = host,
+                                     .id = mem_strdup(json_text_or(request, "reader", "")),
+                                     .reader = history_reader_new(&query, host_instance_spec(host, NULL))};
+    (void)map_put_cstr(&host->histories, history->id, history);
+    return 0;
+}
+
+int host_read_history(struct host *host, const char *pipeline_id, const struct json *request, host_reply_fn done,
+                      void *arg)
+{
+    struct open_history *history = map_get_cstr(&host->histories, json_text_or(request, "reader", ""));
+    bool is_first = json_get(request, "since_ms") != NULL;
+    if (host->is_closing || is_first != (history == NULL) || (!is_first && history->used_ms == UINT64_MAX))
+        return ERR_STALE;
+    int rc = is_first ? open_history(host, pipeline_id, request, &history) : 0;
+    if (rc != 0) return rc;
+    history->used_ms = UINT64_MAX;
+    history->done = done;
+    history->arg = arg;
+    host->jobs++;
+    INVARIANT(uv_queue_work(host->control_loop, &history->work, on_read, on_page) == 0);
+    return 0;
+}
+
+/* ---- Eviction ---- */
+
+struct trim_job {
+    uv_work_t work;
+    struct host *host;
+    uint32_t count;
+    struct {
+        char *pipeline_id;
+        struct history_limits limits;
+    } feeds[];
+};
+
+static void on_trim(uv_work_t *work)
+{
+    const struct trim_job *job = container_of(work, struct trim_job, work);
+    for (uint32_t i = 0; i < job->count; i++)
+        history_files_trim(job->host->state_dir, job->feeds[i].pipeline_id, job->feeds[i].limits, clock_wall_ms());
+}
+
+static void on_trimmed(uv_work_t *work, int status UNUSED)
+{
+    struct trim_job *job = container_of(work, struct trim_job, work);
+    struct host *host = job->host;
+    for (uint32_t i = 0; i < job->count; i++) free(job->feeds[i].pipeline_id);
+    free(job);
+    host->next_trim_ms = clock_monotonic_ms() + TRIM_INTERVAL_MS;
+    host->jobs--;
+    host_finish_if_closed(host);
+}
+
+void host_trim_histories(struct host *host)
+{
+    host_close_histories(host, READER_IDLE_MS);
+    if (clock_monotonic_ms() < host->next_trim_ms || host->copies.copies.count == 0) return;
+    struct trim_job *job = mem_zalloc(sizeof *job + host->copies.copies.count * sizeof *job->feeds);
+    job->host = host;
+    MAP_EACH (entry, &host->copies.copies) {
+        const struct pipeline_slot *slot = host_slot(host, entry->key);
+        if (slot == NULL || slot->history.bytes == 0) continue; /* The limits come with the first assignment. */
+        job->feeds[job->count].pipeline_id = mem_strdup(slot->pipeline_id);
+        job->feeds[job->count++].limits = slot->history;
+    }
+    host->next_trim_ms = UINT64_MAX;
+    host->jobs++;
+    INVARIANT(uv_queue_work(host->control_loop, &job->work, on_trim, on_trimmed) == 0);
+}

@@ -1,0 +1,139 @@
+/* Links, lists and evicts the files of a history. */
+#include "worker/replication/history_files.h"
+
+#include <dirent.h>
+#include <inttypes.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "worker/buffer/segment_file.h"
+#include "worker/replication/journal_file.h"
+
+/* Eviction frees this much more than segment files require, so that a growing backlog finds space between two trims. */
+#define HEADROOM_BYTES (64u << 20)
+
+const char *history_directory(struct text_builder *out, const char *state_dir, const char *pipeline_id)
+{
+    text_append_format(out, "%s/%s" HISTORY_DIRECTORY_SUFFIX, state_dir, pipeline_id);
+    return text_builder_cstr(out);
+}
+
+const char *history_file_path(struct text_builder *out, const char *directory, struct history_file file)
+{
+    text_builder_clear(out);
+    text_append_format(out, "%s/%" PRIu64 "-%" PRIu64, directory, file.start_ms, file.copied_bytes);
+    return text_builder_cstr(out);
+}
+
+static int compare_files(const void *a, const void *b)
+{
+    uint64_t left = ((const struct history_file *)a)->start_ms, right = ((const struct history_file *)b)->start_ms;
+    return (left > right) - (left < right);
+}
+
+struct history_file *history_files_list(const char *directory, uint32_t *count)
+{
+    struct bytes_buffer files = {0};
+    DIR *listing = opendir(directory);
+    for (const struct dirent *entry; listing != NULL && (entry = readdir(listing)) != NULL;) {
+        struct text start, copied;
+        struct history_file file;
+        if (text_cut(text_of(entry->d_name), '-', &start, &copied) &&
+            text_parse_u64(start, CLOCK_MS_MAX, &file.start_ms) == 0 &&
+            text_parse_u64(copied, INT64_MAX, &file.copied_bytes) == 0)
+            bytes_buffer_append(&files, &file, sizeof file);
+    }
+    if (listing != NULL) (void)closedir(listing);
+    *count = (uint32_t)(files.length / sizeof(struct history_file));
+    if (*count > 0) qsort(files.data, *count, sizeof(struct history_file), compare_files);
+    return (struct history_file *)(void *)files.data;
+}
+
+void history_files_add(const char *directory, const char *path, uint64_t copied_bytes)
+{
+    OWNED(text_builder) name = {0};
+    uint32_t count;
+    struct history_file *files = history_files_list(directory, &count), file = {clock_wall_ms(), copied_bytes};
+    if (count > 0 && file.start_ms <= files[count - 1].start_ms) file.start_ms = files[count - 1].start_ms + 1;
+    /* On a nearly full disk, the history must not grow until the next trim. */
+    if (count > 0 && segment_files_available_bytes(directory) == 0)
+        (void)unlink(history_file_path(&name, directory, files[count - 1]));
+    (void)!link(path, history_file_path(&name, directory, file));
+    free(files);
+}
+
+bool history_has_journal(const char *state_dir, const char *pipeline_id)
+{
+    OWNED(text_builder) path = {0};
+    struct stat journal;
+    return stat(journal_path(&path, state_dir, pipeline_id), &journal) == 0 && journal.st_nlink > 1;
+}
+
+void history_files_enable(const char *state_dir, const char *pipeline_id)
+{
+    OWNED(text_builder) directory = {0}, journal = {0};
+    if (mkdir(history_directory(&directory, state_dir, pipeline_id), 0700) == 0 &&
+        !history_has_journal(state_dir, pipeline_id))
+        history_files_add(directory.data, journal_path(&journal, state_dir, pipeline_id), 0);
+}
+
+void history_files_remove(const char *state_dir, const char *pipeline_id)
+{
+    OWNED(text_builder) directory = {0}, path = {0};
+    uint32_t count;
+    struct history_file *files = history_files_list(history_directory(&directory, state_dir, pipeline_id), &count);
+    for (uint32_t i = 0; i < count; i++) (void)unlink(history_file_path(&path, directory.data, files[i]));
+    (void)rmdir(directory.data);
+    free(files);
+}
+
+static uint64_t directory_bytes(const char *directory)
+{
+    uint64_t bytes = 0;
+    struct stat file;
+    DIR *listing = opendir(directory);
+    for (const struct dirent *entry; listing != NULL && (entry = readdir(listing)) != NULL;)
+        if (fstatat(dirfd(listing), entry->d_name, &file, 0) == 0 && S_ISREG(file.st_mode))
+            bytes += (uint64_t)file.st_size;
+    if (listing != NULL) (void)closedir(listing);
+    return bytes;
+}
+
+static uint64_t file_bytes(const char *path)
+{
+    struct stat file;
+    return stat(path, &file) == 0 ? (uint64_t)file.st_size : 0;
+}
+
+/* The newest file is the journal, which takes no additional space. */
+static void evict(const char *directory, uint64_t bytes_max, uint64_t oldest_ms)
+{
+    OWNED(text_builder) path = {0};
+    uint32_t count;
+    struct history_file *files = history_files_list(directory, &count);
+    uint32_t first_kept = count == 0 ? 0 : count - 1;
+    for (uint64_t bytes = 0; first_kept > 0 && files[first_kept].start_ms > oldest_ms; first_kept--) {
+        bytes += file_bytes(history_file_path(&path, directory, files[first_kept - 1]));
+        if (bytes > bytes_max) break;
+    }
+    for (uint32_t i = 0; i + 1 < count; i++) {
+        if (i >= first_kept && segment_files_available_bytes(directory) >= HEADROOM_BYTES) break;
+        (void)unlink(history_file_path(&path, directory, files[i]));
+    }
+    free(files);
+}
+
+void history_files_trim(const char *state_dir, const char *pipeline_id, struct history_limits limits, uint64_t now_ms)
+{
+    OWNED(text_builder) journal = {0}, segments = {0}, directory = {0};
+    if (limits.age_ms == 0) {
+        history_files_remove(state_dir, pipeline_id);
+    } else if (file_bytes(journal_path(&journal, state_dir, pipeline_id)) > 0) {
+        history_files_enable(state_dir, pipeline_id);
+        uint64_t queued = directory_bytes(segment_directory(&segments, state_dir, pipeline_id));
+        evict(history_directory(&directory, state_dir, pipeline_id), limits.bytes > queued ? limits.bytes - queued : 0,
+              now_ms > limits.age_ms ? now_ms - limits.age_ms : 0);
+    }
+}
