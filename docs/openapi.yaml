@@ -136,8 +136,11 @@ parameters:
     schema: string
     description: Return only the alarms whose name, key or labels contain this text, ignoring ASCII case.
   since:
-    schema: Count
-    description: Return only events after this index.
+    schema: [Count, string]
+    description: For events, the index after which they start. For past inputs, a time or an age such as 24h.
+  until:
+    schema: string
+    description: The end of the period, as a time or an age such as 1h.
   status:
     schema: {enum: worker_status}
     description: Return only workers with this status.

@@ -538,7 +538,7 @@ static int run_history(struct simulation *s)
     int exit_code = input_history_download(s->client, &s->history, on_history_record, s);
     struct text table = history_replay_missing_table(&s->replay);
     if (exit_code == EXIT_OK && table.length > 0)
-        fprintf(stderr, "history: no rows for the lookup table %.*s, so its lookups found nothing\n", TEXT_ARGS(table));
+        fprintf(stderr, "history: the lookup table %.*s was not loaded then, so it may lack rows\n", TEXT_ARGS(table));
     history_replay_free(&s->replay);
     return exit_code;
 }

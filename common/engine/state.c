@@ -460,11 +460,17 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
 }
 
 /* ---- Lookup tables for a replay of past inputs ---- */
-static bool is_table_section(const struct state_manifest *manifest, struct section section)
+/* Takes the next section that holds the decoders or a table. A table that the program computes is not rebuilt. */
+static bool take_table_section(struct snapshot *snapshot, struct section *section, struct bytes *content)
 {
-    if (section.role == ROLE_DECODERS) return section.bytes > 0;
-    return section.role == ROLE_OPERATOR && section.identity < manifest->count &&
-           manifest->operators[section.identity]->is_loaded_table;
+    while (bytes_take(&snapshot->sections, section, sizeof *section) &&
+           bytes_cut(&snapshot->sections, section->bytes, content)) {
+        if (section->role == ROLE_DECODERS) return true;
+        if (section->role != ROLE_OPERATOR || section->identity >= snapshot->manifest.count) continue;
+        const struct state_identity *identity = snapshot->manifest.operators[section->identity];
+        if (identity->is_rebuilt && text_is(identity->name, "table")) return true;
+    }
+    return false;
 }
 
 bool pipeline_extract_tables(struct bytes state, struct bytes_buffer *out)
@@ -473,31 +479,36 @@ bool pipeline_extract_tables(struct bytes state, struct bytes_buffer *out)
     struct section section;
     struct bytes content;
     if (!parse_snapshot(state, &snapshot)) return false;
-    size_t begin = out->length, head_bytes = (size_t)(snapshot.sections.data - state.data);
-    bytes_buffer_append(out, state.data, head_bytes);
-    while (bytes_take(&snapshot.sections, &section, sizeof section) &&
-           bytes_cut(&snapshot.sections, section.bytes, &content))
-        if (is_table_section(&snapshot.manifest, section))
-            bytes_buffer_append(out, content.data - sizeof section, sizeof section + content.length);
-    bool has_tables = out->length > begin + head_bytes;
-    if (has_tables)
-        bytes_buffer_append_crc(out, begin);
-    else
-        out->length = begin;
-    return has_tables;
+    struct bytes head = bytes_of(state.data, (size_t)(snapshot.sections.data - state.data));
+    while (take_table_section(&snapshot, &section, &content)) {
+        if (out->length == 0) bytes_buffer_append(out, head.data, head.length);
+        bytes_buffer_append(out, content.data - sizeof section, sizeof section + content.length);
+    }
+    if (out->length > 0) bytes_buffer_append_crc(out, 0);
+    return out->length > 0;
 }
 
 int pipeline_read_tables(struct pipeline *p, struct bytes tables)
 {
     OWNED(snapshot) snapshot = {0};
     OWNED(text_builder) reset_reason = {0};
+    struct section section;
+    struct bytes content;
     int64_t clock_ms = p->scheduler.clock_ms;
-    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
-        if (stage_is_replicated(p->stages.stateful[i])) store_clear(&p->stages.stateful[i]->store);
-    int rc = open_snapshot(p, tables, &snapshot) ? read_sections(p, &snapshot, &reset_reason) : ERR_CORRUPT;
+    int rc = 0;
+    if (!open_snapshot(p, tables, &snapshot)) return ERR_CORRUPT;
+    p->scheduler.clock_ms = snapshot.clocks.header.clock_ms; /* The rows are validated against this time. */
+    while (rc == 0 && take_table_section(&snapshot, &section, &content)) {
+        struct stage *stage = section.role == ROLE_DECODERS ? NULL : successor_of(p, &snapshot, section);
+        if (section.role == ROLE_DECODERS) rc = read_decoders(p, &snapshot, content, &reset_reason);
+        if (stage == NULL || !stage_is_replicated(stage)) continue;
+        store_clear(&stage->store);
+        rc = restore_stage(p, &snapshot, section, content, NULL, &reset_reason);
+    }
     if (rc != 0) pipeline_clear_state(p);
-    p->vm.now_ms = p->scheduler.clock_ms = clock_ms;
+    p->scheduler.clock_ms = clock_ms;
     p->scheduler.due_ms = INT64_MIN;
+    alarm_request_match(p);
     return rc;
 }
 

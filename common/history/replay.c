@@ -184,8 +184,7 @@ struct text history_replay_missing_table(const struct history_replay *replay)
 {
     for (uint32_t table = 0; table < pipeline_tables_count(replay->pipeline); table++)
         for (uint32_t route = 0; route < replay->count; route++)
-            if (pipeline_table_reads(replay->pipeline, table, TABLES_UNLOADED, route) &&
-                pipeline_table(replay->pipeline, table).rows == 0)
+            if (pipeline_table_reads(replay->pipeline, table, TABLES_UNLOADED, route))
                 return pipeline_table(replay->pipeline, table).name;
     return TEXT("");
 }

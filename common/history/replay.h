@@ -31,6 +31,6 @@ void history_replay_init(struct history_replay *replay, struct pipeline *pipelin
 /* Fires the timers before the record, and applies it. HISTORY_END advances the clock to the end of the period, and
  * leaves later windows open. Returns ERR_CORRUPT if the rows of the lookup tables cannot be read. */
 MUST_CHECK int history_replay_apply(struct history_replay *replay, const struct history_record *record);
-/* Returns the name of a lookup table that the history has not filled, or an empty string. Call it at the end. */
+/* Returns the name of a lookup table whose load is not in the history, or an empty string. Call it at the end. */
 struct text history_replay_missing_table(const struct history_replay *replay);
 void history_replay_free(struct history_replay *replay);

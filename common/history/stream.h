@@ -1,4 +1,4 @@
-/* The format in which a pipeline's past inputs travel from a worker to a client (docs/reference/api/inputs.md). A
+/* The format in which a pipeline's past inputs travel from a worker to a client (docs/reference/api/inspection.md). A
  * stream is a sequence of records. It starts with HISTORY_BEGIN, and is complete only if it ends with HISTORY_END. */
 #pragma once
 

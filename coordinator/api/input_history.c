@@ -9,6 +9,7 @@
 #include "coordinator/api/view.h"
 
 #define PAGE_TIMEOUT_MS 10000u
+#define COMMIT_MS 150u /* An input is in the journal this long after its arrival at the latest, unless a worker stalls. */
 
 struct shard {
     struct input_history *history;
@@ -214,6 +215,13 @@ static void add_shard(struct input_history *history, const struct instance *inst
                        .reader = rng_seed_from_system()};
 }
 
+static void on_timer(void *arg)
+{
+    struct input_history *history = arg;
+    net_timer_stop(&history->timer);
+    step(history);
+}
+
 struct input_history *input_history_open(struct request *req, uint64_t since_ms, uint64_t until_ms,
                                          const struct input_history_events *events)
 {
@@ -227,15 +235,10 @@ struct input_history *input_history_open(struct request *req, uint64_t since_ms,
          instance = inspect_replica_from(req, instance->replica + 1))
         add_shard(history, instance);
     if (history->count == 0) fail(history, 404, "pipeline_not_found", req->args[1], "there is no such pipeline");
-    input_history_next(history);
+    history->is_wanted = true;
+    uint64_t delay_ms = history->status == 0 && until_ms + COMMIT_MS > now_ms ? COMMIT_MS : 0;
+    history->timer = net_timer_start(req->backend->loop, delay_ms, 0, on_timer, history);
     return history;
-}
-
-static void on_timer(void *arg)
-{
-    struct input_history *history = arg;
-    net_timer_stop(&history->timer);
-    step(history);
 }
 
 void input_history_next(struct input_history *history)

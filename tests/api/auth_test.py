@@ -41,7 +41,7 @@ def test_viewer_trace_excludes_payloads_and_closes_on_key_reload(keyed_cluster):
 
 def test_viewer_cannot_read_event_data(keyed_cluster):
     api = Api(keyed_cluster.coordinators[0].url, "k-view")
-    for path in ("pipelines/g/p/tail", "pipelines/g/p/state"):
+    for path in ("pipelines/g/p/tail", "pipelines/g/p/state", "pipelines/g/p/inputs"):
         assert_error(api.get(path), 403, "forbidden")
     for path in ("connectors/test", "connectors/mq/sample"):
         assert_error(api.post(path, {}), 403, "forbidden")

@@ -48,6 +48,9 @@ struct log_position {
     const struct sources *sources; /* NULL if the program is not known. */
 };
 
+/* Retained messages wait for the table rows, so the scout needs a second pass if there are any. */
+enum reader_phase { READER_NEW, READER_READING, READER_SCOUTING, READER_SCOUTING_RETAINED, READER_ENDED };
+
 struct history_reader {
     struct history_query query;
     struct instance_spec environment;
@@ -57,7 +60,8 @@ struct history_reader {
     struct history_file *files;
     uint32_t files_count;
     struct log_position main, scout;
-    enum { READER_NEW, READER_READING, READER_SCOUTING, READER_ENDED } phase;
+    enum reader_phase phase;
+    bool has_scouted_retained;
     uint64_t scouted; /* The number of records that the scout has sent and `main` has not passed yet. */
     bool has_begun, has_earlier_inputs;
     uint64_t begin_ms, last_ms; /* The start of the covered period, and the newest time in the log so far. */
@@ -266,12 +270,35 @@ static void put_broadcast(const struct history_reader *r, const struct input_rec
 
 /* ---- Moving through the files ---- */
 
-static void start_scout(struct history_reader *r);
-
 static struct journal_reader *open_file(const struct history_reader *r, uint32_t file)
 {
     OWNED(text_builder) path = {0};
     return journal_reader_open(history_file_path(&path, r->directory.data, r->files[file]));
+}
+
+/* Places the scout at the main position. */
+static void start_scout(struct history_reader *r, enum reader_phase phase)
+{
+    struct log_position *scout = &r->scout;
+    struct bytes_buffer block = scout->block;
+    struct journal_reader *journal = scout->journal;
+    if (phase == READER_SCOUTING && r->scouted > 0) return;
+    if (journal == NULL || scout->file != r->main.file) {
+        journal_reader_free(journal);
+        journal = scout->journal = open_file(r, r->main.file);
+    }
+    if (journal == NULL) return;
+    journal_reader_follow(journal, r->main.journal);
+    block.length = 0;
+    if (r->main.block.length > r->main.read_bytes)
+        bytes_buffer_append(&block, r->main.block.data + r->main.read_bytes, r->main.block.length - r->main.read_bytes);
+    *scout = r->main;
+    scout->journal = journal;
+    scout->block = block;
+    scout->read_bytes = 0;
+    scout->is_damaged = false;
+    r->has_scouted_retained = false;
+    r->phase = phase;
 }
 
 /* Finds the pipeline in the snapshot that starts a file. Returns false if that is unreadable. */
@@ -300,7 +327,7 @@ static bool read_snapshot(struct history_reader *r, struct log_position *at, boo
         begin(r, start_ms);
         put_tables(r, is_member ? place.snapshot : state.payload);
     }
-    if (place.is_behind) start_scout(r);
+    if (place.is_behind) start_scout(r, READER_SCOUTING);
     return true;
 }
 
@@ -355,29 +382,6 @@ static int next_record(struct history_reader *r, struct log_position *at, struct
 
 /* ---- Selecting the pipeline's records ---- */
 
-static void start_scout(struct history_reader *r)
-{
-    struct log_position *scout = &r->scout;
-    struct bytes_buffer block = scout->block;
-    struct journal_reader *journal = scout->journal;
-    if (r->scouted > 0) return;
-    if (journal == NULL || scout->file != r->main.file) {
-        journal_reader_free(journal);
-        journal = scout->journal = open_file(r, r->main.file);
-    }
-    if (journal == NULL) return;
-    journal_reader_follow(journal, r->main.journal);
-    block.length = 0;
-    if (r->main.block.length > r->main.read_bytes)
-        bytes_buffer_append(&block, r->main.block.data + r->main.read_bytes, r->main.block.length - r->main.read_bytes);
-    *scout = r->main;
-    scout->journal = journal;
-    scout->block = block;
-    scout->read_bytes = 0;
-    scout->is_damaged = false;
-    r->phase = READER_SCOUTING;
-}
-
 static void follow_program(struct history_reader *r, struct log_position *at, const struct input_record *record)
 {
     if (record->kind != INPUT_PROGRAM || record->member != at->member) return;
@@ -395,10 +399,15 @@ static void step_scout(struct history_reader *r)
         /* A member's newest filters select its queued messages. Other pipelines log channels, which must stay valid. */
         if (at->member != 0 && at->member == r->main.member) r->main.sources = at->sources;
         r->phase = READER_READING;
+        if (r->has_scouted_retained) start_scout(r, READER_SCOUTING_RETAINED);
         return;
     }
     follow_program(r, at, &record);
     if (!skips_backlog(at, &record)) return;
+    if (is_change(&record, MEMBER_RETAINED) != (r->phase == READER_SCOUTING_RETAINED)) {
+        r->has_scouted_retained |= r->phase == READER_SCOUTING;
+        return;
+    }
     r->scouted++;
     if (at->sources != NULL) put_at_cursor(r, at->sources, &record);
 }
@@ -416,7 +425,7 @@ static void follow_cursor(struct history_reader *r, const struct input_record *r
     if (record->member != at->member) return;
     bool falls_behind = is_added || is_change(record, MEMBER_BEHIND);
     if (falls_behind && record->number > r->last_ms) r->last_ms = record->number;
-    if (falls_behind || (record->kind == INPUT_NEXT && record->subscription == 0)) start_scout(r);
+    if (falls_behind || (record->kind == INPUT_NEXT && record->subscription == 0)) start_scout(r, READER_SCOUTING);
     if (is_change(record, MEMBER_REMOVED)) at->member = NO_MEMBER;
 }
 
@@ -491,7 +500,7 @@ bool history_reader_next(struct history_reader *r, struct bytes_buffer *out)
         r->phase = READER_READING;
     }
     for (uint32_t i = 0; i < PAGE_RECORDS && out->length < PAGE_BYTES && r->phase != READER_ENDED; i++)
-        (r->phase == READER_SCOUTING ? step_scout : step_main)(r);
+        (r->phase == READER_READING ? step_main : step_scout)(r);
     return r->phase != READER_ENDED;
 }
 

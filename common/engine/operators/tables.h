@@ -35,9 +35,9 @@ bool pipeline_mark_stale(struct pipeline *pipeline, uint32_t route);
 /* Records in the state that the table is complete. Returns false if it is not a loadable table. */
 bool pipeline_mark_loaded(struct pipeline *pipeline, uint32_t table);
 
-/* Appends a copy of a snapshot that has only the loadable tables and the state of the decoders. Appends nothing and
- * returns false if the snapshot has neither, or is malformed. */
+/* Fills the empty buffer *out with a copy of a snapshot that has only the loadable tables and the state of the
+ * decoders. Returns false if the snapshot has neither, or is malformed. */
 bool pipeline_extract_tables(struct bytes state, struct bytes_buffer *out);
 /* Replaces the rows of the loadable tables with those of such a copy. The clock and all other state are unaffected.
- * Returns ERR_CORRUPT, and clears all state, if the copy is malformed. */
+ * Returns ERR_CORRUPT if the copy is malformed. */
 MUST_CHECK int pipeline_read_tables(struct pipeline *pipeline, struct bytes tables);
