@@ -38,8 +38,8 @@ static void describe(struct deployed_program *out, const char *pipeline, const c
     if (is_replica && text_parse_u64(replica, UINT32_MAX, &number) == 0) {
         out->replica = (uint32_t)number;
         out->replicas = (uint32_t)json_u64_or(spec, "replicas", 1);
-        out->partition_key = json_text_or(spec, "partition_key", NULL);
     }
+    out->partition_key = json_text_or(spec, "partition_key", NULL);
     out->source = json_text_or(spec, "source", NULL);
     out->state_budget = json_text_or(json_get(spec, "state"), "budget", NULL);
     out->vpl = (struct vpl_options){

@@ -8,9 +8,8 @@ struct deployed_program { /* The strings are valid until deployed_program_free. 
     const char *source; /* With masked secrets. */
     struct vpl_options vpl; /* Has the program's files, its shard and the cluster's connectors. */
     const char *state_budget; /* NULL for the default. */
-    /* These three select the keys of one hash shard. They are zero if the name has no suffix such as "#1". */
-    const char *partition_key;
-    uint32_t replica, replicas;
+    const char *partition_key; /* May be NULL. */
+    uint32_t replica, replicas; /* They select the keys of one hash shard. 0 unless the name has a suffix like "#1". */
 
     /* Private. */
     struct client_response version;

@@ -9,7 +9,8 @@
 #include "coordinator/api/view.h"
 
 #define PAGE_TIMEOUT_MS 10000u
-#define COMMIT_MS 150u /* An input is in the journal this long after its arrival at the latest, unless a worker stalls. */
+#define COMMIT_MS \
+    150u /* An input is in the journal this long after its arrival at the latest, unless a worker stalls. */
 
 struct shard {
     struct input_history *history;

@@ -65,6 +65,7 @@ struct history_reader {
     uint64_t scouted; /* The number of records that the scout has sent and `main` has not passed yet. */
     bool has_begun, has_earlier_inputs;
     uint64_t begin_ms, last_ms; /* The start of the covered period, and the newest time in the log so far. */
+    uint64_t cursor_ms; /* When the pipeline last fell behind. */
     struct bytes_buffer *out;
 };
 
@@ -216,7 +217,7 @@ static void put_for_channel(const struct history_reader *r, const struct sources
 static void put_retained(const struct history_reader *r, const struct sources *sources, struct bytes messages)
 {
     for (struct input_record record; input_record_read(&messages, &record) == INPUT_FOUND;) {
-        record.number = r->last_ms;
+        record.number = r->cursor_ms > r->last_ms ? r->cursor_ms : r->last_ms;
         put_message(r, sources, &record);
     }
 }
@@ -232,7 +233,8 @@ static bool skips_backlog(const struct log_position *at, const struct input_reco
     enum input_kind kind = record->kind;
     return record->member == at->member &&
            (kind == INPUT_ROWS || kind == INPUT_ROWS_END || kind == INPUT_EVENT || kind == INPUT_ALARM_REMOVED ||
-            kind == INPUT_STATE || is_change(record, MEMBER_RETAINED));
+            kind == INPUT_STATE || (kind == INPUT_RESTART && !record->is_broadcast) ||
+            is_change(record, MEMBER_RETAINED));
 }
 
 static void put_at_cursor(const struct history_reader *r, const struct sources *sources,
@@ -241,6 +243,8 @@ static void put_at_cursor(const struct history_reader *r, const struct sources *
     struct history_record out = {.time_ms = record->number, .topic = record->topic, .payload = record->payload};
     if (record->kind == INPUT_STATE) {
         put_tables(r, record->payload);
+    } else if (record->kind == INPUT_RESTART) {
+        put(r, (struct history_record){.kind = HISTORY_RESTART, .time_ms = record->number});
     } else if (record->kind == INPUT_MEMBER) {
         put_retained(r, sources, record->payload);
     } else if (record->kind == INPUT_EVENT || record->kind == INPUT_ALARM_REMOVED) {
@@ -424,7 +428,7 @@ static void follow_cursor(struct history_reader *r, const struct input_record *r
     }
     if (record->member != at->member) return;
     bool falls_behind = is_added || is_change(record, MEMBER_BEHIND);
-    if (falls_behind && record->number > r->last_ms) r->last_ms = record->number;
+    if (falls_behind) r->cursor_ms = record->number;
     if (falls_behind || (record->kind == INPUT_NEXT && record->subscription == 0)) start_scout(r, READER_SCOUTING);
     if (is_change(record, MEMBER_REMOVED)) at->member = NO_MEMBER;
 }

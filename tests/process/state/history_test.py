@@ -1,6 +1,7 @@
 """Tests that workers keep past inputs, and that `perun simulate --since` reproduces the live results from them."""
 import collections
 import datetime
+import io
 import json
 import re
 import socket
@@ -65,13 +66,16 @@ class Plant:
     def send(self, count, padding=0):
         for self.sent in range(self.sent + 1, self.sent + count + 1):
             tank = self.sent % 3
-            self.publish(f"level/{tank}", {"tank": tank, "seq": self.sent, "padding": "x" * padding})
+            fields = {"tank": tank, "seq": self.sent, "at": int(time.time() * 1000), "padding": "x" * padding}
+            self.publish(f"level/{tank}", fields)
 
     def live(self, topic="out/each"):
         return [json.loads(line.split("\t")[1]) for line in list(self.outputs) if line.startswith(topic + "\t")]
 
     def settle(self):
-        wait_until(lambda: {output["seq"] for output in self.live()} >= {self.sent, *range(1, self.sent)}, 60, "all outputs")
+        wait_until(
+            lambda: {output["seq"] for output in self.live()} >= {self.sent, *range(1, self.sent)}, 60, "all outputs"
+        )
 
     def simulate(self, *argv):
         result = perun(self.cluster, "simulate", "--topic", *argv)
@@ -94,13 +98,11 @@ class Plant:
         self.settle()
 
 
-def parse(stream):
-    at = 0
-    while at < len(stream):
-        time_ms, number, payload, headers, topic, connector, kind, detail = HEAD.unpack_from(stream, at)
-        at += HEAD.size
-        parts = [stream[at : (at := at + length)] for length in (connector, topic, headers, payload)]
-        yield Record(kind, detail, time_ms, number, *parts)
+def parse(content):
+    stream = io.BytesIO(content)
+    while head := stream.read(HEAD.size):
+        time_ms, number, payload, headers, topic, connector, kind, detail = HEAD.unpack(head)
+        yield Record(kind, detail, time_ms, number, *map(stream.read, (connector, topic, headers, payload)))
 
 
 def sequence(records):
@@ -123,7 +125,9 @@ def now():
 
 @pytest.fixture
 def plant(request, tmp_path):
-    cluster = Cluster(coordinators=1, workers=getattr(request, "param", 1), worker_flags=["--state-sync-interval-ms", "100"])
+    cluster = Cluster(
+        coordinators=1, workers=getattr(request, "param", 1), worker_flags=["--state-sync-interval-ms", "100"]
+    )
     with with_state_dirs(cluster, tmp_path):
         made = Plant(cluster, tmp_path)
         yield made
@@ -175,6 +179,31 @@ def test_a_replay_equals_the_live_results(plant, is_shared):
     assert replayed == plant.live()[1:] and "idle or down" in log
 
 
+@pytest.mark.parametrize("clock", ["", ", time: at, allowed_lateness: 50ms, idle: 300ms"], ids=["arrival", "event"])
+@pytest.mark.parametrize("is_shared", [False, True], ids=["alone", "shared"])
+def test_timers_are_replayed_across_a_restart(plant, clock, is_shared):
+    rule = f"""stream In = Level.from(mq, topic: "level/+"{clock})
+stream Each = In.emit(seq).to(mq, topic: "out/each", qos: 2)
+stream Sums = In.window(100ms).aggregate(n: count()).to(mq, topic: "out/sums", qos: 2)
+stream Silent = In.partition_by(tank).alarm(absent: 250ms).to(mq, topic: "out/silent", qos: 2)
+"""
+    others = [{"name": "wide", "source": NEIGHBOUR % "level/#"}] if is_shared else []
+    plant.deploy(rule + ('stream Tick = timer(130ms).to(mq, topic: "out/tick", qos: 2)' if not clock else ""), others)
+    plant.send(30)
+    plant.settle()
+    plant.cluster.workers[0].kill()
+    plant.send(30)
+    plant.cluster.workers[0].start()
+    plant.cluster.wait_recovered()
+    plant.send(30)
+    plant.settle()
+    wait_until(lambda: [o["transition"] for o in plant.live("out/silent")[-3:]] == ["raised"] * 3, 60, "the alarms")
+    count = len(plant.outputs)
+    outputs, _ = plant.simulate("g/p", "--since", "1h")
+    wait_until(lambda: len(plant.outputs) >= len(outputs), 60, "the live outputs of the same period")
+    assert len(outputs) >= count and outputs == plant.outputs[: len(outputs)]
+
+
 def test_a_corrected_rule_finds_rows_that_are_older_than_the_history(plant, tmp_path):
     with Postgres() as db:
         db.sql("CREATE TABLE names AS SELECT n AS tank, 'tank ' || n AS name FROM generate_series(0, 2) n")
@@ -187,7 +216,8 @@ def test_a_corrected_rule_finds_rows_that_are_older_than_the_history(plant, tmp_
         plant.settle()
     assert sorted(plant.simulate("g/p", "--since", "1h")[0]) == sorted(plant.outputs)
     first = plant.files()[0]
-    plant.fill_files(5)
+    plant.send(12, padding=150_000)
+    plant.fill_files(1)
     wait_until(lambda: sum(file.stat().st_size for file in plant.files()[:-1]) <= 1 << 20, 30, "the eviction")
     records = plant.inputs()
     assert not first.exists() and gaps(records) == []
