@@ -1,4 +1,5 @@
 /* Startup, event handling and shutdown of a coordinator. */
+#include "coordinator/api/compile.h"
 #include "coordinator/node.h"
 
 #include <inttypes.h>
@@ -581,6 +582,7 @@ int coordinator_main(const struct coordinator_options *options)
     if (node_config_read(&node.config, options, &why) != 0) return fail_start(&why, EXIT_USAGE_CODE);
     configure_log(&node.config);
     raise_priority();
+    if (options->is_local) compile_allow_local_sinks();
     log_event(EVENT_STARTED, "role=coordinator version=%s commit=%s", version_text(), version_commit());
     int rc = options->join.count > 0 ? join_cluster(&node.config, &why) : 0;
     if (rc != 0) {

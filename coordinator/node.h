@@ -8,6 +8,7 @@ struct coordinator_options {
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
 #include "coordinator/options.def"
 #undef X
+    bool is_local; /* Set by `perun run` only. Programs may use console and file sinks. */
 };
 
 extern const struct option coordinator_option_table[];

@@ -23,6 +23,13 @@
 #define EXIT_USAGE 2
 #define UNNAMED_WORKERS_MAX 1000u /* Workers without --worker-id that can share one working directory. */
 
+const struct option worker_option_table[] = {
+#define X(field, names, kind, fallback, help) OPTION_ROW(struct worker_options, field, names, kind, fallback, help)
+#include "worker/options.def"
+#undef X
+};
+const size_t worker_option_count = ARRAY_COUNT(worker_option_table);
+
 static bool is_set(const char *option)
 {
     return option != NULL && *option != '\0';
@@ -131,7 +138,7 @@ static int read_labels(struct node *node)
 
 static int configure_log(const struct node *node)
 {
-    struct log_options log = {.node = node->worker_id, .fd = STDOUT_FILENO};
+    struct log_options log = {.node = node->worker_id, .fd = node->options->is_local ? STDERR_FILENO : STDOUT_FILENO};
     if (!log_format_parse(node->options->log_format, &log.format))
         return usage("--log-format must be text or json", node->options->log_format);
     if (!log_level_parse(node->options->log_level, &log.level))
@@ -384,6 +391,8 @@ static int open_host(struct node *node)
                                    .secrets_dir = node->options->secrets_dir,
                                    .state_dir = node->state_dir,
                                    .watches_drops = !node->options->no_broker_stats,
+                                   .is_local = node->options->is_local,
+                                   .keeps_client_ids = node->options->keeps_client_ids,
                                    .is_state_synced = node->options->state_sync,
                                    .sync_interval_ms = (uint32_t)node->options->state_sync_interval_ms,
                                    .link = node->is_standalone ? HOST_LINK_STANDALONE : HOST_LINK_DOWN,

@@ -11,7 +11,11 @@ struct worker_options { /* Generated from options.def and filled in by the optio
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
 #include "worker/options.def"
 #undef X
+    bool is_local, keeps_client_ids; /* Set by `perun run` only. See host_options. */
 };
+
+extern const struct option worker_option_table[];
+extern const size_t worker_option_count;
 
 /* Runs the worker on the calling thread until SIGTERM, SIGINT or the end of its coordinator session. Returns the exit
  * status:

@@ -146,8 +146,7 @@ static int check(const char *path, const struct vpl_options *vpl, const char *br
     OWNED(program_file) file = {0};
     struct pipeline_options options = {0};
     if (!program_file_load(&file, path, vpl, &options)) return EXIT_FAILED;
-    struct feed_context context = {.is_stateful = file.pipeline != NULL && pipeline_is_stateful(file.pipeline),
-                                   .is_local = vpl->mode == VPL_RUN};
+    struct feed_context context = {.is_stateful = file.pipeline != NULL && pipeline_is_stateful(file.pipeline)};
     struct guarantee_paths *paths = file.pipeline == NULL ? NULL : guarantee_find_paths(file.program, context);
     if (paths != NULL && brokers != NULL) guarantee_limit_to_brokers(paths, file.program, brokers);
     if (is_json)

@@ -1,16 +1,39 @@
-/* Implements `perun run`, which runs one program against its brokers without a cluster. It runs only the pipeline host
- * on an event loop. */
+/* Implements `perun run`, a complete site on one machine. The process only supervises its children: a coordinator, a
+ * worker, and `perun apply` at startup and after each change of the files. */
+#include <arpa/inet.h>
+#include <errno.h>
+#include <fcntl.h>
 #include <stdio.h>
-#include <stdlib.h>
+#include <sys/file.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
-#include "cli/core/commands.h"
+#include "cli/client/deployed.h"
+#include "cli/client/folders.h"
+#include "cli/core/input.h"
 #include "cli/local/program_file.h"
+#include "cli/local/supervisor.h"
+#include "cli/local/watch.h"
+#include "common/base/clock.h"
+#include "common/base/limits.h"
 #include "common/base/log.h"
-#include "common/base/rng.h"
+#include "common/base/mem.h"
+#include "common/base/service.h"
 #include "common/base/state_budget.h"
-#include "common/net/loop.h"
-#include "worker/host/host.h"
+#include "common/base/url.h"
+#include "coordinator/node.h"
+#include "worker/node.h"
+
+#define DEFAULT_URL "http://127.0.0.1:9100"
+#define WORKER_ID "w1"
+#define PING_MISSES "--ping-misses=100" /* No other machine could take over, so a stall is not treated as a failure. */
+#define TICK_MS 300
+#define RETRY_MS 20u
+#define LOCK_WAIT_MS 1000u /* The children of a killed run hold the lock until they have exited. */
+#define WORKER_WAIT_MS 30000u
+#define RESUME_WAIT_MS 5000u
+#define EXIT_NOTHING_RUNS 10 /* The exit status of the apply process if the site has no reason to continue. */
 
 struct run_options {
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
@@ -23,95 +46,385 @@ static const struct option option_rows[] = {
 #undef X
 };
 
-struct run {
-    struct net_loop *loop;
-    struct host *host;
-    char pipeline_id[RNG_UUID_BYTES];
-    bool keeps_session; /* A connector sets client_id, so the MQTT session must persist for the next run. */
-    bool has_run;
-    bool is_stopping;
-    int exit_code;
+struct site {
+    const struct run_options *options;
+    const char *path; /* The folder, program or spec file. NULL if the program is `text`. */
+    struct text_builder text, state_dir, url;
+    bool is_folder, is_program, is_new;
+    unsigned port;
+    struct supervisor supervisor;
+    struct child coordinator, worker, apply;
 };
 
-/* ---- Shutdown: stop the pipeline, then the host, then the event loop ---- */
-static void run_stop(struct run *run, int exit_code)
+static void site_free(struct site *site)
 {
-    run->is_stopping = true;
-    run->exit_code = exit_code;
-    (void)host_stop(run->host, run->pipeline_id, 1, !run->keeps_session);
-}
-static void on_host_closed(void *arg)
-{
-    struct run *run = arg;
-    net_loop_stop(run->loop);
-}
-static void on_state(void *self, const struct run_report *report, bool needs_confirm)
-{
-    struct run *run = self;
-    (void)needs_confirm;
-    if (report->state == RUN_STOPPED) host_close(run->host, on_host_closed, run);
-    run->has_run |= report->state == RUN_RUNNING;
-    if (report->state != RUN_FAILED || run->has_run || run->is_stopping) return;
-    /* A failure at startup needs a fix from the user, so exit instead of retrying. */
-    (void)fprintf(stderr, "perun run: %s\n", report->error);
-    run_stop(run, EXIT_FAILED);
-}
-static void on_signal(void *arg, int signal_number)
-{
-    struct run *run = arg;
-    (void)signal_number;
-    if (run->is_stopping) _exit(EXIT_FAILED); /* Exit immediately on the second signal. */
-    run_stop(run, EXIT_OK);
+    text_builder_free(&site->text);
+    text_builder_free(&site->state_dir);
+    text_builder_free(&site->url);
+    text_builder_free(&site->supervisor.log);
 }
 
-/* ---- Startup ---- */
-static int run_start(struct run *run, const struct run_options *flags, const struct program_file *file)
+/* ---- The arguments of the children ---- */
+
+struct arguments {
+    char *items[16];
+    int count;
+};
+
+static void arguments_free(struct arguments *arguments)
 {
-    struct host_options options = {.worker_id = "run",
-                                   .workdir = flags->workdir,
-                                   .secrets_dir = flags->secrets_dir,
-                                   .link = HOST_LINK_STANDALONE,
-                                   .files = &file->imports,
-                                   .is_local = true,
-                                   .events = {.self = run, .on_state = on_state}};
-    struct run_assignment spec = {.pipeline_id = run->pipeline_id,
-                                  .group = "",
-                                  .name = "run",
-                                  .epoch = 1,
-                                  .state_budget_bytes = state_budget_parse(flags->state_budget),
-                                  .source = file->files[0].source.data};
-    int rc = host_open(&run->host, net_loop_uv(run->loop), &options);
-    if (rc == 0) rc = host_start(run->host, &spec);
-    return rc;
+    for (int i = 0; i < arguments->count; i++) free(arguments->items[i]);
 }
-static int configure_log(const struct run_options *options)
+
+static void add(struct arguments *arguments, const char *prefix, const char *value) /* Skips a NULL value. */
 {
-    struct log_options log = {.node = "run", .fd = STDERR_FILENO};
-    if (!log_format_parse(options->log_format, &log.format))
-        return command_usage("run", "--log-format must be text or json");
-    if (!log_level_parse(options->log_level, &log.level))
-        return command_usage("run", "--log-level must be error, warn, info or debug");
-    log_configure(&log);
-    return EXIT_OK;
+    struct text_builder argument = {0};
+    if (value == NULL) return;
+    INVARIANT(arguments->count < (int)ARRAY_COUNT(arguments->items));
+    text_append_format(&argument, "%s%s", prefix, value);
+    arguments->items[arguments->count++] = text_builder_take(&argument);
 }
-static int run_program(const struct program_file *file, const struct run_options *options)
+
+static const char *get_env(const char *name)
 {
-    struct run run = {0};
-    struct rng rng;
-    rng_init(&rng, rng_seed_from_system());
-    rng_uuid(&rng, run.pipeline_id);
-    for (uint32_t i = 0; i < file->program->connectors_count; i++)
-        for (uint32_t k = 0; k < file->program->connectors[i].params_count; k++)
-            run.keeps_session |= text_is(file->program->connectors[i].params[k].name, "client_id");
-    if (net_loop_open(&run.loop, &(struct net_loop_options){0}) != 0 || run_start(&run, options, file) != 0) {
-        fprintf(stderr, "perun run: cannot start the pipeline\n");
-        return EXIT_FAILED;
+    return getenv(name);
+}
+
+/* Adds the flags that both daemons have. The environment sets the options that `perun run` has no flag for. */
+static bool parse_daemon_options(struct site *site, struct arguments *arguments, const struct option *table,
+                                 size_t count, void *target)
+{
+    OWNED(option_rest) rest = {0};
+    OWNED(text_builder) why = {0};
+    add(arguments, PING_MISSES, "");
+    add(arguments, "--api-key=", site->options->api_key);
+    add(arguments, "--log-level=", site->options->log_level);
+    add(arguments, "--log-format=", site->options->log_format);
+    struct option_sources sources = {.argc = arguments->count, .argv = arguments->items, .variable = get_env};
+    if (options_parse(table, count, target, &sources, &rest, &why) == 0) return true;
+    fprintf(stderr, "perun run: %s\n", text_builder_cstr(&why));
+    return false;
+}
+
+/* ---- The daemons ---- */
+
+static int run_coordinator(void *arg)
+{
+    struct site *site = arg;
+    struct coordinator_options options = {.is_local = true};
+    OWNED(arguments) arguments = {0};
+    char port[8];
+    snprintf(port, sizeof port, "%u", site->port);
+    text_append_cstr(&site->state_dir, "/coordinator");
+    add(&arguments, "--data-dir=", text_builder_cstr(&site->state_dir));
+    add(&arguments, "--bind=", site->options->bind);
+    add(&arguments, "--port=", port);
+    if (!parse_daemon_options(site, &arguments, coordinator_option_table, coordinator_option_count, &options))
+        return EXIT_USAGE;
+    (void)dup2(STDERR_FILENO, STDOUT_FILENO); /* Standard output belongs to the console sinks. */
+    int exit_code = coordinator_main(&options);
+    options_free(coordinator_option_table, coordinator_option_count, &options);
+    return exit_code;
+}
+
+static int run_worker(void *arg)
+{
+    struct site *site = arg;
+    struct worker_options options = {.is_local = true, .keeps_client_ids = site->is_program};
+    OWNED(arguments) arguments = {0};
+    text_append_cstr(&site->state_dir, "/worker");
+    add(&arguments, "--state-dir=", text_builder_cstr(&site->state_dir));
+    add(&arguments, "--state-sync", getenv("PERUN_STATE_SYNC") == NULL ? "" : NULL);
+    add(&arguments, "--coordinator=", text_builder_cstr(&site->url));
+    add(&arguments, "--worker-id=", WORKER_ID);
+    add(&arguments, "--bind=", "127.0.0.1");
+    add(&arguments, "--port=", "0");
+    add(&arguments, "--workdir=", site->options->workdir);
+    add(&arguments, "--secrets-dir=", site->options->secrets_dir);
+    if (!parse_daemon_options(site, &arguments, worker_option_table, worker_option_count, &options)) return EXIT_USAGE;
+    int exit_code = worker_main(&options);
+    options_free(worker_option_table, worker_option_count, &options);
+    return exit_code;
+}
+
+/* ---- Applying the files ---- */
+
+static bool is_worker_away(struct client *client)
+{
+    OWNED(client_response) worker = {0};
+    return client_call(client, HTTP_GET, "/workers/" WORKER_ID, NULL, &worker) != EXIT_OK ||
+           client->stale_since[0] != '\0' || strcmp(json_text_or(worker.json, "status", ""), "ready") != 0;
+}
+
+static void on_group(void *is_resuming, const struct json *group)
+{
+    *(bool *)is_resuming |= strcmp(json_text_or(group, "status", ""), "deploying") == 0;
+}
+
+static bool is_any_group_resuming(struct client *client)
+{
+    bool is_resuming = false;
+    return client_each(client, "/pipeline-groups", "pipeline_groups", on_group, &is_resuming) == EXIT_OK && is_resuming;
+}
+
+/* Prints no errors. If the time runs out, `perun apply` reports the reason. */
+static void wait_while(struct client *client, bool (*condition)(struct client *), uint64_t timeout_ms)
+{
+    uint64_t deadline_ms = clock_monotonic_ms() + timeout_ms;
+    FILE *discarded = fopen("/dev/null", "we");
+    if (discarded == NULL) return;
+    client->errors = discarded;
+    while (condition(client) && clock_monotonic_ms() < deadline_ms) client_pause(client, RETRY_MS);
+    client->errors = stderr;
+    (void)fclose(discarded);
+}
+
+/* Returns the name of a single program, or NULL if `perun apply` would not accept its file as a rule. */
+static char *rule_name(const struct site *site)
+{
+    char *name = site->path != NULL && text_ends_with(text_of(site->path), ".vpl") ? spec_rule_name(site->path) : NULL;
+    if (name != NULL && !text_is_name(text_of(name), LIMIT_NAME_BYTES_MAX)) mem_replace(&name, NULL);
+    return name;
+}
+
+static bool replace_stdin(struct text content)
+{
+    int fd = memfd_create("stdin", MFD_CLOEXEC);
+    return fd >= 0 && file_write(fd, content.data, content.length) && lseek(fd, 0, SEEK_SET) == 0 &&
+           dup2(fd, STDIN_FILENO) == STDIN_FILENO;
+}
+
+/* Puts the spec of a single program on standard input. Paths in it are relative to the working directory. */
+static bool write_spec(struct site *site, const char *name)
+{
+    OWNED(text_builder) spec = {0}, source = {0};
+    OWNED(source_map) map = {0};
+    struct json_writer w = json_writer_of(&spec);
+    if (site->path == NULL && (!replace_stdin(text_builder_view(&site->text)) || imports_read("-", &source, &map) != 0))
+        return false;
+    json_begin_object(&w);
+    json_field_cstr(&w, "name", name);
+    json_field_array(&w, "pipelines");
+    json_begin_object(&w);
+    json_field_cstr(&w, "name", name);
+    json_field_cstr(&w, site->path == NULL ? "source" : "source_file",
+                    site->path == NULL ? text_builder_cstr(&source) : site->path);
+    if (site->options->state_budget != NULL) {
+        json_field_object(&w, "state");
+        json_field_cstr(&w, "budget", site->options->state_budget);
+        json_end_object(&w);
     }
-    net_loop_on_signal(run.loop, on_signal, &run);
-    net_loop_run(run.loop);
-    net_loop_close(run.loop);
-    return run.exit_code;
+    json_end_object(&w);
+    json_end_array(&w);
+    json_end_object(&w);
+    return replace_stdin(text_builder_view(&spec));
 }
+
+/* Sets *path to the argument that `perun apply` received. */
+static int call_apply(struct site *site, const char **path)
+{
+    const struct run_options *o = site->options;
+    OWNED(arguments) arguments = {0};
+    char *name = rule_name(site);
+    bool needs_spec = site->is_program && (name == NULL || o->state_budget != NULL), is_first = site->apply.starts == 0;
+    bool is_readable = !needs_spec || write_spec(site, name == NULL ? "run" : name);
+    free(name);
+    *path = needs_spec ? "-" : site->path;
+    add(&arguments, "--file=", *path);
+    add(&arguments, "--server=", text_builder_cstr(&site->url));
+    add(&arguments, "--api-key=", o->api_key);
+    add(&arguments, is_first && o->allows_state_reset ? "--allow-state-reset" : "--allow-state-reset=false", "");
+    add(&arguments, is_first && o->allows_duplicates ? "--allow-duplicates" : "--allow-duplicates=false", "");
+    add(&arguments, is_first && o->prunes ? "--prune" : "--prune=false", "");
+    add(&arguments, "--yes", "");
+    return is_readable ? cmd_apply(arguments.count, arguments.items) : EXIT_FAILED;
+}
+
+/* `perun apply` reports the pipelines without a file only for the groups that it applies. */
+static void print_groups_without_files(const struct site *site, struct client *client, const struct deployed *deployed)
+{
+    OWNED(spec_items) items = {0};
+    struct option_list paths = {.items = (char *[]){(char *)(uintptr_t)site->path}, .count = 1};
+    if (folders_read(&items, client, (struct folders_options){.paths = &paths}) != EXIT_OK) return;
+    for (size_t i = 0; i < deployed->count; i++) {
+        const char *group = deployed->items[i].group;
+        bool is_covered = i > 0 && strcmp(deployed->items[i - 1].group, group) == 0;
+        for (size_t k = 0; k < items.count; k++)
+            is_covered |= !items.items[k].is_connector && strcmp(items.items[k].name, group) == 0;
+        if (!is_covered)
+            fprintf(stderr, "perun: group %s has no files in %s and is kept; to delete it, run: perun delete group %s\n",
+                    group, site->path, group);
+    }
+}
+
+static int apply_files(struct site *site, struct client *client)
+{
+    OWNED(deployed) deployed = {0};
+    const char *path;
+    wait_while(client, is_worker_away, WORKER_WAIT_MS);
+    if (site->apply.starts == 0) wait_while(client, is_any_group_resuming, RESUME_WAIT_MS);
+    int exit_code = call_apply(site, &path);
+    if (deployed_read(&deployed, client) != EXIT_OK) return EXIT_FAILED;
+    bool has_failed = exit_code != EXIT_OK && exit_code != EXIT_TIMEOUT;
+    if (has_failed && (site->path == NULL || deployed.count == 0)) return EXIT_NOTHING_RUNS;
+    if (exit_code == EXIT_OK && !site->is_program) print_groups_without_files(site, client, &deployed);
+    if (!has_failed) return EXIT_OK;
+    fputs("A rule that was not applied keeps its previous version.\n", stderr);
+    if (strcmp(path, "-") != 0)
+        fprintf(stderr, "If a flag is suggested above, add it to 'perun apply %s' in another terminal.\n", path);
+    return EXIT_FAILED;
+}
+
+static int run_apply(void *arg)
+{
+    struct site *site = arg;
+    struct client client;
+    struct client_options options = {.servers = {.items = &site->url.data, .count = 1},
+                                     .api_key = site->options->api_key,
+                                     .output = (char[]){"table"},
+                                     .timeout = WORKER_WAIT_MS / 1000.0};
+    stdout = stderr;
+    int exit_code = client_open(&client, &options);
+    return exit_code != EXIT_OK ? exit_code : client_close(&client, apply_files(site, &client));
+}
+
+/* ---- Supervising ---- */
+
+static void print_banner(struct site *site)
+{
+    const char *url = text_builder_cstr(&site->url);
+    fprintf(stderr, "Dashboard: %s\n", url);
+    if (strcmp(url, DEFAULT_URL) != 0) fprintf(stderr, "For other commands: export PERUN_SERVER=%s\n", url);
+    fprintf(stderr, "State: %s (%s)\n", text_builder_cstr(&site->state_dir), site->is_new ? "new" : "resumed");
+}
+
+/* Returns false if the site must stop. */
+static bool on_first_apply(const struct site *site)
+{
+    if (site->options->watches)
+        fprintf(stderr, "Watching %s for changes. Press Ctrl-C to stop.\n", site->path);
+    else if (WEXITSTATUS(site->apply.status) == EXIT_NOTHING_RUNS)
+        return false;
+    else
+        fputs("Press Ctrl-C to stop.\n", stderr);
+    service_notify_ready();
+    return true;
+}
+
+/* Returns true when a signal requests the stop, and false if the site cannot start. */
+static bool supervise(struct site *site)
+{
+    struct supervisor *supervisor = &site->supervisor;
+    struct watch watch = site->options->watches ? watch_start(site->path) : (struct watch){0};
+    supervisor_start(supervisor, &site->apply);
+    while (supervisor->stop_requests == 0) {
+        if (!supervisor_keep_running(supervisor, &site->coordinator) ||
+            !supervisor_keep_running(supervisor, &site->worker))
+            return false;
+        if (supervisor_reap(supervisor, &site->apply) && site->apply.starts == 1 && !on_first_apply(site)) return false;
+        if (watch.path != NULL && site->apply.pid == 0 && watch_has_changed(&watch, clock_monotonic_ms())) {
+            supervisor_print("applying the changed files");
+            supervisor_start(supervisor, &site->apply);
+        }
+        supervisor_wait(supervisor, TICK_MS);
+    }
+    return true;
+}
+
+static int run_site(struct site *site)
+{
+    bool is_condensed = site->options->log_level == NULL && site->options->log_format == NULL;
+    site->coordinator =
+        (struct child){.name = "coordinator", .main = run_coordinator, .arg = site, .is_condensed = is_condensed};
+    site->worker = (struct child){.name = "worker", .main = run_worker, .arg = site, .is_condensed = is_condensed};
+    site->apply = (struct child){.name = "apply", .main = run_apply, .arg = site};
+    if (!supervisor_open(&site->supervisor)) return EXIT_FAILED;
+    print_banner(site);
+    bool is_graceful = supervise(site);
+    (void)supervisor_stop(&site->supervisor, &site->apply);
+    is_graceful &= supervisor_stop(&site->supervisor, &site->worker);
+    is_graceful &= supervisor_stop(&site->supervisor, &site->coordinator);
+    if (is_graceful) fprintf(stderr, "Stopped. The state is in %s.\n", text_builder_cstr(&site->state_dir));
+    return is_graceful ? EXIT_OK : EXIT_FAILED;
+}
+
+/* ---- Claiming the port and the state directory ---- */
+
+/* Tests that the coordinator can listen, and sets the port and the URL. */
+static bool check_port(struct site *site)
+{
+    const struct run_options *o = site->options;
+    struct sockaddr_in6 address = {0};
+    socklen_t length = sizeof address;
+    bool is_v6 = strchr(o->bind, ':') != NULL, is_wildcard = strcmp(o->bind, is_v6 ? "::" : "0.0.0.0") == 0;
+    int rc = is_v6 ? uv_ip6_addr(o->bind, (int)o->port, &address) : uv_ip4_addr(o->bind, (int)o->port, (void *)&address);
+    int fd = socket(is_v6 ? AF_INET6 : AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    bool is_free = rc == 0 && setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)) == 0 &&
+                   bind(fd, (void *)&address, length) == 0 && getsockname(fd, (void *)&address, &length) == 0;
+    if (!is_free)
+        fprintf(stderr, "perun run: cannot listen on %s port %u: %s; %s\n", o->bind, (unsigned)o->port,
+                rc != 0 ? "not an IP address" : strerror(errno),
+                rc == 0 && errno == EADDRINUSE ? "stop the program that uses it, or pass another --port"
+                                               : "check --bind and --port");
+    (void)close(fd);
+    site->port = ntohs(address.sin6_port); /* Both families store the port at the same offset. */
+    text_append_cstr(&site->url, "http://");
+    url_append_address(&site->url, !is_wildcard ? o->bind : is_v6 ? "::1" : "127.0.0.1", site->port);
+    (void)text_builder_cstr(&site->url);
+    return is_free;
+}
+
+/* The children inherit the lock, which lasts until all processes have exited. */
+static bool lock_state_dir(const char *path)
+{
+    uint64_t deadline_ms = clock_monotonic_ms() + LOCK_WAIT_MS;
+    int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC), rc = -1;
+    while (fd >= 0 && (rc = flock(fd, LOCK_EX | LOCK_NB)) != 0 && clock_monotonic_ms() < deadline_ms)
+        (void)usleep(RETRY_MS * 1000);
+    if (rc != 0 && errno == EWOULDBLOCK)
+        fprintf(stderr, "perun run: another perun run is using %s; stop it, or update it with 'perun apply'\n", path);
+    else if (rc != 0)
+        fprintf(stderr, "perun run: cannot use %s: %s; pass another --state-dir\n", path, strerror(errno));
+    return rc == 0;
+}
+
+static bool create_state_dir(const char *path)
+{
+    char *parent = input_folder_of(path);
+    (void)mkdir(parent, 0700);
+    free(parent);
+    if (mkdir(path, 0700) == 0 || errno == EEXIST) return true;
+    fprintf(stderr, "perun run: cannot create %s: %s; pass another --state-dir\n", path, strerror(errno));
+    return false;
+}
+
+/* Each folder and each file has its own state, so that running one never resumes the rules of another. */
+static void find_state_dir(struct site *site)
+{
+    OWNED(text_builder) data = {0};
+    const char *path = site->path == NULL ? "text" : site->path, *slash = strrchr(path, '/');
+    if (site->options->state_dir != NULL) {
+        text_append_cstr(&site->state_dir, site->options->state_dir);
+    } else if (site->is_folder) {
+        text_append_format(&site->state_dir, "%s%s.perun", path, text_ends_with(text_of(path), "/") ? "" : "/");
+    } else {
+        const char *file = slash == NULL ? path : slash + 1;
+        text_append_format(&site->state_dir, "%.*s.perun/%s", (int)(file - path), path, file);
+    }
+    text_append_format(&data, "%s/coordinator", text_builder_cstr(&site->state_dir));
+    site->is_new = access(text_builder_cstr(&data), F_OK) != 0;
+}
+
+/* Changes nothing on failure. */
+static bool claim(struct site *site)
+{
+    const char *state_dir = text_builder_cstr(&site->state_dir);
+    if (access(state_dir, F_OK) == 0) return lock_state_dir(state_dir) && check_port(site);
+    return check_port(site) && create_state_dir(state_dir) && lock_state_dir(state_dir);
+}
+
+/* ---- Checking the arguments ---- */
+
 static bool has_source(const struct program *program)
 {
     for (uint32_t i = 0; i < program->types_count; i++)
@@ -120,27 +433,73 @@ static bool has_source(const struct program *program)
         if (program->streams[i].inputs[0].kind == PROGRAM_INPUT_TIMER) return true;
     return false;
 }
-static int run(const struct run_options *options)
+
+/* Returns true if a single program is worth starting a site for. Otherwise sets *exit_code. */
+static bool check_program(struct site *site, int *exit_code)
 {
     OWNED(program_file) file = {0};
     struct pipeline_options pipeline = {0};
     struct vpl_options vpl = {.mode = VPL_RUN};
-    int exit_code = EXIT_FAILED;
-    if (options->text != NULL)
-        program_file_compile(&file, "-c", text_of(options->text), &vpl, &pipeline);
-    else if (!program_file_load(&file, options->file, &vpl, &pipeline))
-        return EXIT_FAILED;
+    *exit_code = EXIT_FAILED;
+    if (site->path == NULL)
+        program_file_compile(&file, "-c", text_builder_view(&site->text), &vpl, &pipeline);
+    else if (!program_file_load(&file, site->path, &vpl, &pipeline))
+        return false;
+    if (file.pipeline != NULL && has_source(file.program)) return true;
     program_file_print(&file);
-    if (file.pipeline != NULL && !has_source(file.program)) {
-        puts("No stream has a source, so the program would receive no events. Add .from(connector, topic: \"...\"), or "
-             "test the program with"
-             " perun simulate.");
-        exit_code = EXIT_OK;
-    } else if (file.pipeline != NULL) {
-        exit_code = run_program(&file, options);
-    }
-    return exit_code;
+    if (file.pipeline == NULL) return false;
+    puts("No stream has a source, so the program would receive no events. Add .from(connector, topic: \"...\"), or "
+         "test the program with perun simulate.");
+    *exit_code = EXIT_OK;
+    return false;
 }
+
+/* A program from a pipe can be read only once, so it is treated like --text. */
+static bool find_files(struct site *site, const char *path)
+{
+    struct stat status;
+    if (path == NULL) {
+        text_append_cstr(&site->text, site->options->text);
+    } else if (stat(path, &status) == 0 && (S_ISDIR(status.st_mode) || S_ISREG(status.st_mode))) {
+        site->path = path;
+        site->is_folder = S_ISDIR(status.st_mode);
+    } else if (input_read(path, INPUT_BYTES_MAX, &site->text) != 0) {
+        return false;
+    }
+    site->is_program = site->path == NULL || !(site->is_folder || spec_file_has_suffix(path));
+    return true;
+}
+
+static const char *options_problem(const struct run_options *o)
+{
+    bool is_loopback = text_starts_with(text_of(o->bind), "127.") || strcmp(o->bind, "::1") == 0;
+    if (o->port > UINT16_MAX) return "--port must be from 0 to 65535";
+    if (!is_loopback && text_of(o->api_key).length == 0)
+        return "--bind requires --api-key, because every client on the network could otherwise change the rules";
+    if (state_budget_parse(o->state_budget) == 0) return "--state-budget " STATE_BUDGET_SYNTAX;
+    if (o->log_format != NULL && !log_format_parse(o->log_format, &(enum log_format){0}))
+        return "--log-format must be text or json";
+    if (o->log_level != NULL && !log_level_parse(o->log_level, &(enum log_level){0}))
+        return "--log-level must be error, warn, info or debug";
+    return NULL;
+}
+
+static int run(const struct run_options *options, const char *path)
+{
+    OWNED(site) site = {.options = options};
+    int exit_code = EXIT_FAILED;
+    if (!find_files(&site, path)) return EXIT_FAILED;
+    if (options->watches && site.path == NULL) return command_usage("run", "--watch needs a folder or a file");
+    if (options->prunes && !site.is_folder) return command_usage("run", "--prune needs a folder");
+    if (options->state_budget != NULL && !site.is_program)
+        return command_usage("run", "--state-budget applies to a single program; set state.budget in a spec file");
+    find_state_dir(&site);
+    /* A file with an error must not keep its previous version from running. */
+    bool must_compile = site.is_program && !options->watches && (site.is_new || site.path == NULL);
+    if (must_compile && !check_program(&site, &exit_code)) return exit_code;
+    return claim(&site) ? run_site(&site) : EXIT_FAILED;
+}
+
 int cmd_run(int argc, char **argv)
 {
     struct run_options options = {0};
@@ -148,15 +507,12 @@ int cmd_run(int argc, char **argv)
     int exit_code = EXIT_OK;
     if (!command_options("run", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code))
         return exit_code;
-    option_rest_take(&rest, &options.file);
-    if (rest.positional_count > 0)
-        exit_code = command_usage("run", "unexpected argument '%s'", rest.positional[0]);
-    else if ((options.file == NULL) == (options.text == NULL))
-        exit_code = command_usage("run", "specify either a program file or --text");
-    else if (state_budget_parse(options.state_budget) == 0)
-        exit_code = command_usage("run", "--state-budget " STATE_BUDGET_SYNTAX);
-    else if ((exit_code = configure_log(&options)) == EXIT_OK)
-        exit_code = run(&options);
+    if (rest.positional_count + (options.file != NULL) + (options.text != NULL) != 1)
+        exit_code = command_usage("run", "specify one folder or file, or --text; 'perun init' writes a starter folder");
+    else if (options_problem(&options) != NULL)
+        exit_code = command_usage("run", "%s", options_problem(&options));
+    else
+        exit_code = run(&options, rest.positional_count > 0 ? rest.positional[0] : options.file);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;
 }

@@ -2,23 +2,17 @@
 #include "cli/core/commands.h"
 #include "worker/node.h"
 
-static const struct option option_rows[] = {
-#define X(field, names, kind, fallback, help) OPTION_ROW(struct worker_options, field, names, kind, fallback, help)
-#include "worker/options.def"
-#undef X
-};
-
 int cmd_worker(int argc, char **argv)
 {
     struct worker_options options = {0};
     OWNED(option_rest) rest = {0};
     int exit_code = EXIT_OK;
-    if (!command_options("worker", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code))
+    if (!command_options("worker", worker_option_table, worker_option_count, &options, argc, argv, &rest, &exit_code))
         return exit_code;
     if (rest.positional_count > 0)
         exit_code = command_usage("worker", "unexpected argument '%s'", rest.positional[0]);
     else
         exit_code = worker_main(&options);
-    options_free(option_rows, ARRAY_COUNT(option_rows), &options);
+    options_free(worker_option_table, worker_option_count, &options);
     return exit_code;
 }

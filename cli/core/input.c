@@ -70,23 +70,33 @@ char *input_folder_name(const char *path)
     return name;
 }
 
-static bool read_identity(const char *path, uint64_t identity[2])
+/* Returns a hash that changes with each modification of the file, or 0 if the file does not exist. */
+static uintptr_t read_identity(const char *path, uint64_t identity[2])
 {
     struct stat status;
-    if (stat(path, &status) != 0) return false;
+    if (stat(path, &status) != 0) return 0;
     identity[0] = status.st_dev;
     identity[1] = status.st_ino;
-    return true;
+    int64_t version[] = {status.st_size, status.st_ctim.tv_sec, status.st_ctim.tv_nsec};
+    return (uintptr_t)text_hash(text_hash(0, text_of(path)), text_slice((char *)version, sizeof version)) | 1;
 }
 
 bool input_set_add(struct map *set, const char *path)
 {
     uint64_t identity[2];
-    return read_identity(path, identity) && map_put(set, text_slice((char *)identity, sizeof identity), set) == NULL;
+    uintptr_t version = read_identity(path, identity);
+    return version != 0 && map_put(set, text_slice((char *)identity, sizeof identity), (void *)version) == NULL;
 }
 
 bool input_set_has(const struct map *set, const char *path)
 {
     uint64_t identity[2];
-    return read_identity(path, identity) && map_get(set, text_slice((char *)identity, sizeof identity)) != NULL;
+    return read_identity(path, identity) != 0 && map_get(set, text_slice((char *)identity, sizeof identity)) != NULL;
+}
+
+uint64_t input_set_version(const struct map *set)
+{
+    uint64_t sum = 0;
+    MAP_EACH (entry, set) sum += (uintptr_t)entry->value;
+    return sum;
 }

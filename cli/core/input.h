@@ -26,3 +26,5 @@ char *input_folder_name(const char *path);
 /* A file set is a map that identifies files by device and inode. It never contains a file that does not exist. */
 bool input_set_add(struct map *set, const char *path); /* Returns true if the set has grown. */
 bool input_set_has(const struct map *set, const char *path);
+/* Returns a hash of the names, sizes and modification times that the files had when they were added. */
+uint64_t input_set_version(const struct map *set);

@@ -425,6 +425,13 @@ static enum shard_change put_state_losses(const struct loss_report *report, cons
 }
 
 /* ---- Compiler options ---- */
+static enum vpl_mode compile_mode = VPL_DEPLOY;
+
+void compile_allow_local_sinks(void)
+{
+    compile_mode = VPL_RUN;
+}
+
 struct vpl_options compile_options(const struct control *control, struct arena *arena)
 {
     struct vpl_connector *connectors = arena_alloc(arena, (control->connectors.count + 1) * sizeof *connectors);
@@ -441,7 +448,7 @@ struct vpl_options compile_options(const struct control *control, struct arena *
                                                      .params_count = spec->params.count};
     }
     return (struct vpl_options){
-        .mode = VPL_DEPLOY, .zones = &tzdata, .connectors = connectors, .connectors_count = count};
+        .mode = compile_mode, .zones = &tzdata, .connectors = connectors, .connectors_count = count};
 }
 
 /* ---- Diagnostics ---- */

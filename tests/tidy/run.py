@@ -144,7 +144,6 @@ LAYERS = {
     "cli": [
         "coordinator",
         "worker",
-        "worker/host",
         "common/engine",
         "common/vpl",
         "common/net",

@@ -97,7 +97,7 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     host->state_dir = options->state_dir == NULL ? NULL : mem_strdup(options->state_dir);
     host->is_state_synced = options->is_state_synced;
     host->is_local = options->is_local;
-    host->files = options->files;
+    host->keeps_client_ids = options->keeps_client_ids;
     host->peers = options->peers;
     host->link = options->link;
     host->silence_ms = options->silence_ms == 0 ? 1000 : options->silence_ms;

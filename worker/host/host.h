@@ -56,13 +56,12 @@ struct host_options {
     uint32_t sync_interval_ms; /* The delay from a journal write to its sync otherwise. 0 means 1000. */
     enum host_link link; /* Initial value. */
     uint32_t silence_ms; /* A standby is considered lost after this long without a response. 0 means 1000. */
-    /* Files that programs may import, or NULL. Borrowed, and used on the thread pool. */
-    const struct vpl_files *files;
     /* TLS files for connections to other workers, or NULL for the system defaults. Borrowed until host_close
      * completes. */
     const struct tls_files *peers;
     bool watches_drops; /* Report the messages that brokers drop. */
-    bool is_local; /* Set by `perun run`. Allows console and file sinks, and uses client_id unchanged. */
+    bool is_local; /* Set by `perun run`. Allows console and file sinks, and prints terminal streams. */
+    bool keeps_client_ids; /* Use a connector's client_id unchanged, which is safe only for a single pipeline. */
     struct metrics *metrics; /* Borrowed until host_close completes. NULL disables metrics. */
     struct host_events events; /* Borrowed until host_close completes. */
 };

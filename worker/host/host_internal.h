@@ -52,8 +52,7 @@ struct host {
     struct map conditions; /* See host_conditions.c. */
     struct list conditions_queue;
     uint64_t conditions_seq;
-    bool is_local, is_state_synced;
-    const struct vpl_files *files;
+    bool is_local, keeps_client_ids, is_state_synced;
     const struct tls_files *peers;
     enum host_link link;
     uint32_t silence_ms;
@@ -194,7 +193,7 @@ static inline struct instance_spec host_instance_spec(const struct host *host, c
                                   .is_state_synced = host->is_state_synced,
                                   .peers = host->peers,
                                   .is_local = host->is_local,
-                                  .files = host->files};
+                                  .keeps_client_ids = host->keeps_client_ids};
 }
 
 static inline bool slot_is_deleted(const struct pipeline_slot *slot)

@@ -81,13 +81,10 @@ void host_set_link(struct host *host, enum host_link link)
 }
 
 /* ---- Reports from data threads ---- */
-/* Errors are warnings only in local runs. In a cluster, a coordinator warns once for all affected pipelines. */
-static void log_channel(const struct host *host, const struct instance_report *report, const char *error)
+/* Errors are not warnings, because a coordinator warns once for all affected pipelines. */
+static void log_channel(const struct instance_report *report, const char *error)
 {
-    log_event_at(error == NULL    ? LOG_DEBUG
-                 : host->is_local ? LOG_WARN
-                                  : LOG_INFO,
-                 EVENT_CONNECTOR_STATE, "pipeline=%s connector=%s connected=%s error=%s",
+    log_event_at(error == NULL ? LOG_DEBUG : LOG_INFO, EVENT_CONNECTOR_STATE, "pipeline=%s connector=%s connected=%s error=%s",
                  log_quote(report->instance->label), report->channel->name, error == NULL ? "true" : "false",
                  log_quote(error));
 }
@@ -95,7 +92,7 @@ static void on_channel_report(struct pipeline_slot *slot, struct instance_report
 {
     struct channel *channel = report->channel;
     const char *error = report->kind == REPORT_READY ? NULL : text_builder_cstr(&report->text);
-    if (!is_same_text(channel->status.last_error, error)) log_channel(slot->host, report, error);
+    if (!is_same_text(channel->status.last_error, error)) log_channel(report, error);
     channel->status.is_connected = report->kind == REPORT_READY;
     mem_replace(&channel->status.last_error, error);
     if (slot->instance != report->instance || slot->is_instance_closing) return;
@@ -131,7 +128,7 @@ static void on_channel_slow(struct pipeline_slot *slot, struct instance_report *
         slot->is_instance_closing)
         return;
     mem_replace(&channel->status.last_error, text_builder_cstr(&report->text));
-    log_channel(slot->host, report, channel->status.last_error);
+    log_channel(report, channel->status.last_error);
     slot_refresh_state(slot);
 }
 static void on_drained(struct pipeline_slot *slot, const struct instance *instance)

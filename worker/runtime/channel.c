@@ -525,7 +525,7 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .epoch = instance->epoch,
                                          .is_stateful = instance->is_stateful,
                                          .has_shared_filter = source_session_is_shared(&channel->data->session),
-                                         .saves_outputs = instance->is_stateful && !instance->is_local,
+                                         .saves_outputs = instance->is_stateful,
                                          .has_dead_letters = channel->outputs_dead_letter != NULL,
                                          .has_batching_sink =
                                              program_has_sink_with(instance->program, CONNECTOR_BATCHES),

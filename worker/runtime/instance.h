@@ -176,7 +176,7 @@ struct instance {
     struct dead_letter_target *dead_letters; /* Indexed like program->connectors. */
     bool is_retired; /* The instance only describes a retired version, whose sessions may already be deleted. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
-    bool is_local; /* The instance belongs to `perun run`, which saves no state. */
+    bool keeps_client_ids; /* See host_options. */
     bool is_carrier, is_member; /* See struct run_feed, which also describes the next two fields. */
     char *first_member;
     bool publishes_exactly_once;
@@ -215,8 +215,7 @@ struct instance_spec { /* The pointers after `spec` are borrowed for the lifetim
     bool is_state_synced;
     const char *state_dir;
     const struct tls_files *peers;
-    const struct vpl_files *files;
-    bool is_local;
+    bool is_local, keeps_client_ids; /* See host_options. */
     bool is_replay; /* The instance never connects, so a reference that cannot be resolved is not an error. */
 };
 /* Compiles the program, resolves parameters and assigns connectors to channels. The caller owns *out. On error, *why

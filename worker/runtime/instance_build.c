@@ -64,7 +64,6 @@ static int make_program(struct build_context *build)
     struct vpl_options options = {.mode = build->spec->is_local ? VPL_RUN : VPL_DEPLOY,
                                   .connectors = connectors,
                                   .connectors_count = spec->connectors_count,
-                                  .files = build->spec->files,
                                   .bundle = spec->files,
                                   .partition_key = spec->partition_key,
                                   .own_shard = spec->shard,
@@ -72,7 +71,7 @@ static int make_program(struct build_context *build)
                                   .shards_count = spec->reshard.filters_count,
                                   /* A coordinator bundles the rules of all zones, which take precedence. */
                                   .zones = &tzdata,
-                                  .was_accepted = !build->spec->is_local,
+                                  .was_accepted = true,
                                   .has_clauses = true};
     struct pipeline_options pipeline_options = {.on_output = instance_on_output,
                                                 .on_invalid_output = instance_on_invalid_output,
@@ -91,7 +90,6 @@ static int make_program(struct build_context *build)
     if (rc != 0) why_from_diagnostics(build->why, &diagnostics);
     if (rc == 0) {
         struct feed_context context = {.is_stateful = pipeline_is_stateful(build->instance->pipeline),
-                                       .is_local = build->spec->is_local,
                                        .is_declined = spec->declines_feed,
                                        .dead_letters = feed_find_connector(&options, spec->dead_letter.connector)};
         build->instance->is_stateful =
@@ -384,7 +382,7 @@ static void identify_sessions(const struct instance *instance, const struct chan
         if (session_ops_of(other) == ops)
             requests[i] = (struct session_request){&other->data->session, &other->params, other->name};
     }
-    ops->identify(requests, instance->channels_count, instance->pipeline_id, instance->is_local);
+    ops->identify(requests, instance->channels_count, instance->pipeline_id, instance->keeps_client_ids);
     free(requests);
 }
 
@@ -463,7 +461,7 @@ static int make_sessions(struct build_context *build)
     int rc = spec->feed.id == NULL ? 0 : join_shared_feed(build);
     if (rc != 0) return rc;
     session_record_describe(&build->record, instance, spec);
-    if (build->record.length > LIMIT_SESSION_RECORD_BYTES_MAX && !build->spec->is_replay && !instance->is_local) {
+    if (build->record.length > LIMIT_SESSION_RECORD_BYTES_MAX && !build->spec->is_replay) {
         text_append_format(build->why,
                            "the program's %u sources are too many to record; replace some of them with one wider "
                            "filter, or split the program",
@@ -583,7 +581,7 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->partition_key = spec->partition_key == NULL ? NULL : mem_strdup(spec->partition_key);
     if (spec->partition_key != NULL) instance->partition_replicas = spec->replicas > 1 ? spec->replicas : 1;
     instance->epoch = spec->epoch;
-    instance->is_local = from->is_local;
+    instance->keeps_client_ids = from->keeps_client_ids;
     instance->is_carrier = run_is_carrier(spec);
     instance->is_member = run_is_member(spec);
     mem_replace(&instance->first_member, spec->feed.first_member);

@@ -32,11 +32,6 @@ void instance_publish(struct instance *instance, uint32_t channel_index, struct 
     }
     data->last_output_id.count++;
     publication->id = data->last_output_id;
-    if (!instance_has_queues(instance)) {
-        publication->number = ++channel_queue(channel)->settled_number;
-        channel_publish(channel, publication);
-        return;
-    }
     output_queue_append(channel_queue(channel), publication, data->logged_ms);
     if (replication_is_deferring(instance->replication)) defer_outputs(channel, 1);
 }

@@ -415,7 +415,7 @@ static inline bool instance_is_settling(const struct instance *instance)
 /* True if outputs wait in queues, so that an input can be acknowledged as soon as it is committed. */
 static inline bool instance_has_queues(const struct instance *instance)
 {
-    return instance->is_stateful && !instance->is_local;
+    return instance->is_stateful;
 }
 
 /* A log retains its own records, so its pipeline does not read ahead. */

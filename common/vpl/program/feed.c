@@ -65,7 +65,7 @@ enum feed_reason feed_reason_of(const struct program *program, struct feed_conte
             has_several |= sink != NULL && !feed_shares_connection(sink, connector);
             sink = connector;
         }
-    if (context.is_local || context.is_declined) return FEED_NONE;
+    if (context.is_declined) return FEED_NONE;
     /* Injected events have no source that could repeat them. */
     bool needs_queue = sink != NULL && (program_first_event_source(program) == NULL || holds_up_broker(program, sink));
     return has_several || needs_queue || dead_letters_hold_up_broker(program, context.dead_letters) ? FEED_FOR_SINKS

@@ -14,7 +14,6 @@ enum feed_reason {
 
 struct feed_context {
     bool is_stateful; /* The engine has state for this program. */
-    bool is_local; /* The program is meant for `perun run`, which has no queues. */
     bool is_declined; /* The pipeline has the setting `feed: none`. It overrides only FEED_FOR_SINKS. */
     const struct vpl_connector *dead_letters; /* The dead letter connector of the group, or NULL. */
 };

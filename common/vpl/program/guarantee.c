@@ -108,19 +108,8 @@ static struct guarantee guarantee_of_sink(const struct program_connector *connec
     return exact;
 }
 
-static struct guarantee guarantee_of_local(const struct search *s, const struct program_connector *source)
-{
-    if (s->context.is_stateful || source == NULL) return BEST_EFFORT("perun run keeps no state across a restart");
-    if (program_connector_has(source, CONNECTOR_LOG))
-        return BEST_EFFORT("perun run keeps no position across a restart");
-    if (program_connector_param(source, TEXT("client_id")).length == 0)
-        return BEST_EFFORT("perun run resumes the source's session only if it has a client_id");
-    return AT_LEAST_ONCE("perun run processes unacknowledged inputs again after a restart");
-}
-
 static struct guarantee guarantee_of_program(const struct search *s, const struct program_connector *source)
 {
-    if (s->context.is_local) return guarantee_of_local(s, source);
     if (s->has_feed || source == NULL) return exact;
     return program_connector_has(source, CONNECTOR_LOG)
                ? AT_LEAST_ONCE("the program is stateless and resumes at its last commit")
@@ -142,7 +131,6 @@ static struct guarantee guarantee_of_path(const struct search *s, const struct g
 
 struct guarantee_paths *guarantee_find_paths(const struct program *program, struct feed_context context)
 {
-    context.is_local |= program_has_sink_with(program, CONNECTOR_LOCAL);
     struct search s = {.program = program,
                        .context = context,
                        .has_feed = feed_reason_of(program, context) != FEED_NONE,

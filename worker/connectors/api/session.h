@@ -58,5 +58,5 @@ struct session_ops {
                    const struct connector_params *params); /* Sets address and broker. */
     /* Sets id, address, broker and is_persistent. Receives all channels of an instance after their filters are added.
      */
-    void (*identify)(const struct session_request *requests, uint32_t count, const char *pipeline_id, bool is_local);
+    void (*identify)(const struct session_request *requests, uint32_t count, const char *pipeline_id, bool keeps_ids);
 };

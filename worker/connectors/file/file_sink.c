@@ -161,11 +161,22 @@ static int console_open(struct connection **out, const struct connection_options
     *out = sink_new(options, NULL);
     return 0;
 }
+/* Programs arrive through the API, and must not append to the state directory or to files such as .bashrc. */
+static bool is_hidden(const char *path)
+{
+    for (const char *at = path; *at != '\0'; at++)
+        if (at[0] == '.' && at[1] != '/' && (at == path || at[-1] == '/')) return true;
+    return false;
+}
 static int file_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
 {
     const char *path = connector_param(options->params, "path", "");
     if (path[0] == '\0') {
         text_append_cstr(why, "parameter path is missing");
+        return ERR_INVALID;
+    }
+    if (is_hidden(path)) {
+        text_append_format(why, "path %s leads to a hidden file; use names that do not begin with a dot", path);
         return ERR_INVALID;
     }
     *out = sink_new(options, path);

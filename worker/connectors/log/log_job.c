@@ -24,7 +24,7 @@ static void locate(struct source_session *session, const struct connector_params
 }
 
 static void identify(const struct session_request *requests, uint32_t count, const char *pipeline_id,
-                     bool is_local UNUSED)
+                     bool keeps_ids UNUSED)
 {
     for (const struct session_request *request = requests; request < requests + count; request++) {
         struct source_session *session = request->session;

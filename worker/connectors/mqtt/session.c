@@ -54,15 +54,15 @@ static uint32_t count_with_prefix(const struct session_request *requests, uint32
 }
 
 /* A broker identifies a session by its client id and allows one connection per id. Every session gets its own id,
- * because two addresses may lead to one broker. A local run uses a client_id unchanged unless it is ambiguous. */
-static void identify(const struct session_request *requests, uint32_t count, const char *pipeline_id, bool is_local)
+ * because two addresses may lead to one broker. `keeps_ids` uses a client_id unchanged unless it is ambiguous. */
+static void identify(const struct session_request *requests, uint32_t count, const char *pipeline_id, bool keeps_ids)
 {
     for (uint32_t i = 0; i < count; i++) {
         struct source_session *session = requests[i].session;
         if (session == NULL) continue;
         struct text_builder id = {0};
         const char *prefix = connector_param_or_default(requests[i].params, "mqtt", "client_id");
-        bool is_given = is_local && connector_param(requests[i].params, "client_id", NULL) != NULL;
+        bool is_given = keeps_ids && connector_param(requests[i].params, "client_id", NULL) != NULL;
         bool needs_suffix = !is_given || count_with_prefix(requests, count, prefix) > 1;
         text_append_cstr(&id, prefix);
         if (!is_given) text_append_format(&id, "-%s", pipeline_id);

@@ -1,0 +1,168 @@
+/* Starts, restarts and stops the child processes of `perun run`. */
+#include "cli/local/supervisor.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/prctl.h>
+#include <sys/signalfd.h>
+#include <sys/wait.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "common/base/clock.h"
+
+#define STABLE_MS 10000u /* A daemon that exits sooner after its start is restarted with a longer delay. */
+#define RESTART_MS 100u
+#define RESTART_DOUBLINGS_MAX 7u
+
+/* ---- The condensed log ---- */
+
+void supervisor_print(const char *format, ...)
+{
+    char now[16], message[4096];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(message, sizeof message, format, args);
+    va_end(args);
+    strftime(now, sizeof now, "%T", localtime_r(&(time_t){time(NULL)}, &(struct tm){0}));
+    fprintf(stderr, "%s %s\n", now, message);
+}
+
+/* Returns true for the warnings that accompany every restart of a daemon, or that repeat another warning. */
+static bool is_noise(struct text event)
+{
+    static const char *const events[] = {"agent_disconnected", "agent_unreachable",   "listening_paused",
+                                         "worker_disconnected", "worker_lost"};
+    for (size_t i = 0; i < ARRAY_COUNT(events); i++)
+        if (text_is(event, events[i])) return true;
+    return false;
+}
+
+/* A log line has the form `<time> <level> <node> <event> <message>`. Other lines are printed unchanged. */
+static void print_log_line(struct text line)
+{
+    struct text time, level, node, event, message;
+    bool is_log = text_cut(line, ' ', &time, &message) && text_ends_with(time, "Z") &&
+                  text_cut(message, ' ', &level, &message) && text_cut(message, ' ', &node, &message) &&
+                  text_cut(message, ' ', &event, &message);
+    if (!is_log)
+        fprintf(stderr, "%.*s\n", TEXT_ARGS(line));
+    else if (text_is(event, "pipeline_print") || text_is(event, "condition_cleared"))
+        supervisor_print("%.*s", TEXT_ARGS(message));
+    else if (!text_is(level, "info") && !is_noise(event))
+        supervisor_print("%s: %.*s", text_is(level, "warn") ? "warning" : "error", TEXT_ARGS(message));
+}
+
+static void relay_log(struct supervisor *supervisor)
+{
+    char chunk[65536]; /* The capacity of a pipe. */
+    ssize_t count = read(supervisor->log_pipe[0], chunk, sizeof chunk);
+    if (count <= 0) return;
+    OWNED(text_builder) lines = supervisor->log;
+    text_append(&lines, text_slice(chunk, (size_t)count));
+    struct text rest = text_builder_view(&lines), line, after;
+    for (; text_cut(rest, '\n', &line, &after); rest = after) print_log_line(line);
+    supervisor->log = (struct text_builder){0};
+    if (rest.length > 0) text_append(&supervisor->log, rest);
+}
+
+/* ---- Processes ---- */
+
+bool supervisor_open(struct supervisor *supervisor)
+{
+    sigset_t signals;
+    (void)sigemptyset(&signals);
+    (void)sigaddset(&signals, SIGINT);
+    (void)sigaddset(&signals, SIGTERM);
+    (void)sigaddset(&signals, SIGCHLD);
+    if (signal(SIGHUP, SIG_IGN) != SIG_IGN) { /* nohup(1) ignores it. */
+        (void)sigaddset(&signals, SIGHUP);
+        (void)signal(SIGHUP, SIG_DFL);
+    }
+    (void)sigprocmask(SIG_BLOCK, &signals, NULL);
+    (void)signal(SIGCHLD, SIG_DFL);
+    (void)signal(SIGPIPE, SIG_IGN);
+    *supervisor = (struct supervisor){.signal_fd = signalfd(-1, &signals, SFD_NONBLOCK | SFD_CLOEXEC)};
+    if (supervisor->signal_fd >= 0 && pipe2(supervisor->log_pipe, O_CLOEXEC) == 0 &&
+        fcntl(supervisor->log_pipe[0], F_SETFL, O_NONBLOCK) == 0)
+        return true;
+    fprintf(stderr, "perun run: cannot start: %s\n", strerror(errno));
+    return false;
+}
+
+static _Noreturn void run_child(const struct supervisor *supervisor, const struct child *child, pid_t parent)
+{
+    char name[16];
+    sigset_t none;
+    if (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 || getppid() != parent) _exit(EXIT_FAILURE);
+    snprintf(name, sizeof name, "perun-%s", child->name);
+    (void)prctl(PR_SET_NAME, name);
+    (void)setsid();
+    (void)dup2(open("/dev/null", O_RDONLY | O_CLOEXEC), STDIN_FILENO);
+    if (child->is_condensed) (void)dup2(supervisor->log_pipe[1], STDERR_FILENO);
+    (void)sigemptyset(&none);
+    (void)sigprocmask(SIG_SETMASK, &none, NULL);
+    exit(child->main(child->arg));
+}
+
+void supervisor_start(struct supervisor *supervisor, struct child *child)
+{
+    pid_t parent = getpid();
+    (void)fflush(NULL);
+    child->pid = fork();
+    if (child->pid == 0) run_child(supervisor, child, parent);
+    if (child->pid < 0) supervisor_print("error: cannot start the %s process: %s", child->name, strerror(errno));
+    child->starts++;
+    child->started_ms = clock_monotonic_ms();
+}
+
+void supervisor_wait(struct supervisor *supervisor, int timeout_ms)
+{
+    struct pollfd fds[] = {{.fd = supervisor->signal_fd, .events = POLLIN},
+                           {.fd = supervisor->log_pipe[0], .events = POLLIN}};
+    struct signalfd_siginfo info;
+    (void)poll(fds, ARRAY_COUNT(fds), timeout_ms);
+    while (read(supervisor->signal_fd, &info, sizeof info) == sizeof info)
+        supervisor->stop_requests += info.ssi_signo != SIGCHLD;
+    relay_log(supervisor);
+}
+
+bool supervisor_reap(struct supervisor *supervisor, struct child *child)
+{
+    if (child->pid == 0 || (child->pid > 0 && waitpid(child->pid, &child->status, WNOHANG) != child->pid)) return false;
+    if (child->pid < 0) child->status = W_EXITCODE(EXIT_FAILURE, 0);
+    child->pid = 0;
+    relay_log(supervisor);
+    return true;
+}
+
+bool supervisor_keep_running(struct supervisor *supervisor, struct child *child)
+{
+    uint64_t now_ms = clock_monotonic_ms();
+    if (supervisor_reap(supervisor, child)) {
+        bool is_early = now_ms - child->started_ms < STABLE_MS, is_killed = WIFSIGNALED(child->status);
+        if (is_early && child->starts == 1 && !is_killed && child->status != 0) return false;
+        child->early_exits = is_early ? child->early_exits + (child->early_exits < RESTART_DOUBLINGS_MAX) : 0;
+        child->restart_at_ms = now_ms + (RESTART_MS << child->early_exits);
+        supervisor_print("warning: the %s %s %d; restarting it", child->name,
+                         is_killed ? "was killed by signal" : "exited with status",
+                         is_killed ? WTERMSIG(child->status) : WEXITSTATUS(child->status));
+    }
+    if (child->pid == 0 && now_ms >= child->restart_at_ms) supervisor_start(supervisor, child);
+    return true;
+}
+
+bool supervisor_stop(struct supervisor *supervisor, struct child *child)
+{
+    if (child->pid <= 0) return true;
+    (void)kill(child->pid, SIGTERM);
+    while (!supervisor_reap(supervisor, child)) {
+        if (supervisor->stop_requests > 1) (void)kill(child->pid, SIGKILL);
+        supervisor_wait(supervisor, -1);
+    }
+    return child->status == 0 || child->status == W_EXITCODE(0, SIGTERM); /* It may have had no handler yet. */
+}

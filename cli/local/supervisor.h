@@ -1,0 +1,42 @@
+/* Runs functions in child processes for `perun run`, and condenses their logs for the terminal. The calling process
+ * must have a single thread and no event loop, because the children are forked without exec. */
+#pragma once
+
+#include <sys/types.h>
+
+#include "common/base/text.h"
+
+struct supervisor {
+    int signal_fd;
+    int log_pipe[2];
+    struct text_builder log; /* The beginning of a line that is not complete yet. */
+    unsigned stop_requests; /* The number of SIGINT, SIGTERM and SIGHUP signals so far. */
+};
+
+struct child {
+    const char *name; /* Its process name is "perun-NAME". */
+    int (*main)(void *arg); /* Returns the exit status. */
+    void *arg;
+    bool is_condensed; /* Its standard error is a text log, of which only the problems are printed. */
+    /* The supervisor sets the remaining fields. */
+    pid_t pid; /* 0 unless the child is running. */
+    int status; /* The wait status of its last exit. */
+    unsigned starts, early_exits;
+    uint64_t started_ms, restart_at_ms;
+};
+
+/* Takes over the stop signals for the rest of the process's life. Prints an error and returns false on failure. */
+MUST_CHECK bool supervisor_open(struct supervisor *supervisor);
+/* The child ignores the terminal's signals, and is killed when the caller dies. A failed fork counts as exit status 1.
+ */
+void supervisor_start(struct supervisor *supervisor, struct child *child);
+/* Waits for a signal or for log lines, at most for `timeout_ms`. */
+void supervisor_wait(struct supervisor *supervisor, int timeout_ms);
+/* Returns true once for each exit of the child. */
+bool supervisor_reap(struct supervisor *supervisor, struct child *child);
+/* Restarts a daemon that has exited, with a growing delay. Returns false instead if its first start failed. */
+bool supervisor_keep_running(struct supervisor *supervisor, struct child *child);
+/* Sends SIGTERM and waits for the exit. A second stop signal kills the child. Returns true after a graceful exit. */
+bool supervisor_stop(struct supervisor *supervisor, struct child *child);
+/* Prints a line with the local time on standard error. */
+void supervisor_print(const char *format, ...) PRINTF_LIKE(1, 2);
