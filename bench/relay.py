@@ -5,6 +5,7 @@
 - Added latency at 5,000 events per second, and at 100 per second with Mosquitto's default settings.
 - Throughput against a stub broker, where perun is the bottleneck.
 - Overhead of `perun trace`."""
+import json
 import os
 import pathlib
 import re
@@ -17,6 +18,7 @@ from bench.cluster import quantile
 from tests.harness.ledger import Load
 from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.process import Process
+from tests.harness.site import Site
 
 PAYLOAD_BYTES = 150
 AHEAD = {0: 5000, 1: 1000}
@@ -34,7 +36,8 @@ def build_tool(name):
 
 
 def cpu_seconds(process):
-    with open(f"/proc/{process.pid}/stat", encoding="ascii") as file:
+    pid = process.worker_pid if isinstance(process, Site) else process.pid
+    with open(f"/proc/{pid}/stat", encoding="ascii") as file:
         fields = file.read().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / TICKS
 
@@ -47,16 +50,17 @@ def program(port, qos, client=None):
     )
 
 
-class Perun(Process):
-    """A `perun run` process for the given program text."""
+class Perun(Site):
+    """A `perun run` process for the given program text. It writes no journal, and has no queues unless it needs them."""
 
     def __init__(self, directory, name, text):
-        path = pathlib.Path(directory) / f"{name}.vpl"
-        path.write_text(text)
-        super().__init__(name, [binary(), "run", "-f", path], directory)
+        folder = pathlib.Path(tempfile.mkdtemp(dir=directory))
+        settings = {"state": {"disk": "off"}} if "qos: 2" in text else {"feed": "none"}
+        (folder / "g.json").write_text(json.dumps({"name": "g", "pipelines": [{"name": "p", "source": text, **settings}]}))
+        super().__init__(folder, "g.json", name=name)
 
     def wait_ready(self):
-        self.wait_line("running", 15)
+        self.wait_line("created, running", 15)
 
 
 class Relay(Process):

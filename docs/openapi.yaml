@@ -38,7 +38,6 @@ errors:
   ROUTE_BODY_OPTIONAL: [malformed_json, unsupported_media_type]
   ROUTE_WRITE: [storage_full]
   ROUTE_IDEMPOTENT: [idempotency_mismatch]
-  ROUTE_STANDALONE: [managed]
 
 parameters:
   active:
@@ -532,21 +531,7 @@ worker:
   worker_api_pipelines_list:
     summary: List the pipelines on this worker
     responses: {200: {page: pipelines, of: RunningPipeline}}
-  worker_api_pipelines_create:
-    summary: Create a pipeline on a standalone worker
-    request: {properties: {name: string, source: string, files: {additionalProperties: string}, state: {properties: {budget: string}, optional: [budget]}}, optional: [files, state], additionalProperties: true}
-    responses: {200: StartedPipeline, 201: StartedPipeline}
-    errors: [pipeline_exists, pipeline_not_found, invalid_vpl, invalid_spec]
   worker_api_pipeline_get: {summary: Get a pipeline, responses: {200: RunningPipeline}, errors: [pipeline_not_found]}
-  worker_api_pipeline_delete:
-    summary: Delete a pipeline on a standalone worker
-    responses: {200: {properties: {deleted: {const: true}}}}
-    errors: [pipeline_not_found]
-  worker_api_pipeline_reload:
-    summary: Replace a pipeline's program on a standalone worker
-    request: {properties: {source: string, files: {additionalProperties: string}, state: {properties: {budget: string}, optional: [budget]}}, optional: [files, state], additionalProperties: true}
-    responses: {200: {properties: {reloaded: {const: true}}}}
-    errors: [pipeline_not_found, invalid_vpl, invalid_spec]
   worker_api_pipeline_event:
     summary: Inject an event into a pipeline
     request: Event
@@ -1211,7 +1196,6 @@ schemas:
       error: [string, "null"]
       backlogs: {items: Backlog}
     optional: [backlogs]
-  StartedPipeline: {properties: {id: string, name: string, status: {enum: run_state}}}
   PipelineStatistics:
     properties:
       pipeline_id: string

@@ -76,6 +76,7 @@ CORE_FILES = {
     "api": ["auth", "connectors", "forwarding", "groups", "openapi", "roles", "workers"],
     "process": [
         "cli/cli",
+        "cli/run",
         "cli/uniform",
         "cluster/cluster",
         "cluster/migration",

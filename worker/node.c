@@ -46,6 +46,8 @@ static int check_coordinators(const struct worker_options *o)
 {
     OWNED(text_builder) ignored = {0};
     int rc = 0;
+    if (o->coordinator.count == 0)
+        return usage("--coordinator is required; to run rules on a single machine, use 'perun run'", NULL);
     for (size_t i = 0; i < o->coordinator.count && rc == 0; i++)
         if (!ws_url_of(o->coordinator.items[i], &ignored))
             rc = usage("--coordinator must be a URL such as http://c1:9100", o->coordinator.items[i]);
@@ -107,9 +109,8 @@ static int read_tls(struct node *node)
                               .client_cert = or_null(o->tls_client_cert),
                               .client_key = or_null(o->tls_client_key),
                               .client_auth = or_null(o->tls_client_auth)};
-    bool is_mtls = tls.client_cert != NULL || (o->coordinator.count == 0 && tls.cert != NULL && tls.ca_cert != NULL);
-    if (tls.client_auth == NULL) tls.client_auth = is_mtls ? "required" : "none";
-    is_mtls = strcmp(tls.client_auth, "required") == 0;
+    if (tls.client_auth == NULL) tls.client_auth = tls.client_cert != NULL ? "required" : "none";
+    bool is_mtls = strcmp(tls.client_auth, "required") == 0;
     if (is_mtls && tls.cert == NULL && tls.key == NULL && tls.client_cert != NULL && tls.client_key != NULL) {
         tls.cert = tls.client_cert;
         tls.key = tls.client_key;
@@ -147,9 +148,22 @@ static int configure_log(const struct node *node)
     return 0;
 }
 
+bool worker_check_state_dir(const char *path)
+{
+    OWNED(text_builder) list = {0};
+    if (!is_set(path)) return true;
+    text_append_format(&list, "%s/pipelines.json", path);
+    if (access(text_builder_cstr(&list), F_OK) != 0) return true;
+    fprintf(stderr,
+            "perun: %s has the pipelines and the state of a standalone worker, and was not changed. 'perun run' has "
+            "replaced that mode. To carry them over, see \"Standalone workers\" in docs/operations/upgrade.md\n",
+            path);
+    return false;
+}
+
 static int read_options(struct node *node)
 {
-    int rc = check_options(node->options);
+    int rc = worker_check_state_dir(node->options->state_dir) ? check_options(node->options) : EXIT_CANNOT_START;
     if (rc == 0) rc = read_tls(node);
     if (rc == 0) rc = read_labels(node);
     if (rc != 0) return rc;
@@ -157,7 +171,6 @@ static int read_options(struct node *node)
     rng_uuid(&node->rng, uuid);
     snprintf(node->worker_id, sizeof node->worker_id, "%s",
              is_set(node->options->worker_id) ? node->options->worker_id : uuid);
-    node->is_standalone = node->options->coordinator.count == 0;
     return configure_log(node);
 }
 
@@ -337,7 +350,7 @@ static bool may_have_state(const struct node *node, const char *folder)
 static int open_state_dir(struct node *node)
 {
     const char *given = node->options->state_dir;
-    if (is_set(given) ? strcmp(given, "off") == 0 : node->is_standalone) return 0;
+    if (is_set(given) && strcmp(given, "off") == 0) return 0;
     OWNED(text_builder) message = {0};
     int error = is_set(given) ? lock_state_dir(node, given) : lock_default_state_dir(node, &message);
     if (error == 0) return 0;
@@ -358,7 +371,7 @@ static int open_state_dir(struct node *node)
 /* Coordinators find state by worker id, so a generated id is stored with the state and reused after a restart. */
 static int persist_worker_id(struct node *node)
 {
-    if (node->state_dir_fd < 0 || node->is_standalone || is_set(node->options->worker_id)) return 0;
+    if (node->state_dir_fd < 0 || is_set(node->options->worker_id)) return 0;
     OWNED(text_builder) path = {0};
     OWNED(text_builder) stored = {0};
     OWNED(text_builder) why = {0};
@@ -380,7 +393,6 @@ static void on_crash(void *self, const struct activity_owner *owner, const char 
     struct run_report report = {
         .pipeline_id = owner->pipeline_id, .epoch = owner->epoch, .state = RUN_CRASHED, .error = cause};
     if (node->agent != NULL) agent_report(node->agent, &report, false);
-    if (node->is_standalone) standalone_record_crash(node, owner->pipeline_id);
 }
 
 static int open_host(struct node *node)
@@ -395,14 +407,14 @@ static int open_host(struct node *node)
                                    .keeps_client_ids = node->options->keeps_client_ids,
                                    .is_state_synced = node->options->state_sync,
                                    .sync_interval_ms = (uint32_t)node->options->state_sync_interval_ms,
-                                   .link = node->is_standalone ? HOST_LINK_STANDALONE : HOST_LINK_DOWN,
+                                   .link = HOST_LINK_DOWN,
                                    .silence_ms =
                                        (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),
                                    .peers = &node->tls.client,
                                    .metrics = node->metrics,
                                    .events = {.self = node,
                                               .on_state = node_on_state,
-                                              .download_share = node->is_standalone ? NULL : node_download_share}};
+                                              .download_share = node_download_share}};
     int rc = host_open(&node->host, net_loop_uv(node->loop), &options);
     if (rc != 0) return cannot_start("pipelines", err_text(rc));
     node->watchdog =
@@ -411,7 +423,7 @@ static int open_host(struct node *node)
                                                  .timeout_s = (uint64_t)ceil(node->options->watchdog_timeout),
                                                  .self = node,
                                                  .on_crash = on_crash});
-    if (!node->is_standalone) host_warm_up(node->host);
+    host_warm_up(node->host);
     return 0;
 }
 
@@ -423,7 +435,6 @@ static int open_api(struct node *node)
                                          .sites = {.hosts = node->options->allow_host,
                                                    .origins = node->options->allow_origin,
                                                    .advertised = {node->options->advertise_address}},
-                                         .is_standalone = node->is_standalone,
                                          .rate_limit = node->options->rate_limit,
                                          .metrics = node->metrics,
                                          .backend = &node->backend};
@@ -478,18 +489,6 @@ static void open_agent(struct node *node)
     node->agent = agent_open(&options);
 }
 
-static int start_agent_or_standalone(struct node *node)
-{
-    if (!node->is_standalone) {
-        open_agent(node);
-        return 0;
-    }
-    OWNED(text_builder) why = {0};
-    int rc = standalone_restore(node, &why);
-    if (rc != 0) rc = cannot_start("state", text_builder_cstr(&why));
-    return rc;
-}
-
 static void warn_if_unauthenticated(const struct node *node)
 {
     const struct worker_options *o = node->options;
@@ -515,7 +514,8 @@ static int open_components(struct node *node)
     worker_api_set_server(node->api, node->server);
     net_loop_on_signal(node->loop, on_signal, node);
     warn_if_unauthenticated(node);
-    return start_agent_or_standalone(node);
+    open_agent(node);
+    return 0;
 }
 
 /* ---- Main ---- */
@@ -539,7 +539,6 @@ int worker_node_open(struct node *node)
 void worker_node_free(struct node *node)
 {
     if (node->loop != NULL) net_loop_close(node->loop);
-    standalone_free(node);
     for (uint32_t i = 0; i < node->labels_count; i++) {
         free((void *)(uintptr_t)node->labels[i].name);
         free((void *)(uintptr_t)node->labels[i].value);

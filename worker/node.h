@@ -1,5 +1,5 @@
 /* Entry point of the worker process. It opens the log, event loop, pipeline host, API and agent, and closes them on
- * shutdown. The coordinators decide which pipelines run. A standalone worker is controlled through its API instead. */
+ * shutdown. The coordinators decide which pipelines run. */
 #pragma once
 
 #include <stdbool.h>
@@ -17,6 +17,9 @@ struct worker_options { /* Generated from options.def and filled in by the optio
 extern const struct option worker_option_table[];
 extern const size_t worker_option_count;
 
+/* Prints an error and returns false if a standalone worker of perun 0.2.0 or earlier wrote the directory. Its journals
+ * belong to no cluster, so a worker would discard them. `path` may be NULL. */
+MUST_CHECK bool worker_check_state_dir(const char *path);
 /* Runs the worker on the calling thread until SIGTERM, SIGINT or the end of its coordinator session. Returns the exit
  * status:
  * - 0: graceful shutdown

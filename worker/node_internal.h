@@ -3,7 +3,6 @@
 
 #include "common/base/limits.h"
 #include "common/base/list.h"
-#include "common/base/map.h"
 #include "common/base/metrics.h"
 #include "common/base/rng.h"
 #include "common/net/tls_options.h"
@@ -15,21 +14,11 @@
 #include "worker/node.h"
 #include "worker/host/watchdog.h"
 
-struct standalone_pipeline {
-    char *id;
-    char *name;
-    struct definition definition;
-    char *sessions; /* See run_assignment.sessions. */
-    uint64_t epoch;
-    uint64_t crashes; /* Worker crashes attributed to the pipeline since it was last deployed. */
-};
-
 struct node {
     const struct worker_options *options;
     char worker_id[LIMIT_NAME_BYTES_MAX + 1];
     struct named_text *labels; /* The node owns the array and its strings. */
     uint32_t labels_count;
-    bool is_standalone;
     struct rng rng;
     struct metrics *metrics;
     struct tls_setup tls;
@@ -44,7 +33,6 @@ struct node {
     struct http_server *metrics_server;
     struct agent *agent;
     struct list fetches; /* Downloads of shares in progress (node_shares.c). */
-    struct map standalone; /* Maps a pipeline id to its struct standalone_pipeline. */
     bool is_stopping;
     bool is_closing;
     int exit_code;
@@ -63,13 +51,3 @@ void node_on_state(void *self, const struct run_report *report, bool needs_confi
 void node_download_share(void *self, const char *pipeline_id, const char *url);
 void node_cancel_downloads(struct node *node);
 struct worker_backend node_backend(struct node *node);
-/* standalone.c */
-/* Starts the pipelines saved in --state-dir. Returns ERR_CORRUPT or ERR_IO with the file name and the cause in *why. */
-MUST_CHECK int standalone_restore(struct node *node, struct text_builder *why);
-int standalone_start(void *self, const char *id, const char *name, struct definition *definition,
-                     char id_out[RNG_UUID_BYTES]);
-bool standalone_has_definition(void *self, const char *id, const struct definition *definition);
-bool standalone_stop(void *self, const char *id);
-void standalone_record_crash(struct node *node, const char *id);
-void standalone_record_sessions(struct node *node, const struct run_report *report);
-void standalone_free(struct node *node);

@@ -188,11 +188,11 @@ static void on_status(void *self, struct worker_status *out)
         [SESSION_TRANSPORT_NONE] = "none", [SESSION_TRANSPORT_WS] = "ws", [SESSION_TRANSPORT_REST] = "rest"};
     struct node *node = self;
     struct host_counts counts = host_totals(node->host);
-    struct session_view session = {.has_desired = true};
+    struct session_view session = {0};
     if (node->agent != NULL) session = agent_get_view(node->agent);
     *out = (struct worker_status){.coordinator = session.coordinator,
                                   .transport = transports[session.transport],
-                                  .is_identified = node->is_standalone || session.transport != SESSION_TRANSPORT_NONE,
+                                  .is_identified = session.transport != SESSION_TRANSPORT_NONE,
                                   .has_desired = session.has_desired,
                                   .is_stuck = watchdog_is_stuck(node->watchdog),
                                   .events_processed = counts.events_in,
@@ -213,17 +213,12 @@ struct worker_backend node_backend(struct node *node)
     return (struct worker_backend){.self = node,
                                    .host = node->host,
                                    .status = on_status,
-                                   .collect_metrics = on_collect_metrics,
-                                   .start = standalone_start,
-                                   .has_definition = standalone_has_definition,
-                                   .stop = standalone_stop};
+                                   .collect_metrics = on_collect_metrics};
 }
 
 /* ---- Pipeline status changes ---- */
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm)
 {
     struct node *node = self;
-    standalone_record_sessions(node, report);
-    if (node->api != NULL) worker_api_on_state(node->api, report->pipeline_id);
     if (node->agent != NULL) agent_report(node->agent, report, needs_confirm);
 }

@@ -52,6 +52,7 @@ struct site {
     struct text_builder text, state_dir, url;
     bool is_folder, is_program, is_new;
     unsigned port;
+    uint64_t started_wall_ms;
     struct supervisor supervisor;
     struct child coordinator, worker, apply;
 };
@@ -119,6 +120,7 @@ static int run_coordinator(void *arg)
     add(&arguments, "--data-dir=", text_builder_cstr(&site->state_dir));
     add(&arguments, "--bind=", site->options->bind);
     add(&arguments, "--port=", port);
+    add(&arguments, "--reconnect-grace=", "0"); /* The worker of a killed run is gone, and its successor must not wait. */
     if (!parse_daemon_options(site, &arguments, coordinator_option_table, coordinator_option_count, &options))
         return EXIT_USAGE;
     (void)dup2(STDERR_FILENO, STDOUT_FILENO); /* Standard output belongs to the console sinks. */
@@ -149,32 +151,35 @@ static int run_worker(void *arg)
 
 /* ---- Applying the files ---- */
 
-static bool is_worker_away(struct client *client)
+/* After a crash, the coordinator still lists the previous worker process as ready for a moment. */
+static bool is_worker_away(const struct site *site, struct client *client)
 {
     OWNED(client_response) worker = {0};
     return client_call(client, HTTP_GET, "/workers/" WORKER_ID, NULL, &worker) != EXIT_OK ||
-           client->stale_since[0] != '\0' || strcmp(json_text_or(worker.json, "status", ""), "ready") != 0;
+           strcmp(json_text_or(worker.json, "status", ""), "ready") != 0 ||
+           json_u64_or(worker.json, "incarnation", 0) < site->started_wall_ms;
 }
 
 static void on_group(void *is_resuming, const struct json *group)
 {
-    *(bool *)is_resuming |= strcmp(json_text_or(group, "status", ""), "deploying") == 0;
+    const char *status = json_text_or(group, "status", "");
+    *(bool *)is_resuming |= strcmp(status, "running") != 0 && strcmp(status, "paused") != 0;
 }
 
-static bool is_any_group_resuming(struct client *client)
+static bool is_any_group_resuming(const struct site *site UNUSED, struct client *client)
 {
     bool is_resuming = false;
     return client_each(client, "/pipeline-groups", "pipeline_groups", on_group, &is_resuming) == EXIT_OK && is_resuming;
 }
 
 /* Prints no errors. If the time runs out, `perun apply` reports the reason. */
-static void wait_while(struct client *client, bool (*condition)(struct client *), uint64_t timeout_ms)
+static void wait_while(const struct site *site, struct client *client, bool (*condition)(const struct site *, struct client *), uint64_t timeout_ms)
 {
     uint64_t deadline_ms = clock_monotonic_ms() + timeout_ms;
     FILE *discarded = fopen("/dev/null", "we");
     if (discarded == NULL) return;
     client->errors = discarded;
-    while (condition(client) && clock_monotonic_ms() < deadline_ms) client_pause(client, RETRY_MS);
+    while (condition(site, client) && clock_monotonic_ms() < deadline_ms) client_pause(client, RETRY_MS);
     client->errors = stderr;
     (void)fclose(discarded);
 }
@@ -261,8 +266,10 @@ static int apply_files(struct site *site, struct client *client)
 {
     OWNED(deployed) deployed = {0};
     const char *path;
-    wait_while(client, is_worker_away, WORKER_WAIT_MS);
-    if (site->apply.starts == 0) wait_while(client, is_any_group_resuming, RESUME_WAIT_MS);
+    if (site->apply.starts == 0) {
+        wait_while(site, client, is_worker_away, WORKER_WAIT_MS);
+        wait_while(site, client, is_any_group_resuming, RESUME_WAIT_MS);
+    }
     int exit_code = call_apply(site, &path);
     if (deployed_read(&deployed, client) != EXIT_OK) return EXIT_FAILED;
     bool has_failed = exit_code != EXIT_OK && exit_code != EXIT_TIMEOUT;
@@ -419,6 +426,7 @@ static void find_state_dir(struct site *site)
 static bool claim(struct site *site)
 {
     const char *state_dir = text_builder_cstr(&site->state_dir);
+    if (!worker_check_state_dir(state_dir)) return false;
     if (access(state_dir, F_OK) == 0) return lock_state_dir(state_dir) && check_port(site);
     return check_port(site) && create_state_dir(state_dir) && lock_state_dir(state_dir);
 }
@@ -486,7 +494,7 @@ static const char *options_problem(const struct run_options *o)
 
 static int run(const struct run_options *options, const char *path)
 {
-    OWNED(site) site = {.options = options};
+    OWNED(site) site = {.options = options, .started_wall_ms = clock_wall_ms()};
     int exit_code = EXIT_FAILED;
     if (!find_files(&site, path)) return EXIT_FAILED;
     if (options->watches && site.path == NULL) return command_usage("run", "--watch needs a folder or a file");

@@ -33,13 +33,14 @@ void supervisor_print(const char *format, ...)
 }
 
 /* Returns true for the warnings that accompany every restart of a daemon, or that repeat another warning. */
-static bool is_noise(struct text event)
+static bool is_noise(struct text event, struct text message)
 {
-    static const char *const events[] = {"agent_disconnected", "agent_unreachable",   "listening_paused",
-                                         "worker_disconnected", "worker_lost"};
+    static const char *const events[] = {"agent_disconnected", "agent_refused",       "agent_unreachable",
+                                         "listening_paused",   "worker_disconnected", "worker_lost"};
+    static const char restart[] = "why=\"waiting for workers";
     for (size_t i = 0; i < ARRAY_COUNT(events); i++)
         if (text_is(event, events[i])) return true;
-    return false;
+    return memmem(message.data, message.length, restart, strlen(restart)) != NULL;
 }
 
 /* A log line has the form `<time> <level> <node> <event> <message>`. Other lines are printed unchanged. */
@@ -53,7 +54,7 @@ static void print_log_line(struct text line)
         fprintf(stderr, "%.*s\n", TEXT_ARGS(line));
     else if (text_is(event, "pipeline_print") || text_is(event, "condition_cleared"))
         supervisor_print("%.*s", TEXT_ARGS(message));
-    else if (!text_is(level, "info") && !is_noise(event))
+    else if (!text_is(level, "info") && !is_noise(event, message))
         supervisor_print("%s: %.*s", text_is(level, "warn") ? "warning" : "error", TEXT_ARGS(message));
 }
 

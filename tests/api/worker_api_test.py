@@ -1,4 +1,5 @@
-"""Tests the REST API of a real worker, both standalone and managed by a coordinator."""
+"""Tests the REST API of a real worker."""
+import functools
 import http.client
 import json
 import re
@@ -6,125 +7,57 @@ import re
 import pytest
 
 from conftest import SOURCE, assert_error, unique
-from tests.harness.cluster import Cluster, binary
+from tests.harness.cluster import Cluster
 from tests.harness.http import Api
-from tests.harness.process import TIMEOUT_S_MIN, Process, free_port, wait_until
+from tests.harness.process import TIMEOUT_S_MIN, wait_until
 
-OTHER = "stream Cold = Reading.where(temperature < 5.0)\n"
 HOT = {"event_type": "Reading", "fields": {"temperature": 60.5, "n": 1}}
 COOL = {"event_type": "Reading", "fields": {"temperature": 20}}
 UNKNOWN_ID = "77ab10c2-0000-4000-8000-000000000000"
 
 
-class Standalone:
-    """A worker without coordinators."""
-
-    def __init__(self, directory, *flags, key=None):
-        self.port = free_port()
-        argv = [binary(), "server", "--port", self.port, "--worker-id", "w-alone", "--workdir", directory, *flags]
-        self.process = Process("w-alone", argv + (["--api-key", key] if key else []), directory)
-        self.api = Api(f"http://127.0.0.1:{self.port}", key, prefix="/api/v1/pipelines/")
-
-    def __enter__(self):
-        self.process.start()
-        wait_until(lambda: self.api.get("/health").status == 200, 10, "/health of the worker")
-        return self
-
-    def __exit__(self, *_):
-        self.process.stop()
-
-
-@pytest.fixture(scope="module")
-def worker(tmp_path_factory):
-    with Standalone(tmp_path_factory.mktemp("worker")) as running:
-        yield running
-
-
-@pytest.fixture(scope="module")
-def worker_api(worker):
-    return worker.api
+def one_worker(*flags, **options):
+    return Cluster(coordinators=1, workers=1, broker=False, worker_flags=flags, **options)
 
 
 @pytest.fixture(scope="module")
 def managed():
-    with Cluster(coordinators=1, workers=1, broker=False) as running:
+    with one_worker() as running:
         yield running
 
 
-def create(worker_api, source=SOURCE):
-    response = worker_api.post("/api/v1/pipelines", {"name": unique("p"), "source": source})
-    assert response.status == 201, response
-    return response.json["id"]
+@pytest.fixture(scope="module")
+def worker_api(managed):
+    return managed.workers[0].api
 
 
-def test_create_repeat_conflict_get_reload_delete(worker_api):
-    response = worker_api.post("/api/v1/pipelines", {"name": "px", "source": SOURCE})
-    pipeline_id = response.json["id"]
-    assert response.status == 201 and response.json == {"id": pipeline_id, "name": "px", "status": "running"}
-    assert (
-        response.headers["location"] == f"/api/v1/pipelines/{pipeline_id}"
-        and response.headers["x-perun-node"] == "w-alone"
-    )
-    again = worker_api.post("/api/v1/pipelines", {"name": "px", "source": SOURCE})
-    assert again.status == 200 and again.json == response.json
-    assert_error(worker_api.post("/api/v1/pipelines", {"name": "px", "source": OTHER}), 409, "pipeline_exists")
-    shown = worker_api.get(pipeline_id).json
-    assert shown.pop("uptime_secs") >= 0
-    assert shown == {
-        "id": pipeline_id,
-        "name": "px",
-        "status": "running",
-        "source": SOURCE,
-        "group": "",
-        "epoch": 1,
-        "error": None,
-    }
-    assert worker_api.post(f"{pipeline_id}/reload", {"source": OTHER}).json == {"reloaded": True}
-    wait_until(
-        lambda: (worker_api.get(pipeline_id).json["source"], worker_api.get(pipeline_id).json["status"])
-        == (OTHER, "running"),
-        5,
-        "the new program",
-    )
-    assert worker_api.delete(pipeline_id).json == {"deleted": True}
-    assert_error(worker_api.get(pipeline_id), 404, "pipeline_not_found")
-    assert_error(worker_api.delete(pipeline_id), 404, "pipeline_not_found")
+def deploy(cluster, source=SOURCE):
+    """Deploys a program as a new group, and returns its pipeline id."""
+    return cluster.deploy(unique("g"), {"p": source}).json["placements"][0]["pipeline_id"]
 
 
-@pytest.mark.parametrize(
-    "body, status, code",
-    [
-        ({"name": "bad"}, 400, "invalid_request"),
-        ({"source": SOURCE}, 400, "invalid_request"),
-        ({"name": 7, "source": SOURCE}, 400, "invalid_request"),
-        ({"name": "bad", "source": 7}, 400, "invalid_request"),
-        ([], 400, "invalid_request"),
-        ("{", 400, "malformed_json"),
-        ({"name": "-bad", "source": SOURCE}, 422, "invalid_spec"),
-        ({"name": "bad", "source": "stream = ("}, 422, "invalid_vpl"),
-        ({"name": "bad", "source": "x" * 65537}, 422, "invalid_spec"),
-    ],
-)
-def test_invalid_pipeline_is_not_created(worker_api, body, status, code):
-    before = worker_api.get("/api/v1/pipelines").json["total"]
-    error = assert_error(worker_api.post("/api/v1/pipelines", body), status, code)
-    assert worker_api.get("/api/v1/pipelines").json["total"] == before
-    if code == "invalid_vpl":
-        assert error["diagnostics"][0]["line"] == 1 and error["diagnostics"][0]["severity"] == "error"
+@pytest.fixture
+def create(managed):
+    return functools.partial(deploy, managed)
 
 
-def test_a_reload_that_does_not_compile_leaves_the_old_one_running(worker_api):
-    pipeline_id = create(worker_api)
-    assert_error(worker_api.post(f"{pipeline_id}/reload", {"source": "stream = ("}), 422, "invalid_vpl")
-    assert_error(worker_api.post(f"{pipeline_id}/reload", {}), 400, "invalid_request")
-    assert_error(worker_api.post(f"{UNKNOWN_ID}/reload", {"source": SOURCE}), 404, "pipeline_not_found")
-    assert (
-        worker_api.get(pipeline_id).json["source"] == SOURCE and worker_api.get(pipeline_id).json["status"] == "running"
-    )
+def delete(cluster, pipeline_id):
+    group = cluster.workers[0].api.get(pipeline_id).json["group"]
+    assert cluster.api().delete(f"pipeline-groups/{group}").status == 200
 
 
-def test_pipeline_list_is_paginated(worker_api):
-    create(worker_api)
+def test_get_shows_a_pipeline_until_it_is_deleted(managed, worker_api, create):
+    pipeline_id = create()
+    response = worker_api.get(pipeline_id)
+    shown = response.json
+    assert response.headers["x-perun-node"] == "w1" and shown.pop("uptime_secs") >= 0 and shown.pop("group")
+    assert shown == {"id": pipeline_id, "name": "p", "status": "running", "source": SOURCE, "epoch": 1, "error": None}
+    delete(managed, pipeline_id)
+    assert_error(wait_until(lambda: (r := worker_api.get(pipeline_id)).status != 200 and r), 404, "pipeline_not_found")
+
+
+def test_pipeline_list_is_paginated(worker_api, create):
+    create()
     response = worker_api.get("/api/v1/pipelines?limit=1").json
     assert len(response["pipelines"]) == 1 and response["pagination"] == {
         "total": response["total"],
@@ -136,8 +69,8 @@ def test_pipeline_list_is_paginated(worker_api):
         assert_error(worker_api.get(f"/api/v1/pipelines?{bad}"), 400, "invalid_parameter")
 
 
-def test_events_one_by_one_and_in_batches_are_counted(worker_api):
-    pipeline_id = create(worker_api)
+def test_events_one_by_one_and_in_batches_are_counted(worker_api, create):
+    pipeline_id = create()
     # The filter outputs the event unchanged.
     assert worker_api.post(f"{pipeline_id}/events", HOT).json == {"accepted": True, "output_events": [HOT]}
     assert worker_api.post(f"{pipeline_id}/events", COOL).json == {"accepted": True, "output_events": []}
@@ -167,8 +100,8 @@ def test_events_one_by_one_and_in_batches_are_counted(worker_api):
     )
 
 
-def test_only_a_stateful_pipeline_recognizes_a_retry(worker_api):
-    counter, stateless = create(worker_api, "stream S = Reading.aggregate(n: count())"), create(worker_api)
+def test_only_a_stateful_pipeline_recognizes_a_retry(worker_api, create):
+    counter, stateless = create("stream S = Reading.aggregate(n: count())"), create()
 
     def post(path, body, key):
         return worker_api.post(path, body, headers={"idempotency-key": key})
@@ -184,8 +117,8 @@ def test_only_a_stateful_pipeline_recognizes_a_retry(worker_api):
     assert [worker_api.get(f"{name}/metrics").json["events_processed"] for name in (counter, stateless)] == [3, 2]
 
 
-def test_events_that_match_no_stream_are_not_accepted(worker_api):
-    pipeline_id = create(worker_api)
+def test_events_that_match_no_stream_are_not_accepted(worker_api, create):
+    pipeline_id = create()
     assert worker_api.post(f"{pipeline_id}/events", {"event_type": "Raeding"}).json == {
         "accepted": False,
         "reason": "no stream consumes events of this type",
@@ -200,17 +133,17 @@ def test_events_that_match_no_stream_are_not_accepted(worker_api):
 @pytest.mark.parametrize(
     "body", [{}, {"event_type": 7}, {"event_type": ""}, {"event_type": "A", "fields": []}, [], {**HOT, "timestamp": 1}]
 )
-def test_bad_events(worker_api, body):
-    pipeline_id = create(worker_api)
+def test_bad_events(worker_api, create, body):
+    pipeline_id = create()
     assert_error(worker_api.post(f"{pipeline_id}/events-batch", {"events": [HOT], "event": 1}), 400, "invalid_request")
     assert_error(worker_api.post(f"{pipeline_id}/events", body), 400, "invalid_request")
     assert_error(worker_api.post(f"{pipeline_id}/events-batch", {"events": 7}), 400, "invalid_request")
     assert worker_api.get(f"{pipeline_id}/metrics").json["events_processed"] == 0
 
 
-def test_pipeline_resumes_from_a_checkpoint(worker_api):
+def test_pipeline_resumes_from_a_checkpoint(worker_api, create):
     source = "stream Third = Reading.window(3).aggregate(total: sum(n))\n"
-    first, second, other = create(worker_api, source), create(worker_api, source), create(worker_api)
+    first, second, other = create(source), create(source), create()
     for n in (1, 2):
         worker_api.post(f"{first}/events", {"event_type": "Reading", "fields": {"n": n}})
     taken = worker_api.post(f"{first}/checkpoint").json
@@ -230,8 +163,6 @@ def test_pipeline_resumes_from_a_checkpoint(worker_api):
     "method, path, body",
     [
         ("GET", "", None),
-        ("DELETE", "", None),
-        ("POST", "/reload", {"source": SOURCE}),
         ("POST", "/events", HOT),
         ("POST", "/events-batch", {"events": []}),
         ("POST", "/checkpoint", None),
@@ -248,9 +179,9 @@ def test_paths_and_methods(worker_api):
     assert_error(worker_api.get("/api/v1/cluster/workers"), 404, "not_found")
     response = worker_api.put("/api/v1/pipelines", {})
     assert_error(response, 405, "method_not_allowed")
-    assert set(response.headers["allow"].split(", ")) == {"GET", "HEAD", "OPTIONS", "POST"}
+    assert set(response.headers["allow"].split(", ")) == {"GET", "HEAD", "OPTIONS"}
     assert_error(
-        worker_api.post("/api/v1/pipelines", "{}", headers={"content-type": "text/plain"}),
+        worker_api.post(f"{UNKNOWN_ID}/events", "{}", headers={"content-type": "text/plain"}),
         415,
         "unsupported_media_type",
     )
@@ -258,8 +189,8 @@ def test_paths_and_methods(worker_api):
     assert worker_api.request("OPTIONS", "/api/v1/pipelines").status == 204
 
 
-def test_logs_route_streams_outputs(worker_api):
-    pipeline_id = create(worker_api)
+def test_logs_route_streams_outputs(worker_api, create, managed):
+    pipeline_id = create()
     connection = http.client.HTTPConnection(worker_api.host, worker_api.port, timeout=TIMEOUT_S_MIN)
     connection.request("GET", f"/api/v1/pipelines/{pipeline_id}/logs")
     response = connection.getresponse()
@@ -272,14 +203,14 @@ def test_logs_route_streams_outputs(worker_api):
     assert re.match(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z$", message.pop("timestamp"))
     assert message == {"event_type": "Reading", "data": HOT["fields"]}
     assert response.readline() == b"\n"
-    worker_api.delete(pipeline_id)
+    delete(managed, pipeline_id)
     assert response.readline() == b"event: error\n"
     assert set(json.loads(response.readline().decode()[6:])) == {"message"}
     connection.close()
 
 
-def test_slow_log_client_is_told_how_many_outputs_it_missed(worker_api):
-    pipeline_id, batches, event = create(worker_api), 40, {**HOT, "fields": {**HOT["fields"], "text": "x" * 1000}}
+def test_slow_log_client_is_told_how_many_outputs_it_missed(worker_api, create, managed):
+    pipeline_id, batches, event = create(), 40, {**HOT, "fields": {**HOT["fields"], "text": "x" * 1000}}
     connection = http.client.HTTPConnection(worker_api.host, worker_api.port, timeout=TIMEOUT_S_MIN)
     connection.request("GET", f"/api/v1/pipelines/{pipeline_id}/logs")
     response = connection.getresponse()
@@ -292,13 +223,13 @@ def test_slow_log_client_is_told_how_many_outputs_it_missed(worker_api):
         received += line.startswith(b'data: {"event_type"')
         skipped += sum(map(int, re.findall(rb"skipped (\d+) events", line)))
     assert skipped > 0 and received + skipped == batches * 500
-    worker_api.delete(pipeline_id)
+    delete(managed, pipeline_id)
     assert response.read().split() == b'event: error data: {"message":"the pipeline stopped"}'.split()
     connection.close()
 
 
-def test_stream_count_is_limited(worker_api):
-    pipeline_id = create(worker_api)
+def test_stream_count_is_limited(worker_api, create):
+    pipeline_id = create()
 
     def open_stream():
         connection = http.client.HTTPConnection(worker_api.host, worker_api.port, timeout=TIMEOUT_S_MIN)
@@ -314,29 +245,13 @@ def test_stream_count_is_limited(worker_api):
     wait_until(lambda: open_stream()[1].status == 200, what="a free stream")
 
 
-def test_health_of_a_standalone_worker(worker_api):
+def test_health(managed, worker_api):
     health = worker_api.get("/health").json
     assert health.pop("uptime_seconds") >= 0 and isinstance(health.pop("version"), str)
-    assert health == {"status": "healthy", "worker_id": "w-alone", "coordinator": None, "transport": "none"}
+    assert health == {"status": "healthy", "worker_id": "w1", "coordinator": managed.peer_urls[0], "transport": "ws"}
     assert worker_api.get("/ready").status == 200 and worker_api.get("/readyz").status == 200
     alive = worker_api.get("/livez").json
     assert (alive["status"], alive["role"], alive["checks"][0]["name"]) == ("ok", "worker", "event_loop")
-
-
-def test_managed_worker_rejects_direct_deployment(managed):
-    worker_api = managed.workers[0].api
-    for method, path, body in (
-        ("POST", "/api/v1/pipelines", {"name": "x", "source": SOURCE}),
-        ("POST", f"{UNKNOWN_ID}/reload", {"source": SOURCE}),
-        ("DELETE", UNKNOWN_ID, None),
-    ):
-        assert_error(worker_api.request(method, path, body), 409, "managed")
-    health = worker_api.get("/health").json
-    assert (health["coordinator"], health["transport"], health["worker_id"]) == (
-        managed.coordinators[0].url,
-        "ws",
-        "w1",
-    )
     assert [c["name"] for c in worker_api.get("/readyz").json["checks"]] == [
         "coordinator",
         "desired",
@@ -345,8 +260,12 @@ def test_managed_worker_rejects_direct_deployment(managed):
     ]
 
 
-def test_a_worker_that_finds_no_coordinator_is_alive_but_not_ready(tmp_path):
-    with Standalone(tmp_path, "--coordinator", f"http://127.0.0.1:{free_port()}") as disconnected:
+def test_a_worker_that_finds_no_coordinator_is_alive_but_not_ready():
+    with one_worker() as cluster:
+        disconnected = cluster.workers[0]
+        cluster.coordinators[0].kill()
+        disconnected.kill()
+        disconnected.start().wait_responding("/health")
         response = disconnected.api.get("/ready")
         assert response.status == 503
         assert response.json == {
@@ -367,12 +286,13 @@ def test_a_worker_that_finds_no_coordinator_is_alive_but_not_ready(tmp_path):
         )
 
 
-def test_api_key_is_required_except_for_probes_and_metrics(tmp_path):
-    with Standalone(tmp_path, key="k") as worker:
+def test_api_key_is_required_except_for_probes_and_metrics():
+    with one_worker(key="k") as cluster:
+        worker = cluster.workers[0]
         for wrong in (None, "", "K", "kk"):
             assert_error(Api(worker.api.url, wrong).get("/api/v1/pipelines"), 401, "invalid_api_key")
             assert_error(
-                Api(worker.api.url, wrong).post("/api/v1/pipelines", {"name": "x", "source": SOURCE}),
+                Api(worker.api.url, wrong).post(f"/api/v1/pipelines/{UNKNOWN_ID}/events", HOT),
                 401,
                 "invalid_api_key",
             )
@@ -381,9 +301,9 @@ def test_api_key_is_required_except_for_probes_and_metrics(tmp_path):
         assert worker.api.get("/api/v1/pipelines").json["total"] == 0
 
 
-def test_rate_limit_applies_only_to_injection(tmp_path):
-    with Standalone(tmp_path, "--rate-limit", "1") as worker:
-        pipeline_id = create(worker.api)
+def test_rate_limit_applies_only_to_injection():
+    with one_worker("--rate-limit", "1") as cluster:
+        worker, pipeline_id = cluster.workers[0], deploy(cluster)
         responses = [worker.api.post(f"{pipeline_id}/events", COOL) for _ in range(30)]
         assert [a.status for a in responses[:2]] == [200] * 2 and {a.status for a in responses} == {200, 429}
         limited = next(a for a in responses if a.status == 429)
@@ -393,61 +313,3 @@ def test_rate_limit_applies_only_to_injection(tmp_path):
             == 1
         )
         assert all(worker.api.get(pipeline_id).status == 200 for _ in range(30))
-
-
-def test_pipelines_of_a_state_dir_survive_a_restart(tmp_path):
-    state = tmp_path / "state"
-    state.mkdir()
-    with Standalone(tmp_path, "--state-dir", state) as first:
-        pipeline_id = create(first.api)
-        assert first.process.terminate() == 0
-    with Standalone(tmp_path, "--state-dir", state) as second:
-        shown = wait_until(lambda: second.api.get(pipeline_id).json, 5, "the pipeline to be restored")
-        assert (shown["source"], shown["id"]) == (SOURCE, pipeline_id)
-        wait_until(lambda: second.api.get(pipeline_id).json["status"] == "running", 5, "the pipeline to run")
-
-
-def test_state_survives_shutdown_and_crash(tmp_path):
-    state = tmp_path / "state"
-    state.mkdir()
-
-    def inject(worker, pipeline_id, n):
-        wait_until(
-            lambda: worker.api.get(pipeline_id).json["status"] == "running", TIMEOUT_S_MIN, "the pipeline to run"
-        )
-        response = worker.api.post(f"{pipeline_id}/events", {"event_type": "Reading", "fields": {"n": n}}).json
-        return [event["fields"]["total"] for event in response["output_events"]]
-
-    with Standalone(tmp_path, "--state-dir", state) as first:
-        pipeline_id = create(first.api, "stream Third = Reading.window(3).aggregate(total: sum(n))\n")
-        fresh_id = create(first.api, "stream Third = Reading.window(3).aggregate(total: sum(n))\n")
-        assert inject(first, pipeline_id, 1) == []
-        assert first.process.terminate() == 0
-    with Standalone(tmp_path, "--state-dir", state) as second:
-        assert inject(second, pipeline_id, 2) == []
-        assert inject(second, fresh_id, 2) == []
-        assert second.process.terminate() == 0
-        assert not [line for line in second.process.lines if "state_lost" in line]
-    with Standalone(tmp_path, "--state-dir", state) as third:
-        assert inject(third, pipeline_id, 4) == [7]
-        third.process.kill()
-    with Standalone(tmp_path, "--state-dir", state) as fourth:
-        assert inject(fourth, pipeline_id, 1) == inject(fourth, pipeline_id, 2) == []
-        fourth.process.kill()
-    with Standalone(tmp_path, "--state-dir", state) as fifth:
-        assert inject(fifth, pipeline_id, 4) == [7]
-        assert fifth.api.delete(pipeline_id).status in (200, 204)
-        wait_until(lambda: not (state / f"{pipeline_id}.journal").exists(), TIMEOUT_S_MIN, "the journal to be removed")
-        fifth.process.kill()
-    journal = state / f"{fresh_id}.journal"
-    journal.write_bytes(journal.read_bytes()[:100])
-    with Standalone(tmp_path, "--state-dir", state) as sixth:
-        assert "the journal is damaged" in sixth.process.wait_line("state_lost")
-
-
-def test_max_pipelines_is_enforced(tmp_path):
-    with Standalone(tmp_path, "--max-pipelines", "2") as worker:
-        create(worker.api)
-        create(worker.api)
-        assert_error(worker.api.post("/api/v1/pipelines", {"name": "third", "source": SOURCE}), 503, "overloaded")
-        assert worker.api.get("/api/v1/pipelines").json["total"] == 2

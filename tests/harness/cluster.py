@@ -147,8 +147,7 @@ class Worker(Node):
         return self.id
 
     def role_flags(self):
-        home = [] if self.home is None else ["--coordinator", self.home.url]
-        return ["--worker-id", self.id, "--workdir", self.cluster.folder, *home]
+        return ["--worker-id", self.id, "--workdir", self.cluster.folder, "--coordinator", self.home.url]
 
 
 class Cluster:

@@ -46,7 +46,6 @@ void call_free(struct call *call)
     net_timer_stop(&call->timer);
     json_free(call->body);
     free(call->id);
-    free(call->location);
     text_builder_free(&call->response);
     free(call);
 }
@@ -190,11 +189,6 @@ static void call_dispatch(struct call *call, const struct api_match *match)
         return;
     }
     if (!call_check_key(call) || !call_check_query(call)) return;
-    if ((handler->flags & ROUTE_STANDALONE) != 0 && !api->is_standalone) {
-        call_fail(call, 409, "managed",
-                  "this worker is managed by a coordinator; send the request to the coordinator instead");
-        return;
-    }
     if (call_read_body(call, handler->flags)) handler->handle(call);
 }
 static struct call *call_new(struct worker_api *api, struct http_request *request)
@@ -305,7 +299,6 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
     }
     api->sites = options->sites;
     api->sites.has_keys = api->keys_count > 0;
-    api->is_standalone = options->is_standalone;
     rate_limit_init(&api->rate_limit, options->rate_limit);
     api->opened_ms = clock_monotonic_ms();
     rng_init(&api->rng, rng_seed_from_system());
@@ -333,13 +326,6 @@ const struct http_handler *worker_api_metrics_handler(struct worker_api *api)
 void worker_api_set_server(struct worker_api *api, const struct http_server *server)
 {
     api->server = server;
-}
-void worker_api_on_state(struct worker_api *api, const char *pipeline_id)
-{
-    LIST_EACH (node, &api->calls) {
-        struct call *call = container_of(node, struct call, node);
-        if (call->on_state != NULL && strcmp(call->id, pipeline_id) == 0) call->on_state(call, false);
-    }
 }
 void worker_api_on_stopping(struct worker_api *api)
 {

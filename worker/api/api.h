@@ -16,7 +16,6 @@ struct worker_api_options {
     const char *worker_id; /* Copied. */
     const char *api_key; /* Copied. NULL or "" disables authentication. */
     struct site_policy sites; /* has_keys is derived from api_key */
-    bool is_standalone; /* The worker has no coordinator, so pipelines are managed through this API. */
     uint64_t rate_limit; /* Injection requests per second for each client address. 0 disables the limit. */
     struct metrics *metrics; /* Borrowed until worker_api_free. */
     const struct worker_backend *backend;
@@ -31,7 +30,5 @@ const struct http_handler *worker_api_handler(struct worker_api *api);
 const struct http_handler *worker_api_metrics_handler(struct worker_api *api);
 /* Selects the server whose connection and certificate metrics are exported. */
 void worker_api_set_server(struct worker_api *api, const struct http_server *server);
-/* Notifies waiting requests that the status of a pipeline has changed. */
-void worker_api_on_state(struct worker_api *api, const char *pipeline_id);
 void worker_api_on_stopping(struct worker_api *api); /* Makes /readyz fail because the worker is shutting down. */
 void worker_api_free(struct worker_api *api); /* Frees the API. Its servers must already be closed. Accepts NULL. */

@@ -67,7 +67,7 @@ void worker_api_readyz(struct call *call)
     struct worker_status status;
     call_status(call, &status);
     const struct api_check checks[] = {
-        {"coordinator", status.is_identified, call->api->is_standalone ? "standalone" : status.coordinator},
+        {"coordinator", status.is_identified, status.coordinator},
         {"desired", status.has_desired, status.has_desired ? "received" : "not received"},
         {"stopping", !call->api->is_stopping, call->api->is_stopping ? "stopping" : "running"},
         {"data_threads", !status.is_stuck, status.is_stuck ? "stuck" : "running"},

@@ -13,9 +13,8 @@
 enum route_flag {
     ROUTE_BODY = 1, /* The body must be a JSON object. */
     ROUTE_BATCH = 2, /* The body may be up to 16 MiB. */
-    ROUTE_STANDALONE = 4, /* Standalone workers only. Other workers respond with 409. */
-    ROUTE_LIMITED = 8, /* Requests count against the rate limit. */
-    ROUTE_IDEMPOTENT = 16, /* The handler accepts an idempotency-key header. */
+    ROUTE_LIMITED = 4, /* Requests count against the rate limit. */
+    ROUTE_IDEMPOTENT = 8, /* The handler accepts an idempotency-key header. */
 };
 
 struct call;
@@ -30,7 +29,6 @@ struct worker_api {
     size_t keys_count; /* 0 or 1 */
     struct tls_keys peer_keys; /* The pre-shared key for calls from coordinators. Empty without an API key. */
     struct site_policy sites;
-    bool is_standalone;
     bool is_stopping;
     uint64_t opened_ms;
     struct rng rng;
@@ -51,15 +49,11 @@ struct call {
     struct json *body; /* The parsed body, owned by the call. NULL without ROUTE_BODY. */
     uint64_t started_us;
     struct api_headers headers;
-    char *location; /* Value of the Location header, owned by the call. */
     char injected[API_NUMBERS_BYTES]; /* Value of API_INJECTED_HEADER. */
     struct text_builder response; /* The response body, written through call_json. */
     struct json_writer writer;
     struct net_timer *timer;
-    /* Called when the status of pipeline `id` changes or the wait times out. */
-    void (*on_state)(struct call *call, bool is_timed_out);
     bool has_pending_callback; /* A backend callback is pending, so the call must not be freed yet. */
-    unsigned wait_status;
     char *reader; /* For a live output stream, its owned id in the pipeline's tail. Otherwise NULL. */
     uint64_t polls, skipped; /* The stream's polls so far, and its skipped outputs that are not reported yet. */
 };

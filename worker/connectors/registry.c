@@ -44,8 +44,3 @@ const struct connection_class *connector_class_default(void)
 {
     return classes[0];
 }
-
-const struct connection_class *connector_class_stdout(void)
-{
-    return &console_class;
-}

@@ -6,4 +6,3 @@
 /* Returns the matching class, or NULL. A NULL client selects the type's default class. */
 const struct connection_class *connector_class_find(struct text type, const char *client);
 const struct connection_class *connector_class_default(void); /* A class that is both a source and a sink. */
-const struct connection_class *connector_class_stdout(void); /* Prints the terminal streams of a local run. */

@@ -472,7 +472,7 @@ void slot_on_instance_closed(struct pipeline_slot *slot)
 /* True if the open instance should keep running although its update could not be built. */
 static bool slot_awaits_rollback(const struct pipeline_slot *slot)
 {
-    return slot->host->link != HOST_LINK_STANDALONE && slot->phase == SLOT_ACTIVE && !slot->was_failed &&
+    return slot->phase == SLOT_ACTIVE && !slot->was_failed &&
            instance_is_working(slot->instance);
 }
 void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
@@ -627,12 +627,6 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot_drop_next(slot); /* Discard a successor that was superseded before it opened. */
     slot_check_standby(slot, &spec->origin);
     slot_set_members(slot, spec);
-}
-void host_add_failed(struct host *host, const struct run_assignment *spec, const char *error)
-{
-    struct pipeline_slot *slot = slot_new(host, spec->pipeline_id);
-    slot_apply_assignment(slot, spec);
-    slot_set_state(slot, RUN_FAILED, error, NULL, false);
 }
 int host_start(struct host *host, const struct run_assignment *spec)
 {

@@ -30,7 +30,6 @@ struct tls_files;
 
 /* The worker's connection to the coordinators, which determines when a pipeline may reconnect to its broker. */
 enum host_link {
-    HOST_LINK_STANDALONE, /* No other worker can own the pipelines, so they reconnect freely. */
     HOST_LINK_UP, /* A coordinator is available. A disconnected pipeline waits for host_confirm. */
     HOST_LINK_DOWN, /* No coordinator is available. A pipeline reconnects only if its broker was unreachable. */
 };
@@ -71,8 +70,6 @@ MUST_CHECK int host_open(struct host **out, uv_loop_t *control_loop, const struc
 /* Builds and discards a dummy pipeline to start the thread pool and page in the compiler. This saves about 1 ms on the
  * first real pipeline, which on a spare worker is a failover. Call at most once. */
 void host_warm_up(struct host *host);
-/* Lists a new pipeline as failed without running it. host_start with a higher epoch starts it. */
-void host_add_failed(struct host *host, const struct run_assignment *spec, const char *error);
 /* Stops all pipelines, joins the threads, frees the host and then calls `done` on the control loop. Broker sessions are
  * preserved. */
 void host_close(struct host *host, void (*done)(void *arg), void *arg);

@@ -149,10 +149,6 @@ static void on_pace(uv_timer_t *timer)
     else
         queue_step(host);
 }
-static bool is_paced(const struct host *host, const struct run_assignment *spec)
-{
-    return spec->epoch == 1 && host->link != HOST_LINK_STANDALONE;
-}
 void slot_build(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
     struct host *host = slot->host;
@@ -164,7 +160,7 @@ void slot_build(struct pipeline_slot *slot, const struct run_assignment *spec)
     slot->job = job;
     slot->tasks++;
     host->jobs++;
-    if (!is_paced(host, spec)) {
+    if (spec->epoch != 1) {
         job_begin(job);
         return;
     }

@@ -30,7 +30,6 @@ static void condition_free(struct host *host, struct host_condition *condition)
 void host_on_condition(struct host *host, const struct instance_report *report)
 {
     const struct instance *instance = report->instance;
-    if (host->link == HOST_LINK_STANDALONE) return;
     OWNED(text_builder) key = {0};
     text_append_format(&key, "%s/%" PRIu64 "/%u", instance->pipeline_id, instance->epoch, report->condition);
     struct host_condition *condition = map_get_cstr(&host->conditions, text_builder_cstr(&key));

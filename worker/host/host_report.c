@@ -28,7 +28,7 @@ static void slot_try_reconnect(struct pipeline_slot *slot)
         if (!channel->status.is_waiting) continue;
         if (host->link == HOST_LINK_UP || channel_may_be_taken_over(host, channel)) return;
         is_waiting = true;
-        is_unreachable |= host->link == HOST_LINK_DOWN && channel->status.broker_status == REPORT_UNREACHABLE;
+        is_unreachable |= channel->status.broker_status == REPORT_UNREACHABLE;
     }
     if (is_unreachable)
         instance_post(slot->instance, instance_await_brokers);

@@ -1,7 +1,5 @@
 /* Gives the next instance the copy of the state that its assignment names (docs/internals/adr/0016). enum restore_phase
- * lists the steps. In a cluster, a worker that cannot get that copy declines, and the coordinators decide what follows.
- * A standalone worker waits for a journal that it cannot read. Otherwise it continues with whatever it has and reports
- * any loss. */
+ * lists the steps. A worker that cannot get that copy declines, and the coordinators decide what follows. */
 #include <errno.h>
 #include <inttypes.h>
 
@@ -10,11 +8,6 @@
 #include "worker/host/host_internal.h"
 #include "worker/replication/journal_file.h"
 #include "worker/runtime/snapshot.h"
-
-static bool is_standalone(const struct pipeline_slot *slot)
-{
-    return slot->host->link == HOST_LINK_STANDALONE;
-}
 
 static bool is_current(const struct state_job *job)
 {
@@ -67,18 +60,8 @@ static void start_empty(struct pipeline_slot *slot)
     if (!protect_journal(slot)) return;
     slot->next->replication->copy.generation = slot->epoch;
     slot->next->handoff.is_state_new = true;
-    slot->next->handoff.input_gate = is_standalone(slot) ? GATE_OPEN : GATE_CLOSED;
+    slot->next->handoff.input_gate = GATE_CLOSED;
     slot->restore.phase = RESTORE_DONE;
-}
-
-static void on_no_copy(struct pipeline_slot *slot, const char *why)
-{
-    if (!is_standalone(slot)) {
-        slot_decline(slot, RUN_CLAIM_NO_COPY, why);
-        return;
-    }
-    record_loss(slot, why);
-    start_empty(slot);
 }
 
 /* Lends `next` to a job on the thread pool. */
@@ -104,10 +87,7 @@ static void return_next(struct state_job *job)
 
 static void locate(struct pipeline_slot *slot)
 {
-    const struct stored_copy *copy = slot_copy(slot);
-    bool is_standalone_update = is_standalone(slot) && copy != NULL;
-    bool was_stateful = is_standalone(slot) ? copy != NULL : slot->origin.epoch != 0;
-    bool is_elsewhere = !is_standalone(slot) && !slot->origin.is_local;
+    bool was_stateful = slot->origin.epoch != 0, is_elsewhere = !slot->origin.is_local;
     if (slot->next->is_member) /* The feed has the state. */
         slot->restore.phase =
             slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0 ? RESTORE_GATHERING : RESTORE_DONE;
@@ -115,38 +95,29 @@ static void locate(struct pipeline_slot *slot)
         slot->restore.phase = RESTORE_DONE;
     else if (slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0)
         slot->restore.phase = RESTORE_GATHERING;
-    else if (slot->origin.epoch == 0 && !is_standalone_update)
+    else if (slot->origin.epoch == 0)
         start_empty(slot);
     else if (is_elsewhere)
-        on_no_copy(slot, "the worker that has the state is unavailable");
+        slot_decline(slot, RUN_CLAIM_NO_COPY, "the worker that has the state is unavailable");
     else
         slot->restore.phase = RESTORE_READING;
 }
 
-/* Returns false if a standalone worker must wait until its journal is readable. */
-static bool read_own(struct pipeline_slot *slot)
+static void read_own(struct pipeline_slot *slot)
 {
     struct stored_copy *copy = slot_copy(slot);
     struct run_copy own = copy_store_describe(&slot->host->copies, copy);
-    struct run_origin wanted = is_standalone(slot) ? (struct run_origin){0} : slot->origin;
-    if (own.obstacle != NULL && is_standalone(slot)) {
-        slot_set_state(slot, RUN_FAILED, own.obstacle, NULL, false);
-        return false;
-    }
     if (own.obstacle != NULL) {
         slot_decline(slot, RUN_CLAIM_UNREADABLE, own.obstacle);
-    } else if (copy == NULL || !run_copy_matches(&own, &wanted)) {
-        on_no_copy(slot, copy != NULL && copy->problem != NULL ? copy->problem
+    } else if (copy == NULL || !run_copy_matches(&own, &slot->origin)) {
+        slot_decline(slot, RUN_CLAIM_NO_COPY, copy != NULL && copy->problem != NULL ? copy->problem
                                                                : "the worker has no current copy of the state");
     } else if (copy->savepoint == NULL) {
         slot_read_journal(slot);
     } else {
-        if (!own.is_intact && is_standalone(slot))
-            record_loss(slot, journal_verdict_text(savepoint_head(copy->savepoint)->verdict));
         slot->restore.savepoint = savepoint_retain(copy->savepoint);
         slot->restore.phase = RESTORE_LOADING;
     }
-    return true;
 }
 
 /* ---- Loading and claiming ---- */
@@ -154,7 +125,7 @@ static bool read_own(struct pipeline_slot *slot)
 /* True if the copy starts a generation on this worker. A served copy starts it on the target instead. */
 static bool must_claim(const struct pipeline_slot *slot)
 {
-    return !is_standalone(slot) && !slot_is_serving(slot) && !run_origin_is_primary(&slot->origin);
+    return !slot_is_serving(slot) && !run_origin_is_primary(&slot->origin);
 }
 
 static void load_savepoint(struct state_job *job)
@@ -180,7 +151,7 @@ static void on_loaded(struct state_job *job)
     return_next(job);
     if (!is_current(job)) return;
     if (job->rc != 0) {
-        on_no_copy(slot, unreadable);
+        slot_decline(slot, RUN_CLAIM_NO_COPY, unreadable);
         return;
     }
     if (job->why.length > 0) record_loss(slot, text_builder_cstr(&job->why));
@@ -207,9 +178,8 @@ static void load(struct pipeline_slot *slot)
     slot->next->handoff.skips_engine_state = head->version.epoch < slot->origin.cleared_before;
     struct state_job *job = lend_next(slot, slot->restore.savepoint, load_savepoint, on_loaded);
     job->is_claim = must_claim(slot);
-    if (job->is_claim) head->held_epoch = slot->epoch;
-    if (is_standalone(slot) ? head->verdict != JOURNAL_INTACT : job->is_claim) {
-        head->generation = is_standalone(slot) ? head->generation + 1 : slot->epoch;
+    if (job->is_claim) {
+        head->held_epoch = head->generation = slot->epoch;
         head->verdict = JOURNAL_INTACT;
         head->is_reset = true;
     }
@@ -222,8 +192,7 @@ static void on_claim_granted(struct pipeline_slot *slot)
     const struct savepoint *savepoint = slot->restore.savepoint;
     bool is_reset = savepoint_head(savepoint)->is_reset || (slot_is_serving(slot) && slot->origin.generation == 0);
     bool is_unverified = !is_reset && snapshot_is_unverified(savepoint_state(savepoint));
-    if (is_unverified && is_standalone(slot)) record_loss(slot, unverified);
-    if (is_unverified && !is_standalone(slot))
+    if (is_unverified)
         slot_decline(slot, RUN_CLAIM_NOT_IN_SYNC, unverified);
     else
         slot->restore.phase = RESTORE_DONE;
@@ -319,9 +288,7 @@ bool slot_awaits_state(struct pipeline_slot *slot)
     while (slot->state_jobs == 0) {
         switch (slot->restore.phase) {
         case RESTORE_LOCATING: locate(slot); break;
-        case RESTORE_READING:
-            if (!read_own(slot)) return true;
-            break;
+        case RESTORE_READING: read_own(slot); break;
         case RESTORE_LOADING: load(slot); break;
         case RESTORE_CLAIMING:
             if (must_claim(slot)) return true;
@@ -346,7 +313,7 @@ void slot_finish_restore(struct pipeline_slot *slot)
     savepoint_release(&slot->restore.savepoint);
     slot->claim = RUN_CLAIM_NONE;
     /* A stateless version leaves the copy for a rollback, until the coordinators release it. */
-    if (!next->is_stateful && !is_standalone(slot)) return;
+    if (!next->is_stateful) return;
     /* The instance supersedes the stored copy. A journal that it does not replace would later pass for current. */
     if (!next->is_stateful || next->replication->state_dir == NULL) copy_store_delete(store, slot_copy(slot));
     if (next->is_stateful) stored_copy_set(slot_touch_copy(slot), NULL);

@@ -28,7 +28,7 @@ bool slot_is_sink_down(const struct pipeline_slot *slot)
  * unreachable, because a corrected program could not store rows that were queued for a mistyped table. */
 static bool awaits_tables(const struct pipeline_slot *slot)
 {
-    if (slot->host->link == HOST_LINK_STANDALONE || slot->origin.epoch != 0 || !has_current_instance(slot))
+    if (slot->origin.epoch != 0 || !has_current_instance(slot))
         return false;
     for (uint32_t i = 0; i < slot->instance->channels_count; i++) {
         const struct channel *channel = slot->instance->channels[i];
@@ -114,8 +114,7 @@ static enum run_state channel_state(const struct host *host, const struct channe
     if (channel->status.is_connected) return RUN_RUNNING;
     if (channel->status.last_error == NULL) return RUN_STARTING;
     /* The coordinators restart a failed pipeline on another worker. */
-    bool must_stay = channel->status.is_worker_independent && host->link != HOST_LINK_STANDALONE;
-    if (channel->status.end == CONNECTION_REFUSED && !must_stay) return RUN_FAILED;
+    if (channel->status.end == CONNECTION_REFUSED && !channel->status.is_worker_independent) return RUN_FAILED;
     /* A restart would discard the reconnect backoff, so a reachable coordinator is asked to confirm ownership. */
     bool can_confirm = host->link == HOST_LINK_UP && channel->class->log == NULL;
     if (channel->status.end == CONNECTION_TAKEN_OVER && channel->status.is_waiting && !can_confirm) return RUN_FENCED;

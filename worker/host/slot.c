@@ -34,7 +34,7 @@ bool slot_can_edit(const struct pipeline_slot *slot)
     if (instance == NULL || next == NULL || slot->is_instance_closing || slot->phase != SLOT_ACTIVE) return false;
     /* A new shard has no state until it imports one. */
     if (next->is_member) return instance->reshard.phase != RUN_RESHARD_WAITING && !instance->status.is_draining;
-    if (slot->host->link != HOST_LINK_STANDALONE && !slot_is_primary(slot)) return false;
+    if (!slot_is_primary(slot)) return false;
     return instance_is_editable(instance) && instance_is_editable(next) && feed_fits(instance->feed, next) &&
            !instance->status.is_draining;
 }

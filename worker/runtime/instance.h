@@ -180,7 +180,7 @@ struct instance {
     bool is_carrier, is_member; /* See struct run_feed, which also describes the next two fields. */
     char *first_member;
     bool publishes_exactly_once;
-    uint32_t terminal_channel; /* The channel that prints terminal streams in local runs, or PROGRAM_NONE. */
+    bool prints_terminal_streams;
     struct channel **channels;
     uint32_t channels_count;
     struct data_thread *thread;

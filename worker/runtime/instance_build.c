@@ -205,11 +205,6 @@ static int make_channels(struct build_context *build)
         int rc = make_channel(build, c->name, c->kind, c->params, c->params_count, &instance->channel_of_connector[i]);
         if (rc != 0) return rc;
     }
-    instance->terminal_channel = PROGRAM_NONE;
-    for (uint32_t i = 0; build->spec->is_local && i < program->streams_count; i++)
-        if (program->streams[i].is_terminal)
-            return make_channel(build, TEXT("stdout"), text_of(connector_class_stdout()->type), NULL, 0,
-                                &instance->terminal_channel);
     return 0;
 }
 
@@ -581,6 +576,7 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->partition_key = spec->partition_key == NULL ? NULL : mem_strdup(spec->partition_key);
     if (spec->partition_key != NULL) instance->partition_replicas = spec->replicas > 1 ? spec->replicas : 1;
     instance->epoch = spec->epoch;
+    instance->prints_terminal_streams = from->is_local;
     instance->keeps_client_ids = from->keeps_client_ids;
     instance->is_carrier = run_is_carrier(spec);
     instance->is_member = run_is_member(spec);

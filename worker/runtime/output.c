@@ -1,5 +1,9 @@
 /* The data path from the engine to the sinks. Once buffers have grown, it makes no allocation, lock or system call per
  * event. */
+#include <errno.h>
+#include <unistd.h>
+
+#include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/engine/store/key.h"
 #include "worker/runtime/runtime.h"
@@ -46,6 +50,20 @@ static void instance_log_line(const struct instance *instance, const struct pipe
     log_event_at(levels[output->level], EVENT_PIPELINE_PRINT, "pipeline=%s line=%s", log_quote(instance->label),
                  log_quote(line));
 }
+/* The event bypasses the queues, so that the saved state is the same as on the worker of a cluster. */
+static void instance_print(struct instance *instance, struct bytes json)
+{
+    OWNED(text_builder) line = {0};
+    if (instance->replication->standby != NULL) return;
+    for (size_t i = 0; i < json.length; i++)
+        if (json.data[i] != '\n' && json.data[i] != '\r') text_append_char(&line, (char)json.data[i]);
+    text_append_char(&line, '\n');
+    bool had_failed = instance->data->has_print_failed;
+    instance->data->has_print_failed = !file_write(STDOUT_FILENO, line.data, line.length);
+    if (instance->data->has_print_failed && !had_failed)
+        log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=stdout cause=%s", log_quote(instance->label),
+                  log_quote(strerror(errno)));
+}
 static void instance_capture(struct injection *injection, const struct pipeline_output *output)
 {
     struct text_builder *out = &injection->outputs;
@@ -86,9 +104,8 @@ void instance_on_output(void *self, const struct pipeline_output *output)
                                                           .headers = output->headers,
                                                           .expires_at_ms = expires_at_ms,
                                                           .retain = output->retain});
-    else if (instance->terminal_channel != PROGRAM_NONE)
-        instance_publish(instance, instance->terminal_channel,
-                         &(struct connection_publication){.payload = output->payload});
+    else if (UNLIKELY(instance->prints_terminal_streams))
+        instance_print(instance, output->payload);
     if (instance->data->injection != NULL) instance_capture(instance->data->injection, output);
 }
 

@@ -17,6 +17,7 @@ import pytest
 from tests.harness.cluster import Broker, binary
 from tests.harness.load import new_client
 from tests.harness.process import Process, free_port, wait_until
+from tests.harness.site import Site, start_program
 
 PROGRAM = "stream Hot = E.where(x > 1)\n"
 SLOW = "fn busy(x):\n    var n = 0\n    for i in 10000: n := n + 1\n    n\nstream S = E.where(busy(x) > x)\n"
@@ -201,6 +202,7 @@ def test_check_severity_depends_on_the_intended_use(tmp_path, use, codes):
         ["run"],
         ["run", "-c", "", "-f", "x"],
         ["run", "-c", "", "x"],
+        ["run", "-c", "", "--watch"],
         ["simulate", "-p", "x"],
         ["simulate", "-e", "x"],
         ["simulate", "-", "-"],
@@ -734,8 +736,8 @@ stream Next = E.emit(x: x).to(Mq, topic: "next")
     )
     (tmp_path / "p.vpl").write_text(program)
     listener = Listener(broker, ["#"])
-    running = Process("run", [binary(), "run", "-f", str(tmp_path / "p.vpl")], tmp_path).start()
-    running.wait_line("running", 20)
+    running = start_program(tmp_path, "-f", str(tmp_path / "p.vpl"))
+    running.wait_line("state=running", 20)
     listener.client.publish("in/x", b'{"x":"a"}', qos=1).wait_for_publish(10)
     assert "evaluations=1 outputs_without_topic=1 outputs_too_large=0" in running.wait_line(
         "the program exceeded a runtime limit", 60
@@ -770,8 +772,8 @@ connector Out = console()
 stream S = E.from(Mq, topic: "in/+").to(Mq, topic: "set/${{topic(1)}}", payload: v)
     .to(Hook, payload: v).to(File, payload: v).to(Out, payload: v)"""
     listener = Listener(broker, ["set/#"])
-    running = Process("run", [binary(), "run", "--workdir", str(tmp_path), "-c", program], tmp_path).start()
-    running.wait_line("running", 60)
+    running = start_program(tmp_path, "--workdir", str(tmp_path), "-c", program)
+    running.wait_line("state=running", 60)
     for value in "", "ON", "too hot\nin hall 2", {"open": True}, 31:
         listener.client.publish("in/fan", json.dumps({"v": value}), qos=1).wait_for_publish(10)
     wait_until(lambda: len(listener.got) == len(requests) == 5, 60, "five outputs at each sink")
@@ -796,8 +798,8 @@ stream Next = E.from(Mq, topic: "in", time: ts, dead_letter: "dead").changed(x).
 """
     )
     listener = Listener(broker, ["next", "dead"])
-    running = Process("run", [binary(), "run", "-f", str(tmp_path / "p.vpl")], tmp_path).start()
-    running.wait_line("running", 20)
+    running = start_program(tmp_path, "-f", str(tmp_path / "p.vpl"))
+    running.wait_line("state=running", 20)
     now_ms = int(time.time() * 1000)
     # Event 2 exceeds max_ahead, and event 4 is late.
     for x, ahead_ms in ((1, -31_000), (2, 600_000), (3, -1_000), (4, -30_000), (5, 0)):
@@ -823,15 +825,15 @@ stream Again = E.from(Mq, topic: "in").partition_by(k).aggregate(k, n: count()).
 """
     )
     listener = Listener(broker, ["again"])
-    running = Process("run", [binary(), "run", "-f", str(tmp_path / "p.vpl")], tmp_path).start()
-    running.wait_line("running", 20)
+    running = start_program(tmp_path, "-f", str(tmp_path / "p.vpl"))
+    running.wait_line("state=running", 20)
     for first in range(0, 110_000, 10_000):
         listener.client.publish(
             "in", json.dumps([{"k": k} for k in range(first, first + 10_000)]), qos=1
         ).wait_for_publish(60)
     listener.client.publish("in", '{"k":0}', qos=1)
     wait_until(lambda: listener.got, 60, "all partitions")
-    running.signal(signal.SIGSTOP)
+    os.kill(running.worker_pid, signal.SIGSTOP)
     for k in range(1, 101):
         for payload in (
             b'{"k":',
@@ -842,7 +844,7 @@ stream Again = E.from(Mq, topic: "in").partition_by(k).aggregate(k, n: count()).
         ):
             sent = listener.client.publish("in", payload, qos=1)
     sent.wait_for_publish(60)
-    running.signal(signal.SIGCONT)
+    os.kill(running.worker_pid, signal.SIGCONT)
     wait_until(lambda: len(listener.got) > 100, 60, "the results")
     assert [(one["k"], one["n"]) for one in (json.loads(payload) for _, payload, *_ in listener.got)] == [
         (k, 2) for k in range(101)
@@ -864,7 +866,7 @@ stream Hot = Reading.from(Mq, topic: "in").to(File).to(Con)
     client = new_client("source")
     client.connect("127.0.0.1", broker.port)
     client.loop_start()
-    running = Process("run", [binary(), "run", "-f", tmp_path / "p.vpl", "--workdir", tmp_path], tmp_path).start()
+    running = start_program(tmp_path, "-f", tmp_path / "p.vpl", "--workdir", tmp_path)
     running.wait_line("state=running", 20)
     client.publish("in", b'{"value":30}', qos=1).wait_for_publish(10)
     running.wait_line('{"value":30}', 20)
@@ -878,7 +880,7 @@ stream Hot = Reading.from(Mq, topic: "in").to(File).to(Con)
     ["connector Con = console()\nstream Beat = timer(50ms).to(Con)", 'stream Beat = timer(50ms).print("beat")'],
 )
 def test_run_fires_timers_without_input(tmp_path, program):
-    running = Process("run", [binary(), "run", "-c", program], tmp_path).start()
+    running = start_program(tmp_path, "-c", program)
     wait_until(lambda: sum("Beat" in line for line in running.lines) >= 3, 20, "three timer events")
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
@@ -892,8 +894,8 @@ connector Hook = http(url: "http://127.0.0.1:{free_port()}/")
 stream Hot = Reading.from(Mq, topic: "in").to(Hook)
 """
     )
-    running = Process("run", [binary(), "run", "-f", tmp_path / "p.vpl", "--log-level", "warn"], tmp_path).start()
-    assert "connector=Hook connected=false" in running.wait_line("connection refused", 20)
+    running = Site(tmp_path, "-f", tmp_path / "p.vpl").start()
+    assert "connection refused" in running.wait_line("connector Hook is down", 60)
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
 
@@ -905,8 +907,8 @@ def test_run_works_against_a_broker_without_any_cluster(tmp_path, broker, number
     (tmp_path / "mq.vpl").write_text(connector)
     (tmp_path / "p.vpl").write_text('import "mq.vpl"\n' + streams)
     listener = Listener(broker, ["hot/#", "low", "dead"])
-    running = Process("run", [binary(), "run", "-f", str(tmp_path / "p.vpl")], tmp_path).start()
-    running.wait_line("running", 20)
+    running = start_program(tmp_path, "-f", str(tmp_path / "p.vpl"))
+    running.wait_line("state=running", 20)
     payloads = [
         b'{"value":30, "room":"a"}',
         b'{"value":28,"room":"b"}',
@@ -931,7 +933,7 @@ def test_run_works_against_a_broker_without_any_cluster(tmp_path, broker, number
     assert "cold -1" in running.wait_line("print Low")
     listener.client.publish("in/x", b'{"value":\n 101 ,"s":"a \\n b"}', qos=1).wait_for_publish(10)
     # Each event is printed on one line, even if its payload contains line breaks.
-    assert running.wait_line('"value":101') == '{"value":101,"s":"a \\n b"}'
+    assert running.wait_line('"value": 101') == '{"value": 101 ,"s":"a \\n b"}'
     running.signal(number)
     assert running.wait(20) == 0
     listener.close()
@@ -939,10 +941,10 @@ def test_run_works_against_a_broker_without_any_cluster(tmp_path, broker, number
 
 def test_run_waits_for_the_broker_and_reconnects(tmp_path, broker):
     text = RUN.replace("PORT", str(broker.port))
-    running = Process("run", [binary(), "run", "-c", text], tmp_path).start()
-    running.wait_line("connect", 20)
+    running = start_program(tmp_path, "-c", text)
+    running.wait_line("connected=false", 20)
     broker.start()
-    running.wait_line("running", 30)
+    running.wait_line("state=running", 30)
     for attempt in range(2):
         listener = Listener(broker, ["hot/#"])
 
@@ -963,13 +965,10 @@ def test_run_exits_with_an_error_if_the_broker_denies_access(tmp_path):
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous false\nlog_dest stderr\n")
     broker.process.start()
     broker.process.wait_line("running", 20)
-    result = perun(
-        "run", "-c", RUN.replace("PORT", str(broker.port)).replace(")", ', password: "wrong", username: "u")', 1)
-    )
-    assert (
-        result.returncode == 1
-        and f"perun run: broker 127.0.0.1:{broker.port}: not authorized\n".encode() in result.stderr
-    ), result
+    text = RUN.replace("PORT", str(broker.port)).replace(")", ', password: "wrong", username: "u")', 1)
+    running = Site(tmp_path, "-c", text).start()
+    running.wait_line(f"broker 127.0.0.1:{broker.port}: not authorized")
+    assert running.wait(60) == 1
     broker.stop()
 
 
@@ -977,7 +976,7 @@ def test_run_exits_with_an_error_if_the_broker_denies_access(tmp_path):
 def test_run_logs_a_downgraded_subscription_qos(tmp_path, client):
     broker = Broker(tmp_path, extra="max_qos 0").start()
     text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, client: "{client}")\nstream S = E.from(Mq, topic: "in").where(value > 0)\n'
-    running = Process("run", [binary(), "run", "-c", text], tmp_path).start()
+    running = start_program(tmp_path, "-c", text)
     assert "connector=Mq" in running.wait_line("input_downgraded", 20)
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
@@ -991,7 +990,7 @@ def test_run_falls_back_from_qos_2_to_qos_1(tmp_path, version):
         f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, qos: 2, version: "{version}")\n'
         'stream S = E.from(Mq, topic: "in").where(value > 0).to(Mq, topic: "out")\n'
     )
-    running = Process("run", [binary(), "run", "-c", text], tmp_path).start()
+    running = start_program(tmp_path, "-c", text)
     assert "connector=Mq requested=2 granted=1" in running.wait_line("input_downgraded", 20)
     running.wait_line("state=running", 20)
     listener = Listener(broker, ["out"])
@@ -1009,11 +1008,13 @@ def test_run_falls_back_from_qos_2_to_qos_1(tmp_path, version):
 def test_run_logs_output_write_errors(tmp_path, broker):
     broker.start()
     text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port})\nstream S = E.from(Mq, topic: "in").where(value > 0)\n'
-    running = Process("run", ["/bin/sh", "-c", 'exec "$0" run -c "$1" >/dev/full', binary(), text], tmp_path).start()
-    running.wait_line("running", 20)
+    running = Site(tmp_path, "-c", text, "--log-level", "info")
+    running.argv = ["/bin/sh", "-c", 'exec "$@" >/dev/full', "sh", *running.argv]
+    running.start()
+    running.wait_line("state=running", 20)
     listener = Listener(broker, ["none"])
     listener.client.publish("in", b'{"value":1}', qos=1).wait_for_publish(10)
-    assert "connector=stdout connected=false" in running.wait_line("file stdout: No space left on device", 20)
+    assert "connector=stdout" in running.wait_line("No space left on device", 20)
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
     listener.close()

@@ -10,6 +10,7 @@ import pytest
 from tests.harness.certificates import create_ca
 from tests.harness.cluster import Cluster, binary
 from tests.harness.process import ROOT, Process, free_port, wait_until
+from tests.harness.site import start_program
 
 FILE_PARAMS = re.findall(
     r'^X\("(\w+)", "(\w+)", FILE,', (ROOT / "common/catalog/connector_params.def").read_text(), re.M
@@ -100,7 +101,7 @@ def perun(folder, *argv):
     return result.stdout + result.stderr
 
 
-@pytest.mark.parametrize("command", ["coordinator", "worker", "get workers"])
+@pytest.mark.parametrize("command", ["coordinator", "worker --coordinator=http://127.0.0.1:1", "get workers"])
 def test_option_refuses_the_file(folder, files, command):
     flags = ["--tls-ca-cert", "--tls-client-cert", "--tls-client-key"]
     flags += [] if command == "get workers" else ["--tls-cert", "--tls-key"]
@@ -137,7 +138,7 @@ def test_endless_input_is_refused(folder, files):
 
 def test_file_sink_reports_a_pipe_without_a_reader(folder, files):
     source = 'connector f = file(path: "fifo")\nstream S = timer(10ms).emit(v: 1).to(f)\n'
-    process = Process("run", [binary(), "run", "-c", source], folder, cwd=folder).start()
+    process = start_program(folder, "-c", source)
     try:
         process.wait_line("path is a socket or a pipe without a reader")
     finally:

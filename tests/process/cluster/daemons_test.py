@@ -21,6 +21,7 @@ tls-client-key rate-limit log-format log-level""".split()
 WORKER_FLAGS = """port bind workdir secrets-dir coordinator worker-id label advertise-address api-key max-pipelines state-dir metrics metrics-port tls-cert tls-key
 tls-ca-cert tls-client-cert tls-client-key rate-limit ping-interval-ms ping-misses log-format log-level""".split()
 COMMANDS = """coordinator server worker run check simulate apply get describe delete drain migrate members validate events top""".split()
+SERVER = ["server", "--coordinator", "http://127.0.0.1:1"]  # A worker serves its API without a coordinator too.
 PROGRAM = "stream Hot = Reading.where(temperature > 50.0)\n"
 
 
@@ -83,8 +84,8 @@ def test_help_and_version_everywhere(command):
         ["coordinator", "--tls-cert", "a"],
         ["coordinator", "--tls-client-auth", "optional"],
         ["coordinator", "--tls-client-auth", "required", "--tls-ca-cert", "a"],
-        ["server", "--tls-client-auth", "required", "--tls-cert", "a", "--tls-key", "k"],
-        ["server", "--tls-client-cert", "a", "--tls-client-key", "k"],
+        [*SERVER, "--tls-client-auth", "required", "--tls-cert", "a", "--tls-key", "k"],
+        [*SERVER, "--tls-client-cert", "a", "--tls-client-key", "k"],
         ["coordinator", "--raft-peers", "http://127.0.0.1:1,http://127.0.0.1:3"],
         ["coordinator", "--raft-election-ms", "100"],
         ["coordinator", "--raft-join"],
@@ -104,13 +105,13 @@ def test_help_and_version_everywhere(command):
         ["top", "--interval", "1e300"],
         ["get", "workers", "--tls-client-key", "k"],
         ["coordinator", "--rate-limit", "1000001"],
-        ["server", "--rate-limit", "1000001"],
-        ["server", "--port", "-1"],
-        ["server", "--log-level", "loud"],
-        ["server", "--label", "nothing"],
-        ["server", "--worker-id", "a b"],
-        ["server", "--max-pipelines", "1.5"],
-        ["server", "--max-pipelines", "0"],
+        [*SERVER, "--rate-limit", "1000001"],
+        [*SERVER, "--port", "-1"],
+        [*SERVER, "--log-level", "loud"],
+        [*SERVER, "--label", "nothing"],
+        [*SERVER, "--worker-id", "a b"],
+        [*SERVER, "--max-pipelines", "1.5"],
+        [*SERVER, "--max-pipelines", "0"],
         ["server", "--coordinator", "ftp://x"],
         ["check"],
         ["run"],
@@ -166,7 +167,7 @@ def test_kubernetes_service_variables_are_ignored(daemon):
             "_PORT_9100_TCP_ADDR": "10.0.0.1",
         }.items()
     }
-    daemon("server", "--port", port, env=env)
+    daemon(*SERVER, "--port", port, env=env)
     wait_healthy(port)
 
 
@@ -174,12 +175,12 @@ def test_flag_overrides_environment_which_overrides_config_file(daemon, tmp_path
     config = tmp_path / "perun.json"
     ports = [free_port(), free_port()]
     config.write_text(json.dumps({"port": ports[0], "worker-id": "from-file", "max-pipelines": 7, "label": ["zone=a"]}))
-    daemon("-c", config, "server", "--port", ports[1], env={"PERUN_WORKER_ID": "from-env"})
+    daemon("-c", config, *SERVER, "--port", ports[1], env={"PERUN_WORKER_ID": "from-env"})
     assert wait_healthy(ports[1]).get("/health").json["worker_id"] == "from-env"
-    daemon("-c", config, "server")
+    daemon("-c", config, *SERVER)
     assert wait_healthy(ports[0]).get("/health").json["worker_id"] == "from-file"
     daemon(
-        "-c", config, "server", "--port", ports[1] + 0, "--worker-id", "from-flag", env={"PERUN_WORKER_ID": "from-env"}
+        "-c", config, *SERVER, "--port", ports[1] + 0, "--worker-id", "from-flag", env={"PERUN_WORKER_ID": "from-env"}
     ).wait_line("cannot start")
 
 
@@ -197,7 +198,7 @@ def test_signals_stop_cleanly(daemon, tmp_path, number):
     ports = [free_port(), free_port()]
     for process, port in (
         (daemon("coordinator", "--port", ports[0], "--data-dir", tmp_path / "d"), ports[0]),
-        (daemon("server", "--port", ports[1]), ports[1]),
+        (daemon(*SERVER, "--port", ports[1]), ports[1]),
     ):
         wait_healthy(port)
         process.signal(number)
@@ -205,7 +206,7 @@ def test_signals_stop_cleanly(daemon, tmp_path, number):
         process.wait_line("stopping")
 
 
-@pytest.mark.parametrize("argv", [("coordinator", "--data-dir", "d"), ("server",)], ids=["coordinator", "server"])
+@pytest.mark.parametrize("argv", [("coordinator", "--data-dir", "d"), SERVER], ids=["coordinator", "server"])
 def test_inherited_child_processes_are_reaped(daemon, tmp_path, argv):
     """As PID 1 of a container, a daemon inherits orphaned processes, for example from an aborted health check."""
 
@@ -280,7 +281,7 @@ def test_startup_fails_if_the_port_or_data_directory_is_in_use(daemon, tmp_path)
     for argv in (
         ["coordinator", "--port", port, "--data-dir", tmp_path / "e"],
         ["coordinator", "--port", free_port(), "--data-dir", tmp_path / "d"],
-        ["server", "--port", port],
+        [*SERVER, "--port", port],
     ):
         process = daemon(*argv)
         assert "cannot start" in process.wait_line("start_failed")
@@ -347,7 +348,7 @@ def test_deleted_worker_exits_and_does_not_reregister():
 
 def test_worker_supports_port_0_and_a_separate_metrics_port(daemon):
     extra = free_port()
-    process = daemon("server", "--port", 0, "--metrics", "--metrics-port", extra)
+    process = daemon(*SERVER, "--port", 0, "--metrics", "--metrics-port", extra)
     process.wait_line("listening")
     assert b"perun_build_info" in wait_until(
         lambda: urllib.request.urlopen(f"http://127.0.0.1:{extra}/metrics", timeout=TIMEOUT_S_MIN).read(), 5

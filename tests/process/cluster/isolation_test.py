@@ -92,26 +92,6 @@ def test_a_snapshot_trips_the_watchdog_only_without_progress(wakeups):
         assert not any(" pipeline_crashed " in line for line in process.lines)
 
 
-def test_a_standalone_worker_quarantines_until_reload(tmp_path):
-    with Cluster(coordinators=1, workers=0, env=faulty_sin()) as cluster:
-        worker = Worker(cluster, "alone", None, ["--state-dir", tmp_path / "state"]).start()
-        cluster.workers.append(worker)
-        connector = f'connector mq = mqtt(host: "127.0.0.1", port: {cluster.broker.port})\n'
-        wait_until(lambda: worker.api.get("/readyz").status == 200, what="the worker to start")
-        source = connector + program(".where(sin(x) > 0)")
-        pipeline = worker.api.post("/api/v1/pipelines", {"name": "p", "source": source}).json["id"]
-        wait_until(lambda: worker.api.get(pipeline).json["status"] == "running", what="p to run")
-        results = Results(cluster.broker.port, qos=2)
-        publish(cluster, "in", {"x": 1, "seq": 7})
-        for _ in range(2):
-            assert worker.process.wait() == -signal.SIGSEGV
-            worker.start()
-        wait_until(lambda: "quarantined" in worker.api.get(pipeline).json["error"], what="the quarantine")
-        assert worker.api.post(f"{pipeline}/reload", {"source": connector + program("")}).status == 200
-        assert received(results, 1) == [7]
-        results.close()
-
-
 @pytest.mark.parametrize(
     "operators, messages",
     [("", [EVENTS]), ("", EVENTS), (".partition_by(seq).window(100ms).aggregate(seq: max(seq))", [EVENTS])],

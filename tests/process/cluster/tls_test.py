@@ -226,7 +226,6 @@ IN_CLUSTER = ["worker", "--coordinator", "https://127.0.0.1:1"]
         ([*IN_CLUSTER, *SERVER, "--tls-client-auth", "required"], True),
         ([*IN_CLUSTER, *SERVER], False),
         ([*IN_CLUSTER, *SERVER, *CLIENT, "--tls-client-auth", "none"], False),
-        (["worker", *SERVER], True),
         (["coordinator", *SERVER], True),
         (["coordinator", *SERVER, "--tls-client-auth", "none"], False),
     ],

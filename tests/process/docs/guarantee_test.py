@@ -11,7 +11,6 @@ connector same = mqtt(host: "a", qos: 2)
 connector other = mqtt(host: "b", qos: 2)
 connector paho = mqtt(host: "a", client: "paho")
 connector clean = mqtt(host: "a", clean: true)
-connector named = mqtt(host: "a", client_id: "c")
 connector hook = http(url: "http://a/")
 connector db = postgres(host: "a")
 connector log = nats(servers: "a")
@@ -48,7 +47,7 @@ def check(source, *flags):
         (IN + ".unnest(items)" + EXACT, "exactly once", None),
         (IN.replace("mq", "log") + EXACT, "exactly once", None),
         (IN.replace('"in"', '"in", share: "g"') + EXACT, "exactly once", "same client"),
-        (IN.replace("mq", "named") + EXACT + ".to(disk)", "at least once", "perun run"),
+        (IN + EXACT + ".to(disk)", "exactly once", None),
         (IN + COUNT + ".to(hook)", "at least once", "unconfirmed"),
         (IN + ROWS, "exactly once", None),
         (IN.replace("mq", "log") + ROWS, "exactly once", None),
@@ -56,9 +55,8 @@ def check(source, *flags):
         (IN + '.to(log, topic: "out")', "exactly once", "duplicate window"),
         (IN.replace("mq", "log") + '.to(log, topic: "out").to(hook)', "exactly once", "duplicate window"),
         (IN + '.to(stable, topic: "out")', "exactly once", "duplicate window"),
-        (IN + ".to(disk)", "best effort", "client_id"),
-        (IN.replace("mq", "named") + ".to(disk)", "at least once", "unconfirmed"),
-        (IN.replace("mq", "named") + COUNT + ".to(disk)", "best effort", "keeps no state"),
+        (IN + ".to(disk)", "at least once", "unconfirmed"),
+        (IN + COUNT + ".to(disk)", "at least once", "unconfirmed"),
         (IN + '.to(elsewhere, topic: "out")', "unknown", "--connectors"),
     ],
 )

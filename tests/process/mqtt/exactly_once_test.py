@@ -14,6 +14,7 @@ import pytest
 from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.load import Sink, Source
 from tests.harness.process import Process
+from tests.harness.site import start_program
 from tests.harness.stateful import placement_of
 
 DEATHS = int(os.environ.get("DEATHS", "12"))
@@ -122,12 +123,12 @@ def test_a_backlog_that_fills_the_outbox_during_recovery_is_delivered_once(tmp_p
         f'connector mq = mqtt(host: "127.0.0.1", port: {broker.port}, client_id: "backlog")\n'
         'stream S = E.from(mq, topic: "in").to(mq, topic: "out", qos: 2)\n'
     )
-    worker = Process("perun", [binary(), "run", "-c", program], tmp_path).start()
+    worker = start_program(tmp_path, "-c", program)
     worker.wait_line("state=running", TIMEOUT_S)
     if fault == "kill":
         worker.kill()
     else:
-        worker.signal(signal.SIGSTOP)
+        os.kill(worker.worker_pid, signal.SIGSTOP)
         broker.restart()
     sink, source, total = Sink(broker.port, ["out"]), Source(broker.port, ["in"]), messages * batch
     for first in range(0, total, batch):
@@ -136,7 +137,7 @@ def test_a_backlog_that_fills_the_outbox_during_recovery_is_delivered_once(tmp_p
     if fault == "kill":
         worker.start()
     else:
-        worker.signal(signal.SIGCONT)
+        os.kill(worker.worker_pid, signal.SIGCONT)
     assert sink.wait_distinct(total), f"{sink.count} of {total} results arrived"
     sink.wait_quiet()
     assert (list(sink.arrivals["out"]), sink.count) == (list(range(total)), total)

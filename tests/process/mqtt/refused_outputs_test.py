@@ -10,6 +10,7 @@ from tests.harness.broker import Bridge
 from tests.harness.cluster import Broker, binary
 from tests.harness.load import Sink
 from tests.harness.process import Process, wait_until
+from tests.harness.site import start_program
 
 QOS = [(1, 1), (1, 2), (2, 2)]  # Of inputs and outputs.
 QUOTAS = pytest.mark.parametrize("scene", [1, 2, 20], indirect=True)  # The Receive Maximum of the broker.
@@ -49,7 +50,7 @@ class Scene(contextlib.ExitStack):
             f'connector mq = mqtt(host: "127.0.0.1", port: {self.bridge.port}, client_id: "refused", {params})\n'
             f'stream S = E.from(mq, topic: "in", qos: {inputs}).to(mq, topic: "out/${{to}}", qos: {outputs})\n{more}'
         )
-        self.qos, self.worker = inputs, Process("perun", [binary(), "run", "-c", program], self.folder).start()
+        self.qos, self.worker = inputs, start_program(self.folder, "-c", program)
         self.callback(self.worker.kill)
         self.worker.wait_line("state=running", 60)
 
@@ -95,6 +96,8 @@ def test_dead_letter_survives_a_kill(scene, inputs, outputs):
     scene.worker.start()
     scene.publish([10])
     delivered, letters = scene.wait(11)
+    if outputs == 2:  # These outputs wait in a queue, and their dead letters have QoS 1 and can repeat after a crash.
+        letters = list(dict.fromkeys(letters))
     assert letters == [1, 3, 5, 7, 9]
     assert sorted(set(delivered)) == [0, 2, 4, 6, 8, 10]
 

@@ -12,6 +12,7 @@ from tests.harness.broker import Broker
 from tests.harness.cluster import binary
 from tests.harness.load import new_client
 from tests.harness.process import TIMEOUT_S_MIN, Process
+from tests.harness.site import start_program
 
 PAIRS = 60
 DELAYED_ACK_S = 0.03
@@ -25,7 +26,7 @@ def round_trips(folder, name, setting):
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\n{setting}\n")
     broker.start()
     text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port})\nstream S = E.from(Mq, topic: "in").to(Mq, topic: "out")\n'
-    running = Process(f"run-{name}", [binary(), "run", "-c", text], folder).start()
+    running = start_program(folder, "-c", text, "--state-dir", f"state-{name}", name=f"run-{name}")
     running.wait_line("state=running")
     device = new_client("device")
     device.on_message, device.on_subscribe = lambda *_: arrived.put(time.monotonic()), lambda *_: subscribed.set()

@@ -13,7 +13,6 @@ import time
 import pytest
 
 from tests.harness.cluster import Broker, Cluster, binary
-from tests.harness.http import Api
 from tests.harness.load import Sink, Source
 from tests.harness.preload import failing_sync, slow_disk
 from tests.harness.process import Process, free_port, wait_until
@@ -71,53 +70,40 @@ def test_drains_migrations_and_updates_preserve_state():
         assert cluster.events_of("state_lost") == []
 
 
-class Standalone:
-    """A standalone worker with a state directory, and its broker."""
+class Single(Cluster):
+    """A cluster whose only worker runs the stateful workload. Only the worker gets `env`."""
 
     def __init__(self, folder, env=None, flags=()):
-        self.folder, self.env, self.flags = folder, env, flags
-        self.broker = Broker(folder).start()
-        self.worker, self.api = self._process()
-        wait_until(lambda: self.api.get("/health").status == 200, 20, "the worker to respond")
-        program = f'connector mq = mqtt(host: "127.0.0.1", port: {self.broker.port})\n' + PROGRAM
-        assert self.api.post("/api/v1/pipelines", {"name": "p", "source": program}).status == 201
-        self.wait_running()
+        flags = ["--state-dir", folder / "state", *flags]
+        super().__init__(coordinators=1, workers=1, worker_flags=flags)
+        self.worker_env, self.worker_api = env, self.workers[0].api
 
     def __enter__(self):
+        node = self.workers.pop()
+        super().__enter__()
+        self.env = self.worker_env
+        self.workers.append(node.start())
+        self.wait_workers_ready()
+        deploy(self)
         return self
 
-    def __exit__(self, *_):
-        self.worker.stop()
-        self.broker.stop()
+    @property
+    def process(self):
+        return self.workers[0].process
 
-    def _process(self):
-        argv = [
-            binary(),
-            "worker",
-            "--port",
-            free_port(),
-            "--worker-id",
-            "alone",
-            "--workdir",
-            self.folder,
-            "--state-dir",
-            self.folder / "state",
-            *self.flags,
-        ]
-        worker = Process("alone", argv, self.folder, env=self.env)
-        worker.start()
-        return worker, Api(f"http://127.0.0.1:{argv[3]}", None, prefix="/api/v1/pipelines/")
+    def state_losses(self):
+        return [line for node in self.nodes() for line in node.process.lines if " state_lost " in line]
 
     def wait_running(self):
         wait_until(
-            lambda: self.api.get("/api/v1/pipelines").json["pipelines"][0]["status"] == "running",
-            20,
+            lambda: [p["status"] for p in self.worker_api.get("/api/v1/pipelines").json["pipelines"]] == ["running"],
+            30,
             "the pipeline to run",
         )
 
     def wait_settled(self):
         def inflight():
-            lines = self.api.get("/metrics").body.decode().splitlines()
+            lines = self.worker_api.get("/metrics").body.decode().splitlines()
             return [
                 float(line.rsplit(" ", 1)[1])
                 for line in lines
@@ -126,41 +112,41 @@ class Standalone:
 
         wait_until(lambda: inflight() == [0.0], 20, "the broker to acknowledge all results")
         # The response to an injection follows the commit of all earlier records. No stream reads this event.
-        pipeline_id = self.api.get("/api/v1/pipelines").json["pipelines"][0]["id"]
-        assert self.api.post(f"{pipeline_id}/events", {"event_type": "Unused", "fields": {}}).status == 200
+        pipeline_id = self.worker_api.get("/api/v1/pipelines").json["pipelines"][0]["id"]
+        assert self.worker_api.post(f"{pipeline_id}/events", {"event_type": "Unused", "fields": {}}).status == 200
 
     def stop_worker(self, is_killed=True):
         if is_killed:
-            self.worker.kill()
+            self.process.kill()
         else:
-            assert self.worker.terminate() == 0
+            assert self.process.terminate() == 0
 
-    def start(self):
+    def start_worker(self):
         """Starts a new worker process, which resumes from the state directory."""
-        self.worker, self.api = self._process()
+        self.workers[0].start()
         self.wait_running()
 
 
 def test_acknowledged_result_is_not_republished_after_a_crash(tmp_path):
-    with Standalone(tmp_path) as standalone:
-        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
+    with Single(tmp_path) as single:
+        results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"])
         for number in range(1, 4):
             source.publish(5)
             assert results.wait_distinct(number)
-            standalone.wait_settled()
-            standalone.stop_worker()
-            standalone.start()
+            single.wait_settled()
+            single.stop_worker()
+            single.start_worker()
         expected = finish(source, results)
         assert differences(results.results, expected) == []
 
 
 def test_result_is_published_only_after_its_input_is_synced(tmp_path):
     sync_ms = 300
-    with Standalone(tmp_path, slow_disk(sync_ms), ["--state-sync"]) as standalone:
-        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
+    with Single(tmp_path, slow_disk(sync_ms), ["--state-sync"]) as single:
+        results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"])
         for number in range(1, 4):
             source.publish(4).wait_acked()
-            standalone.wait_settled()  # Otherwise the sync of these inputs would delay the result.
+            single.wait_settled()  # Otherwise the sync of these inputs would delay the result.
             source.publish(1)
             assert results.wait_distinct(number)
         finish(source, results)
@@ -169,10 +155,10 @@ def test_result_is_published_only_after_its_input_is_synced(tmp_path):
 
 
 def test_journal_is_synced_at_the_configured_interval(tmp_path):
-    with Standalone(tmp_path, failing_sync(tmp_path), ["--state-sync-interval-ms", 4000]) as standalone:
+    with Single(tmp_path, failing_sync(tmp_path), ["--state-sync-interval-ms", 4000]) as single:
         (tmp_path / "fdatasync").touch()
-        Source(standalone.broker.port, ["in/0"]).publish(1).close()
-        lines = [standalone.worker.wait_line(event) for event in (" started ", " journal_failed ")]
+        Source(single.broker.port, ["in/0"]).publish(1).close()
+        lines = [single.process.wait_line(event) for event in (" started ", " journal_failed ")]
         started, synced = (datetime.datetime.fromisoformat(line.split()[0]) for line in lines)
         assert (synced - started).total_seconds() >= 3.9
 
@@ -192,66 +178,62 @@ def corrupt(journal):
     ],
 )
 def test_journal_damage_is_logged(tmp_path, damage, why):
-    with Standalone(tmp_path) as standalone:
-        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
+    with Single(tmp_path) as single:
+        results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"])
         source.publish(10).close()
         assert results.wait_distinct(2)
-        standalone.stop_worker()
+        single.stop_worker()
         journal = next((tmp_path / "state").glob("*.journal"))
         damage(journal)
         kept = [journal.read_bytes()] if damage is corrupt else []
-        standalone.start()
+        single.start_worker()
         assert [path.read_bytes() for path in journal.parent.glob("*.aside-*")] == kept
-        assert f'cause="{why}"' in standalone.worker.wait_line(" state_lost ")
+        assert why in wait_until(single.state_losses, what="the loss")[0]
         results.close()
 
 
 @pytest.mark.parametrize(
-    "is_reloaded, replace, error",
+    "replace, error",
     [
-        (False, lambda path: path.symlink_to("unmounted"), "No such file"),
-        (False, os.mkfifo, "Invalid argument"),
-        (True, lambda path: path.symlink_to(path.name), "Too many levels"),
+        (lambda path: path.symlink_to("unmounted"), "No such file"),
+        (os.mkfifo, "Invalid argument"),
+        (lambda path: path.symlink_to(path.name), "Too many levels"),
     ],
 )
-def test_standalone_worker_waits_until_its_journal_is_readable(tmp_path, is_reloaded, replace, error):
-    with Standalone(tmp_path) as standalone:
-        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"]).publish(13)
+def test_only_worker_waits_until_its_journal_is_readable(tmp_path, replace, error):
+    with Single(tmp_path) as single:
+        results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"]).publish(13)
         assert results.wait_distinct(2)
-        standalone.stop_worker(is_killed=False)
+        single.stop_worker(is_killed=False)
         journal = next((tmp_path / "state").glob("*.journal"))
         journal.rename(tmp_path / "original")
         replace(journal)
-        standalone.worker, standalone.api = standalone._process()
-        assert f"{journal}: {error}" in standalone.worker.wait_line("state=failed")
-        if is_reloaded:
-            program = f'connector mq = mqtt(host: "127.0.0.1", port: {standalone.broker.port})\n{PROGRAM}# edited\n'
-            assert standalone.api.post(f"{journal.stem}/reload", {"source": program}).status == 200
-            standalone.worker.wait_line("epoch=2 state=failed")
+        single.workers[0].start()
+        assert error in single.process.wait_line(" journal_unreadable ")
         (tmp_path / "original").replace(journal)
-        standalone.wait_running()
+        single.wait_running()
         expected = finish(source, results)
         assert differences(results.results, expected) == []
-        assert [line for line in standalone.worker.lines if " state_lost " in line] == []
+        assert single.state_losses() == []
 
 
 def test_journal_of_a_graceful_stop_is_intact_after_a_reboot(tmp_path):
-    with Standalone(tmp_path) as standalone:
-        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"]).publish(13)
+    with Single(tmp_path) as single:
+        results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"]).publish(13)
         assert results.wait_distinct(2)
-        standalone.stop_worker(is_killed=False)
+        single.stop_worker(is_killed=False)
         journal = next((tmp_path / "state").glob("*.journal"))
         assert b'"SensorReading"' not in journal.read_bytes()  # A snapshot has replaced the inputs.
         cut_power(journal)
-        standalone.start()
+        single.start_worker()
         expected = finish(source, results)
         assert differences(results.results, expected) == []
-        assert [line for line in standalone.worker.lines if " state_lost " in line] == []
+        assert single.state_losses() == []
 
 
 def test_journal_size_follows_the_state_size(tmp_path):
-    with Standalone(tmp_path) as standalone:
-        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
+    with Single(tmp_path) as single:
+        results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"])
         for seq in range(200):
             event = {"event_type": "SensorReading", "seq": seq, "pad": "x" * 100000}
             source.client.publish("in/0", json.dumps(event), qos=1)
@@ -259,30 +241,30 @@ def test_journal_size_follows_the_state_size(tmp_path):
         assert results.wait_distinct(40)
         journal = next((tmp_path / "state").glob("*.journal"))
         wait_until(lambda: journal.stat().st_size <= 320 << 10, 30, "the journal to be compacted")
-        standalone.wait_settled()
-        standalone.stop_worker()
-        standalone.start()
+        single.wait_settled()
+        single.stop_worker()
+        single.start_worker()
         expected = finish(source.publish(5), results)
         assert differences(results.results, expected) == []
 
 
 @pytest.mark.parametrize("can_mark", [True, False])
 def test_failed_background_sync_marks_the_journal_or_stalls_the_pipeline(tmp_path, can_mark):
-    with Standalone(tmp_path, failing_sync(tmp_path)) as standalone:
-        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
+    with Single(tmp_path, failing_sync(tmp_path)) as single:
+        results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"])
         for call in ["fdatasync"] if can_mark else ["fsync", "fdatasync"]:
             (tmp_path / call).touch()
         source.publish(3)
-        assert "Input/output error" in standalone.worker.wait_line(" journal_failed ")
+        assert "Input/output error" in single.process.wait_line(" journal_failed ")
         source.publish(2)
         if not can_mark:
-            standalone.worker.wait_line("the pipeline stalls", since=len(standalone.worker.lines))  # A retry.
+            single.process.wait_line("the pipeline stalls", since=len(single.process.lines))  # A retry.
             assert results.distinct() == 0
             (tmp_path / "fsync").unlink()
         assert results.wait_distinct(1)
-        standalone.stop_worker()
-        standalone.start()
-        assert "the journal could not be written" in standalone.worker.wait_line(" state_lost ")
+        single.stop_worker()
+        single.start_worker()
+        assert "the journal could not be written" in wait_until(single.state_losses, what="the loss")[0]
         source.close()
         results.close()
 
@@ -355,8 +337,8 @@ def test_standby_with_an_unwritable_journal_is_dropped_and_keeps_running():
 
 
 def test_state_directory_cannot_be_shared(tmp_path):
-    with Standalone(tmp_path) as standalone:
-        second = Process("second", [*standalone.worker.argv[:3], free_port(), *standalone.worker.argv[4:]], tmp_path)
+    with Single(tmp_path) as single:
+        second = Process("second", [*single.process.argv[:3], free_port(), *single.process.argv[4:]], tmp_path)
         second.start()
         assert second.wait() != 0
         assert "the directory is in use by another worker; give each worker its own --state-dir" in second.wait_line(
@@ -365,14 +347,14 @@ def test_state_directory_cannot_be_shared(tmp_path):
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_standalone_worker_resumes_after_a_restart(tmp_path, is_killed):
-    with Standalone(tmp_path) as standalone:
-        results = Results(standalone.broker.port)
-        source = Source(standalone.broker.port, ["in/0"]).start(RATE)
+def test_only_worker_resumes_after_a_restart(tmp_path, is_killed):
+    with Single(tmp_path) as single:
+        results = Results(single.broker.port)
+        source = Source(single.broker.port, ["in/0"]).start(RATE)
         for _ in range(4):
             results.wait_distinct(results.distinct() + RATE // 5)
-            standalone.stop_worker(is_killed)
-            standalone.start()
+            single.stop_worker(is_killed)
+            single.start_worker()
         expected = finish(source, results)
         assert (
             source.sent > LONG

@@ -9,6 +9,7 @@ import pytest
 from tests.harness.cluster import Broker, Cluster, Worker, binary
 from tests.harness.load import new_client
 from tests.harness.process import Process, free_port, wait_until
+from tests.harness.site import start_program
 
 ROWS = int(os.environ.get("PERUN_TABLE_ROWS", "3000"))
 RETAINED = 'stream Limits = Limit.from(mq, topic: "limit/+")\n'
@@ -147,28 +148,6 @@ stream Run = In as a -> In{3} as b .partition_by(tank).emit(s: sum(b.cm * 9))"""
     assert "reorder buffer are lost" in preview() and "null in pending runs" in preview()
 
 
-def test_a_standalone_worker_keeps_files_and_the_budget_across_a_restart(plant):
-    cluster, devices = plant
-    worker = Worker(cluster, "alone", None, ["--state-dir", cluster.folder / "alone"]).start()
-    cluster.workers.append(worker)
-    source = f'connector mq = mqtt(host: "127.0.0.1", port: {cluster.broker.port})\ntable Limits = csv("l.csv")\n'
-    body = {"name": "p", "source": source + RULE % "high" + ".distinct(tank)", "state": {"budget": "1MiB"}}
-
-    def create(high, **fields):
-        wait_until(lambda: worker.api.get("/readyz").status == 200, 30, "the worker")
-        return worker.api.post(
-            "/api/v1/pipelines", {**body, "files": {"l.csv": f"tank,high\n1,{high}"}, **fields}
-        ).status
-
-    assert [create(7, state={"budget": "1"}), create(7, files=[]), create(7)] == [422, 400, 201]
-    worker.process.wait_line("state=running")
-    worker.process.terminate()
-    worker.start()
-    assert devices.look_up(1) == [7]
-    assert [create(7), create(8), create(7, state={})] == [200, 409, 409]
-    wait_until(lambda: re.search(rb"budget_bytes{.*} 1048576", worker.api.get("/metrics").body), 30, "the budget")
-
-
 @pytest.mark.parametrize("key", ["topic(1)", "ids.dev"])
 def test_rescaled_replicas_keep_the_whole_table_and_their_totals(plant, key):
     cluster, devices = plant
@@ -245,8 +224,7 @@ def test_a_pipeline_runs_after_a_refused_load(client, tmp_path):
         for port, event, high in ((limited, "table_incomplete", None), (broker.port, "table_loaded", 1)):
             connector = f'connector mq = mqtt(host: "127.0.0.1", port: {port}, client: "{client}")\n'
             program.write_text(connector + RETAINED + RULE % "high")
-            run = Process("run", [binary(), "run", "--file", program], tmp_path)
-            run.start()
+            run = start_program(tmp_path, "--file", program, "--state-dir", f"state-{port}")
             try:
                 run.wait_line(event, 60)
                 assert devices.look_up(0) == [high]

@@ -8,15 +8,10 @@
 
 #define HOT "stream Hot = Reading.where(n > 10)"
 
-static struct rig_reply rig_delete(struct rig *rig, const char *path)
-{
-    return rig_send(rig, &(struct rig_request){.method = HTTP_DELETE, .path = path});
-}
-
 TEST(pipelines_are_listed_in_pages)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    rig_open(&rig, &(struct rig_options){0});
     for (unsigned i = 0; i < 3; i++) {
         char name[8];
         (void)snprintf(name, sizeof name, "p%u", i);
@@ -44,7 +39,7 @@ TEST(pipelines_are_listed_in_pages)
 TEST(responses_include_the_request_id_and_worker_id)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    rig_open(&rig, &(struct rig_options){0});
     struct rig_reply reply = rig_send(&rig, &(struct rig_request){.path = "/health", .request_id = "r-1"});
     CHECK_STR(rig_header(&reply, "x-request-id"), "r-1");
     CHECK_STR(rig_header(&reply, "x-perun-node"), "w-1");
@@ -59,7 +54,7 @@ TEST(responses_include_the_request_id_and_worker_id)
 TEST(unknown_paths_and_methods_are_rejected)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    rig_open(&rig, &(struct rig_options){0});
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/nothing")), "404 not_found");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x/metrics")), "404 pipeline_not_found");
@@ -69,7 +64,7 @@ TEST(unknown_paths_and_methods_are_rejected)
               "404 pipeline_not_found");
     struct rig_reply reply =
         rig_send(&rig, &(struct rig_request){.method = HTTP_PUT, .path = "/api/v1/pipelines", .body = "{}"});
-    CHECK_STR(rig_header(&reply, "allow"), "GET, HEAD, POST, OPTIONS");
+    CHECK_STR(rig_header(&reply, "allow"), "GET, HEAD, OPTIONS");
     CHECK_STR(rig_error(reply), "405 method_not_allowed");
     reply = rig_send(&rig, &(struct rig_request){.method = HTTP_OPTIONS, .path = "/api/v1/pipelines"});
     CHECK_INT(reply.status, 204);
@@ -79,7 +74,7 @@ TEST(unknown_paths_and_methods_are_rejected)
 TEST(api_key_is_required_only_for_api_routes)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true, .api_key = "s3cret"});
+    rig_open(&rig, &(struct rig_options){.api_key = "s3cret"});
     struct rig_request request = {.path = "/api/v1/pipelines"};
     CHECK_STR(rig_error(rig_send(&rig, &request)), "401 invalid_api_key");
     request.key = "s3cres";
@@ -99,7 +94,7 @@ TEST(api_key_is_required_only_for_api_routes)
 TEST(readiness_depends_on_the_coordinator_connection)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    rig_open(&rig, &(struct rig_options){0});
     rig.status = (struct worker_status){.transport = "none"};
     struct rig_reply reply = rig_get(&rig, "/ready");
     CHECK_INT(reply.status, 503);
@@ -137,82 +132,6 @@ TEST(readiness_depends_on_the_coordinator_connection)
     rig_close(&rig);
 }
 
-/* ---- Standalone mode ---- */
-TEST(managed_worker_rejects_direct_pipeline_changes)
-{
-    struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
-    const char *id = rig_add(&rig, "px", HOT);
-    char path[96];
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"py\",\"source\":\"" HOT "\"}")),
-              "409 managed");
-    (void)snprintf(path, sizeof path, "/api/v1/pipelines/%s/reload", id);
-    CHECK_STR(rig_error(rig_post(&rig, path, "{\"source\":\"" HOT "\"}")), "409 managed");
-    (void)snprintf(path, sizeof path, "/api/v1/pipelines/%s", id);
-    CHECK_STR(rig_error(rig_delete(&rig, path)), "409 managed");
-    rig_close(&rig);
-}
-TEST(a_standalone_worker_creates_reloads_and_deletes)
-{
-    struct rig rig;
-    rig_open(&rig, &(struct rig_options){0});
-    struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"" HOT "\"}");
-    CHECK_INT(reply.status, 201);
-    CHECK_STR(reply.body, "{\"id\":\"id-1\",\"name\":\"px\",\"status\":\"running\"}");
-    CHECK_STR(rig_header(&reply, "location"), "/api/v1/pipelines/id-1");
-    rig_reply_free(&reply);
-    reply = rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"" HOT "\"}");
-    CHECK_INT(reply.status, 200);
-    CHECK_STR(reply.body, "{\"id\":\"id-1\",\"name\":\"px\",\"status\":\"running\"}");
-    rig_reply_free(&reply);
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"stream A = B\"}")),
-              "409 pipeline_exists");
-    reply = rig_post(&rig, "/api/v1/pipelines/id-1/reload", "{\"source\":\"stream A = B\"}");
-    CHECK_INT(reply.status, 200);
-    CHECK_STR(reply.body, "{\"reloaded\":true}");
-    rig_reply_free(&reply);
-    CHECK_INT(rig.pipelines[0].epoch, 2);
-    reply = rig_delete(&rig, "/api/v1/pipelines/id-1");
-    CHECK_STR(reply.body, "{\"deleted\":true}");
-    rig_reply_free(&reply);
-    CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/id-1")), "404 pipeline_not_found");
-    CHECK_STR(rig_error(rig_delete(&rig, "/api/v1/pipelines/id-1")), "404 pipeline_not_found");
-    rig.capacity = rig.pipelines_count;
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"py\",\"source\":\"" HOT "\"}")),
-              "503 overloaded");
-    rig_close(&rig);
-}
-TEST(invalid_deployments_are_rejected)
-{
-    static const char *const cases[][2] = {
-        {"{\"name\":\"px\",\"source\":\"stream A = \"}", "422 invalid_vpl"},
-        {"{\"name\":\"a b\",\"source\":\"stream A = B\"}", "422 invalid_spec"},
-        {"{\"name\":\"px\"}", "400 invalid_request"},
-        {"{\"source\":\"stream A = B\"}", "400 invalid_request"},
-        {"{\"name\":7,\"source\":\"stream A = B\"}", "400 invalid_request"},
-        {"{\"name\":\"px\",\"name\":\"px\",\"source\":\"stream A = B\"}", "400 malformed_json"},
-        {"{\"name\":", "400 malformed_json"},
-        {"[]", "400 invalid_request"},
-        {"", "400 malformed_json"},
-    };
-    struct rig rig;
-    rig_open(&rig, &(struct rig_options){0});
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++)
-        CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", cases[i][0])), cases[i][1]);
-    struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"stream A = \"}");
-    const struct json *d = json_first(json_get(reply.json, "diagnostics"));
-    CHECK_STR(json_text_or(d, "severity", ""), "error");
-    CHECK_INT(json_u64_or(d, "line", 0), 1);
-    rig_reply_free(&reply);
-    CHECK_STR(rig_error(rig_send(&rig, &(struct rig_request){.method = HTTP_POST,
-                                                             .path = "/api/v1/pipelines",
-                                                             .body = "{}",
-                                                             .content_type = "text/plain"})),
-              "415 unsupported_media_type");
-    CHECK_INT(rig.pipelines_count, 0);
-    rig_close(&rig);
-}
-
 /* ---- Checkpoints and metrics ---- */
 #define EVENT "{\"event_type\":\"Reading\",\"fields\":{\"n\":11}}"
 static char *checkpoint_of(struct rig *rig)
@@ -230,7 +149,7 @@ static char *checkpoint_of(struct rig *rig)
 TEST(checkpoint_restores_operator_state)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    rig_open(&rig, &(struct rig_options){0});
     (void)rig_add(&rig, "px", "stream Second = Reading.limit(1)\n");
     char *empty = checkpoint_of(&rig);
     struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
@@ -263,7 +182,7 @@ TEST(checkpoint_restores_operator_state)
 TEST(invalid_checkpoints_are_rejected)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    rig_open(&rig, &(struct rig_options){0});
     (void)rig_add(&rig, "px", HOT);
     static const char *const bad[] = {"{\"version\":1,\"events_processed\":9}",
                                       "{\"version\":2,\"events_processed\":9}",
@@ -291,7 +210,7 @@ TEST(invalid_checkpoints_are_rejected)
 TEST(requests_are_counted_by_route)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    rig_open(&rig, &(struct rig_options){0});
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/y")), "404 pipeline_not_found");
     struct rig_reply reply = rig_get(&rig, "/metrics");

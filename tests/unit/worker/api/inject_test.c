@@ -13,7 +13,7 @@
 TEST(injection_returns_the_outputs_of_the_event)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    rig_open(&rig, &(struct rig_options){0});
     (void)rig_add(&rig, "px", HOT);
     struct rig_reply reply =
         rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\",\"fields\":{\"n\":11,\"s\":\"\\u00e9\\\"\"}}");
@@ -34,7 +34,7 @@ TEST(injection_returns_the_outputs_of_the_event)
 TEST(batch_skips_invalid_events_and_returns_flat_outputs)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    rig_open(&rig, &(struct rig_options){0});
     (void)rig_add(&rig, "px", HOT);
     struct rig_reply reply =
         rig_post(&rig, BATCH,
@@ -55,7 +55,7 @@ TEST(batches_have_a_higher_body_limit_than_single_events)
 {
     struct rig rig;
     struct text_builder body = {0};
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    rig_open(&rig, &(struct rig_options){0});
     (void)rig_add(&rig, "px", HOT);
     text_append_cstr(&body, "{\"events\":[");
     for (unsigned i = 0; i < 1100; i++)
@@ -74,7 +74,7 @@ TEST(injections_above_the_rate_limit_are_refused)
 {
     struct rig rig;
     unsigned refused = 0;
-    rig_open(&rig, &(struct rig_options){.is_managed = true, .rate_limit = 1});
+    rig_open(&rig, &(struct rig_options){.rate_limit = 1});
     (void)rig_add(&rig, "px", HOT);
     uint64_t began_ms = clock_monotonic_ms();
     for (unsigned i = 0; i < 5; i++) {

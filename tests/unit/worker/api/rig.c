@@ -192,57 +192,31 @@ static void program_set(struct rig *rig, struct rig_pipeline *p, struct text sou
     p->source = mem_strndup(source.data, source.length);
     p->epoch++;
 }
-static int on_start(void *self, const char *id, const char *name, struct definition *definition, char id_out[37])
-{
-    struct rig *rig = self;
-    struct rig_pipeline *p = id == NULL ? NULL : find(rig, id);
-    if (id != NULL && p == NULL) return ERR_NOT_FOUND;
-    if (p == NULL) {
-        if (rig->pipelines_count == rig->capacity) return ERR_FULL;
-        p = &rig->pipelines[rig->pipelines_count];
-        (void)snprintf(p->id, sizeof p->id, "id-%u", ++rig->pipelines_count);
-        p->name = mem_strdup(name);
-    }
-    program_set(rig, p, text_of(definition->source));
-    p->is_running = true;
-    (void)snprintf(id_out, 37, "%s", p->id);
-    return 0;
-}
-static bool has_definition(void *self, const char *id, const struct definition *definition)
-{
-    return definition_equal(definition, &(struct definition){.source = find(self, id)->source});
-}
-static bool on_stop(void *self, const char *id)
-{
-    struct rig_pipeline *pipeline = find(self, id);
-    if (pipeline != NULL) pipeline->is_stopped = true;
-    return pipeline != NULL;
-}
 const char *rig_add(struct rig *rig, const char *name, const char *source)
 {
-    char id[37];
-    INVARIANT(on_start(rig, NULL, name, &(struct definition){.source = source}, id) == 0);
-    return rig->pipelines[rig->pipelines_count - 1].id;
+    INVARIANT(rig->pipelines_count < RIG_PIPELINES_MAX);
+    struct rig_pipeline *p = &rig->pipelines[rig->pipelines_count];
+    (void)snprintf(p->id, sizeof p->id, "id-%u", ++rig->pipelines_count);
+    p->name = mem_strdup(name);
+    p->is_running = true;
+    program_set(rig, p, text_of(source));
+    return p->id;
 }
 
 /* ---- Server ---- */
 void rig_open(struct rig *rig, const struct rig_options *options)
 {
     struct text_builder why = {0};
-    *rig = (struct rig){.metrics = metrics_new(), .capacity = RIG_PIPELINES_MAX};
+    *rig = (struct rig){.metrics = metrics_new()};
     rig->status = (struct worker_status){.transport = "none", .is_identified = true, .has_desired = true};
     rig->backend = (struct worker_backend){.self = rig,
                                            .host = (struct host *)(void *)rig,
                                            .status = on_status,
-                                           .collect_metrics = on_collect,
-                                           .start = on_start,
-                                           .has_definition = has_definition,
-                                           .stop = on_stop};
+                                           .collect_metrics = on_collect};
     INVARIANT(net_loop_open(&rig->loop, &(struct net_loop_options){0}) == 0);
     INVARIANT(worker_api_open(&rig->api, rig->loop,
                               &(struct worker_api_options){.worker_id = "w-1",
                                                            .api_key = options->api_key,
-                                                           .is_standalone = !options->is_managed,
                                                            .rate_limit = options->rate_limit,
                                                            .metrics = rig->metrics,
                                                            .backend = &rig->backend}) == 0);

@@ -27,7 +27,7 @@ struct rig {
     struct http_server *server;
     struct worker_status status;
     struct rig_pipeline pipelines[RIG_PIPELINES_MAX];
-    uint32_t pipelines_count, capacity;
+    uint32_t pipelines_count;
     struct host_injection injected; /* Result of the last injection, stored for the deferred callback. */
     struct host_output outputs[8];
     struct text_builder output_texts[8];
@@ -40,7 +40,6 @@ struct rig {
     bool is_server_closed;
 };
 struct rig_options {
-    bool is_managed;
     const char *api_key;
     uint32_t rate_limit;
 };

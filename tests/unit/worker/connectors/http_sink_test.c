@@ -23,7 +23,7 @@ TEST(an_idle_http_connector_closes)
                                   .source = "stream Out = Reading.to(hook)",
                                   .connectors = &connector,
                                   .connectors_count = 1};
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(host_start(rig.host, &spec), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(host_stop(rig.host, "p1", 1, false));

@@ -100,7 +100,7 @@ TEST(deleted_pipelines_do_not_leak_memory)
     char id[16];
     log_configure(&(struct log_options){.node = "test", .level = LOG_ERROR, .fd = STDERR_FILENO});
     (void)snprintf(source, sizeof source, "%s #%0*d", SOURCE, (int)(sizeof source - sizeof SOURCE - 4), 0);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     for (unsigned i = 0; i < DELETED; i++) {
         (void)snprintf(id, sizeof id, "p%u", i);
         CHECK_INT(rig_start(&rig, &(struct rig_start){.id = id, .epoch = 1, .source = source}), 0);

@@ -61,7 +61,7 @@ TEST_EACH_CLIENT(pipeline_reports_an_unreachable_broker_and_recovers)
     struct peer peer;
     broker_start(&broker);
     broker_stop(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct rig_start start = start_of(&broker, 1);
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until_state(&rig, RUN_STARTING));
@@ -89,7 +89,7 @@ TEST_EACH_CLIENT_ALWAYS(undeploy_completes_while_the_broker_is_down)
     struct broker broker;
     struct rig rig;
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     broker_stop(&broker);
     struct rig_start start = start_of(&broker, 0);
     for (unsigned has_run = 0; has_run <= 1; has_run++) {
@@ -244,7 +244,7 @@ static unsigned count_backlog_outputs(bool delete_session, const char *version)
     struct peer in, out;
     unsigned count = 0;
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct rig_start start = start_of(&broker, 1);
     start.version = version;
     bool is_good = rig_start(&rig, &start) == 0 && rig_until_state(&rig, RUN_RUNNING) &&
@@ -300,7 +300,7 @@ TEST_EACH_CLIENT(update_deletes_the_session_of_a_removed_connector)
     struct peer peer, log;
     broker_start_with(&broker, "log_dest topic\nlog_type notice\n");
     CHECK(peer_connect(&log, &broker, "log") && peer_subscribe(&log, "$SYS/broker/log/#"));
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct rig_start one = start_of(&broker, 0), both = one;
     both.sink = &broker;
     both.source = PASS "\nstream Too = Ev.from(sink, topic: \"in\").to(sink, topic: \"out\")";
@@ -329,7 +329,7 @@ TEST_EACH_CLIENT(update_that_adds_a_connector_keeps_the_existing_session)
     struct rig rig;
     struct peer peer;
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct rig_start start = start_of(&broker, 0);
     start.sink = &broker;
     start.source = alone;
@@ -353,7 +353,7 @@ TEST(draining_instance_can_be_replaced)
     struct broker broker;
     struct rig rig;
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct rig_start start = start_of(&broker, 0);
     CHECK(start_next_epoch(&rig, &start));
     for (unsigned i = 0; i < 20; i++) {
@@ -370,7 +370,7 @@ TEST(late_drain_report_does_not_affect_the_successor)
     struct rig rig;
     rig_client = "native"; /* The native client drains faster. */
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct rig_start start = start_of(&broker, 0);
     CHECK(start_next_epoch(&rig, &start));
     host_drain(rig.host, "p1", start.epoch);
@@ -472,8 +472,8 @@ TEST_EACH_CLIENT_ALWAYS(migration_under_load_loses_no_events)
     struct peer_message message;
     memset(seen, 0, sizeof seen);
     broker_start(&broker);
-    rig_open(&from, HOST_LINK_STANDALONE);
-    rig_open(&to, HOST_LINK_STANDALONE);
+    rig_open_owner(&from);
+    rig_open_owner(&to);
     struct rig_start start = start_of(&broker, 1);
     CHECK_INT(rig_start(&from, &start), 0);
     CHECK(rig_until_state(&from, RUN_RUNNING));
@@ -538,7 +538,7 @@ TEST_EACH_CLIENT(old_version_runs_until_the_new_broker_is_reachable)
     broker_start(&broker);
     broker_start(&sink);
     broker_stop(&sink);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = ONE_BROKER, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "out"));
@@ -581,7 +581,7 @@ TEST_EACH_CLIENT(pending_update_completes_after_both_brokers_restart)
     broker_start(&broker);
     broker_start(&sink);
     broker_stop(&sink);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = ONE_BROKER, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 2, .source = TWO_BROKERS, .broker = &broker, .sink = &sink}),

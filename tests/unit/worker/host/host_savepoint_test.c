@@ -23,7 +23,7 @@ static int read_savepoint(struct rig *rig, uint64_t epoch, uint64_t for_epoch, s
 TEST(next_epoch_keeps_the_state_of_unchanged_aggregates)
 {
     struct rig rig;
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     start(&rig, 1, THREES);
     CHECK_STR(inject(&rig, "{\"n\":1}"), "");
     start(&rig, 2, "# a comment\n" THREES "\n");
@@ -44,7 +44,7 @@ TEST(savepoint_is_available_after_stop_and_blocks_earlier_epochs)
 {
     struct rig rig;
     struct host_share_chunk chunk;
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), ERR_NOT_FOUND);
     start(&rig, 4, THREES);
     (void)inject(&rig, "{\"n\":1}");

@@ -34,7 +34,7 @@ TEST_EACH_CLIENT(each_matching_input_produces_one_output)
     struct rig rig;
     struct peer in, out;
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "out"));
@@ -65,7 +65,7 @@ TEST_EACH_CLIENT(forwarded_payload_is_unchanged)
     struct peer in, out;
     struct peer_message message;
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker, .version = "3.1.1"}),
               0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
@@ -85,7 +85,7 @@ TEST_EACH_CLIENT(undecodable_inputs_become_dead_letters)
     struct peer in, out;
     struct peer_message message;
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(
         rig_start(&rig,
                   &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker, .dead_letter_topic = "dead"}),
@@ -123,7 +123,7 @@ TEST_EACH_CLIENT(outputs_of_injected_events_reach_the_sink)
     struct peer out;
     struct peer_message message;
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker}), 0);
     struct host_event early = {.type = TEXT("Reading"), .fields = TEXT("{}")};
     CHECK_INT(host_inject(rig.host, "p1", (struct host_request){0}, &early, 1, NULL, NULL), ERR_BUSY);
@@ -149,7 +149,7 @@ TEST_EACH_CLIENT(outputs_of_injected_events_reach_the_sink)
 TEST(invalid_program_fails_with_its_first_diagnostic)
 {
     struct rig rig;
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = "stream A = B.from(nowhere, topic: \"x\")"}),
               0);
     CHECK(rig_until_state(&rig, RUN_FAILED));
@@ -165,7 +165,7 @@ TEST_EACH_CLIENT_ALWAYS(wrong_password_is_reported_as_a_failure)
     struct rig rig;
     broker_start_with_password(&guarded, "u", "right");
     for (unsigned i = 0; i < 2; i++) {
-        rig_open(&rig, HOST_LINK_STANDALONE);
+        rig_open_owner(&rig);
         struct rig_start start = {.epoch = 1,
                                   .source = FILTER,
                                   .broker = &guarded,
@@ -190,7 +190,7 @@ TEST_EACH_CLIENT_ALWAYS(refused_subscription_is_reported_as_a_failure)
     broker_start_refusing(&broker);
     for (unsigned i = 0; i < 2; i++) {
         struct rig rig;
-        rig_open(&rig, HOST_LINK_STANDALONE);
+        rig_open_owner(&rig);
         CHECK_INT(
             rig_start(&rig,
                       &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker, .version = versions[i]}),
@@ -206,7 +206,7 @@ TEST(missing_secret_is_named_in_the_error)
     struct broker broker;
     struct rig rig;
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig,
                         &(struct rig_start){
                             .epoch = 1, .source = FILTER, .broker = &broker, .password = "env:PERUN_SECRET_NOT_SET"}),
@@ -227,7 +227,7 @@ static bool has_lost_its_session(struct rig *rig)
 static void lose_session(struct rig *rig, struct broker *broker)
 {
     broker_start(broker);
-    rig_open(rig, HOST_LINK_STANDALONE);
+    rig_open_owner(rig);
     CHECK_INT(rig_start(rig, &(struct rig_start){.epoch = 1, .source = FILTER, .broker = broker}), 0);
     CHECK(rig_until_state(rig, RUN_RUNNING));
     broker_stop(broker);

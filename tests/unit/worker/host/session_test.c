@@ -20,7 +20,7 @@ static void scene_open(struct scene *scene, const char *version, const char *out
 {
     *scene = (struct scene){.start = {.broker = &scene->broker, .sink = &scene->broker, .version = version}};
     broker_start(&scene->broker);
-    rig_open(&scene->rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&scene->rig);
     CHECK(peer_connect(&scene->in, &scene->broker, "t-in") && peer_connect(&scene->out, &scene->broker, "t-out") &&
           peer_subscribe(&scene->out, outputs));
 }
@@ -303,7 +303,7 @@ TEST(too_many_overlapping_filters_are_rejected)
 {
     struct rig rig;
     struct text_builder source = {0};
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     /* Use wildcards for four of eight levels. No filter covers another, but all match a/a/a/a/a/a/a/a. */
     for (unsigned mask = 0; mask < 256; mask++) {
         if (__builtin_popcount(mask) != 4) continue;

@@ -38,7 +38,7 @@ static void check_writes(const char *source, uint64_t writes_max)
     struct peer_message message;
     rig_client = "native";
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out"));
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .broker = &broker, .source = source}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));

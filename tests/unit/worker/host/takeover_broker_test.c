@@ -43,7 +43,7 @@ static void check_second_takeover(const char *version)
     struct peer intruder, second_intruder;
     rig_client = "native";
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker, .version = version}),
               0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
@@ -76,7 +76,7 @@ TEST(first_takeover_is_counted_if_another_connection_stays_up)
     struct peer intruder;
     rig_client = "native";
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.id = "p2", .epoch = 1, .source = PASS, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     rig.state = RUN_STARTING;
@@ -95,7 +95,7 @@ TEST(real_broker_restart_is_not_counted_as_a_takeover)
     struct rig rig;
     rig_client = "native";
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     for (int i = 0; i < 3; i++) {

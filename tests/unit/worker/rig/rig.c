@@ -32,28 +32,30 @@ static void on_state(void *self, const struct run_report *report, bool needs_con
     (void)snprintf(rig->error, sizeof rig->error, "%s", report->error == NULL ? "" : report->error);
     if (report->state_lost != NULL) (void)snprintf(rig->state_lost, sizeof rig->state_lost, "%s", report->state_lost);
     if (report->sessions != NULL && strcmp(report->pipeline_id, "p1") == 0) record_sessions(rig, report);
+    bool is_first_state = report->is_stateful && rig->origin.epoch == 0;
+    if (rig->grants_claims && (is_first_state || report->claim == RUN_CLAIM_READY)) {
+        struct run_origin origin = {.epoch = report->epoch, .generation = report->epoch, .is_local = true};
+        if (strcmp(report->pipeline_id, "p1") == 0) rig->origin = origin;
+        host_set_origin(rig->host, report->pipeline_id, report->epoch, &origin);
+    }
     if (!needs_confirm) return;
     rig->confirm_requests++;
     if (rig->confirms) host_confirm(rig->host, report->pipeline_id, report->epoch);
 }
-static void rig_open_with(struct rig *rig, enum host_link link, bool is_local)
+void rig_open(struct rig *rig, enum host_link link)
 {
     *rig = (struct rig){.metrics = metrics_new(), .state = RUN_STOPPED};
     INVARIANT(uv_loop_init(&rig->loop) == 0);
     struct host_options options = {.worker_id = "w-1",
                                    .link = link,
-                                   .is_local = is_local,
                                    .metrics = rig->metrics,
                                    .events = {.self = rig, .on_state = on_state}};
     INVARIANT(host_open(&rig->host, &rig->loop, &options) == 0);
 }
-void rig_open(struct rig *rig, enum host_link link)
+void rig_open_owner(struct rig *rig)
 {
-    rig_open_with(rig, link, false);
-}
-void rig_open_local(struct rig *rig)
-{
-    rig_open_with(rig, HOST_LINK_STANDALONE, true);
+    rig_open(rig, HOST_LINK_UP);
+    rig->confirms = rig->grants_claims = true;
 }
 void rig_run_loop(struct rig *rig, uv_run_mode mode)
 {
@@ -185,6 +187,7 @@ int rig_start(struct rig *rig, const struct rig_start *start)
         .cluster_id = start->cluster_id,
         .has_run = start->has_run,
         .sessions = start->id == NULL ? rig->sessions : NULL,
+        .origin = start->id == NULL ? rig->origin : (struct run_origin){0},
         .dead_letter = {start->dead_letter_topic == NULL ? NULL : "mq", start->dead_letter_topic}};
     host_set_sessions(rig->host, &spec);
     return host_start(rig->host, &spec);

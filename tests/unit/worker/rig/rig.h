@@ -42,6 +42,8 @@ struct rig {
     bool is_closed;
     bool is_loop_running; /* True while the loop runs. The host may send reports only during that time. */
     bool confirms; /* If true, the rig confirms ownership on request, as a coordinator would. */
+    bool grants_claims; /* If true, the rig makes the host the primary of any state that it claims. */
+    struct run_origin origin; /* The granted claim of pipeline p1. */
     uint32_t reports;
     uint32_t confirm_requests; /* Number of reports with needs_confirm set. */
     enum run_state state; /* Run state in the last report. */
@@ -57,7 +59,8 @@ struct rig {
     struct text_builder outputs; /* One line per output, containing the event type and fields. */
 };
 void rig_open(struct rig *rig, enum host_link link);
-void rig_open_local(struct rig *rig);
+/* Opens a host whose coordinator confirms its ownership and grants its claims. */
+void rig_open_owner(struct rig *rig);
 void rig_close(struct rig *rig);
 /* Runs the loop until is_done() returns true. After TEST_TIMEOUT_MS, prints the last report and returns false. */
 bool rig_until(struct rig *rig, bool (*is_done)(struct rig *rig, void *arg), void *arg);

@@ -36,7 +36,7 @@ static void scene_open(struct scene *scene, const char *sink_settings)
     *scene = (struct scene){0};
     broker_start(&scene->broker);
     if (sink_settings != NULL) broker_start_with(&scene->sink, sink_settings);
-    rig_open(&scene->rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&scene->rig);
     const struct broker *last = sink_settings == NULL ? &scene->broker : &scene->sink;
     CHECK(peer_connect(&scene->in, &scene->broker, "t-in") && peer_connect(&scene->out, last, "t-out"));
     CHECK(peer_subscribe(&scene->out, "out"));
@@ -257,7 +257,7 @@ TEST(input_is_acknowledged_only_after_the_sink_broker_has_its_output)
     rig_close(&scene.rig); /* Closing the host discards the last five outputs, which were not delivered. */
     broker_restart(&scene.sink);
     CHECK(peer_connect(&scene.out, &scene.sink, "t-out") && peer_subscribe(&scene.out, "out"));
-    rig_open(&scene.rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&scene.rig);
     CHECK(scene_start(&scene, start_of(&scene, 2)));
     collect(&scene, 5);
     CHECK_INT(missing(&scene, 15), 0);
@@ -366,7 +366,7 @@ TEST_EACH_CLIENT(messages_dropped_between_instances_are_counted_as_gaps)
     struct peer_message message = {0};
     /* Also limit in-flight messages, because the broker may be slow to notice the disconnect. */
     broker_start_with(&scene.broker, "max_queued_bytes 500\nmax_inflight_messages 20\n");
-    rig_open(&scene.rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&scene.rig);
     CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") &&
           peer_subscribe(&scene.out, "out"));
     struct rig_start start = {
@@ -446,7 +446,7 @@ static void check_too_large_for_source(const char *sink_qos)
     struct peer_message message;
     char source[256];
     broker_start_with(&scene.broker, "max_packet_size 2000\n");
-    rig_open(&scene.rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&scene.rig);
     CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") &&
           peer_subscribe(&scene.out, "out"));
     (void)snprintf(source, sizeof source,
@@ -484,7 +484,7 @@ TEST_EACH_CLIENT_ALWAYS(outputs_are_downgraded_to_the_features_of_the_broker)
     struct peer_message message;
     broker_start(&scene.broker);
     broker_start_with(&scene.sink, "retain_available false\nmax_qos 0\n");
-    rig_open(&scene.rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&scene.rig);
     CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.sink, "t-out") &&
           peer_subscribe(&scene.out, "out"));
     struct rig_start start = start_of(&scene, 1);
@@ -502,7 +502,7 @@ TEST_EACH_CLIENT(discarding_an_output_does_not_affect_other_streams)
     struct scene scene = {0};
     struct peer_message message;
     broker_start_with(&scene.broker, "retain_available false\n");
-    rig_open(&scene.rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&scene.rig);
     CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") &&
           peer_subscribe(&scene.out, "out"));
     struct rig_start start = start_of(&scene, 1);
@@ -539,7 +539,7 @@ TEST_EACH_CLIENT_ALWAYS(refused_output_becomes_a_dead_letter_with_its_cause)
     CHECK(file != NULL && fputs("topic readwrite in\ntopic readwrite dead\n", file) > 0 && fclose(file) == 0);
     (void)snprintf(settings, sizeof settings, "acl_file %s\n", acl);
     broker_start_with(&scene.sink, settings);
-    rig_open(&scene.rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&scene.rig);
     CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out"));
     CHECK(peer_connect(&dead, &scene.broker, "t-dead") && peer_subscribe(&dead, "dead"));
     struct rig_start start = start_of(&scene, 1);
@@ -617,7 +617,7 @@ TEST_EACH_CLIENT(topic_with_a_hundred_levels_is_supported)
     for (unsigned level = 1; level < 100; level++)
         (void)snprintf(topic + strlen(topic), sizeof topic - strlen(topic), "/%u", level);
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct rig_start start = {
         .epoch = 1, .source = "stream Out = Ev.from(mq, topic: \"deep/#\").to(mq, topic: \"out\")", .broker = &broker};
     CHECK_INT(rig_start(&rig, &start), 0);

@@ -36,7 +36,7 @@ static void scene_open(struct scene *scene, const struct kind *kind)
           fclose(file) == 0);
     (void)snprintf(settings, sizeof settings, "acl_file %s\n%s", acl, kind->settings);
     broker_start_with(&scene->strict, settings);
-    rig_open(&scene->rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&scene->rig);
     CHECK(peer_connect(&scene->in, scene->input_broker, "t-in"));
     CHECK(peer_connect(&scene->out, &scene->strict, "t-out") && peer_subscribe(&scene->out, "ok"));
     CHECK(peer_connect(&scene->dead, scene->input_broker, "t-dead") && peer_subscribe(&scene->dead, "dead"));

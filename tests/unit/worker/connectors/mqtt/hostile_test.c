@@ -115,7 +115,7 @@ TEST(faulty_broker_is_retried_with_backoff_until_it_recovers)
     rig_client = "native";
     script_broker_open(&script);
     script_broker_set(&script, SCRIPT_BYTES, (struct bytes)BYTES(0x20, 6, 0, 0, 3, 0x21, 0, 0), false);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(start(&rig, &script, 1), 0);
     CHECK(rig_until(&rig, has_three_connections, &script));
     CHECK(atomic_load(&script.connections) < 6);
@@ -153,7 +153,7 @@ TEST(output_is_resent_only_if_its_input_is_not_redelivered)
         rig_client = "native";
         script_broker_open(&script);
         script_broker_set(&script, SCRIPT_BYTES_AFTER_SUBACK, bytes_of(input_1, sizeof input_1), false);
-        rig_open(&rig, HOST_LINK_STANDALONE);
+        rig_open_owner(&rig);
         CHECK_INT(start(&rig, &script, 1), 0);
         CHECK(until_published(&rig, &script, 1));
         script_broker_set(&script, SCRIPT_BYTES,
@@ -183,7 +183,7 @@ TEST(qos2_is_downgraded_even_if_the_broker_does_not_announce_its_limit)
         script_broker_open(&script);
         script_broker_set(&script, is_announced ? SCRIPT_QOS_1 : SCRIPT_QOS_1_UNANNOUNCED,
                           bytes_of(input_311, sizeof input_311), false);
-        rig_open(&rig, HOST_LINK_STANDALONE);
+        rig_open_owner(&rig);
         struct broker broker = {.port = script.port};
         const char *source = "stream Out = Reading.from(mq, topic: \"in\", qos: 1).to(mq, topic: \"out\", qos: 2)\n";
         CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = source, .broker = &broker}), 0);
@@ -212,7 +212,7 @@ TEST(unsupported_shared_subscription_is_an_error)
     rig_client = "native";
     script_broker_open(&script);
     script_broker_set(&script, SCRIPT_QOS_1, bytes_of("", 0), false);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct broker broker = {.port = script.port};
     const char *source = "stream Out = Reading.from(mq, topic: \"in\", share: \"g\").to(mq, topic: \"out\")\n";
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = source, .broker = &broker}), 0);
@@ -243,7 +243,7 @@ TEST(inputs_beyond_the_receive_maximum_are_processed_and_counted)
     }
     script_broker_open(&script);
     script_broker_set(&script, SCRIPT_BYTES_AFTER_SUBACK, bytes_of(flood, sizeof flood), false);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(start(&rig, &script, 1), 0);
     CHECK(until_received(&rig, FLOOD));
     CHECK(rig_until_state(&rig, RUN_RUNNING));
@@ -275,7 +275,7 @@ TEST(unresponsive_broker_causes_a_timeout_and_a_reconnect)
     rig_client = "native";
     script_broker_open(&script);
     script_broker_set(&script, SCRIPT_MUTE, bytes_of("", 0), false);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct broker broker = {.port = script.port};
     struct rig_start idle = {.epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "300"};
     CHECK_INT(rig_start(&rig, &idle), 0);
@@ -308,7 +308,7 @@ TEST(keepalive_pings_continue_with_a_long_response_timeout)
         rig_client = "native";
         script_broker_open(&script);
         script_broker_set(&script, kinds[i], bytes_of("", 0), false);
-        rig_open(&rig, HOST_LINK_STANDALONE);
+        rig_open_owner(&rig);
         struct broker broker = {.port = script.port};
         struct rig_start long_timeout = {
             .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000", .keepalive = "1"};
@@ -337,7 +337,7 @@ TEST(dead_host_is_detected_before_the_response_timeout)
     rig_client = "native";
     script_broker_open(&script);
     script_broker_set(&script, SCRIPT_MUTE, bytes_of("", 0), false);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct broker broker = {.port = script.port};
     CHECK_INT(
         rig_start(&rig,
@@ -371,7 +371,7 @@ TEST(timeout_on_one_connection_triggers_checks_on_the_others)
     struct rig rig;
     rig_client = "native";
     broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct rig_start short_timeout = {
         .id = "p1", .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "300", .keepalive = "1"};
     /* On its own, this connection would not send a ping for 30 s. */
@@ -407,7 +407,7 @@ TEST(slow_connect_is_reported_before_it_times_out)
     INVARIANT(bind(listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(listener, 16) == 0);
     INVARIANT(getsockname(listener, (struct sockaddr *)&address, &length) == 0);
     struct broker broker = {.port = ntohs(address.sin_port)};
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     struct rig_start start = {.epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000"};
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until(&rig, is_slow, NULL));
@@ -427,7 +427,7 @@ TEST(backlog_before_suback_is_not_reported_as_slow)
     rig_client = "native";
     script_broker_open(&script);
     script_broker_set(&script, SCRIPT_BACKLOG, (struct bytes)BYTES(0x30, 5, 0, 1, 'a', 0, 'x'), false);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(start(&rig, &script, 1), 0);
     CHECK(rig_until(&rig, is_running_or_has_error, NULL));
     CHECK_INT(rig.state, RUN_RUNNING);
@@ -481,7 +481,7 @@ TEST_CLIENTS(client_falls_back_to_mqtt_3_1_1, true, false) /* The scripted broke
         struct rig rig;
         script_broker_open(&script);
         script_broker_set(&script, kinds[i], bytes_of("", 0), false);
-        rig_open(&rig, HOST_LINK_STANDALONE);
+        rig_open_owner(&rig);
         CHECK_INT(start(&rig, &script, 1), 0);
         CHECK(rig_until_state(&rig, RUN_RUNNING));
         CHECK_INT(atomic_load(&script.level), 4);

@@ -23,7 +23,7 @@ TEST_EACH_CLIENT_ALWAYS(tls_with_a_password_delivers_every_message_once)
     struct broker plain = broker;
     plain.port = broker.plain_port;
     (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.directory);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(
         rig_start(
             &rig,
@@ -51,7 +51,7 @@ TEST_EACH_CLIENT_ALWAYS(untrusted_broker_certificate_is_rejected)
     broker_start_tls(&broker);
     broker_start_tls(&other);
     (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", other.directory);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file}),
               0);
     CHECK(rig_until(&rig, has_error, error));
@@ -66,7 +66,7 @@ TEST_EACH_CLIENT_ALWAYS(missing_client_certificate_is_reported_as_the_cause)
     char ca_file[96], error[] = "the peer requires a client certificate";
     broker_start_mtls(&broker);
     (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.directory);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file}),
               0);
     CHECK(rig_until(&rig, has_error, error));
@@ -83,7 +83,7 @@ TEST(wrong_password_missing_ca_file_and_plaintext_broker_are_reported)
     plain = broker;
     plain.port = broker.plain_port;
     (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.directory);
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    rig_open_owner(&rig);
     CHECK_INT(
         rig_start(
             &rig,

@@ -1,0 +1,230 @@
+"""Tests `perun init` and the site that `perun run` supervises: its state, its files and its processes."""
+import json
+import os
+import pathlib
+import signal
+import socket
+import subprocess
+import urllib.request
+
+import pytest
+
+from tests.harness.cluster import Broker, binary
+from tests.harness.load import Source, new_client
+from tests.harness.preload import faulty_sin
+from tests.harness.process import free_port, wait_until
+from tests.harness.site import Site
+from tests.harness.stateful import PROGRAM, RATE, Results, cut_power, differences, finish
+
+TOTAL = 'stream Total = E.from(plant, topic: "in").aggregate(n: sum(v)).to(plant, topic: "out", qos: 2)\n'
+
+
+def perun(folder, *argv):
+    environment = {"PERUN_TIMEOUT": "60", "PERUN_WAIT": "30"}
+    argv = [binary(), *map(str, argv)]
+    return subprocess.run(argv, cwd=folder, env=environment, capture_output=True, text=True, timeout=90, check=False)
+
+
+def contents(folder):
+    return {path: path.is_file() and path.read_bytes() for path in folder.rglob("*") if path.suffix != ".log"}
+
+
+def is_gone(pid):
+    stat = pathlib.Path(f"/proc/{pid}/stat")
+    return not stat.exists() or stat.read_text().rsplit(")", 1)[1].split()[0] == "Z"
+
+
+class Plant:
+    """A broker, a device and a starter folder `site` that also has the rule `total`."""
+
+    def __init__(self, folder):
+        self.broker, self.outputs, self.site = Broker(folder).start(), [], folder / "site"
+        assert perun(folder, "init", "site", "--broker", f"127.0.0.1:{self.broker.port}").returncode == 0
+        (self.site / "total.vpl").write_text(TOTAL)
+        subscribed = []
+        self.device = new_client("device")
+        self.device.on_message = lambda _c, _d, message: self.outputs.append(json.loads(message.payload))
+        self.device.on_subscribe = lambda *_: subscribed.append(True)
+        self.device.connect("127.0.0.1", self.broker.port)
+        self.device.subscribe([("out", 2), ("alarms/#", 2)])
+        self.device.loop_start()
+        wait_until(lambda: subscribed, what="the subscription")
+
+    def exchange(self, topic="in", **event):
+        """Publishes an event and returns the next output."""
+        count = len(self.outputs)
+        self.device.publish(topic, json.dumps(event), 1)
+        return wait_until(lambda: self.outputs[count:], 60, "an output")[0]
+
+    def add_one(self):
+        return self.exchange(v=1)["n"]
+
+
+@pytest.fixture
+def plant(tmp_path):
+    started = Plant(tmp_path)
+    yield started
+    started.device.loop_stop()
+    started.broker.stop()
+
+
+def save(site, path, text, reaction):
+    """Saves a file as an editor does, or deletes it, and waits for a line of the site."""
+    since = len(site.lines)
+    if text is None:
+        path.unlink()
+    else:
+        path.with_name(".swap").write_text(text)
+        path.with_name(".swap").replace(path)
+    return site.wait_line(reaction, 60, since)
+
+
+def test_starter_folder_passes_its_test_and_raises_an_alarm(tmp_path, plant):
+    assert "ok   site/too-hot.evt" in perun(tmp_path, "test", "site").stdout
+    with Site(tmp_path, "site") as site:
+        assert [line for line in site.lines if " info: " not in line] == [
+            f"Dashboard: {site.url}",
+            f"For other commands: export PERUN_SERVER={site.url}",
+            "State: site/.perun (new)",
+            "connector plant: created",
+            "group site: created, running",
+            "  pipeline too-hot: created",
+            "  pipeline total: created",
+            "Press Ctrl-C to stop.",
+        ]
+        assert plant.exchange("sensors/oven1", temperature=85)["transition"] == "raised"
+        assert "oven1" in perun(tmp_path, "get", "alarms", "--server", site.url).stdout
+        assert b"<html" in urllib.request.urlopen(site.url, timeout=60).read()
+        os.killpg(site.pid, signal.SIGINT)  # As a terminal does.
+        assert site.wait() == 0 and site.wait_line("Stopped") == "Stopped. The state is in site/.perun."
+        assert not [line for line in site.lines if "waiting" in line or "disconnected" in line]
+    assert (plant.site / ".gitignore").read_text() == ".perun/\n"
+
+
+def test_init_never_overwrites(tmp_path):
+    (tmp_path / "a").mkdir()
+    (tmp_path / "a/too-hot.out").write_text("mine")
+    before = contents(tmp_path)
+    assert "a/too-hot.out already exists" in perun(tmp_path, "init", "a").stderr
+    assert [perun(tmp_path, "init", *argv).returncode for argv in (["a"], ["b c"], ["b", "--broker=h:x"])] == [1, 2, 2]
+    assert contents(tmp_path) == before
+    (tmp_path / "a/too-hot.out").rename(tmp_path / "a/.gitignore")
+    assert "add this line to it: .perun/" in perun(tmp_path / "a", "init").stdout
+    assert (tmp_path / "a/.gitignore").read_text() == "mine"
+
+
+def test_results_are_exact_across_crashes_and_a_power_failure(tmp_path, plant):
+    connector = f'connector mq = mqtt(host: "127.0.0.1", port: {plant.broker.port}, qos: 2)'
+    (tmp_path / "p.vpl").write_text(connector + PROGRAM)
+    results, site = Results(plant.broker.port, qos=2), Site(tmp_path, "-f", "p.vpl")
+    with site:
+        source = Source(plant.broker.port, ["in/0"]).start(RATE // 10)
+        for name in "perun-worker", "perun-coordinat":
+            assert results.wait_distinct(results.distinct() + 3)
+            os.kill(site.children()[name], signal.SIGKILL)
+        site.wait_line("the worker was killed by signal 9; restarting it")
+        site.wait_line("the coordinator was killed by signal 9; restarting it")
+        assert results.wait_distinct(results.distinct() + 3)
+        children = wait_until(lambda: len(found := site.children()) == 2 and found, what="both daemons")
+        site.kill()
+        wait_until(lambda: all(map(is_gone, children.values())), what="the children to die with their parent")
+    cut_power(next(tmp_path.glob(".perun/p.vpl/worker/*.journal")))
+    with site:
+        assert "State: .perun/p.vpl (resumed)" in site.lines and "group p: up to date, running" in site.lines
+        expected = finish(source, results)
+        assert differences(results.results, expected) == []
+        assert not [line for line in site.lines if "state reset" in line]
+
+
+def test_watch_applies_edits_and_keeps_state_through_bad_ones(tmp_path, plant):
+    rule, library = plant.site / "total.vpl", tmp_path / "library.vpl"
+    library.write_text("fn scaled(x): x\n")
+    scaled = 'import "../library.vpl"\n' + TOTAL.replace(".to(", ".emit(n: scaled(n)).to(")
+    with Site(tmp_path, "site", "--watch") as site:
+        assert plant.add_one() == 1
+        save(site, rule, scaled, "pipeline total: updated")
+        save(site, library, "fn scaled(x): x * 10\n", "pipeline total: updated")
+        assert plant.add_one() == 20
+        save(site, rule, scaled + "stream = (", "keeps its previous version")
+        assert "site/total.vpl:3:" in site.wait_line("error E013") and plant.add_one() == 30
+        save(site, rule, TOTAL.replace("sum(v)", "count()"), "pass --allow-state-reset")
+        assert plant.add_one() == 40
+        save(site, rule, None, "site/total has no rule in site and is kept")
+        assert plant.add_one() == 50
+        (plant.site / "more").mkdir()
+        save(site, plant.site / "more/beat.vpl", "stream Beat = timer(1h)\n", "group more: created")
+        save(site, plant.site / "more/beat.vpl", None, "group more has no files in site and is kept")
+
+
+def test_changes_while_stopped_destroy_state_only_on_request(tmp_path, plant):
+    def run(*flags):
+        with Site(tmp_path, "site", *flags) as site:
+            total = plant.add_one()
+            return total, "\n".join(site.lines), sorted(site.api.get("pipeline-groups/site").json["sources"])
+
+    with Site(tmp_path, "site") as site:
+        assert plant.add_one() == 1
+        assert site.terminate() == 0
+    (plant.site / "total.vpl").write_text(TOTAL.replace("sum(v)", "sum(v * 10)"))
+    (plant.site / "too-hot.vpl").unlink()
+    total, output, pipelines = run()
+    assert (total, pipelines) == (2, ["too-hot", "total"]) and "pass --allow-state-reset" in output
+    assert run("--allow-state-reset", "--prune")[::2] == (10, ["total"])
+
+
+def test_a_rule_that_crashes_the_worker_is_quarantined(tmp_path, plant):
+    (plant.site / "bad.vpl").write_text('stream S = E.from(plant, topic: "bad").where(sin(x) > 0).to(plant, topic: "o")')
+    with Site(tmp_path, "site", env=faulty_sin()) as site:
+        assert plant.add_one() == 1
+        plant.device.publish("bad", '{"x":1}', 1)
+        assert "site/bad" in site.wait_line("pipeline quarantined", 60)
+        assert plant.add_one() == 2
+
+
+def test_a_taken_port_or_state_directory_changes_nothing(tmp_path, plant):
+    with socket.create_server(("127.0.0.1", free_port())) as taken:
+        before, port = contents(plant.site), taken.getsockname()[1]
+        result = perun(tmp_path, "run", "site", "--port", port)
+        assert result.returncode == 1 and f"port {port}: Address already in use" in result.stderr
+    result = perun(tmp_path, "run", "site", "--bind", "0.0.0.0")
+    assert result.returncode == 2 and "--bind requires --api-key" in result.stderr
+    assert contents(plant.site) == before
+    with Site(tmp_path, "site") as site:
+        assert plant.add_one() == 1
+        (plant.site / "other.vpl").write_text("stream Beat = timer(1h)\n")
+        result = perun(tmp_path, "run", "site", "--port", 0)
+        assert result.returncode == 1 and result.stderr.startswith("perun run: another perun run is using site/.perun")
+        assert plant.add_one() == 2 and "other" not in site.api.get("pipeline-groups/site").json["sources"]
+
+
+def test_text_has_imports_files_a_budget_and_a_key_and_stdout_has_only_results(tmp_path):
+    (tmp_path / "names.csv").write_text("id,name\n1,one\n")
+    (tmp_path / "lib.vpl").write_text('table Names = csv("names.csv")\n')
+    text = 'import "lib.vpl"\nstream S = timer(50ms).emit(id: 1).lookup(Names, id).emit(name: Names.name)'
+    site = Site(tmp_path, "-c", text, "--state-budget", "1MiB", "--api-key", "k")
+    site.argv = ["sh", "-c", 'exec "$@" >stdout', "sh", *site.argv]
+    with site:
+        assert site.api.get("workers").status == 401
+        assert "1MiB" in perun(tmp_path, "export", "--server", site.url, "--api-key", "k").stdout
+        wait_until((tmp_path / "stdout").read_text, what="a result")
+    assert {json.loads(line)["name"] for line in (tmp_path / "stdout").read_text().splitlines()} == {"one"}
+
+
+def test_a_site_without_a_rule_exits(tmp_path):
+    result = perun(tmp_path, "run", ".", "--port", 0)
+    assert result.returncode == 1 and "contains no .vpl" in result.stderr
+
+
+def test_file_sinks_cannot_write_hidden_files(tmp_path):
+    result = perun(tmp_path, "run", "--port=0", "-c", 'connector f = file(path: "./.rc")\nstream S = timer(1ms).to(f)')
+    assert result.returncode == 1 and "hidden file" in result.stderr and not (tmp_path / ".rc").exists()
+
+
+def test_state_of_a_standalone_worker_is_left_alone(tmp_path):
+    assert "use 'perun run'" in perun(tmp_path, "server").stderr
+    (tmp_path / "old").mkdir()
+    (tmp_path / "old/pipelines.json").write_text('{"pipelines":[]}')
+    before = contents(tmp_path)
+    for argv in ["worker"], ["worker", "--coordinator", "http://127.0.0.1:1"], ["run", "-c", "stream S = timer(1h)"]:
+        result = perun(tmp_path, *argv, "--state-dir", "old")
+        assert result.returncode == 1 and "Standalone workers" in result.stderr and contents(tmp_path) == before
