@@ -50,6 +50,7 @@ nav:
       - how-to/sink-outages.md
       - how-to/scale-out.md
   - Operations:
+      - operations/grow.md
       - operations/cluster.md
       - operations/security.md
       - operations/reverse-proxy.md

@@ -147,6 +147,10 @@ TESTED_BY = {
         ["Create a backup", "Restore a backup"], "tests/process/cluster/backup_test.py"
     ),
     "docs/operations/cluster.md": dict.fromkeys(["Start a cluster", "Add or remove coordinators"], THIS_FILE),
+    "docs/operations/grow.md": dict.fromkeys(
+        ["Create certificates, keys and settings", "Start the daemons", "Check the cluster"],
+        "tests/process/docs/grow_test.py",
+    ),
     "docs/operations/security.md": dict.fromkeys(["TLS and mTLS", "Connector secrets"], THIS_FILE),
     "docs/operations/monitoring.md": {"Check cluster health": THIS_FILE},
     "docs/operations/troubleshooting.md": dict.fromkeys(
