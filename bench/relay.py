@@ -56,7 +56,9 @@ class Perun(Site):
     def __init__(self, directory, name, text):
         folder = pathlib.Path(tempfile.mkdtemp(dir=directory))
         settings = {"state": {"disk": "off"}} if "qos: 2" in text else {"feed": "none"}
-        (folder / "g.json").write_text(json.dumps({"name": "g", "pipelines": [{"name": "p", "source": text, **settings}]}))
+        (folder / "g.json").write_text(
+            json.dumps({"name": "g", "pipelines": [{"name": "p", "source": text, **settings}]})
+        )
         super().__init__(folder, "g.json", name=name)
 
     def wait_ready(self):

@@ -210,10 +210,8 @@ static void on_collect_metrics(void *self)
 
 struct worker_backend node_backend(struct node *node)
 {
-    return (struct worker_backend){.self = node,
-                                   .host = node->host,
-                                   .status = on_status,
-                                   .collect_metrics = on_collect_metrics};
+    return (struct worker_backend){
+        .self = node, .host = node->host, .status = on_status, .collect_metrics = on_collect_metrics};
 }
 
 /* ---- Pipeline status changes ---- */

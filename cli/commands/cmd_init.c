@@ -15,8 +15,9 @@
 struct init_options {
     char *broker;
 };
-static const struct option option_rows[] = {OPTION_ROW(struct init_options, broker, "broker", TEXT, "127.0.0.1:1883",
-                                                       "the MQTT broker, as HOST[:PORT] or a URL such as mqtts://HOST")};
+static const struct option option_rows[] = {
+    OPTION_ROW(struct init_options, broker, "broker", TEXT, "127.0.0.1:1883",
+               "the MQTT broker, as HOST[:PORT] or a URL such as mqtts://HOST")};
 
 struct starter_file {
     const char *name, *content;
@@ -32,12 +33,11 @@ static const char connectors_head[] =
     "      # password: file:plant-password  # A file in the folder that --secrets-dir names.\n"
     "      url: ";
 
-static const char rule[] =
-    "# Raises an alarm for each sensor that reports over 80 degrees, and clears it below 75.\n"
-    "stream TooHot = Reading.from(plant, topic: \"sensors/+\")\n"
-    "    .partition_by(topic(1))\n"
-    "    .alarm(when: temperature > 80, clear: temperature < 75)\n"
-    "    .to(plant, topic: \"alarms/${key}/${alarm}\", retain: true)\n";
+static const char rule[] = "# Raises an alarm for each sensor that reports over 80 degrees, and clears it below 75.\n"
+                           "stream TooHot = Reading.from(plant, topic: \"sensors/+\")\n"
+                           "    .partition_by(topic(1))\n"
+                           "    .alarm(when: temperature > 80, clear: temperature < 75)\n"
+                           "    .to(plant, topic: \"alarms/${key}/${alarm}\", retain: true)\n";
 
 static const char events[] = "# The input of `perun test`, which compares the rule's output with too-hot.out.\n"
                              "@0s >sensors/oven1 {\"temperature\": 70}\n"

@@ -3,6 +3,7 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <poll.h>
 #include <stdio.h>
 #include <sys/file.h>
 #include <sys/mman.h>
@@ -27,7 +28,8 @@
 
 #define DEFAULT_URL "http://127.0.0.1:9100"
 #define WORKER_ID "w1"
-#define PING_MISSES "--ping-misses=100" /* No other machine could take over, so a stall is not treated as a failure. */
+#define PING_MISSES "--ping-misses=100" /* No other machine could take over, so a stall is not treated as a failure. \
+                                         */
 #define TICK_MS 300
 #define RETRY_MS 20u
 #define LOCK_WAIT_MS 1000u /* The children of a killed run hold the lock until they have exited. */
@@ -120,7 +122,8 @@ static int run_coordinator(void *arg)
     add(&arguments, "--data-dir=", text_builder_cstr(&site->state_dir));
     add(&arguments, "--bind=", site->options->bind);
     add(&arguments, "--port=", port);
-    add(&arguments, "--reconnect-grace=", "0"); /* The worker of a killed run is gone, and its successor must not wait. */
+    add(&arguments,
+        "--reconnect-grace=", "0"); /* The worker of a killed run is gone, and its successor must not wait. */
     if (!parse_daemon_options(site, &arguments, coordinator_option_table, coordinator_option_count, &options))
         return EXIT_USAGE;
     (void)dup2(STDERR_FILENO, STDOUT_FILENO); /* Standard output belongs to the console sinks. */
@@ -173,7 +176,8 @@ static bool is_any_group_resuming(const struct site *site UNUSED, struct client 
 }
 
 /* Prints no errors. If the time runs out, `perun apply` reports the reason. */
-static void wait_while(const struct site *site, struct client *client, bool (*condition)(const struct site *, struct client *), uint64_t timeout_ms)
+static void wait_while(const struct site *site, struct client *client,
+                       bool (*condition)(const struct site *, struct client *), uint64_t timeout_ms)
 {
     uint64_t deadline_ms = clock_monotonic_ms() + timeout_ms;
     FILE *discarded = fopen("/dev/null", "we");
@@ -235,7 +239,7 @@ static int call_apply(struct site *site, const char **path)
     bool is_readable = !needs_spec || write_spec(site, name == NULL ? "run" : name);
     free(name);
     *path = needs_spec ? "-" : site->path;
-    add(&arguments, "--file=", *path);
+    add(&arguments, "", *path);
     add(&arguments, "--server=", text_builder_cstr(&site->url));
     add(&arguments, "--api-key=", o->api_key);
     add(&arguments, is_first && o->allows_state_reset ? "--allow-state-reset" : "--allow-state-reset=false", "");
@@ -257,8 +261,9 @@ static void print_groups_without_files(const struct site *site, struct client *c
         for (size_t k = 0; k < items.count; k++)
             is_covered |= !items.items[k].is_connector && strcmp(items.items[k].name, group) == 0;
         if (!is_covered)
-            fprintf(stderr, "perun: group %s has no files in %s and is kept; to delete it, run: perun delete group %s\n",
-                    group, site->path, group);
+            fprintf(stderr,
+                    "perun: group %s has no files in %s and is kept; to delete it, run: perun delete group %s\n", group,
+                    site->path, group);
     }
 }
 
@@ -364,7 +369,8 @@ static bool check_port(struct site *site)
     struct sockaddr_in6 address = {0};
     socklen_t length = sizeof address;
     bool is_v6 = strchr(o->bind, ':') != NULL, is_wildcard = strcmp(o->bind, is_v6 ? "::" : "0.0.0.0") == 0;
-    int rc = is_v6 ? uv_ip6_addr(o->bind, (int)o->port, &address) : uv_ip4_addr(o->bind, (int)o->port, (void *)&address);
+    int rc =
+        is_v6 ? uv_ip6_addr(o->bind, (int)o->port, &address) : uv_ip4_addr(o->bind, (int)o->port, (void *)&address);
     int fd = socket(is_v6 ? AF_INET6 : AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     bool is_free = rc == 0 && setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)) == 0 &&
                    bind(fd, (void *)&address, length) == 0 && getsockname(fd, (void *)&address, &length) == 0;
@@ -387,7 +393,7 @@ static bool lock_state_dir(const char *path)
     uint64_t deadline_ms = clock_monotonic_ms() + LOCK_WAIT_MS;
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC), rc = -1;
     while (fd >= 0 && (rc = flock(fd, LOCK_EX | LOCK_NB)) != 0 && clock_monotonic_ms() < deadline_ms)
-        (void)usleep(RETRY_MS * 1000);
+        (void)poll(NULL, 0, RETRY_MS);
     if (rc != 0 && errno == EWOULDBLOCK)
         fprintf(stderr, "perun run: another perun run is using %s; stop it, or update it with 'perun apply'\n", path);
     else if (rc != 0)

@@ -407,9 +407,10 @@ static void process_event(struct api *api, const struct history_event *event)
     /* Per-pipeline events are logged at debug level. Otherwise they would bury the important lines after a failover. */
     bool is_per_pipeline = event->subject_type == SUBJECT_PIPELINE || event->subject_type == SUBJECT_MIGRATION;
     enum log_level level = is_per_pipeline ? LOG_DEBUG : LOG_INFO;
-    log_event_at(event->kind == HISTORY_PLACEMENT_QUARANTINED ? LOG_WARN : level, log_event_of(event->subject_type, event->kind),
-                 "kind=%s id=%s why=%s index=%llu", history_kind_name(event->kind), log_quote(event->subject_id),
-                 log_quote(event->why), (unsigned long long)event->index);
+    log_event_at(event->kind == HISTORY_PLACEMENT_QUARANTINED ? LOG_WARN : level,
+                 log_event_of(event->subject_type, event->kind), "kind=%s id=%s why=%s index=%llu",
+                 history_kind_name(event->kind), log_quote(event->subject_id), log_quote(event->why),
+                 (unsigned long long)event->index);
 }
 
 /* Logs one line for all pipelines that started waiting since history position `at`, because a broker outage affects

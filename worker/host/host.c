@@ -472,8 +472,7 @@ void slot_on_instance_closed(struct pipeline_slot *slot)
 /* True if the open instance should keep running although its update could not be built. */
 static bool slot_awaits_rollback(const struct pipeline_slot *slot)
 {
-    return slot->phase == SLOT_ACTIVE && !slot->was_failed &&
-           instance_is_working(slot->instance);
+    return slot->phase == SLOT_ACTIVE && !slot->was_failed && instance_is_working(slot->instance);
 }
 void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
 {

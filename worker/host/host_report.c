@@ -84,9 +84,9 @@ void host_set_link(struct host *host, enum host_link link)
 /* Errors are not warnings, because a coordinator warns once for all affected pipelines. */
 static void log_channel(const struct instance_report *report, const char *error)
 {
-    log_event_at(error == NULL ? LOG_DEBUG : LOG_INFO, EVENT_CONNECTOR_STATE, "pipeline=%s connector=%s connected=%s error=%s",
-                 log_quote(report->instance->label), report->channel->name, error == NULL ? "true" : "false",
-                 log_quote(error));
+    log_event_at(error == NULL ? LOG_DEBUG : LOG_INFO, EVENT_CONNECTOR_STATE,
+                 "pipeline=%s connector=%s connected=%s error=%s", log_quote(report->instance->label),
+                 report->channel->name, error == NULL ? "true" : "false", log_quote(error));
 }
 static void on_channel_report(struct pipeline_slot *slot, struct instance_report *report)
 {

@@ -110,8 +110,9 @@ static void read_own(struct pipeline_slot *slot)
     if (own.obstacle != NULL) {
         slot_decline(slot, RUN_CLAIM_UNREADABLE, own.obstacle);
     } else if (copy == NULL || !run_copy_matches(&own, &slot->origin)) {
-        slot_decline(slot, RUN_CLAIM_NO_COPY, copy != NULL && copy->problem != NULL ? copy->problem
-                                                               : "the worker has no current copy of the state");
+        slot_decline(slot, RUN_CLAIM_NO_COPY,
+                     copy != NULL && copy->problem != NULL ? copy->problem
+                                                           : "the worker has no current copy of the state");
     } else if (copy->savepoint == NULL) {
         slot_read_journal(slot);
     } else {

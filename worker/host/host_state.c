@@ -28,8 +28,7 @@ bool slot_is_sink_down(const struct pipeline_slot *slot)
  * unreachable, because a corrected program could not store rows that were queued for a mistyped table. */
 static bool awaits_tables(const struct pipeline_slot *slot)
 {
-    if (slot->origin.epoch != 0 || !has_current_instance(slot))
-        return false;
+    if (slot->origin.epoch != 0 || !has_current_instance(slot)) return false;
     for (uint32_t i = 0; i < slot->instance->channels_count; i++) {
         const struct channel *channel = slot->instance->channels[i];
         bool is_unreachable = channel->status.last_error != NULL && channel->status.end == CONNECTION_UNREACHABLE;

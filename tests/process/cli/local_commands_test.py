@@ -16,7 +16,7 @@ import pytest
 
 from tests.harness.cluster import Broker, binary
 from tests.harness.load import new_client
-from tests.harness.process import Process, free_port, wait_until
+from tests.harness.process import free_port, wait_until
 from tests.harness.site import Site, start_program
 
 PROGRAM = "stream Hot = E.where(x > 1)\n"

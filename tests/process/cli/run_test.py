@@ -173,7 +173,9 @@ def test_changes_while_stopped_destroy_state_only_on_request(tmp_path, plant):
 
 
 def test_a_rule_that_crashes_the_worker_is_quarantined(tmp_path, plant):
-    (plant.site / "bad.vpl").write_text('stream S = E.from(plant, topic: "bad").where(sin(x) > 0).to(plant, topic: "o")')
+    (plant.site / "bad.vpl").write_text(
+        'stream S = E.from(plant, topic: "bad").where(sin(x) > 0).to(plant, topic: "o")'
+    )
     with Site(tmp_path, "site", env=faulty_sin()) as site:
         assert plant.add_one() == 1
         plant.device.publish("bad", '{"x":1}', 1)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.harness.certificates import create_ca
 from tests.harness.cluster import Cluster, binary
-from tests.harness.process import ROOT, Process, free_port, wait_until
+from tests.harness.process import ROOT, free_port, wait_until
 from tests.harness.site import start_program
 
 FILE_PARAMS = re.findall(

@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from tests.harness.cluster import Cluster, Worker
+from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
 from tests.harness.preload import faulty_sin, slow_snapshot
 from tests.harness.process import wait_until

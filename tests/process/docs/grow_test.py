@@ -12,7 +12,7 @@ from tests.harness.process import ROOT, Process, free_port, wait_until
 from tests.harness.site import Site
 from tests.harness.stateful import PROGRAM, Results, differences, finish
 
-PRINTED = 'stream Count = In.aggregate(n: count()).where(n == 1)\n'  # Only `perun run` prints a stream without a sink.
+PRINTED = "stream Count = In.aggregate(n: count()).where(n == 1)\n"  # Only `perun run` prints a stream without a sink.
 
 
 def test_a_site_grows_to_three_machines_and_survives_the_loss_of_the_first(tmp_path):

@@ -11,9 +11,8 @@ import time
 
 import pytest
 
-from tests.harness.cluster import Broker, Cluster, binary
+from tests.harness.cluster import Broker, Cluster
 from tests.harness.load import Sink, Source
-from tests.harness.process import Process
 from tests.harness.site import start_program
 from tests.harness.stateful import placement_of
 

@@ -7,9 +7,9 @@ import threading
 import pytest
 
 from tests.harness.broker import Bridge
-from tests.harness.cluster import Broker, binary
+from tests.harness.cluster import Broker
 from tests.harness.load import Sink
-from tests.harness.process import Process, wait_until
+from tests.harness.process import wait_until
 from tests.harness.site import start_program
 
 QOS = [(1, 1), (1, 2), (2, 2)]  # Of inputs and outputs.

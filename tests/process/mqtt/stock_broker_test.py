@@ -9,9 +9,8 @@ import threading
 import time
 
 from tests.harness.broker import Broker
-from tests.harness.cluster import binary
 from tests.harness.load import new_client
-from tests.harness.process import TIMEOUT_S_MIN, Process
+from tests.harness.process import TIMEOUT_S_MIN
 from tests.harness.site import start_program
 
 PAIRS = 60

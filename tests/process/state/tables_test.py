@@ -1,14 +1,13 @@
 """Tests lookup tables and topic keys with a real broker. PERUN_TABLE_ROWS sets the size of the large table."""
 import json
 import os
-import re
 import subprocess
 
 import pytest
 
-from tests.harness.cluster import Broker, Cluster, Worker, binary
+from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.load import new_client
-from tests.harness.process import Process, free_port, wait_until
+from tests.harness.process import free_port, wait_until
 from tests.harness.site import start_program
 
 ROWS = int(os.environ.get("PERUN_TABLE_ROWS", "3000"))

@@ -209,10 +209,8 @@ void rig_open(struct rig *rig, const struct rig_options *options)
     struct text_builder why = {0};
     *rig = (struct rig){.metrics = metrics_new()};
     rig->status = (struct worker_status){.transport = "none", .is_identified = true, .has_desired = true};
-    rig->backend = (struct worker_backend){.self = rig,
-                                           .host = (struct host *)(void *)rig,
-                                           .status = on_status,
-                                           .collect_metrics = on_collect};
+    rig->backend = (struct worker_backend){
+        .self = rig, .host = (struct host *)(void *)rig, .status = on_status, .collect_metrics = on_collect};
     INVARIANT(net_loop_open(&rig->loop, &(struct net_loop_options){0}) == 0);
     INVARIANT(worker_api_open(&rig->api, rig->loop,
                               &(struct worker_api_options){.worker_id = "w-1",

@@ -46,10 +46,8 @@ void rig_open(struct rig *rig, enum host_link link)
 {
     *rig = (struct rig){.metrics = metrics_new(), .state = RUN_STOPPED};
     INVARIANT(uv_loop_init(&rig->loop) == 0);
-    struct host_options options = {.worker_id = "w-1",
-                                   .link = link,
-                                   .metrics = rig->metrics,
-                                   .events = {.self = rig, .on_state = on_state}};
+    struct host_options options = {
+        .worker_id = "w-1", .link = link, .metrics = rig->metrics, .events = {.self = rig, .on_state = on_state}};
     INVARIANT(host_open(&rig->host, &rig->loop, &options) == 0);
 }
 void rig_open_owner(struct rig *rig)
