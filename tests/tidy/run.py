@@ -158,7 +158,6 @@ LAYERS = {
         "common/history",
         "coordinator",
         "worker",
-        "worker/host",
         "common/engine",
         "common/vpl",
         "common/net",

@@ -30,7 +30,6 @@ struct tls_files;
 
 /* The worker's connection to the coordinators, which determines when a pipeline may reconnect to its broker. */
 enum host_link {
-    HOST_LINK_STANDALONE, /* No other worker can own the pipelines, so they reconnect freely. */
     HOST_LINK_UP, /* A coordinator is available. A disconnected pipeline waits for host_confirm. */
     HOST_LINK_DOWN, /* No coordinator is available. A pipeline reconnects only if its broker was unreachable. */
 };
@@ -56,13 +55,12 @@ struct host_options {
     uint32_t sync_interval_ms; /* The delay from a journal write to its sync otherwise. 0 means 1000. */
     enum host_link link; /* Initial value. */
     uint32_t silence_ms; /* A standby is considered lost after this long without a response. 0 means 1000. */
-    /* Files that programs may import, or NULL. Borrowed, and used on the thread pool. */
-    const struct vpl_files *files;
     /* TLS files for connections to other workers, or NULL for the system defaults. Borrowed until host_close
      * completes. */
     const struct tls_files *peers;
     bool watches_drops; /* Report the messages that brokers drop. */
-    bool is_local; /* Set by `perun run`. Allows console and file sinks, and uses client_id unchanged. */
+    bool is_local; /* Set by `perun run`. Allows console and file sinks, and prints terminal streams. */
+    bool keeps_client_ids; /* Use a connector's client_id unchanged, which is safe only for a single pipeline. */
     struct metrics *metrics; /* Borrowed until host_close completes. NULL disables metrics. */
     struct host_events events; /* Borrowed until host_close completes. */
 };
@@ -72,8 +70,6 @@ MUST_CHECK int host_open(struct host **out, uv_loop_t *control_loop, const struc
 /* Builds and discards a dummy pipeline to start the thread pool and page in the compiler. This saves about 1 ms on the
  * first real pipeline, which on a spare worker is a failover. Call at most once. */
 void host_warm_up(struct host *host);
-/* Lists a new pipeline as failed without running it. host_start with a higher epoch starts it. */
-void host_add_failed(struct host *host, const struct run_assignment *spec, const char *error);
 /* Stops all pipelines, joins the threads, frees the host and then calls `done` on the control loop. Broker sessions are
  * preserved. */
 void host_close(struct host *host, void (*done)(void *arg), void *arg);

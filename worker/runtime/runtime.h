@@ -359,6 +359,7 @@ struct instance_data {
     void (*on_caught_up)(struct instance *instance); /* Called when the input backlog becomes empty. */
     void (*on_fetched)(struct instance *instance); /* Called when a fetch of retained messages has ended. */
     struct output_id last_output_id;
+    bool has_print_failed; /* The last event of a terminal stream could not be printed. */
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
     struct listening listening;
@@ -415,7 +416,7 @@ static inline bool instance_is_settling(const struct instance *instance)
 /* True if outputs wait in queues, so that an input can be acknowledged as soon as it is committed. */
 static inline bool instance_has_queues(const struct instance *instance)
 {
-    return instance->is_stateful && !instance->is_local;
+    return instance->is_stateful;
 }
 
 /* A log retains its own records, so its pipeline does not read ahead. */
