@@ -132,6 +132,9 @@ parameters:
   rate:
     schema: Count
     description: Maximum number of inputs or outputs to show per second.
+  recent:
+    schema: boolean
+    description: Start with the last 100 outputs of each replica.
   search:
     schema: string
     description: Return only the alarms whose name, key or labels contain this text, ignoring ASCII case.
@@ -598,7 +601,7 @@ worker:
     errors: [pipeline_not_found, not_ready]
   worker_api_pipeline_tail:
     summary: Poll the outputs of a pipeline
-    request: {properties: {reader: string, stream: string, key: string, rate: Count}, optional: [reader, stream, key, rate]}
+    request: {properties: {reader: string, stream: string, key: string, rate: Count, recent: boolean}, optional: [reader, stream, key, rate, recent]}
     responses:
       200:
         properties:

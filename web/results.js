@@ -92,7 +92,7 @@ export function mountResults(root, group, name) {
       field = numeric.includes(chosen.field) ? chosen.field : guessField(points.slice(0, GUESS_OUTPUTS), numeric);
     if (points.length >= GUESS_OUTPUTS) chosen.field ||= field;
     const data = tabulate(points, field, chosen.split),
-      splits = fieldNames(points, () => true).filter(n => n !== 'timestamp');
+      splits = fieldNames(points, () => true).filter(n => n !== 'timestamp' && n !== 'event_type');
     render(
       $('#choices'),
       field
@@ -117,16 +117,19 @@ export function mountResults(root, group, name) {
     drawPlot();
     $('#seen').textContent =
       plural(tail.seen, 'output') + (tail.skipped ? `, ${count(tail.skipped)} more not shown` : '');
-    renderList($('#outputs'), tail.outputs, tail.problem || 'No outputs since you opened this page.');
+    renderList($('#outputs'), tail.outputs, tail.problem || 'No recent outputs.');
     const earlier = failedInputs() ? `${plural(failedInputs(), 'error')} occurred earlier. ` : '';
     renderList($('#errors'), errors, `${earlier}New input errors and rejected outputs appear here.`);
   };
   const add = (list, mark, title, message) => {
     list.unshift({ serial: ++serial, at: message.at ?? Date.now(), mark, title, text: payloadText(message) });
+    list.sort((a, b) => new Date(b.at) - new Date(a.at)); // The outputs of replicas arrive in separate batches.
     list.splice(LISTED_MAX);
   };
   const onTail = {
     output(o) {
+      if (o.number <= tail.numbers.get(o.buffer)) return; // A reconnect repeats the recent outputs.
+      tail.numbers.set(o.buffer, o.number);
       const key = o.key === null ? o.topic || o.stream : display(o.key);
       tail.points.push({ time: new Date(Date.parse(o.time) || o.at), stream: o.stream, key, fields: flatten(o.fields) });
       if (tail.points.length > POINTS_MAX) tail.points.shift();
@@ -146,9 +149,9 @@ export function mountResults(root, group, name) {
   const markDirty = () => (isDirty = true);
   const startTail = () => {
     const key = $('#key').value,
-      query = new URLSearchParams({ rate: OUTPUTS_PER_S, ...(key && { key }) });
+      query = new URLSearchParams({ recent: true, rate: OUTPUTS_PER_S, ...(key && { key }) });
     tail?.stop();
-    tail = { points: [], outputs: [], seen: 0, skipped: 0, problem: 'Connecting to the worker …' };
+    tail = { points: [], outputs: [], numbers: new Map(), seen: 0, skipped: 0, problem: 'Connecting to the worker …' };
     tail.stop = follow(`/pipelines/${segments(group, baseOf(name))}/tail?${query}`, onTail, markDirty);
   };
   // Tracing costs the worker time and the browser a connection, so it starts only once an input has failed.

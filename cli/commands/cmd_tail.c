@@ -16,6 +16,7 @@ struct tail_options {
     char *stream, *key;
     double seconds;
     uint64_t count, rate;
+    bool wants_recent;
 };
 static const struct option option_rows[] = {
     OPTION_ROW(struct tail_options, stream, "stream", TEXT, NULL, "show only the outputs of this stream")
@@ -24,7 +25,9 @@ static const struct option option_rows[] = {
                        "outputs to show per second and replica, at most 10000")
                 OPTION_ROW(struct tail_options, seconds, "for", SECONDS, "0",
                            "exit after this time; 0 runs until interrupted")
-                    OPTION_ROW(struct tail_options, count, "once", U64, "0", "exit after showing this many outputs")};
+                    OPTION_ROW(struct tail_options, count, "once", U64, "0", "exit after showing this many outputs")
+                        OPTION_ROW(struct tail_options, wants_recent, "recent", BOOL, "false",
+                                   "start with the last 100 outputs of each replica")};
 
 struct tail {
     struct client *client;
@@ -106,14 +109,21 @@ static void on_end(void *arg)
     tail->server = (tail->server + 1) % servers;
 }
 
+/* A reconnect omits the recent outputs once an output was shown, because they would repeat it. */
+static void open_stream(struct tail *tail, const char *path)
+{
+    OWNED(text_builder) target = {0};
+    text_append_format(&target, "%s%s", path, tail->options->wants_recent && tail->shown == 0 ? "&recent=true" : "");
+    event_stream_open(&tail->stream, tail->client, tail->server, target.data);
+}
+
 static void follow(struct tail *tail, const char *path)
 {
     struct event_stream *stream = &tail->stream;
     *stream = (struct event_stream){.on_event = on_event, .on_end = on_end, .arg = tail};
     for (uint64_t start_ms = clock_monotonic_ms(); !tail->is_done && tail->exit_code == EXIT_OK;) {
         uint64_t now_ms = clock_monotonic_ms();
-        if (stream->call == NULL && now_ms >= stream->last_activity_ms + RECONNECT_MS)
-            event_stream_open(stream, tail->client, tail->server, path);
+        if (stream->call == NULL && now_ms >= stream->last_activity_ms + RECONNECT_MS) open_stream(tail, path);
         client_pause(tail->client, POLL_MS);
         if (stream->call != NULL && now_ms > stream->last_activity_ms + STREAM_IDLE_MS)
             http_client_cancel(stream->call);

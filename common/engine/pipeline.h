@@ -52,6 +52,8 @@ struct pipeline_output { /* Valid only during the callback. */
     uint8_t delivery; /* The `qos` argument. */
     bool retain;
     bool is_original; /* The event is an unmodified input. */
+    bool has_event_payload; /* `payload` is the event as JSON. */
+    bool is_incomplete; /* The result may lack inputs. */
     const void *event; /* Opaque handle for pipeline_output_fields(). NULL for the reply of a codec. */
 };
 
@@ -290,6 +292,10 @@ void pipeline_report_partitions(struct pipeline *pipeline, uint32_t route, struc
  * If `now_ms` is more than LIMIT_CLOCK_STEP_MS before that reading, applies a clock step and returns its negative size.
  * Otherwise returns 0. */
 int64_t pipeline_restart(struct pipeline *pipeline, uint64_t now_ms);
+/* Reports that the inputs from the last clock reading until `until_ms` are unknown. The results of open and later
+ * windows that could contain such an input are marked as incomplete. The caller must supply the rows of lookup tables.
+ */
+void pipeline_miss_inputs(struct pipeline *pipeline, int64_t until_ms);
 /* Reports that the wall clock jumped. Timeouts keep their remaining duration. */
 void pipeline_step_clock(struct pipeline *pipeline, uint64_t from_ms, uint64_t to_ms);
 

@@ -21,16 +21,17 @@ static inline void begin_output(struct pipeline_output *output, enum pipeline_ou
     output->traits = (struct output_traits){0};
     output->expires_ms = 0;
     output->delivery = 0;
-    output->retain = false;
+    output->retain = output->has_event_payload = false;
 }
 
 static void deliver_output(struct pipeline *p, struct pipeline_output *output, const struct event *event)
 {
-    struct output_context context = {.p = p, .event = event, .is_incomplete = p->current.is_incomplete};
+    struct output_context context = {.p = p, .event = event};
     output->stream = p->program->streams[p->vm.work.stream].name;
     output->event = &context;
     output->event_type = event->type;
     output->time_ms = event->time_ms;
+    output->is_incomplete = p->current.is_incomplete;
     output->is_original = event->kind == EVENT_ORIGINAL && !p->current.is_incomplete;
     p->outcome.outputs++;
     if (LIKELY(p->options.on_output != NULL)) p->options.on_output(p->options.self, output);
@@ -52,8 +53,7 @@ void pipeline_output_fields(const struct pipeline_output *output, struct text_bu
         text_append(out, TEXT("{}"));
         return;
     }
-    if (event_append_fields(&context->p->vm.work, context->event, out) && context->is_incomplete)
-        append_incomplete(out);
+    if (event_append_fields(&context->p->vm.work, context->event, out) && output->is_incomplete) append_incomplete(out);
 }
 
 /* Serializes the event. Returns false if it is too large or too deeply nested. */
@@ -343,8 +343,9 @@ __attribute__((noinline)) void stream_publish(struct pipeline *p, const struct e
         publish_encoded(p, event, sink, &output);
         return;
     }
-    bool is_written = LIKELY(sink->payload.code.count == 0) ? write_payload(p, event, &output.payload)
-                                                            : write_value(p, event, sink, &output.payload);
+    output.has_event_payload = sink->payload.code.count == 0;
+    bool is_written = LIKELY(output.has_event_payload) ? write_payload(p, event, &output.payload)
+                                                       : write_value(p, event, sink, &output.payload);
     if (UNLIKELY(sink->fields_count > 0) && is_written) append_nulls(p, event, sink, &output.payload);
     if (!finish_payload(p, is_written, &output.payload)) return;
     p->counters.outputs_published++;
@@ -355,6 +356,7 @@ __attribute__((noinline)) static void run_terminal(struct pipeline *p, const str
 {
     struct pipeline_output output;
     begin_output(&output, PIPELINE_OUTPUT_TERMINAL, PROGRAM_NONE);
+    output.has_event_payload = true;
     if (!finish_payload(p, write_payload(p, event, &output.payload), &output.payload)) return;
     p->counters.outputs_terminal++;
     deliver_output(p, &output, event);

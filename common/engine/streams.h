@@ -98,7 +98,6 @@ struct stage { /* The runtime instance of one operator in a stream. */
 struct output_context { /* The target of pipeline_output.event. */
     struct pipeline *p;
     const struct event *event;
-    bool is_incomplete;
 };
 
 #define FORMAT_NATIVE 0u /* The index of uncompressed JSON in pipeline.formats.items. */

@@ -25,6 +25,7 @@ struct feed { /* The outputs of one replica on one worker. */
     uint64_t polls; /* The number of polls that the worker has served. */
     uint64_t polled_ms;
     bool is_initial; /* The feed is as old as the stream, so earlier outputs do not count as skipped. */
+    bool is_primary;
     bool is_assigned; /* The worker is the replica's primary, standby or migration target. */
     bool may_have_outputs; /* The worker may have produced outputs since its last reply. */
     struct text_builder error; /* Why the last poll failed. */
@@ -33,7 +34,8 @@ struct feed { /* The outputs of one replica on one worker. */
 struct tail {
     struct request *req;
     struct net_timer *timer;
-    struct text_builder body; /* The request to the workers. */
+    struct text_builder body; /* The request to the workers, without its closing brace. */
+    bool wants_recent;
     struct text_builder out; /* Events that have not been sent yet. */
     struct map feeds; /* By pipeline id and worker id. */
     struct replica_status {
@@ -182,7 +184,7 @@ static void update_feeds(struct tail *tail, uint64_t now_ms)
         struct feed *primary = assign_feed(tail, instance, instance->current.worker);
         (void)assign_feed(tail, instance, instance_host(instance)->standby.worker);
         (void)assign_feed(tail, instance, instance_host(instance)->target.worker);
-        if (primary != NULL) primary->may_have_outputs = true;
+        if (primary != NULL) primary->is_primary = primary->may_have_outputs = true;
         emit_status(tail, instance, primary, now_ms);
     }
 }
@@ -200,9 +202,12 @@ static bool poll_feed(struct feed *feed, uint64_t now_ms)
     if (now_ms < feed->polled_ms + POLL_INTERVAL_MS ||
         http_stream_unsent_bytes(req->http) > API_STREAM_UNSENT_BYTES_MAX)
         return true;
-    feed->polled_ms = now_ms;
-    feed->call = inject_call_within(req, worker, feed->pipeline_id, "tail", text_builder_view(&feed->tail->body),
-                                    WORKER_TIMEOUT_MS, on_reply, feed);
+    OWNED(text_builder) body = {0};
+    bool wants_recent = feed->tail->wants_recent && feed->is_initial && feed->is_primary;
+    text_append_format(&body, "%s%s}", feed->tail->body.data, wants_recent ? ",\"recent\":true" : "");
+    feed->polled_ms = wants_recent ? 0 : now_ms; /* The next poll returns the recent outputs, so it follows at once. */
+    feed->call = inject_call_within(req, worker, feed->pipeline_id, "tail", text_builder_view(&body), WORKER_TIMEOUT_MS,
+                                    on_reply, feed);
     return true;
 }
 
@@ -248,10 +253,12 @@ static void on_timer(void *arg)
 void api_pipeline_tail(struct request *req)
 {
     uint64_t seconds = 0, rate = 0;
+    bool wants_recent;
     if (!api_query_u64(req, "for", SECONDS_MAX, &seconds) || !api_query_u64(req, "rate", RATE_MAX, &rate)) return;
-    if (!inspect_check_pipeline(req) || !api_stream_begin(req)) return;
+    if (!api_query_bool(req, "recent", &wants_recent) || !inspect_check_pipeline(req) || !api_stream_begin(req)) return;
     struct tail *tail = request_state(req, sizeof *tail);
     *tail = (struct tail){.req = req,
+                          .wants_recent = wants_recent,
                           .until_ms = seconds == 0 ? UINT64_MAX : clock_monotonic_ms() + seconds * 1000,
                           .streams_generation = req->api->streams_generation};
     req->free_state = tail_free;
@@ -260,6 +267,5 @@ void api_pipeline_tail(struct request *req)
     text_append_format(&tail->body, "{\"reader\":\"%" PRIx64 "\"", rng_seed_from_system());
     json_field_u64(&w, "rate", rate == 0 ? RATE_DEFAULT : rate);
     inspect_put_filters(req, &w);
-    json_end_object(&w);
     tail->timer = net_timer_start(req->backend->loop, 1, CHECK_INTERVAL_MS, on_timer, tail);
 }

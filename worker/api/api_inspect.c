@@ -21,7 +21,7 @@ static void on_reply(void *arg, struct text json)
 
 void worker_api_pipeline_tail(struct call *call)
 {
-    if (!check_fields(call, "reader stream key rate")) return;
+    if (!check_fields(call, "reader stream key rate recent")) return;
     int rc = host_tail(call->api->backend.host, call->id, call->body, call_json(call));
     if (rc == 0)
         call_respond_json(call, 200);

@@ -28,9 +28,11 @@ int host_tail(struct host *host, const char *pipeline_id, const struct json *req
                        &(struct tail_request){.reader = json_text_or(request, "reader", ""),
                                               .stream = json_text_or(request, "stream", NULL),
                                               .key = json_text_or(request, "key", NULL),
-                                              .rate = rate == 0 ? 1 : rate},
+                                              .rate = rate == 0 ? 1 : rate,
+                                              .wants_recent = json_bool_or(request, "recent", false)},
                        &batch);
     if (rc != 0) return rc;
+    if (batch.awaits_recent && !slot->is_instance_closing) tail_send_recent(slot->tail, slot->instance);
     json_begin_object(w);
     json_field_u64(w, "polls", batch.polls);
     json_field_u64(w, "skipped", batch.skipped);

@@ -76,7 +76,7 @@ void instance_on_output(void *self, const struct pipeline_output *output)
         instance_log_line(instance, output);
         return;
     }
-    if (UNLIKELY(tail_is_active(instance->tail))) tail_on_output(instance, output);
+    if (instance->tail != NULL) tail_on_output(instance, output);
     if (UNLIKELY(instance->data->deliveries != NULL)) trace_delivery_on_output(instance, output);
     if (output->kind == PIPELINE_OUTPUT_PUBLISH &&
         (instance->replication->primary != NULL || instance->replication->standby != NULL))

@@ -22,19 +22,30 @@ void preview_message(struct json_writer *w, struct text topic, struct bytes payl
     json_field_bool(w, "truncated", length < payload.length);
 }
 
-void preview_output(struct json_writer *w, const struct instance *instance, const struct pipeline_output *output,
-                    size_t bytes_max)
+struct output_preview preview_of_output(const struct instance *instance, const struct pipeline_output *output)
 {
-    json_field_time(w, "at", clock_wall_ms());
-    json_field_time(w, "time", output->time_ms < 0 ? 0 : (uint64_t)output->time_ms);
-    json_field_text(w, "stream", output->stream);
+    bool has_sink = output->kind == PIPELINE_OUTPUT_PUBLISH;
+    return (struct output_preview){.time_ms = output->time_ms,
+                                   .stream = output->stream,
+                                   .connector =
+                                       has_sink ? instance->program->connectors[output->connector].name : TEXT(""),
+                                   .topic = output->topic,
+                                   .key = inspect_output_key(output),
+                                   .payload = output->payload};
+}
+
+void preview_output(struct json_writer *w, struct output_preview output, uint64_t at_ms, size_t bytes_max)
+{
+    json_field_time(w, "at", at_ms);
+    json_field_time(w, "time", output.time_ms < 0 ? 0 : (uint64_t)output.time_ms);
+    json_field_text(w, "stream", output.stream);
     json_put_key(w, "key");
-    inspect_put_output_key(w, output);
-    if (output->kind == PIPELINE_OUTPUT_PUBLISH)
-        json_field_text(w, "connector", instance->program->connectors[output->connector].name);
+    inspect_put_key(w, output.key);
+    if (output.connector.length > 0)
+        json_field_text(w, "connector", output.connector);
     else
         json_field_null(w, "connector");
-    preview_message(w, output->topic, output->payload, bytes_max);
+    preview_message(w, output.topic, output.payload, bytes_max);
 }
 
 void preview_refusal(struct json_writer *w, const struct channel *channel,

@@ -95,7 +95,7 @@ void trace_delivery_on_output(struct instance *instance, const struct pipeline_o
                                   .since_ms = now_ms};
     struct json_writer w = json_writer_of(&followed->json);
     json_begin_object(&w);
-    preview_output(&w, instance, output, PREVIEW_SHORT_BYTES);
+    preview_output(&w, preview_of_output(instance, output), clock_wall_ms(), PREVIEW_SHORT_BYTES);
     json_field_cstr(&w, "cause", is_timed ? "timer" : "input");
     if (output->kind == PIPELINE_OUTPUT_PUBLISH)
         followed->channel = instance->channel_of_connector[output->connector];

@@ -27,6 +27,18 @@ static bool key_matches(struct work *work, struct value key, const char *wanted)
     return has_text(work, key, wanted);
 }
 
+void inspect_put_key(struct json_writer *w, struct key key)
+{
+    OWNED(work) scratch = {.stream = WORK_NO_STREAM, .steps_left = UINT64_MAX};
+    cell_view_put_value(w, key_value(&scratch, key));
+}
+
+bool inspect_key_matches(struct key key, const char *wanted)
+{
+    OWNED(work) scratch = {.stream = WORK_NO_STREAM, .steps_left = UINT64_MAX};
+    return key_matches(&scratch, key_value(&scratch, key), wanted);
+}
+
 /* Decodes up to `count_max` components. Several components become an array. */
 static struct value read_components(struct work *work, struct key key, uint32_t count_max)
 {
@@ -184,33 +196,31 @@ enum inspect_progress inspect_entries(struct pipeline *p, struct inspect_query *
 
 /* ---- Outputs ---- */
 
-static struct value output_key(struct work *scratch, const struct pipeline_output *output)
+struct key inspect_output_key(const struct pipeline_output *output)
 {
     const struct output_context *context = output->event;
-    *scratch = (struct work){.stream = WORK_NO_STREAM, .steps_left = UINT64_MAX};
-    if (context == NULL) return value_null();
+    if (context == NULL) return (struct key){0};
     struct pipeline *p = context->p;
-    if (key_is_set(p->current.key) || p->options.partition_key == NULL) return key_value(scratch, p->current.key);
+    struct key key = p->current.key;
+    if (key_is_set(key) || p->options.partition_key == NULL) return key;
     uint32_t count;
     uint64_t steps_left = work_suspend(&p->vm.work);
     const struct value_member *fields = event_fields(&p->vm.work, context->event, &count);
-    work_resume(&p->vm.work, steps_left);
-    for (uint32_t i = 0; i < count; i++)
+    for (uint32_t i = 0; i < count && !key_is_set(key); i++)
         if (text_is(fields[i].key, p->options.partition_key) && fields[i].value.kind != VALUE_ARRAY)
-            return fields[i].value;
-    return value_null();
+            key = key_of(&p->vm.work, &p->output.key, fields[i].value);
+    work_resume(&p->vm.work, steps_left);
+    return key;
 }
 
-void inspect_put_output_key(struct json_writer *w, const struct pipeline_output *output)
+struct text inspect_output_json(const struct pipeline_output *output, struct text_builder *scratch)
 {
-    OWNED(work) scratch = {0};
-    cell_view_put_value(w, output_key(&scratch, output));
-}
-
-bool inspect_output_has_key(const struct pipeline_output *output, const char *key)
-{
-    OWNED(work) scratch = {0};
-    return key_matches(&scratch, output_key(&scratch, output), key);
+    const struct output_context *context = output->event;
+    if (context != NULL && context->event->kind != EVENT_BUILT) return context->event->scan.body;
+    if (output->has_event_payload) return text_slice((const char *)output->payload.data, output->payload.length);
+    text_builder_clear(scratch);
+    pipeline_output_fields(output, scratch);
+    return text_builder_view(scratch);
 }
 
 bool inspect_output_is_timed(const struct pipeline_output *output)

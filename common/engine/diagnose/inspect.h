@@ -4,6 +4,7 @@
 
 #include "common/json/value.h"
 #include "common/engine/pipeline.h"
+#include "common/engine/store/key.h"
 
 #define INSPECT_ROWS_MAX 20u /* Rows that are shown per key. */
 #define INSPECT_PAGE_BYTES (512u << 10) /* A page ends after the entry that exceeds this size. */
@@ -29,10 +30,14 @@ enum inspect_progress inspect_entries(struct pipeline *pipeline, struct inspect_
 /* Writes serialized JSON from an event. If json_parse() would reject it, for example for a duplicate key, it is written
  * as a string, so that the enclosing document stays readable. */
 void inspect_put_json(struct json_writer *w, struct text json);
+void inspect_put_key(struct json_writer *w, struct key key); /* Writes null for an empty key. */
+bool inspect_key_matches(struct key key, const char *wanted); /* See inspect_query.key. */
 
 /* ---- Outputs. Call these functions only from the callback that received `output`. ---- */
 
-/* The key of an output is the key of its stream, or else the field that partitions the pipeline, or else null. */
-void inspect_put_output_key(struct json_writer *w, const struct pipeline_output *output);
-bool inspect_output_has_key(const struct pipeline_output *output, const char *key); /* See inspect_query.key. */
+/* The key of an output is the key of its stream, or else the field that partitions the pipeline, or else empty. */
+struct key inspect_output_key(const struct pipeline_output *output);
+/* Like pipeline_output_fields(), but reuses existing JSON, which may also contain the event's type and time. The result
+ * borrows from the output or from `scratch`. */
+struct text inspect_output_json(const struct pipeline_output *output, struct text_builder *scratch);
 bool inspect_output_is_timed(const struct pipeline_output *output); /* True if a timer caused the output. */

@@ -2,6 +2,7 @@
 import base64
 import contextlib
 import http.server
+import itertools
 import json
 import queue
 import re
@@ -166,6 +167,47 @@ def test_state_pages_through_replicas_and_tail_accounts_for_every_output(cluster
                 skipped += int(re.search(r"(\d+) outputs are not shown", line)[1])
     assert len(outputs) + skipped == keys and {output["replica"] for output in outputs} == {0, 1}
     assert all(output["fields"]["s"] == 2 * int(output["key"][1:]) for output in outputs)
+
+
+@pytest.mark.parametrize(
+    "operators", ["", ".partition_by(k).window(1).aggregate(k, n: last(n))"], ids=["direct", "feed"]
+)
+def test_recent_outputs_meet_live_outputs_without_a_gap_or_a_duplicate(cluster, operators):
+    deploy(cluster, SOURCE + f'stream Out = In{operators}.to(mq, topic: "out")')
+    numbers, is_done = itertools.count(), threading.Event()
+
+    def publish_steadily():
+        while not is_done.wait(0.002):
+            publish(cluster, [{"k": "a", "n": next(numbers)}])
+
+    publish(cluster, [{"k": "a", "n": next(numbers)} for _ in range(150)])
+    with following(cluster, "tail", "g", "--recent", "--output", "json") as tail:
+        tail('"n":149')
+    with following(cluster, "tail", "g", "--recent", "--output", "json") as tail:
+        shown = [json.loads(line) for line in tail('"n":149') if line.startswith("{")]
+        assert [output["fields"]["n"] for output in shown] == list(range(50, 150))
+    publisher = threading.Thread(target=publish_steadily)
+    publisher.start()
+    try:
+        for _ in range(5):
+            done = run(cluster, "tail", "g", "--recent", "--once", "150", "--rate", "10000", "--output", "json")
+            seen = [json.loads(line)["fields"]["n"] for line in done.stdout.splitlines()]
+            assert seen == list(range(seen[0], seen[0] + 150))
+    finally:
+        is_done.set()
+        publisher.join()
+
+
+def test_recent_outputs_are_filtered_and_truncated_while_paused(cluster):
+    deploy(cluster, SOURCE + 'stream Out = In.partition_by([k, 7]).emit(v).to(mq, topic: "out", payload: v)')
+    publish(cluster, [{"k": "a", "v": 1.5}, {"k": "b", "v": 2}, {"k": "a", "v": "x" + "é" * 3000}])
+    assert run(cluster, "tail", "g", "--recent", "--once", "3").returncode == 0
+    assert run(cluster, "pause", "g").returncode == 0
+    done = run(cluster, "tail", "g", "--recent", "--key", "a", "--once", "2", "--output", "json")
+    small, large = map(json.loads, done.stdout.splitlines())
+    assert (small["key"], small["payload"], small["fields"], small["connector"]) == (["a", 7], "1.5", {"v": 1.5}, "mq")
+    assert (large["payload"], large["bytes"], large["truncated"]) == ("x" + "é" * 1023, 6001, True)
+    assert (large["fields"], large["number"]) == (None, 3)
 
 
 def test_replicated_table_is_listed_once_and_binary_outputs_have_fields(cluster):

@@ -6,6 +6,7 @@ import re
 import pytest
 
 from tests.harness.browser import Page
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.nats import Client, JetStream
@@ -139,6 +140,40 @@ def test_first_rule_from_an_empty_cluster_to_its_deletion(site, page, publish):
     page.click("#sure")
     page.wait_text("No pipelines yet", "main")
     assert site.api().get("pipeline-groups/first-rule").status == 404
+
+
+def test_results_start_with_recent_outputs_and_survive_a_reconnect(site, page, publish):
+    def publish_readings(values):
+        for value in values:
+            publish("in", {"kiln": "ab"[value % 2], "celsius": value + 0.5})
+        assert perun(site, "tail", "g", "--recent", "--once", str(values.stop)).returncode == 0
+
+    def check_shown(count):
+        page.wait_text(f"{count - 0.5}", "#outputs")
+        assert [json.loads(text)["celsius"] for text in page.texts("#outputs code")] == [
+            value + 0.5 for value in reversed(range(count))
+        ]
+        assert page.text("#seen") == f"{count} outputs"
+
+    def set_hidden(is_hidden):
+        page.run(f"Object.defineProperty(document, 'hidden', {{value: {json.dumps(is_hidden)}, configurable: true}})")
+        page.run("document.dispatchEvent(new Event('visibilitychange'))")
+
+    deploy(site, p='stream Raw = R.from(mq, topic: "in").partition_by(kiln).emit(celsius).to(mq, topic: "out")')
+    publish_readings(range(0, 6))
+    page.run("location.hash = '#/p/g/p'")
+    check_shown(6)
+    assert page.text("#plot .series").split() == ["a", "4.5", "b", "5.5"]
+    set_hidden(True)
+    publish_readings(range(6, 9))
+    set_hidden(False)
+    publish_readings(range(9, 12))
+    check_shown(12)
+    page.run("window.isOld = true")
+    page("Page.reload")
+    wait_until(lambda: not page.run("window.isOld"))
+    check_shown(12)
+    page.review("recent")
 
 
 def test_device_data_is_never_interpreted_as_markup(site, page, publish):
