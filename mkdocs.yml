@@ -43,6 +43,7 @@ nav:
       - how-to/influxdb.md
       - how-to/test-rules.md
       - how-to/backtest.md
+      - how-to/recompute.md
       - how-to/from-sql.md
       - how-to/deploy-rules.md
       - how-to/inspect.md

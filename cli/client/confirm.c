@@ -5,7 +5,7 @@
 #include <strings.h>
 #include <unistd.h>
 
-static bool prompt(const char *question)
+bool confirm_prompt(const char *question)
 {
     char line[64];
     if (!isatty(STDIN_FILENO) || !isatty(STDERR_FILENO)) return false;
@@ -16,7 +16,7 @@ static bool prompt(const char *question)
 
 bool confirm_on_terminal(void)
 {
-    return prompt("A rollback cannot restore this state. Continue?");
+    return confirm_prompt("A rollback cannot restore this state. Continue?");
 }
 
 static bool is_removed(const struct json *pipeline)
@@ -33,7 +33,7 @@ bool confirm_prune(const char *group, const struct json *plan, struct confirmati
                                json_get(p, "state_losses") != NULL ? ", with its state" : "");
     if (list.length == 0 || accepted->allows_removal) return true;
     fprintf(stderr, "perun: group %s: --prune deletes:\n%s", group, text_builder_cstr(&list));
-    accepted->allows_removal = prompt("Continue?");
+    accepted->allows_removal = confirm_prompt("Continue?");
     if (!accepted->allows_removal) fprintf(stderr, "perun: group %s was not changed; pass --yes to confirm\n", group);
     return accepted->allows_removal;
 }
@@ -63,7 +63,7 @@ static bool confirm_duplicates(const char *group, const struct json *plan, bool 
     fprintf(stderr,
             "perun: group %s: while the shards or subscriptions of %s change, new messages may be processed twice\n",
             group, text_builder_cstr(&names));
-    *is_accepted = prompt("Continue?");
+    *is_accepted = confirm_prompt("Continue?");
     if (!*is_accepted)
         fprintf(stderr, "perun: group %s was not changed; pass --allow-duplicates to accept that\n", group);
     return *is_accepted;

@@ -19,5 +19,7 @@ bool confirm_plan(const char *group, const struct json *plan, struct confirmatio
 bool confirm_prune(const char *group, const struct json *plan, struct confirmations *accepted);
 /* Returns the query parameters that pass the confirmations on. Each starts with "&". */
 const char *confirm_query(struct confirmations accepted);
+/* Asks a question. Returns false if the user declines or there is no terminal. */
+bool confirm_prompt(const char *question);
 /* Asks whether to discard state. Returns false if the user declines or there is no terminal. */
 bool confirm_on_terminal(void);

@@ -1,5 +1,5 @@
 /* Implements `perun simulate`, which replays a file of events or the history of a pipeline through a program on a
- * virtual clock. It opens no sources or sinks. */
+ * virtual clock. It opens no sources, and a sink only for --deliver. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -17,6 +17,7 @@
 #include "cli/ui/progress.h"
 #include "cli/ui/screen.h"
 #include "cli/commands/simulate.h"
+#include "cli/commands/simulate_deliver.h"
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
@@ -61,6 +62,7 @@ struct simulation {
     struct client *client; /* NULL unless the input is a history. `input` then stays zeroed. */
     struct input_history_query history;
     struct history_replay replay;
+    struct delivery *delivery; /* NULL without --deliver. */
     const struct recorded_event *event; /* The current event. */
     FILE *late_file; /* NULL without --late. */
     struct time_problems time_problems;
@@ -160,7 +162,14 @@ static void on_output(void *self, const struct pipeline_output *output)
     }
     s->outputs++;
     if (s->options->is_verbose) explanation_add_output(&s->explanation, output);
+    if (UNLIKELY(s->delivery != NULL)) delivery_on_output(s->delivery, output);
     print_output(s, output->topic, output->payload);
+}
+
+static void on_invalid_output(void *self, uint32_t connector, struct text topic UNUSED, struct bytes payload,
+                              const char *cause)
+{
+    delivery_on_invalid_output((*(struct simulation **)self)->delivery, connector, payload, cause);
 }
 
 static void on_reason(void *self, const struct pipeline_reason *reason)
@@ -521,6 +530,7 @@ static bool on_history_record(void *self, const struct history_record *record)
     s->events += record->kind == HISTORY_MESSAGE || record->kind == HISTORY_EVENT;
     if (UNLIKELY(record->kind == HISTORY_BEGIN || record->kind == HISTORY_GAP)) print_coverage(s, record);
     missing_fields_scan(&s->missing, text_slice((const char *)record->payload.data, record->payload.length));
+    if (s->delivery != NULL && !delivery_on_record(s->delivery, record)) return false;
     if (history_replay_apply(&s->replay, record) != 0) {
         fprintf(stderr, "perun simulate: the lookup tables cannot be read; use the same version as the workers\n");
         return false;
@@ -766,13 +776,27 @@ static int open_files(struct simulation *s)
     return EXIT_OK;
 }
 
-static int run_program(struct simulation *s)
+static bool open_delivery(struct simulation *s, const struct vpl_options *vpl)
+{
+    s->delivery = delivery_create((struct delivery_options){.connector = s->options->deliver,
+                                                            .connectors_file = s->options->known.file,
+                                                            .secrets_dir = s->options->secrets_dir,
+                                                            .is_confirmed = s->options->is_confirmed,
+                                                            .client = s->client,
+                                                            .history = &s->history,
+                                                            .vpl = vpl,
+                                                            .program = s->file.program,
+                                                            .pipeline = s->file.pipeline});
+    return s->delivery != NULL;
+}
+
+static int run_program(struct simulation *s, const struct vpl_options *vpl)
 {
     static char buffer[1u << 16];
     /* The buffer is static because stdout uses it until the process exits. */
     (void)setvbuf(stdout, buffer, _IOFBF, sizeof buffer);
     program_file_print(&s->file);
-    if (s->file.pipeline == NULL) return EXIT_FAILED;
+    if (s->file.pipeline == NULL || (s->options->deliver != NULL && !open_delivery(s, vpl))) return EXIT_FAILED;
     if (s->options->state != NULL && load_checkpoint_file(s, s->options->state) != EXIT_OK) return EXIT_FAILED;
     if (s->checkpoint != NULL && load_checkpoint(s, s->checkpoint, s->options->program) != EXIT_OK) return EXIT_FAILED;
     uint64_t start_ns = clock_monotonic_ns();
@@ -826,6 +850,7 @@ static int simulate(const struct simulate_options *options, const struct simulat
         return command_usage("simulate", "--start must be a time in 1970 or later, such as 2026-03-01T10:00:00Z");
     s.now_ms = (uint64_t)s.start_ms;
     if (options->has_reasons) s.pipeline.on_reason = on_reason;
+    if (options->deliver != NULL) s.pipeline.on_invalid_output = on_invalid_output;
     if (context != NULL) {
         s.pipeline.replica = context->replica;
         s.pipeline.replicas = context->replicas;
@@ -845,7 +870,9 @@ static int simulate(const struct simulate_options *options, const struct simulat
         exit_code = EXIT_FAILED;
     if (exit_code != EXIT_OK) return exit_code;
     catch_signals();
-    exit_code = run_program(&s);
+    exit_code = run_program(&s, &vpl);
+    if (exit_code == EXIT_OK && s.delivery != NULL) exit_code = delivery_finish(s.delivery);
+    delivery_free(s.delivery);
     missing_fields_close(&s.missing);
     program_file_free(&s.file);
     return exit_code;
@@ -911,9 +938,9 @@ static const char *check_history_flags(const struct simulate_options *o)
     uint64_t ms;
     if (!history_parse_time(text_of(o->since), 0, &ms)) return "--since " HISTORY_TIME_SYNTAX;
     if (o->until != NULL && !history_parse_time(text_of(o->until), 0, &ms)) return "--until " HISTORY_TIME_SYNTAX;
-    if (o->state != NULL || o->has_standby || o->restart_every > 0 || o->time != NULL || o->order != NULL ||
-        o->known.file != NULL)
-        return "--since cannot be combined with --state, --standby, --restart-every, --time, --order or --connectors";
+    if (o->state != NULL || o->has_standby || o->restart_every > 0 || o->time != NULL || o->order != NULL)
+        return "--since cannot be combined with --state, --standby, --restart-every, --time or --order";
+    if (o->known.file != NULL && o->deliver == NULL) return "with --since, --connectors applies only to --deliver";
     if ((o->program == NULL && o->events == NULL) ||
         (o->program != NULL && o->events != NULL && is_program_file(o->program) == is_program_file(o->events)))
         return "--since requires GROUP/PIPELINE, a .vpl file or both, and reads no events file";
@@ -956,8 +983,11 @@ int simulate_with(int argc, char **argv, const struct simulate_context *context)
     option_rest_take(&rest, &options.program);
     option_rest_take(&rest, &options.events);
     bool reads_history = options.since != NULL;
-    if (options.end == NULL) options.end = mem_strdup(reads_history ? "drop" : "run-out");
-    if (!reads_history && (options.program == NULL || options.events == NULL || options.until != NULL))
+    if (options.end == NULL) options.end = mem_strdup(reads_history && options.deliver == NULL ? "drop" : "run-out");
+    if (!reads_history && options.deliver != NULL)
+        exit_code =
+            command_usage("simulate", "--deliver requires the history of a pipeline: GROUP/PIPELINE --since 24h");
+    else if (!reads_history && (options.program == NULL || options.events == NULL || options.until != NULL))
         exit_code = command_usage("simulate", "expected a program and a file of events: perun simulate PROGRAM EVENTS, "
                                               "or perun simulate GROUP/PIPELINE --since 24h");
     else if (text_is(text_of(options.program), "-") && text_is(text_of(options.events), "-"))

@@ -287,6 +287,25 @@ void budget_mark_discarded(struct pipeline *p, struct stage *stage, int64_t lost
         record_loss(p, stage, NULL, lost_ms);
 }
 
+/* An event's time can be ahead of its arrival, so a missing input can belong to a window after `until_ms`. */
+void pipeline_miss_inputs(struct pipeline *p, int64_t until_ms)
+{
+    struct walk walk;
+    int64_t ahead_ms = 0;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        const struct program_from *from = p->routes.sources[i].from;
+        if (from->time.code.count > 0) ahead_ms = clock_later(ahead_ms, from->ahead_ms_max);
+    }
+    begin_walk(&walk, p);
+    for (uint32_t i = 0; i < p->program->streams_count; i++) {
+        const struct program_stream *stream = &p->program->streams[i];
+        for (uint32_t k = 0; k < stream->inputs_count; k++)
+            if (stream->inputs[k].kind != PROGRAM_INPUT_STREAM && !stream->inputs[k].from.is_table_only &&
+                !program_is_table_input(stream, k))
+                mark_feed(&walk, (struct program_feed){.stream = i, .input = k}, clock_shifted(until_ms, ahead_ms));
+    }
+}
+
 /* ---- Clock steps and paused timers ---- */
 /* Aligned windows do not move with the clock. An active mark must then cover the windows at the new time. */
 static void shift_mark(const struct stage *stage, int64_t *until_ms, int64_t from_ms, int64_t by_ms)

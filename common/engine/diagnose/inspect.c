@@ -196,19 +196,28 @@ enum inspect_progress inspect_entries(struct pipeline *p, struct inspect_query *
 
 /* ---- Outputs ---- */
 
+/* Unlike event_fields(), this does not decode the other fields of a message. */
+static struct value find_field(struct work *work, const struct event *event, struct text name)
+{
+    if (event->kind != EVENT_BUILT) {
+        struct scan_value found = scan_member(event->scan.body, name);
+        return found.kind == SCAN_MISSING ? value_null() : value_of_scan(work, &found);
+    }
+    for (uint32_t i = 0; i < event->fields_count; i++)
+        if (text_equal(event->fields[i].key, name)) return event->fields[i].value;
+    return value_null();
+}
+
 struct key inspect_output_key(const struct pipeline_output *output)
 {
     const struct output_context *context = output->event;
     if (context == NULL) return (struct key){0};
     struct pipeline *p = context->p;
-    struct key key = p->current.key;
-    if (key_is_set(key) || p->options.partition_key == NULL) return key;
-    uint32_t count;
+    if (key_is_set(p->current.key) || p->options.partition_key == NULL) return p->current.key;
     uint64_t steps_left = work_suspend(&p->vm.work);
-    const struct value_member *fields = event_fields(&p->vm.work, context->event, &count);
-    for (uint32_t i = 0; i < count && !key_is_set(key); i++)
-        if (text_is(fields[i].key, p->options.partition_key) && fields[i].value.kind != VALUE_ARRAY)
-            key = key_of(&p->vm.work, &p->output.key, fields[i].value);
+    struct value field = find_field(&p->vm.work, context->event, text_of(p->options.partition_key));
+    bool is_key = field.kind != VALUE_NULL && field.kind != VALUE_ARRAY;
+    struct key key = is_key ? key_of(&p->vm.work, &p->output.key, field) : (struct key){0};
     work_resume(&p->vm.work, steps_left);
     return key;
 }

@@ -318,6 +318,13 @@ uint32_t table_rows_count(struct store *store)
     return store->count - (store_find(store, LOADED_KEY) != NULL);
 }
 
+struct text pipeline_find_table(const struct pipeline *p, enum table_scope scope)
+{
+    for (uint32_t i = 0; i < p->tables.count; i++)
+        if (is_in_scope(&p->tables.items[i], scope)) return p->tables.items[i].lookup->table->name;
+    return TEXT("");
+}
+
 uint32_t pipeline_tables_count(const struct pipeline *p)
 {
     return p->tables.count;

@@ -16,6 +16,8 @@ struct pipeline_table {
 };
 uint32_t pipeline_tables_count(const struct pipeline *pipeline);
 struct pipeline_table pipeline_table(const struct pipeline *pipeline, uint32_t table);
+/* Returns the name of the first table within `scope`, or an empty string. */
+struct text pipeline_find_table(const struct pipeline *pipeline, enum table_scope scope);
 /* Returns true if the table is within `scope` and has a source on `route`. */
 bool pipeline_table_reads(const struct pipeline *pipeline, uint32_t table, enum table_scope scope, uint32_t route);
 /* Returns the topic filters of those sources, which may overlap. The caller frees the array. */

@@ -210,6 +210,16 @@ def test_recent_outputs_are_filtered_and_truncated_while_paused(cluster):
     assert (large["fields"], large["number"]) == (None, 3)
 
 
+def test_recent_outputs_of_replicas_have_their_partition_key(cluster):
+    deploy(cluster, SOURCE + 'stream Out = In.to(mq, topic: "out")', replicas=2, partition_key="k")
+    keys = ['a"b', 1.5, *range(10)]
+    publish(cluster, [{"k": key} for key in keys])
+    done = run(cluster, "tail", "g", "--recent", "--once", str(len(keys)), "--output", "json")
+    outputs = [json.loads(line) for line in done.stdout.splitlines()]
+    assert sorted((output["key"] for output in outputs), key=str) == sorted(keys, key=str)
+    assert {output["replica"] for output in outputs} == {0, 1}
+
+
 def test_replicated_table_is_listed_once_and_binary_outputs_have_fields(cluster):
     source = """stream Limit = L.from(mq, topic: "limits")
 stream Out = E.from(mq, topic: "in").lookup(Limit, k).emit(k, raw, max: Limit.max).to(mq, topic: "out", payload: raw)"""

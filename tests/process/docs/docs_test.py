@@ -135,6 +135,9 @@ TESTED_BY = {
     "docs/getting-started/first-rule.md": {"Simulate the rule": "tests/process/cli/cli_test.py"},
     "docs/how-to/test-rules.md": {"Record the expected output": "tests/process/cli/cli_test.py"},
     "docs/how-to/backtest.md": {"Run a rule on a CSV file": "tests/process/cli/backtest_test.py"},
+    "docs/how-to/recompute.md": dict.fromkeys(
+        ["Correct the rule", "Replace the wrong rows"], "tests/process/connectors/recompute_test.py"
+    ),
     "docs/how-to/deploy-rules.md": {
         "Deploy to a cluster": "tests/process/cli/cli_test.py",
         "Deploy a rule without a spec file": "tests/process/cli/export_test.py",

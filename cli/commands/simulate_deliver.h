@@ -1,0 +1,32 @@
+/* Implements `perun simulate --deliver`, which stores recomputed results over the earlier ones. Nothing is sent until
+ * the whole history has been replayed and the user has confirmed. Main thread only. */
+#pragma once
+
+#include "cli/client/input_history.h"
+#include "common/engine/pipeline.h"
+#include "common/vpl/program/program.h"
+
+struct delivery;
+
+struct delivery_options { /* All pointers must stay valid until delivery_free. */
+    const char *connector;
+    char *connectors_file, *secrets_dir; /* May be NULL. */
+    bool is_confirmed;
+    struct client *client;
+    const struct input_history_query *history;
+    const struct vpl_options *vpl;
+    const struct program *program;
+    struct pipeline *pipeline;
+};
+
+/* Prints the cause and the fix, and returns NULL, if the program or the connector does not allow a delivery. */
+struct delivery *delivery_create(struct delivery_options options);
+/* Call it before the replay applies the record. Prints the cause and returns false if the delivery must not go on. */
+bool delivery_on_record(struct delivery *delivery, const struct history_record *record);
+void delivery_on_output(struct delivery *delivery, const struct pipeline_output *output);
+/* See pipeline_options.on_invalid_output. */
+void delivery_on_invalid_output(struct delivery *delivery, uint32_t connector, struct bytes payload, const char *cause);
+/* Call it only after a complete replay. Asks for confirmation, sends the rows and prints a report. Returns an exit
+ * code. */
+int delivery_finish(struct delivery *delivery);
+void delivery_free(struct delivery *delivery); /* Accepts NULL. */

@@ -1,0 +1,4 @@
+name: recompute
+pipelines:
+  - name: rule
+    source_file: rule.vpl
