@@ -160,6 +160,16 @@ bool alarms_render(struct pipeline *p, uint32_t stream, uint32_t at, uint64_t no
     return is_done;
 }
 
+/* ---- Observing ---- */
+void alarms_observe(struct pipeline *p, alarms_change_fn on_change, void *self)
+{
+    for (uint32_t i = 0; i < p->alarms.count; i++) {
+        struct alarm_context *context = p->alarms.stages[i]->context;
+        context->on_change = on_change;
+        context->observer = self;
+    }
+}
+
 /* ---- Removing ---- */
 static void advance(struct pipeline *p, uint64_t now_ms)
 {

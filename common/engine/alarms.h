@@ -40,6 +40,17 @@ struct text alarm_view_topic(const struct alarm_view *view);
 bool alarms_render(struct pipeline *pipeline, uint32_t stream, uint32_t at, uint64_t now_ms, uint64_t *position,
                    pipeline_output_fn on_output, void *self);
 
+/* ---- Observing ---- */
+
+struct alarm_change { /* An alarm was raised or cleared for one key. Valid only during the callback. */
+    struct text stream, key; /* As in struct alarm_view. */
+    int64_t time_ms;
+    bool is_raised; /* A removal counts as a clear. */
+};
+typedef void (*alarms_change_fn)(void *self, const struct alarm_change *change);
+/* Reports all later transitions except reminders to `on_change`, whether or not they reach a sink. */
+void alarms_observe(struct pipeline *pipeline, alarms_change_fn on_change, void *self);
+
 /* ---- Removing ----
  *
  * These functions change the state, so a standby must make the same calls and then computes the same outputs. Each of

@@ -40,6 +40,22 @@ static void start_timer(struct pipeline *p, struct stage *stage, struct cell *ce
 }
 
 /* ---- Transitions ---- */
+static void notify_observer(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    const struct alarm_context *context = stage->context;
+    if (context->on_change == NULL) return;
+    OWNED(text_builder) key = {0};
+    const struct alarm_state *state = alarm_state_of(stage, cell);
+    uint64_t steps_left = work_suspend(&p->vm.work);
+    (void)value_append_json(&key, key_value(&p->vm.work, cell_key(&stage->store, cell)),
+                            (struct value_text_limits){.depth = VALUE_DEPTH_MAX, .length = SIZE_MAX});
+    work_resume(&p->vm.work, steps_left);
+    context->on_change(context->observer, &(struct alarm_change){.stream = stage->op->type,
+                                                                 .key = text_builder_view(&key),
+                                                                 .time_ms = state->announced_ms,
+                                                                 .is_raised = state->is_active});
+}
+
 static void announce(struct pipeline *p, struct stage *stage, struct cell *cell, enum alarm_transition transition)
 {
     struct alarm_state *state = alarm_state_of(stage, cell);
@@ -49,6 +65,7 @@ static void announce(struct pipeline *p, struct stage *stage, struct cell *cell,
     state->is_active = transition == ALARM_RAISED || transition == ALARM_REPEATED;
     if (transition == ALARM_RAISED) state->since_ms = state->announced_ms;
     if (transition != ALARM_REPEATED) state->start_ms = STORE_NEVER;
+    if (transition != ALARM_REPEATED) notify_observer(p, stage, cell);
     alarm_output_run(p, stage, &(struct alarm_output){cell, transition, state->announced_ms, stage_emit, NULL});
     if (!state->is_active) retained_clear(&stage->store.pool, &cell->head[ALARM_LABELS]);
     p->vm.now_ms = event_ms;

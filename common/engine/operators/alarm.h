@@ -4,6 +4,7 @@
  * Use these functions only on the pipeline's thread. */
 #pragma once
 
+#include "common/engine/alarms.h"
 #include "common/engine/operators/retained_event.h"
 
 /* The values of a cell. The stored event comes first. */
@@ -44,6 +45,8 @@ struct alarm_output {
 struct alarm_context { /* The context of the stage. */
     const struct alarm_output *output; /* The output that is being built. */
     const char *explanation; /* A static string that describes the effect of the latest event, for traces. */
+    alarms_change_fn on_change; /* May be NULL. */
+    void *observer;
 };
 
 /* ---- alarm.c ---- */
