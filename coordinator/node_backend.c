@@ -4,6 +4,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "coordinator/backtest.h"
 #include "coordinator/backup.h"
 #include "coordinator/sandbox.h"
 #include "coordinator/trial.h"
@@ -92,6 +93,11 @@ static void trial(void *self, const struct backend_trial *request, struct text_b
     trial_run(control(self), request, out);
 }
 
+static void backtest(void *self, const struct backend_backtest *request, struct text_builder *out)
+{
+    backtest_run(control(self), request, out);
+}
+
 static void wake(void *self)
 {
     node_wake(self);
@@ -118,7 +124,10 @@ void node_backend_fill(struct node *node)
                                      .open_raft_port = open_raft_port,
                                      .backup = backup,
                                      .sandbox = sandbox,
+                                     .sandbox_write = sandbox_write,
+                                     .sandbox_cancel = sandbox_cancel,
                                      .trial = trial,
+                                     .backtest = backtest,
                                      .transfer = transfer};
     node->config.keys = (struct auth_keys){0};
 }

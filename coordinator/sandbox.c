@@ -4,6 +4,7 @@
 #include <fcntl.h>
 #include <signal.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
 #include <sys/time.h>
 #include <unistd.h>
 
@@ -12,8 +13,11 @@
 #include "common/base/forked_child.h"
 
 struct sandbox {
-    const struct backend_job *job;
+    struct backend_job *job;
     struct forked_child child;
+    uv_pipe_t input; /* Only for a job with input. The child closes its end when it has finished. */
+    uv_write_t write;
+    struct bytes_buffer unwritten;
     uv_work_t work;
     struct bytes_buffer result;
 };
@@ -29,6 +33,9 @@ static void limit_memory(size_t extra_bytes)
     if (text_parse_u64(first, UINT32_MAX, &pages) != 0) return;
     rlim_t bytes = pages * (uint64_t)sysconf(_SC_PAGESIZE) + extra_bytes;
     (void)setrlimit(RLIMIT_AS, &(struct rlimit){bytes, bytes});
+    /* If the machine runs out of memory first, the kernel must end this process instead of a daemon. */
+    int score = open("/proc/self/oom_score_adj", O_WRONLY | O_CLOEXEC);
+    if (score >= 0) (void)!file_write(score, "1000", 4);
 }
 
 static void limit_time(uint32_t cpu_s, uint32_t timeout_ms)
@@ -52,6 +59,7 @@ static int run_in_child(void *self, struct bytes_buffer *out)
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     (void)close(STDERR_FILENO);
     job->run(job->arg, out);
+    (void)close(STDIN_FILENO);
     return out->length <= LIMIT_SANDBOX_RESULT_BYTES_MAX ? 0 : ERR_TOO_BIG;
 }
 
@@ -67,17 +75,80 @@ static void on_work_done(uv_work_t *work, int status)
     (void)status;
     sandbox->job->done(sandbox->job->arg, bytes_buffer_view(&sandbox->result));
     bytes_buffer_free(&sandbox->result);
+    bytes_buffer_free(&sandbox->unwritten);
     free(sandbox);
+}
+
+static void read_result(uv_loop_t *loop, struct sandbox *sandbox)
+{
+    INVARIANT(uv_queue_work(loop, &sandbox->work, on_work, on_work_done) == 0);
+}
+
+/* ---- Input ---- */
+static void on_input_closed(uv_handle_t *input)
+{
+    read_result(input->loop, container_of((uv_pipe_t *)input, struct sandbox, input));
+}
+
+/* The child sends nothing, so any read ends the input. */
+static void on_allocate(uv_handle_t *input UNUSED, size_t size UNUSED, uv_buf_t *buffer)
+{
+    *buffer = uv_buf_init(NULL, 0);
+}
+
+static void on_readable(uv_stream_t *input, ssize_t result UNUSED, const uv_buf_t *buffer UNUSED)
+{
+    container_of((uv_pipe_t *)input, struct sandbox, input)->job->reader = NULL;
+    uv_close((uv_handle_t *)input, on_input_closed);
+}
+
+static void on_written(uv_write_t *write, int status)
+{
+    const struct backend_job *job = container_of(write, struct sandbox, write)->job;
+    if (status == 0 && job->reader != NULL) job->on_written(job->arg);
+}
+
+void sandbox_write(struct backend_job *job, struct bytes input)
+{
+    struct sandbox *sandbox = job->reader;
+    if (sandbox == NULL) return;
+    sandbox->unwritten.length = 0;
+    bytes_buffer_append(&sandbox->unwritten, input.data, input.length);
+    uv_buf_t buffer = uv_buf_init((char *)sandbox->unwritten.data, (unsigned)input.length);
+    if (uv_write(&sandbox->write, (uv_stream_t *)&sandbox->input, &buffer, 1, on_written) != 0) sandbox_cancel(job);
+}
+
+void sandbox_cancel(struct backend_job *job)
+{
+    if (job->reader != NULL) (void)kill(job->reader->child.process, SIGKILL);
+    job->reader = NULL;
+}
+
+static int start_with_input(uv_loop_t *loop, struct sandbox *sandbox)
+{
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0) return ERR_FULL;
+    int rc = forked_child_start_with(&sandbox->child, sandbox->job->priority, ends[1], run_in_child, sandbox->job);
+    (void)close(ends[1]);
+    if (rc != 0) {
+        (void)close(ends[0]);
+        return rc;
+    }
+    INVARIANT(uv_pipe_init(loop, &sandbox->input, 0) == 0 && uv_pipe_open(&sandbox->input, ends[0]) == 0);
+    INVARIANT(uv_read_start((uv_stream_t *)&sandbox->input, on_allocate, on_readable) == 0);
+    sandbox->job->reader = sandbox;
+    return 0;
 }
 
 int sandbox_run(uv_loop_t *loop, struct backend_job *job)
 {
     struct sandbox *sandbox = mem_zalloc(sizeof *sandbox);
     sandbox->job = job;
-    if (forked_child_start_with(&sandbox->child, job->priority, run_in_child, job) != 0) {
+    int rc = job->on_written != NULL ? start_with_input(loop, sandbox)
+                                     : forked_child_start_with(&sandbox->child, job->priority, -1, run_in_child, job);
+    if (rc != 0)
         free(sandbox);
-        return ERR_FULL;
-    }
-    INVARIANT(uv_queue_work(loop, &sandbox->work, on_work, on_work_done) == 0);
-    return 0;
+    else if (job->on_written == NULL)
+        read_result(loop, sandbox);
+    return rc;
 }

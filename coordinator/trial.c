@@ -4,26 +4,32 @@
 #include "common/base/clock.h"
 #include "coordinator/api/compile.h"
 #include "common/base/payload_text.h"
+#include "common/engine/diagnose/comparison.h"
 #include "common/engine/diagnose/explanation.h"
 
 #define PAYLOAD_BYTES_SHOWN 2000u /* Approximate limit on the output payloads shown for one event. */
 #define TIMER_OUTPUTS_SHOWN 100u
 #define FINAL_TIMERS_MAX 1000u /* Timers fired after the last message. A periodic timer would never end. */
+#define TIMERS LIMIT_TRIAL_EVENTS_MAX /* Takes the place of a message number for outputs that the clock causes. */
 
 struct trial {
     const struct control *control;
     const struct backend_trial *request;
     uint64_t now_ms; /* Start of the trial, so that both programs see the same clock. */
+    struct comparison *comparison;
+    bool differs[TIMERS + 1]; /* For each message, and then for the timers. */
 };
 
 struct run { /* The run of one program. */
+    struct comparison *comparison;
+    enum comparison_side side;
     struct pipeline *pipeline;
     struct json_writer *w;
     struct explanation explanation;
     struct text_builder payloads;
     size_t start_bytes; /* Length of the response before this program's results. */
     uint32_t results, omitted;
-    bool is_in_timer; /* Outputs are caused by the clock and not by a message. */
+    uint32_t cause; /* The number of the current message, or TIMERS. */
     struct json_writer timer_outputs;
     uint32_t timer_outputs_count;
 };
@@ -50,7 +56,8 @@ static void put_timer_output(struct run *run, const struct pipeline_output *outp
 static void on_output(void *self, const struct pipeline_output *output)
 {
     struct run *run = self;
-    if (run->is_in_timer) {
+    comparison_add_output(run->comparison, run->side, run->cause, output);
+    if (run->cause == TIMERS) {
         put_timer_output(run, output);
         return;
     }
@@ -64,7 +71,7 @@ static void on_output(void *self, const struct pipeline_output *output)
 static void on_reason(void *self, const struct pipeline_reason *reason)
 {
     struct run *run = self;
-    if (!run->is_in_timer) explanation_add_reason(&run->explanation, reason);
+    if (run->cause != TIMERS) explanation_add_reason(&run->explanation, reason);
 }
 
 static void put_result(struct run *run, uint32_t message, const struct pipeline_result *result)
@@ -114,26 +121,32 @@ static void run_messages(struct run *run, const struct program *program, const s
         const struct backend_message *message = &trial->request->messages[i];
         if (trial->now_ms + message->after_ms > now_ms) {
             now_ms = trial->now_ms + message->after_ms;
-            run->is_in_timer = true;
+            run->cause = TIMERS;
             pipeline_advance(run->pipeline, now_ms);
             pipeline_batch_end(run->pipeline);
-            run->is_in_timer = false;
         }
+        run->cause = i;
         run_message(run, program, message, i, now_ms);
     }
-    run->is_in_timer = true;
+    run->cause = TIMERS;
     for (uint32_t i = 0; i < FINAL_TIMERS_MAX && run->timer_outputs_count < TIMER_OUTPUTS_SHOWN; i++) {
         if (!pipeline_fire_next_timer(run->pipeline)) break;
         pipeline_batch_end(run->pipeline);
     }
 }
 
-static void run_program(const struct trial *trial, struct text source, struct file_bundle files, struct json_writer *w)
+/* Returns false if the program is invalid. */
+static bool run_program(const struct trial *trial, enum comparison_side side, struct text source,
+                        struct file_bundle files, struct json_writer *w)
 {
     OWNED(diag_list) why = {0};
     OWNED(arena) arena = {0};
     OWNED(text_builder) timer_outputs = {0};
-    struct run run = {.w = w, .timer_outputs = json_writer_of(&timer_outputs), .start_bytes = w->out->length};
+    struct run run = {.comparison = trial->comparison,
+                      .side = side,
+                      .w = w,
+                      .timer_outputs = json_writer_of(&timer_outputs),
+                      .start_bytes = w->out->length};
     struct vpl_options vpl = compile_options(trial->control, &arena);
     struct pipeline_options options = {.on_output = on_output,
                                        .on_reason = on_reason,
@@ -159,19 +172,40 @@ static void run_program(const struct trial *trial, struct text source, struct fi
     json_field_raw(w, "timer_outputs", text_builder_view(&timer_outputs));
     json_field_u64(w, "omitted", run.omitted);
     json_end_object(w);
+    return is_valid;
+}
+
+static void on_difference(void *self, uint64_t cause)
+{
+    ((struct trial *)self)->differs[cause] = true;
+}
+
+static void put_differences(const struct trial *trial, struct json_writer *w)
+{
+    comparison_finish(trial->comparison);
+    json_field_object(w, "differences");
+    json_field_array(w, "messages");
+    for (uint32_t i = 0; i < TIMERS; i++)
+        if (trial->differs[i]) json_put_u64(w, i);
+    json_end_array(w);
+    json_field_bool(w, "timers", trial->differs[TIMERS]);
+    json_end_object(w);
 }
 
 void trial_run(const struct control *control, const struct backend_trial *request, struct text_builder *out)
 {
     struct trial trial = {.control = control, .request = request, .now_ms = clock_wall_ms()};
     struct json_writer w = json_writer_of(out);
+    trial.comparison = comparison_create((struct comparison_options){
+        .waiting_bytes_max = LIMIT_TRIAL_MEMORY_BYTES / 8, .on_difference = on_difference, .self = &trial});
     json_begin_object(&w);
     json_put_key(&w, "after");
-    run_program(&trial, request->source, request->files, &w);
+    bool is_valid = run_program(&trial, COMPARISON_NEW, request->programs.source, request->programs.files, &w);
     json_put_key(&w, "before");
-    if (request->previous.length > 0)
-        run_program(&trial, request->previous, request->previous_files, &w);
-    else
+    if (request->programs.previous.length == 0)
         json_put_null(&w);
+    else if (run_program(&trial, COMPARISON_OLD, request->programs.previous, request->programs.previous_files, &w) &&
+             is_valid)
+        put_differences(&trial, &w);
     json_end_object(&w);
 }

@@ -313,7 +313,8 @@ coordinator:
           after: Trial
           before: [Trial, "null"]
           live: {properties: {events: {items: Message}, too_long: Count}}
-        optional: [live]
+          differences: {properties: {messages: {items: Count}, timers: boolean}}
+        optional: [live, differences]
     errors: [pipeline_not_found, invalid_events, routing_failed]
 
   conditions_list:
@@ -374,6 +375,11 @@ coordinator:
     summary: List the operators of a pipeline with source positions and event counts
     responses: {200: Operators}
     errors: [group_not_found, pipeline_not_found]
+  pipeline_backtest:
+    summary: Compare a program with the deployed one on the pipeline's past inputs
+    request: {properties: {source: string, files: {additionalProperties: string}, since: string}, optional: [files]}
+    responses: {200: text/event-stream}
+    errors: [group_not_found, pipeline_not_found, no_history, outside_history, not_ready]
   pipeline_checkpoint:
     summary: Take a checkpoint of a pipeline's state
     responses: {200: Checkpoint}

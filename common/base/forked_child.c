@@ -48,11 +48,11 @@ static _Noreturn void write_state(forked_child_fn write, void *self, int out)
 
 int forked_child_start(struct forked_child *child, forked_child_fn write, void *self)
 {
-    return forked_child_start_with(child, FORKED_CHILD_BACKGROUND, write, self);
+    return forked_child_start_with(child, FORKED_CHILD_BACKGROUND, -1, write, self);
 }
 
-int forked_child_start_with(struct forked_child *child, enum forked_child_priority priority, forked_child_fn write,
-                            void *self)
+int forked_child_start_with(struct forked_child *child, enum forked_child_priority priority, int input,
+                            forked_child_fn write, void *self)
 {
     int ends[2];
     sigset_t all, before;
@@ -63,6 +63,7 @@ int forked_child_start_with(struct forked_child *child, enum forked_child_priori
     (void)sigprocmask(SIG_BLOCK, &all, &before);
     pid_t process = fork();
     if (process == 0) {
+        if (input >= 0) (void)dup2(input, STDIN_FILENO);
         isolate_child(ends[1], parent);
         if (priority == FORKED_CHILD_BACKGROUND) (void)setpriority(PRIO_PROCESS, 0, NICENESS);
         write_state(write, self, ends[1]);

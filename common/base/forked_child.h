@@ -19,9 +19,10 @@ typedef int (*forked_child_fn)(void *self, struct bytes_buffer *out);
 
 /* Forks the child. Call this on the loop thread. Returns ERR_FULL if the process or its pipe cannot be created. */
 MUST_CHECK int forked_child_start(struct forked_child *child, forked_child_fn write, void *self);
-/* forked_child_start runs the child at background priority. A child with a deadline needs normal priority. */
+/* forked_child_start runs the child at background priority. A child with a deadline needs normal priority. The
+ * descriptor `input` becomes the standard input of the child, unless it is -1. */
 enum forked_child_priority { FORKED_CHILD_BACKGROUND, FORKED_CHILD_NORMAL };
-MUST_CHECK int forked_child_start_with(struct forked_child *child, enum forked_child_priority priority,
+MUST_CHECK int forked_child_start_with(struct forked_child *child, enum forked_child_priority priority, int input,
                                        forked_child_fn write, void *self);
 /* Blocks until the whole result is read, and reaps the child. May run on any thread. The caller owns *out. Returns
  * ERR_CLOSED if the child exited without a complete result. */

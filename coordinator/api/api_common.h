@@ -57,6 +57,9 @@ bool api_check_if_match(struct request *req, const struct group *group);
 bool api_body_fields(struct request *req, const char *known);
 /* Reads a required string field of the body. On error, responds with 400 and returns false. */
 bool api_body_text(struct request *req, const char *key, struct text *out);
+/* Copies the program in the body fields "source" and "files", and that of `deployed` unless it is NULL. On error,
+ * responds with 400 and returns false. */
+bool api_read_programs(struct request *req, const struct spec_pipeline *deployed, struct backend_programs *out);
 /* Parses `body` as a group spec, which the caller owns. On error, responds with 400 or 422 and returns NULL. */
 struct spec *api_read_spec(struct request *req, const struct json *body, const char *path_name);
 /* Replaces "***" in the spec's programs with the passwords stored in `group`, so that a client can send back a program

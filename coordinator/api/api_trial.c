@@ -43,13 +43,12 @@ static struct file_bundle copy_files(struct request *req, const struct label_lis
 
 /* Reads the "files" field, which defaults to the files of the deployed pipeline. On error, responds and returns false.
  */
-static bool read_files(struct request *req, struct against against, struct file_bundle *out)
+static bool read_files(struct request *req, const struct spec_pipeline *deployed, struct file_bundle *out)
 {
     OWNED(text_builder) why = {0};
     struct label_list files = {0};
     int rc = spec_parse_files(&files, req->body, &why);
-    if (rc == 0)
-        *out = copy_files(req, files.count == 0 && against.pipeline != NULL ? &against.pipeline->files : &files);
+    if (rc == 0) *out = copy_files(req, files.count == 0 && deployed != NULL ? &deployed->files : &files);
     labels_free(&files);
     if (rc != 0) request_fail(req, 400, "invalid_request", "%s", text_builder_cstr(&why));
     return rc == 0;
@@ -61,7 +60,8 @@ void api_validate(struct request *req)
     struct against against;
     struct text source;
     struct file_bundle files;
-    if (!api_body_text(req, "source", &source) || !read_against(req, &against) || !read_files(req, against, &files))
+    if (!api_body_text(req, "source", &source) || !read_against(req, &against) ||
+        !read_files(req, against.pipeline, &files))
         return;
     if (against.pipeline != NULL) vpl_append_dummy_secrets(&restored, source, text_of(against.pipeline->source));
     compile_validate(request_json(req)->out, backend_control(req->backend),
@@ -259,22 +259,27 @@ static bool read_messages(struct request *req, const struct json *events)
     return is_valid;
 }
 
-void api_trial(struct request *req)
+bool api_read_programs(struct request *req, const struct spec_pipeline *deployed, struct backend_programs *out)
 {
     OWNED(text_builder) masked = {0};
+    if (!api_body_text(req, "source", &out->source) || !read_files(req, deployed, &out->files)) return false;
+    out->source = arena_text(&req->arena, out->source);
+    if (deployed == NULL) return true;
+    /* Mask secrets, because a stream could emit a global variable that holds a password. */
+    vpl_append_masked(&masked, text_of(deployed->source));
+    out->previous = arena_text(&req->arena, text_builder_view(&masked));
+    out->previous_files = copy_files(req, &deployed->files);
+    return true;
+}
+
+void api_trial(struct request *req)
+{
     struct against against;
     struct trial_state *t = request_state(req, sizeof *t);
-    if (!api_body_fields(req, "source files against events") || !api_body_text(req, "source", &t->trial.source) ||
-        !read_against(req, &against) || !read_files(req, against, &t->trial.files))
+    if (!api_body_fields(req, "source files against events") || !read_against(req, &against) ||
+        !api_read_programs(req, against.pipeline, &t->trial.programs))
         return;
-    if (against.pipeline != NULL) {
-        /* Mask secrets, because a stream could emit a global variable that holds a password. */
-        vpl_append_masked(&masked, text_of(against.pipeline->source));
-        t->trial.previous = arena_text(&req->arena, text_builder_view(&masked));
-        t->trial.previous_files = copy_files(req, &against.pipeline->files);
-    }
     t->trial.messages = t->messages;
-    t->trial.source = arena_text(&req->arena, t->trial.source);
     bool is_live = strcmp(json_text_or(req->body, "events", ""), "live") == 0;
     if (!is_live && !read_messages(req, json_get(req->body, "events"))) return;
     json_free(req->body); /* Free the parsed body before waiting. It can be ten times the size of the JSON text. */

@@ -1,5 +1,6 @@
 /* The interface through which the sessions and the API use the rest of the coordinator, mainly the Raft log.
- * coordinator/node_backend.c implements it. Except for `trial`, all functions run on the event loop and do not block.
+ * coordinator/node_backend.c implements it. Except for `trial` and `backtest`, all functions run on the event loop and
+ * do not block.
  * Asynchronous results arrive through callbacks. */
 #pragma once
 
@@ -22,18 +23,31 @@ struct backend_message {
     struct metadata metadata;
     uint64_t after_ms; /* Arrival time, relative to the start of the trial. */
 };
-struct backend_trial {
+struct backend_programs {
     struct text source; /* The program to try. */
     struct text previous; /* A program to run on the same messages for comparison. May be empty. */
     struct file_bundle files, previous_files;
+};
+struct backend_trial {
+    struct backend_programs programs;
     const struct backend_message *messages;
     uint32_t messages_count;
+};
+/* Memory for the results of a backtest that wait for their counterpart. Fits a window with 500,000 keys. */
+#define BACKTEST_WAITING_BYTES (256u << 20)
+struct backend_backtest {
+    struct backend_programs programs;
+    const char *pipeline; /* "GROUP/PIPELINE" */
+    uint64_t since_ms; /* The requested start of the period. */
+    uint64_t state_budget_bytes; /* For each program. */
 };
 
 struct backend_job {
     void (*run)(void *arg, struct bytes_buffer *result); /* Runs in the forked child. */
     void (*done)(void *arg, struct bytes result); /* Borrows `result`, which is empty if the job exceeded a limit. */
+    void (*on_written)(void *arg); /* NULL for a job without input. */
     void *arg;
+    struct sandbox *reader; /* Private to coordinator/sandbox.c. */
     uint32_t cpu_s, timeout_ms;
     size_t memory_bytes;
     enum forked_child_priority priority;
@@ -72,8 +86,12 @@ struct backend {
     MUST_CHECK int (*backup)(void *self, const char *passphrase, void (*done)(void *arg, struct bytes file), void *arg);
     /* See coordinator/sandbox.h. */
     MUST_CHECK int (*sandbox)(void *self, struct backend_job *job);
+    void (*sandbox_write)(struct backend_job *job, struct bytes input);
+    void (*sandbox_cancel)(struct backend_job *job);
     /* See coordinator/trial.h. */
     void (*trial)(void *self, const struct backend_trial *trial, struct text_builder *out);
+    /* See coordinator/backtest.h. */
+    void (*backtest)(void *self, const struct backend_backtest *backtest, struct text_builder *out);
     void (*transfer)(void *self, uint32_t to_id, uint32_t timeout_ms, replog_done_fn done, void *arg);
 };
 

@@ -49,6 +49,7 @@ def test_trial_compares_outcomes_of_the_new_and_the_deployed_program(api):
     assert (after["results"][2]["outputs"], json.loads(after["results"][2]["payloads"][0])["t"]) == (["out"], 70)
     assert after["results"][3]["text"] == "no source subscribes to this topic"
     assert [r["message"] for r in after["results"]] == [0, 1, 2, 3, 4] and after["omitted"] == 0
+    assert response.json["differences"] == {"messages": [1], "timers": False}
     assert api.get("pipeline-groups").json["total"] == 1
 
 

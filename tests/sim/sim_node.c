@@ -106,7 +106,7 @@ int forked_child_start(struct forked_child *copy, forked_child_fn write, void *s
     return ERR_FULL;
 }
 
-int forked_child_start_with(struct forked_child *copy, enum forked_child_priority priority UNUSED,
+int forked_child_start_with(struct forked_child *copy, enum forked_child_priority priority UNUSED, int input UNUSED,
                             forked_child_fn write, void *self)
 {
     return forked_child_start(copy, write, self);

@@ -153,6 +153,16 @@ int sandbox_run(uv_loop_t *loop, struct backend_job *job)
     return 0;
 }
 
+void sandbox_write(struct backend_job *job UNUSED, struct bytes input UNUSED)
+{
+    UNREACHABLE();
+}
+
+void sandbox_cancel(struct backend_job *job UNUSED)
+{
+    UNREACHABLE();
+}
+
 struct found {
     struct addrinfo info;
     struct sockaddr_in address;

@@ -172,7 +172,7 @@ ONLY_FILES = {
     ("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def"},
     ("cli", "worker"): {"worker/node.h", "worker/options.def"},
     ("coordinator/sessions", "raft"): {"raft/status.h"},
-    ("coordinator", "common/engine"): {"common/engine/diagnose/explanation.h"},
+    ("coordinator", "common/engine"): {"common/engine/diagnose/explanation.h", "common/engine/diagnose/comparison.h"},
     ("worker/runtime", "worker/connectors/log"): {"worker/connectors/log/log_coverage.h"},
     ("worker/api", "worker/host"): {"worker/host/host.h", "worker/host/host_inspect.h"},
     ("common/engine", "common/vpl"): {

@@ -49,7 +49,7 @@ struct fork_snapshot *fork_snapshot_begin(struct replication *replication, const
     struct forked_child process = {0};
     /* At background priority, a busy host would leave the pipeline without a standby and let its journal grow. */
     bool is_forked = replication_state_bytes(replication) >= SNAPSHOT_INLINE_BYTES &&
-                     forked_child_start_with(&process, FORKED_CHILD_NORMAL, write_snapshot, replication) == 0;
+                     forked_child_start_with(&process, FORKED_CHILD_NORMAL, -1, write_snapshot, replication) == 0;
     if (!is_forked && events->store == NULL) return NULL;
     struct fork_snapshot *snapshot = mem_zalloc(sizeof *snapshot);
     *snapshot = (struct fork_snapshot){.process = process, .events = *events, .is_forked = is_forked};
