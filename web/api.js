@@ -73,7 +73,8 @@ export async function send(method, path, body, headers) {
 
 // Reads server-sent events and yields [name, data, hasId]. It uses fetch because EventSource cannot send the x-api-key
 // header. After `idleTimeoutMs` without data, the stream is aborted and later requests go to the next coordinator.
-async function* stream(path, signal, idleTimeoutMs) {
+// `options` are passed to fetch.
+export async function* stream(path, signal, idleTimeoutMs, options) {
   const controller = new AbortController(),
     end = () => controller.abort();
   let timer = 0;
@@ -88,7 +89,7 @@ async function* stream(path, signal, idleTimeoutMs) {
   signal.addEventListener('abort', end);
   try {
     resetIdleTimer();
-    const response = await request(PREFIX + path, { signal: controller.signal });
+    const response = await request(PREFIX + path, { ...options, signal: controller.signal });
     if (!response.ok) throw new ApiError(response.status, await response.json());
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     for (let rest = ''; ; ) {

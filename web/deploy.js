@@ -5,6 +5,7 @@ import { get, send } from './api.js';
 import { baseOf, refresh, workersInGroup, state } from './store.js';
 import { changes, details, describeEffect, describeLosses, placementsOf, describeUnaffected, describeChange } from './changes.js';
 import { captureInputs, formatEvents, rows, summarize, testEvents, NO_RESULTS } from './trial.js';
+import { backtestView, createBacktest, summarizeBacktest } from './backtest.js';
 import { highlight, completions } from './vpl.js';
 import { confirm, notify } from './actions.js';
 import { adapt, loadExamples, sourcesOf, starterProgram } from './examples.js';
@@ -154,6 +155,11 @@ function testStep({ results, problem: why, isCapturing }) {
   );
 }
 
+function backtestStep(backtest, canRun) {
+  const mark = !backtest.report ? 'skip' : backtest.report.differs ? 'info' : 'run';
+  return step(mark, 'Backtest', summarizeBacktest(backtest), backtestView(backtest, canRun));
+}
+
 function placementStep(plan, isValid, isNew, currentWorkers, chosen) {
   const end = !plan
     ? isValid
@@ -188,6 +194,7 @@ export function mount(root, [group = '', name = '']) {
     loads = 0,
     timer = 0;
   const trial = { results: NO_RESULTS, problem: '', isCapturing: false };
+  const backtest = createBacktest(() => steps());
   const draft = `draft ${group}/${name}`;
   const origin = takeOrigin();
   let examples = [],
@@ -265,6 +272,7 @@ export function mount(root, [group = '', name = '']) {
     render(
       $('#steps'),
       html`${checkStep(checked)}${changeStep(plan, edited, currentWorkers, warnings)}${testStep(trial)}
+      ${isNew ? '' : backtestStep(backtest, checked?.valid)}
       ${placementStep(plan, checked?.valid, isNew, currentWorkers(value('#name')), chosen)}`,
     );
     render(
@@ -364,6 +372,7 @@ export function mount(root, [group = '', name = '']) {
     if (!isMounted()) return;
     const requestId = ++loads;
     checks++;
+    backtest.reset();
     checked = null; // Disables deploying until the group is known.
     spec = running = plan = null;
     version = 0;
@@ -486,6 +495,7 @@ export function mount(root, [group = '', name = '']) {
   source.oninput = () => {
     if (checked) checked = { ...checked, diagnostics: [] };
     result = null;
+    backtest.reset();
     sessionStorage[draft] = source.value;
     paint();
     renderSuggestions();
@@ -507,7 +517,11 @@ export function mount(root, [group = '', name = '']) {
       result = null;
       debounce(load, 300);
     } else if (e.target.id === 'events') debounce(runTest, 300);
-    else if (e.target.id === 'example') useExample(examples.find(example => example.name === e.target.value));
+    else if (e.target.id === 'since') {
+      backtest.since = e.target.value;
+      backtest.reset();
+      steps();
+    } else if (e.target.id === 'example') useExample(examples.find(example => example.name === e.target.value));
   };
   root.onclick = e => {
     const mark = e.target.closest('[data-line]');
@@ -515,6 +529,11 @@ export function mount(root, [group = '', name = '']) {
     else if (e.target.dataset.rest) insert(e.target.dataset.rest);
     else if (e.target.id === 'deploy') deploy();
     else if (e.target.id === 'take') capture();
+    else if (e.target.id === 'replay') backtest.run(program());
+    else if (e.target.id === 'stop') {
+      backtest.reset();
+      steps();
+    }
   };
   updateDefaults();
   load();
@@ -535,6 +554,7 @@ export function mount(root, [group = '', name = '']) {
   }
   return () => {
     clearTimeout(timer);
+    backtest.reset();
     checks++;
     loads++;
     root.onclick = root.oninput = null;

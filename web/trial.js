@@ -46,10 +46,11 @@ export const formatEvents = events => events.map(formatLine).join('\n');
 export const NO_RESULTS = { list: [], timerOutputs: [], haveTimersChanged: false };
 
 // Runs `program`, which is { source, files, against }. `events` is a list of events, or "live" to capture real inputs.
-// Returns an object like NO_RESULTS. Its `list` contains { topic, payload, now, before }, where `now` and `before` are
-// the results of the edited and the deployed program. `before` is undefined if there is no program to compare with.
+// Returns an object like NO_RESULTS. Its `list` contains { topic, payload, now, before, haveOutputsChanged }, where
+// `now` and `before` are the results of the edited and the deployed program. `before` is undefined if there is no
+// program to compare with.
 async function run(program, events) {
-  const { after, before, live } = await send('POST', '/trial', { ...program, events });
+  const { after, before, differences, live } = await send('POST', '/trial', { ...program, events });
   if (live && !live.events.length) {
     throw new Error(
       live.too_long
@@ -59,9 +60,14 @@ async function run(program, events) {
   }
   const of = (program, i) => (program?.valid ? program.results.filter(r => r.message === i) : undefined);
   return {
-    list: (live?.events || events).map((event, i) => ({ ...event, now: of(after, i) || [], before: of(before, i) })),
+    list: (live?.events || events).map((event, i) => ({
+      ...event,
+      now: of(after, i) || [],
+      before: of(before, i),
+      haveOutputsChanged: differences?.messages.includes(i),
+    })),
     timerOutputs: after.timer_outputs,
-    haveTimersChanged: before?.valid && JSON.stringify(before.timer_outputs) !== JSON.stringify(after.timer_outputs),
+    haveTimersChanged: differences?.timers,
   };
 }
 export const testEvents = async (program, lines) => (parse(lines).length ? run(program, parse(lines)) : NO_RESULTS);
@@ -72,8 +78,8 @@ export const captureInputs = async program => (await run(program, 'live')).list;
 const describeResult = (r, payload) =>
   `${describeOutcome(r)}${r.payloads.filter(p => p !== payload).map(p => ` ${p}`)}`;
 const describeResults = (list, payload) => list.map(r => describeResult(r, payload)).join('; ');
-const resultKey = list => JSON.stringify(list.map(r => [r.outcome, r.outputs, r.payloads]));
-const isDifferent = t => t.before !== undefined && resultKey(t.before) !== resultKey(t.now);
+const outcomes = list => list.map(r => r.outcome).join();
+const isDifferent = t => t.before !== undefined && (t.haveOutputsChanged || outcomes(t.before) !== outcomes(t.now));
 
 export function summarize({ list, timerOutputs, haveTimersChanged }) {
   if (!list.length) return 'enter sample events';

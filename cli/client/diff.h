@@ -6,6 +6,7 @@
 
 struct diff_summary {
     size_t changes; /* Number of items that would change. */
+    bool has_other_results; /* A backtest has found differences. */
     size_t new_connectors; /* Connectors to be created. Groups that use them cannot be fully checked yet. */
     /* Connectors to be updated. Groups are still planned with the current connector settings. */
 };

@@ -60,7 +60,9 @@ void event_stream_open(struct event_stream *stream, struct client *client, size_
     stream->has_events = false;
     stream->status = 0;
     stream->call = client_start(client, server, path, "",
-                                (struct http_call){.method = HTTP_GET,
+                                (struct http_call){.method = stream->body == NULL ? HTTP_GET : HTTP_POST,
+                                                   .content_type = stream->body == NULL ? NULL : "application/json",
+                                                   .body = text_of(stream->body),
                                                    .timeout_ms = (uint32_t)(client->options->timeout * 1000),
                                                    .on_chunk = on_chunk,
                                                    .on_done = on_done,

@@ -15,6 +15,7 @@ struct event_stream {
     void (*on_event)(void *arg, struct stream_event *event);
     void (*on_end)(void *arg); /* Optional. Not called after event_stream_close(). */
     void *arg;
+    const char *body; /* Optional and borrowed. Makes the request a POST. */
     struct http_client_request *call; /* NULL while the stream is closed. */
     size_t server;
     struct text_builder received; /* Holds an incomplete event, or the body of an error response. */

@@ -3,6 +3,7 @@
  * - `perun diff` and `perun apply --dry-run` print the changes that apply would make.
  * - `perun explain` prints where each pipeline would be placed, and why. */
 
+#include "cli/client/backtest.h"
 #include "cli/client/client.h"
 #include "cli/client/confirm.h"
 #include "cli/client/diff.h"
@@ -19,17 +20,19 @@ struct apply_options {
     struct option_list files;
     char *group;
     bool prunes;
+    char *since;
     bool is_dry_run;
     struct confirmations accepted;
     const char *command;
     enum action action;
 };
 
-/* Each command accepts a prefix of these flags. */
-enum { ROWS_OF_ALL = 2, ROWS_OF_DIFF = 3 };
+/* The first flag is only for diff. Each command accepts a prefix of the others. */
+enum { ROWS_OF_ALL = 2, ROWS_OF_DIFF = 4 };
 #define ROW(field, names, kind, fallback, help) OPTION_ROW(struct apply_options, field, names, kind, fallback, help)
 /* clang-format off */
 static const struct option rows[] = {
+    ROW(since, "since", TEXT, NULL, "also compare the results of changed rules on past inputs, from this age (24h) or time")
     ROW(files, "file|f", LIST, NULL, NULL)
     ROW(group, "group", TEXT, NULL, "the group for all rules (default: the name of their folder)")
     ROW(prunes, "prune", BOOL, "false", "delete the pipelines of a folder's group whose files are gone")
@@ -399,6 +402,8 @@ static int explain_group(struct client *client, const struct spec_item *item, bo
 static int process_spec(struct client *client, const struct spec_items *items, const struct spec_item *item,
                         enum action action, struct diff_summary *summary)
 {
+    const char *since = options_of(client)->since;
+    if (since != NULL) return backtest_item(client, item, since, summary);
     if (action >= ACTION_DRY_RUN) return diff_item(client, item, summary);
     if (action == ACTION_EXPLAIN) return explain_group(client, item, items->items[0].is_connector);
     return item->is_connector ? apply_connector(client, item) : apply_group(client, item);
@@ -431,7 +436,8 @@ static int process_items(struct client *client, struct spec_items *items, enum a
         if (exit_code == EXIT_NO_COORDINATOR) return exit_code;
         if (result == EXIT_OK) result = items->items[i].has_failed_rules ? EXIT_FAILED : exit_code;
     }
-    return result == EXIT_OK && action == ACTION_DIFF && summary.changes > 0 ? EXIT_DIFFERENT : result;
+    bool differs = options_of(client)->since != NULL ? summary.has_other_results : summary.changes > 0;
+    return result == EXIT_OK && action == ACTION_DIFF && differs ? EXIT_DIFFERENT : result;
 }
 
 /* Rejects flags that would have no effect on these items. */
@@ -460,7 +466,7 @@ static int execute(struct client *client, char *const *arguments)
     for (size_t i = 0; i < options->files.count; i++) option_list_add(&paths, text_of(options->files.items[i]));
     for (; *arguments != NULL; arguments++) option_list_add(&paths, text_of(*arguments));
     if (paths.count == 0) return command_usage(options->command, NO_FILES);
-    if (action >= ACTION_DRY_RUN && client_is_json_output(client))
+    if (action >= ACTION_DRY_RUN && client_is_json_output(client) && options->since == NULL)
         return command_usage(options->command, "-o json is not supported when showing a diff");
     int exit_code = folders_read(&items, client, (struct folders_options){&paths, options->group, options->prunes});
     if (exit_code == EXIT_OK) exit_code = check_flags(options, &items);
@@ -470,8 +476,8 @@ static int execute(struct client *client, char *const *arguments)
 static int run(const char *name, enum action action, int argc, char **argv)
 {
     const struct client_command command = {.name = name,
-                                           .rows = rows,
-                                           .rows_count = action == ACTION_APPLY  ? ARRAY_COUNT(rows)
+                                           .rows = action == ACTION_DIFF ? rows : rows + 1,
+                                           .rows_count = action == ACTION_APPLY  ? ARRAY_COUNT(rows) - 1
                                                          : action == ACTION_DIFF ? ROWS_OF_DIFF
                                                                                  : ROWS_OF_ALL,
                                            .takes_paths = true,
