@@ -1,12 +1,19 @@
 /* Creates, verifies and restores backup files. */
 #include "coordinator/backup.h"
 
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
+#include <libgen.h>
 #include <openssl/evp.h>
 #include <openssl/rand.h>
 #include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
 
 #include "common/base/clock.h"
+#include "common/base/file.h"
 #include "common/base/mem.h"
 #include "common/base/forked_child.h"
 #include "common/base/rng.h"
@@ -14,6 +21,8 @@
 #include "coordinator/api/api_backup.h"
 #include "coordinator/api/view.h"
 #include "coordinator/control/apply/new_cluster.h"
+#include "coordinator/control/state/copies.h"
+#include "coordinator/control/state/sharing.h"
 #include "coordinator/control/state/snapshot.h"
 #include "coordinator/node.h"
 #include "raft/replog.h"
@@ -24,7 +33,8 @@
 #define CHECKSUM_LINE_BYTES (2 * HASH_BYTES + 1)
 #define FRAME_BYTES_MAX 4096u /* Space reserved for the header and the checksum. */
 #define SALT_BYTES 16u
-#define TAG_BYTES 16u
+#define TRUNCATED "the backup is truncated. Use another copy"
+#define DAMAGED "the backup is damaged (checksum mismatch). Use another copy"
 #define NEW_NODE 1u /* Node id of the first coordinator of a restored cluster. */
 
 struct header { /* The first line of a backup file. */
@@ -62,39 +72,6 @@ static void checksum_line(struct bytes before, char out[CHECKSUM_LINE_BYTES + 1]
     out[CHECKSUM_LINE_BYTES - 1] = '\n';
 }
 
-struct key {
-    uint8_t key[32], nonce[12];
-};
-
-static struct key derive_key(const char *passphrase, const char *salt)
-{
-    struct key key;
-    INVARIANT(EVP_PBE_scrypt(passphrase, strlen(passphrase), (const uint8_t *)salt, strlen(salt), 1u << 15, 8, 3,
-                             64u << 20, (uint8_t *)&key, sizeof key) == 1);
-    return key;
-}
-
-/* Encrypts or decrypts `in` with AES-256-GCM and appends the result to `out`. The header `line` is authenticated as
- * additional data. Each file has a random salt, so a key and nonce are never reused. Returns false if the passphrase or
- * the tag is wrong. */
-static bool cipher(struct bytes_buffer *out, bool is_encrypting, struct key key, struct text line, struct bytes in,
-                   uint8_t tag[TAG_BYTES])
-{
-    int length;
-    uint8_t unused[1];
-    EVP_CIPHER_CTX *context = EVP_CIPHER_CTX_new();
-    INVARIANT(context != NULL &&
-              EVP_CipherInit_ex(context, EVP_aes_256_gcm(), NULL, key.key, key.nonce, is_encrypting) == 1);
-    INVARIANT(is_encrypting || EVP_CIPHER_CTX_ctrl(context, EVP_CTRL_GCM_SET_TAG, TAG_BYTES, tag) == 1);
-    INVARIANT(EVP_CipherUpdate(context, NULL, &length, (const uint8_t *)line.data, (int)line.length) == 1);
-    INVARIANT(EVP_CipherUpdate(context, bytes_buffer_reserve(out, in.length), &length, in.data, (int)in.length) == 1);
-    out->length += in.length;
-    bool is_ok = EVP_CipherFinal_ex(context, unused, &length) == 1;
-    INVARIANT(!is_encrypting || EVP_CIPHER_CTX_ctrl(context, EVP_CTRL_GCM_GET_TAG, TAG_BYTES, tag) == 1);
-    EVP_CIPHER_CTX_free(context);
-    return is_ok;
-}
-
 /* ---- Creating a backup ---- */
 struct backup_task {
     uv_work_t work;
@@ -120,11 +97,11 @@ static void write_file(struct backup_task *backup_task, struct bytes state)
 {
     struct bytes_buffer *file = &backup_task->file;
     struct header *header = &backup_task->header;
-    uint8_t salt[SALT_BYTES], tag[TAG_BYTES];
+    uint8_t salt[SALT_BYTES];
     char end[CHECKSUM_LINE_BYTES + 1];
     OWNED(text_builder) line = {0};
     struct json_writer w = json_writer_of(&line);
-    header->bytes = state.length + (backup_task->passphrase == NULL ? 0 : TAG_BYTES);
+    header->bytes = state.length + (backup_task->passphrase == NULL ? 0 : ARCHIVE_TAG_BYTES);
     if (backup_task->passphrase != NULL) {
         INVARIANT(RAND_bytes(salt, sizeof salt) == 1);
         header->salt = mem_zalloc(2 * sizeof salt + 1);
@@ -136,13 +113,11 @@ static void write_file(struct backup_task *backup_task, struct bytes state)
     json_end_object(&w);
     bytes_buffer_append(file, line.data, line.length);
     bytes_buffer_append(file, "\n", 1);
-    if (backup_task->passphrase == NULL) {
+    if (backup_task->passphrase == NULL)
         bytes_buffer_append(file, state.data, state.length);
-    } else {
-        INVARIANT(cipher(file, true, derive_key(backup_task->passphrase, header->salt), text_builder_view(&line), state,
-                         tag));
-        bytes_buffer_append(file, tag, sizeof tag);
-    }
+    else /* Each backup has a random salt, so a key is never reused. */
+        archive_encrypt(archive_derive_key(backup_task->passphrase, header->salt), bytes_of(line.data, line.length),
+                        state, file);
     checksum_line(bytes_buffer_view(file), end);
     bytes_buffer_append(file, end, CHECKSUM_LINE_BYTES);
 }
@@ -187,7 +162,28 @@ int backup_create(uv_loop_t *loop, struct control *control, const char *passphra
     return 0;
 }
 
-/* ---- Reading a backup ---- */
+/* ---- Reading the configuration ---- */
+struct saved_state {
+    struct backup_copy copy;
+    uint32_t parts_found; /* Fewer than copy.parts if the export failed. */
+    uint64_t bytes;
+};
+
+struct backup { /* A backup that is being read. */
+    struct header header;
+    struct control *control; /* NULL if the backup is encrypted and no passphrase was given. */
+    struct archive_key key; /* Valid if the backup is encrypted and `control` is set. */
+    struct map states; /* Maps pipeline ids to struct saved_state. */
+};
+
+static void backup_free(struct backup *backup)
+{
+    fields_free(header_fields(), &backup->header);
+    control_free(backup->control);
+    MAP_EACH (entry, &backup->states) free(entry->value);
+    map_free(&backup->states);
+}
+
 static int refuse(int rc, struct text_builder *why, const char *message)
 {
     text_append_cstr(why, message);
@@ -206,29 +202,19 @@ static int read_header(struct header *header, struct text *line, struct bytes *b
     if (!text_starts_with(text_slice((const char *)file.data, file.length), FILE_BEGIN))
         return refuse(ERR_CORRUPT, why, "the file is not a perun backup");
     if (!text_cut(text_slice((const char *)file.data, file.length), '\n', line, &rest))
-        return refuse(ERR_CORRUPT, why, "the backup is truncated. Use another copy");
+        return refuse(ERR_CORRUPT, why, TRUNCATED);
     int rc = json_parse(&json, *line, &error) == 0 ? fields_read(json, header_fields(), header, NULL) : ERR_CORRUPT;
     json_free(json);
     if (rc == 0 && (rest.length < CHECKSUM_LINE_BYTES || rest.length - CHECKSUM_LINE_BYTES < header->bytes))
-        return refuse(ERR_CORRUPT, why, "the backup is truncated. Use another copy");
+        return refuse(ERR_CORRUPT, why, TRUNCATED);
     if (rc == 0 && rest.length - CHECKSUM_LINE_BYTES == header->bytes)
         checksum_line(bytes_of(file.data, file.length - CHECKSUM_LINE_BYTES), end);
     else
         rc = ERR_CORRUPT;
     if (rc != 0 || memcmp(end, file.data + file.length - CHECKSUM_LINE_BYTES, CHECKSUM_LINE_BYTES) != 0)
-        return refuse(ERR_CORRUPT, why, "the backup is damaged (checksum mismatch). Use another copy");
+        return refuse(ERR_CORRUPT, why, DAMAGED);
     *body = bytes_of(rest.data, header->bytes);
     return 0;
-}
-
-static bool decrypt(struct bytes_buffer *out, const struct header *header, struct text line, struct bytes body,
-                    const char *passphrase)
-{
-    uint8_t tag[TAG_BYTES];
-    if (body.length < sizeof tag) return false;
-    memcpy(tag, body.data + body.length - sizeof tag, sizeof tag);
-    return cipher(out, false, derive_key(passphrase, header->salt), line, bytes_of(body.data, body.length - sizeof tag),
-                  tag);
 }
 
 static int refuse_obsolete(uint32_t format, struct text_builder *why)
@@ -247,10 +233,10 @@ static int read_state(struct control *control, struct bytes state, struct text_b
                   "the checksum is valid, but the state cannot be read. This is a bug. Keep the file for the report");
 }
 
-/* Parses a backup. Leaves *control NULL if the backup is encrypted and `passphrase` is NULL. */
-static int read_file(struct header *header, struct control **control, struct bytes file, const char *passphrase,
-                     struct text_builder *why)
+static int read_configuration(struct backup *backup, struct bytes file, const char *passphrase,
+                              struct text_builder *why)
 {
+    struct header *header = &backup->header;
     struct text line;
     struct bytes body;
     struct bytes_buffer plain = {0};
@@ -264,17 +250,95 @@ static int read_file(struct header *header, struct control **control, struct byt
     }
     if (control_format_is_obsolete(header->format)) return refuse_obsolete(header->format, why);
     if (header->salt != NULL && passphrase == NULL) return 0;
-    bool is_readable = header->salt == NULL || decrypt(&plain, header, line, body, passphrase);
-    *control = control_new();
+    if (header->salt != NULL) backup->key = archive_derive_key(passphrase, header->salt);
+    bool is_readable =
+        header->salt == NULL || archive_decrypt(backup->key, bytes_of(line.data, line.length), body, &plain);
+    backup->control = control_new();
     if (!is_readable)
         rc = refuse(ERR_REFUSED, why, "the backup was encrypted with a different passphrase");
     else
-        rc = read_state(*control, header->salt == NULL ? body : bytes_buffer_view(&plain), why);
+        rc = read_state(backup->control, header->salt == NULL ? body : bytes_buffer_view(&plain), why);
     bytes_buffer_free(&plain);
     return rc;
 }
 
-/* ---- Describing and restoring a backup ---- */
+/* ---- Reading the state of the pipelines ---- */
+static void use_key(struct archive *archive, const struct backup *backup)
+{
+    archive->has_key = backup->header.salt != NULL && backup->control != NULL;
+    archive->key = backup->key;
+}
+
+static int refuse_errno(struct text_builder *why, const char *action)
+{
+    text_append_format(why, "%s: %s", action, strerror(errno));
+    return ERR_IO;
+}
+
+static int read_frame(struct archive *archive, enum archive_frame *kind, struct bytes_buffer *out,
+                      struct text_builder *why)
+{
+    int rc = archive_read(archive, kind, out);
+    if (rc == ERR_IO) return refuse_errno(why, "cannot read the file");
+    return rc == 0 ? 0 : refuse(ERR_CORRUPT, why, rc == ERR_CLOSED ? TRUNCATED : DAMAGED);
+}
+
+/* Returns NULL if the description is invalid. Sets *id, which is used in file names. */
+static struct saved_state *add_state(struct backup *backup, struct bytes description, struct text_builder *id)
+{
+    struct json *json = NULL;
+    if (json_parse(&json, text_slice((const char *)description.data, description.length), NULL) != 0) return NULL;
+    struct saved_state *state = mem_zalloc(sizeof *state);
+    state->copy = (struct backup_copy){.parts = (uint32_t)json_u64_or(json, "parts", 0),
+                                       .epoch = json_u64_or(json, "epoch", 0),
+                                       .index = json_u64_or(json, "index", 0),
+                                       .taken_at_ms = json_u64_or(json, "taken_at_ms", 0)};
+    text_builder_clear(id);
+    text_append_cstr(id, json_text_or(json, "pipeline_id", ""));
+    json_free(json);
+    free(map_put_cstr(&backup->states, text_builder_cstr(id), state));
+    return text_is_name(text_builder_view(id), LIMIT_NAME_BYTES_MAX) ? state : NULL;
+}
+
+/* The caller syncs the file system once, after the last part. */
+static bool write_part(const char *data_dir, const char *pipeline_id, uint32_t part, struct bytes content)
+{
+    OWNED(text_builder) path = {0};
+    int fd = open(backup_part_path(&path, data_dir, pipeline_id, part), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
+    if (fd < 0) return false;
+    bool is_written = file_write(fd, content.data, content.length);
+    return close(fd) == 0 && is_written;
+}
+
+/* Reads the frames after the configuration. Also stores the parts if `data_dir` is not NULL. */
+static int read_states(struct backup *backup, struct archive archive, const char *data_dir, struct text_builder *why)
+{
+    OWNED(bytes_buffer) frame = {0};
+    OWNED(text_builder) id = {0};
+    struct saved_state *state = NULL;
+    enum archive_frame kind;
+    int rc;
+    while ((rc = read_frame(&archive, &kind, &frame, why)) == 0 && kind != ARCHIVE_END) {
+        if (backup->control == NULL) continue;
+        if (kind == ARCHIVE_STATE) state = add_state(backup, bytes_buffer_view(&frame), &id);
+        if (state == NULL || (kind != ARCHIVE_STATE && kind != ARCHIVE_PART)) return refuse(ERR_CORRUPT, why, DAMAGED);
+        if (kind == ARCHIVE_STATE) continue;
+        if (data_dir != NULL && !write_part(data_dir, id.data, state->parts_found, bytes_buffer_view(&frame)))
+            return refuse_errno(why, "cannot write to the data directory");
+        state->parts_found++;
+        state->bytes += frame.length;
+    }
+    return rc == 0 && fgetc(archive.file) != EOF ? refuse(ERR_CORRUPT, why, DAMAGED) : rc;
+}
+
+/* Returns NULL unless the backup has the complete state of the instance. */
+static const struct saved_state *find_state(const struct backup *backup, const struct instance *instance)
+{
+    const struct saved_state *state = map_get_cstr(&backup->states, instance->pipeline_id);
+    return state != NULL && state->parts_found == state->copy.parts ? state : NULL;
+}
+
+/* ---- Describing a backup ---- */
 static void put_names(struct json_writer *w, const char *key, const struct map *map)
 {
     json_field_array(w, key);
@@ -282,7 +346,7 @@ static void put_names(struct json_writer *w, const char *key, const struct map *
     json_end_array(w);
 }
 
-static void put_state(struct json_writer *w, const struct control *c)
+static void put_configuration(struct json_writer *w, const struct control *c)
 {
     put_names(w, "groups", &c->groups_by_name);
     put_names(w, "connectors", &c->connectors);
@@ -293,8 +357,39 @@ static void put_state(struct json_writer *w, const struct control *c)
     json_end_array(w);
 }
 
-static void describe(const struct header *header, const struct control *control, struct text_builder *out)
+/* The state of a shared feed's members is in that of their carrier. */
+static bool has_own_state(const struct instance *instance)
 {
+    if (instance->reshard != RESHARD_NONE) return instance->is_stateful;
+    return !instance_is_member(instance) && (copies_are_needed(instance) || instance->copies.backup.is_chosen);
+}
+
+static void put_state(struct json_writer *w, const struct instance *instance, const struct saved_state *state)
+{
+    OWNED(text_builder) names = {0};
+    const struct instance *pipeline;
+    for (uint32_t at = 0; (pipeline = sharing_next_pipeline(instance, &at)) != NULL;)
+        text_append_format(&names, "%s%s/%s", names.length == 0 ? "" : ", ", pipeline->group->name, pipeline->name);
+    json_begin_object(w);
+    json_field_cstr(w, "pipeline_id", instance->pipeline_id);
+    json_field_cstr(w, "pipelines", text_builder_cstr(&names));
+    json_field_bool(w, "included", state != NULL);
+    if (state != NULL) json_field_time(w, "taken_at", state->copy.taken_at_ms);
+    if (state != NULL) json_field_u64(w, "bytes", state->bytes);
+    json_end_object(w);
+}
+
+static void put_states(struct json_writer *w, const struct backup *backup)
+{
+    json_field_array(w, "states");
+    MAP_EACH (entry, &backup->control->instances)
+        if (has_own_state(entry->value)) put_state(w, entry->value, find_state(backup, entry->value));
+    json_end_array(w);
+}
+
+static void describe(const struct backup *backup, struct text_builder *out)
+{
+    const struct header *header = &backup->header;
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
     json_field_time(&w, "created_at", header->made_at_ms);
@@ -303,36 +398,135 @@ static void describe(const struct header *header, const struct control *control,
     json_field_cstr(&w, "cluster_id", header->cluster_id);
     json_field_u64(&w, "index", header->index);
     json_field_bool(&w, "encrypted", header->salt != NULL);
-    if (control != NULL) put_state(&w, control);
+    if (backup->control != NULL) put_configuration(&w, backup->control);
+    if (backup->control != NULL) put_states(&w, backup);
     json_end_object(&w);
 }
 
-static int restore(struct control *control, const char *data_dir, struct text_builder *why)
+int coordinator_begin_backup(struct archive *archive, struct bytes configuration, const char *passphrase,
+                             struct text_builder *about, struct text_builder *why)
 {
-    struct bytes_buffer state = {0};
+    OWNED(backup) backup = {0};
+    int rc = read_configuration(&backup, configuration, passphrase, why);
+    if (rc != 0) return rc;
+    if (fputs(ARCHIVE_MAGIC, archive->file) == EOF || !archive_write(archive, ARCHIVE_CONFIGURATION, configuration))
+        return refuse_errno(why, "cannot write the file");
+    use_key(archive, &backup);
+    describe(&backup, about);
+    return 0;
+}
+
+/* ---- Restoring a backup ---- */
+/* The data directory of `perun run` is inside a folder that does not exist before its first start. */
+static void make_parent_directory(const char *data_dir)
+{
+    char *path = mem_strdup(data_dir);
+    (void)mkdir(dirname(path), 0700);
+    free(path);
+}
+
+static int restore_configuration(const struct backup *backup, const char *data_dir, struct text_builder *why)
+{
+    OWNED(bytes_buffer) snapshot = {0};
+    struct control *control = backup->control;
     struct rng rng;
     char id[RNG_UUID_BYTES];
     rng_init(&rng, rng_seed_from_system());
     rng_uuid(&rng, id);
     control_move_to_new_cluster(control, id, clock_wall_ms());
-    control_snapshot(control, &state);
-    int rc = replog_create(data_dir, NEW_NODE, bytes_buffer_view(&state), control->applied_index, why);
-    bytes_buffer_free(&state);
+    MAP_EACH (entry, &control->instances) {
+        struct instance *instance = entry->value;
+        const struct saved_state *state = find_state(backup, instance);
+        if (state != NULL) instance->copies.backup = state->copy;
+    }
+    control_snapshot(control, &snapshot);
+    make_parent_directory(data_dir);
+    return replog_create(data_dir, NEW_NODE, bytes_buffer_view(&snapshot), control->applied_index, why);
+}
+
+/* Reads the archive a second time, from the offset of its first state. */
+static int restore_states(struct backup *backup, struct archive archive, off_t offset, const char *data_dir,
+                          struct text_builder *why)
+{
+    OWNED(text_builder) path = {0};
+    text_append_format(&path, "%s/" BACKUP_PARTS_DIRECTORY, data_dir);
+    int fd = mkdir(path.data, 0700) == 0 ? open(path.data, O_RDONLY | O_DIRECTORY | O_CLOEXEC) : -1;
+    int rc = fd >= 0 && fseeko(archive.file, offset, SEEK_SET) == 0 ? read_states(backup, archive, data_dir, why)
+                                                                    : refuse_errno(why, "cannot restore the state");
+    if (rc == 0 && syncfs(fd) != 0) rc = refuse_errno(why, "cannot sync the data directory");
+    if (fd >= 0) (void)close(fd);
+    if (rc != 0) text_append_format(why, ". Delete %s before the next attempt", data_dir);
     return rc;
 }
 
-int coordinator_backup(struct text file, const char *passphrase, const char *data_dir, struct text_builder *about,
+/* Leaves archive->frames at 0 if the file is only a configuration, as written by GET /backup and by release 0.2. */
+static int read_start(struct archive *archive, struct bytes_buffer *configuration, struct text_builder *why)
+{
+    enum archive_frame kind;
+    size_t wanted = strlen(ARCHIVE_MAGIC);
+    configuration->length = fread(bytes_buffer_reserve(configuration, wanted), 1, wanted, archive->file);
+    if (configuration->length > 0 && memcmp(configuration->data, ARCHIVE_MAGIC, configuration->length) == 0)
+        return read_frame(archive, &kind, configuration, why);
+    bool is_configuration =
+        text_starts_with(text_slice((char *)configuration->data, configuration->length), FILE_BEGIN);
+    while (is_configuration && !feof(archive->file) && !ferror(archive->file) &&
+           configuration->length < LIMIT_BACKUP_BYTES_MAX)
+        configuration->length += fread(bytes_buffer_reserve(configuration, BUFSIZ), 1, BUFSIZ, archive->file);
+    return ferror(archive->file) ? refuse_errno(why, "cannot read the file") : 0;
+}
+
+int coordinator_backup(FILE *file, const char *passphrase, const char *data_dir, struct text_builder *about,
                        struct text_builder *why)
 {
-    struct header header = {0};
-    struct control *control = NULL;
-    int rc = read_file(&header, &control, bytes_of(file.data, file.length), passphrase, why);
-    if (rc == 0 && data_dir != NULL)
-        rc = control == NULL
-                 ? refuse(ERR_REFUSED, why, "the backup is encrypted. Provide its passphrase with --passphrase-file")
-                 : restore(control, data_dir, why);
-    if (rc == 0) describe(&header, control, about);
-    control_free(control);
-    fields_free(header_fields(), &header);
-    return rc;
+    OWNED(backup) backup = {0};
+    OWNED(bytes_buffer) configuration = {0};
+    struct archive archive = {.file = file};
+    int rc = read_start(&archive, &configuration, why);
+    if (rc == 0) rc = read_configuration(&backup, bytes_buffer_view(&configuration), passphrase, why);
+    use_key(&archive, &backup);
+    off_t states_offset = ftello(file);
+    if (rc == 0 && archive.frames > 0) rc = read_states(&backup, archive, NULL, why);
+    if (rc == 0) describe(&backup, about);
+    if (rc != 0 || data_dir == NULL) return rc;
+    if (backup.control == NULL)
+        return refuse(ERR_REFUSED, why, "the backup is encrypted. Provide its passphrase with --passphrase-file");
+    rc = restore_configuration(&backup, data_dir, why);
+    return rc == 0 && backup.states.count > 0 ? restore_states(&backup, archive, states_offset, data_dir, why) : rc;
+}
+
+/* ---- Deleting the restored state ---- */
+struct discard_job {
+    uv_work_t work;
+    struct text_builder path;
+};
+
+static void on_discard(uv_work_t *work)
+{
+    const char *path = container_of(work, struct discard_job, work)->path.data;
+    DIR *directory = opendir(path);
+    if (directory == NULL) return;
+    for (const struct dirent *entry; (entry = readdir(directory)) != NULL;)
+        (void)unlinkat(dirfd(directory), entry->d_name, 0);
+    (void)closedir(directory);
+    (void)rmdir(path);
+}
+
+static void on_discarded(uv_work_t *work, int status UNUSED)
+{
+    struct discard_job *job = container_of(work, struct discard_job, work);
+    text_builder_free(&job->path);
+    free(job);
+}
+
+bool backup_discard_parts(uv_loop_t *loop, const struct control *control, const char *data_dir)
+{
+    MAP_EACH (entry, &control->instances)
+        if (((const struct instance *)entry->value)->copies.backup.parts > 0) return false;
+    struct discard_job *job = mem_zalloc(sizeof *job);
+    text_append_format(&job->path, "%s/" BACKUP_PARTS_DIRECTORY, data_dir);
+    if (access(job->path.data, F_OK) == 0)
+        INVARIANT(uv_queue_work(loop, &job->work, on_discard, on_discarded) == 0);
+    else
+        on_discarded(&job->work, 0);
+    return true;
 }

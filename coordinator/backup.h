@@ -1,6 +1,7 @@
-/* Creates backups of the replicated state. A backup file consists of a JSON header line, a snapshot
+/* Creates the configuration in a backup, which is the replicated state. It consists of a JSON header line, a snapshot
  * (coordinator/control/state/snapshot.h), and a line with the SHA-256 of both. The snapshot is encrypted if it includes
- * secrets. To read or restore a backup, see coordinator_backup in node.h. */
+ * secrets. It is a valid backup by itself, and backup_archive.h adds the state of the pipelines. To read or restore a
+ * backup, see coordinator_backup in node.h. */
 #pragma once
 
 #include <uv.h>
@@ -16,3 +17,6 @@
  * Returns ERR_FULL if the fork fails, in which case `done` is not called. */
 MUST_CHECK int backup_create(uv_loop_t *loop, struct control *control, const char *passphrase,
                              void (*done)(void *arg, struct bytes file), void *arg);
+/* Returns false while a pipeline may still need the state in a restored backup. Otherwise deletes those files on the
+ * thread pool, if there are any. */
+bool backup_discard_parts(uv_loop_t *loop, const struct control *control, const char *data_dir);

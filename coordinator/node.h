@@ -3,6 +3,7 @@
 #pragma once
 
 #include "common/base/options.h"
+#include "coordinator/backup_archive.h"
 
 struct coordinator_options {
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
@@ -19,8 +20,13 @@ int coordinator_main(const struct coordinator_options *options);
 /* Implements `perun coordinator recover`. Prints where the Raft log ends. If is_loss_accepted is set, also turns the
  * data directory into that of a single-node cluster. Returns the exit status. */
 int coordinator_recover(const char *data_dir, const char *raft_address, bool is_loss_accepted);
-/* Implements `perun backup inspect` and `perun backup restore`. Verifies the backup and appends a JSON summary to
- * *about. If `data_dir` is not NULL, also restores the backup there for the first coordinator of a new cluster. That
- * directory must be empty or missing. `passphrase` may be NULL. On error, appends the reason to `why`. */
-MUST_CHECK int coordinator_backup(struct text file, const char *passphrase, const char *data_dir,
-                                  struct text_builder *about, struct text_builder *why);
+/* Starts the backup in `archive` (backup_archive.h) with the response of GET /backup, and sets its key. Appends a
+ * summary to *about, like coordinator_backup. */
+MUST_CHECK int coordinator_begin_backup(struct archive *archive, struct bytes configuration, const char *passphrase,
+                                        struct text_builder *about, struct text_builder *why);
+/* Implements `perun backup inspect` and `perun backup restore`. Verifies the backup, which must be seekable, and
+ * appends a JSON summary to *about. If `data_dir` is not NULL, it then restores the backup there for the first
+ * coordinator of a new cluster. That directory must be empty or missing. `passphrase` may be NULL. On error, appends
+ * the reason to `why`. */
+MUST_CHECK int coordinator_backup(FILE *file, const char *passphrase, const char *data_dir, struct text_builder *about,
+                                  struct text_builder *why);

@@ -99,12 +99,14 @@ static void wake(void *self)
 
 void node_backend_fill(struct node *node)
 {
+    const struct coordinator_options *options = node->config.options;
     node->backend = (struct backend){.self = node,
                                      .loop = node->loop,
                                      .telemetry = &node->telemetry,
                                      .node_id = node->config.id,
                                      .started_ms = clock_monotonic_ms(),
                                      .own_url = mem_strdup(node->config.own_url == NULL ? "" : node->config.own_url),
+                                     .data_dir = options->ephemeral ? NULL : options->data_dir,
                                      .keys = node->config.keys,
                                      .peer_keys = node->config.secret.http,
                                      .wake = wake,

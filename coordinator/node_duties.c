@@ -4,6 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/version.h"
+#include "coordinator/backup.h"
 #include "coordinator/control/plan/plan.h"
 #include "coordinator/node_internal.h"
 
@@ -170,6 +171,9 @@ void node_duties(struct node *node)
         node->must_check_peer_list = false;
         warn_about_peer_list(node);
     }
+    if (!node->has_discarded_backup && status.is_caught_up && node->backend.data_dir != NULL)
+        node->has_discarded_backup =
+            backup_discard_parts(net_loop_uv(node->loop), node->control, node->backend.data_dir);
     if (status.role == REPLOG_LEADER && node->duties_in_flight == 0) {
         propose_duty(node, plan_format(node->control, clock_wall_ms(), node->config.id));
         propose_duty(node, cluster_created(node));

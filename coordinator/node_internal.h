@@ -57,6 +57,7 @@ struct node {
     /* --raft-peers must be compared with the member list once this node has caught up. False on the first start, when
      * the option defines the members. */
     bool must_check_peer_list;
+    bool has_discarded_backup; /* The files of a restored backup, if any, are no longer needed. */
     bool has_logged_port_error; /* A failure to open the Raft port has been logged. */
     bool is_stopping;
     bool is_server_closed;

@@ -90,6 +90,15 @@ parameters:
   force:
     schema: boolean
     description: Remove a worker without draining it, or a coordinator without checking the quorum.
+  export:
+    schema: Count
+    description: A number that the client chooses. Requests with the same number read the same snapshot.
+  part:
+    schema: Count
+    description: The part to download as application/octet-stream, from 0 to `parts` - 1.
+  engine_only:
+    schema: boolean
+    description: Export only the state of the operators, without source positions and queues.
   from:
     schema: Count
     description: Byte offset at which to resume the download.
@@ -365,6 +374,10 @@ coordinator:
     summary: List the operators of a pipeline with source positions and event counts
     responses: {200: Operators}
     errors: [group_not_found, pipeline_not_found]
+  pipeline_export:
+    summary: Export the state of a pipeline's operators in parts
+    responses: {200: Export}
+    errors: [group_not_found, pipeline_not_found, routing_failed]
   pipeline_checkpoint:
     summary: Take a checkpoint of a pipeline's state
     responses: {200: Checkpoint}
@@ -515,6 +528,14 @@ coordinator:
     summary: Download a backup of the cluster state
     headers: [x-perun-passphrase]
     responses: {200: application/octet-stream}
+  backup_state:
+    summary: Export a pipeline's state and queues for a backup, in parts
+    responses: {200: Export}
+    errors: [pipeline_not_found, routing_failed]
+  backup_restored:
+    summary: Download a part of the state in a restored backup (used by workers)
+    responses: {200: application/octet-stream}
+    errors: [pipeline_not_found]
   ws:
     summary: Open a worker's WebSocket control connection
     responses: {101: null}
@@ -559,15 +580,10 @@ worker:
         events: {items: [Event, {description: "Invalid events are skipped and are not counted in `accepted`."}]}
     responses: {200: {properties: {accepted: integer, output_events: {items: FlatEvent}, processing_time_us: integer}}}
     errors: [pipeline_not_found, not_ready, routing_failed]
-  worker_api_pipeline_checkpoint:
-    summary: Take a checkpoint of a pipeline's state
-    responses: {200: Checkpoint}
-    errors: [pipeline_not_found, not_ready]
-  worker_api_pipeline_restore:
-    summary: Restore a pipeline's state from a checkpoint
-    request: {properties: {checkpoint: CheckpointState}, additionalProperties: true}
-    responses: {200: {properties: {pipeline_id: string, restored: {const: true}, events_restored: integer}}}
-    errors: [pipeline_not_found, invalid_checkpoint, not_ready]
+  worker_api_pipeline_export:
+    summary: Export a pipeline's state in parts (used by coordinators)
+    responses: {200: Export}
+    errors: [pipeline_not_found, not_ready, overloaded]
   worker_api_pipeline_discard_queue:
     summary: Discard the outputs that a pipeline has queued for a connector
     request: {properties: {connector: string}, additionalProperties: true}
@@ -1223,6 +1239,10 @@ schemas:
       dead_lettered: integer
       operators_total: integer
       operators: {items: Operator}
+  Export:
+    properties:
+      {pipeline_id: string, parts: integer, epoch: integer, index: integer, taken_at_ms: integer, events_processed: integer}
+
   Checkpoint: {properties: {pipeline_id: string, checkpoint: CheckpointState, events_processed: integer}}
   DiscardedQueue: {properties: {discarded: integer, remaining: integer}}
   CheckpointState: {properties: {version: integer, events_processed: integer, state: string}}

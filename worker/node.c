@@ -393,6 +393,7 @@ static int open_host(struct node *node)
                                    .metrics = node->metrics,
                                    .events = {.self = node,
                                               .on_state = node_on_state,
+                                              .download_backup = node_download_backup,
                                               .download_share = node->is_standalone ? NULL : node_download_share}};
     int rc = host_open(&node->host, net_loop_uv(node->loop), &options);
     if (rc != 0) return cannot_start("pipelines", err_text(rc));

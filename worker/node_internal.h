@@ -43,7 +43,8 @@ struct node {
     struct http_server *server;
     struct http_server *metrics_server;
     struct agent *agent;
-    struct list fetches; /* Downloads of shares in progress (node_shares.c). */
+    struct list fetches; /* Downloads in progress (node_downloads.c). */
+    uint32_t backup_coordinator; /* The position in session_view.urls at which the next download starts. */
     struct map standalone; /* Maps a pipeline id to its struct standalone_pipeline. */
     bool is_stopping;
     bool is_closing;
@@ -59,8 +60,9 @@ void worker_node_free(struct node *node);
 /* node_work.c */
 struct agent_work node_work(struct node *node);
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm);
-/* node_shares.c */
+/* node_downloads.c */
 void node_download_share(void *self, const char *pipeline_id, const char *url);
+void node_download_backup(void *self, const char *pipeline_id, uint32_t part);
 void node_cancel_downloads(struct node *node);
 struct worker_backend node_backend(struct node *node);
 /* standalone.c */

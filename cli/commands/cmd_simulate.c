@@ -49,7 +49,7 @@ struct discarded { /* Counts the events that were discarded for one cause (rejec
 struct simulation {
     const struct simulate_options *options;
     const char *command; /* Command name to use in error messages. */
-    const struct json *checkpoint; /* State of a deployed pipeline to start from, or NULL. */
+    const struct bytes_buffer *checkpoint; /* State of a deployed pipeline to start from, or NULL. */
     struct program_file file;
     struct pipeline_options pipeline;
     struct event_file *input;
@@ -183,21 +183,11 @@ static void create_from_state(struct simulation *s, const struct bytes_buffer *s
     INVARIANT(rc == 0 && reset_reason.length == 0);
 }
 
-/* Loads the state from a response of the checkpoint API. `name` identifies the checkpoint in error messages. */
-static int load_checkpoint(struct simulation *s, const struct json *checkpoint, const char *name)
+/* `name` identifies the state in error messages. */
+static int load_checkpoint(struct simulation *s, const struct bytes_buffer *state, const char *name)
 {
-    OWNED(bytes_buffer) state = {0};
     OWNED(text_builder) reset_reason = {0};
-    struct text encoded;
-    if (json_as_text(json_get(json_get(checkpoint, "checkpoint"), "state"), &encoded) != 0 ||
-        base64_read(encoded, &state) != 0) {
-        fprintf(stderr,
-                "perun %s: %s is not a checkpoint; create one with POST "
-                "/api/v1/cluster/pipelines/GROUP/PIPELINE/checkpoint\n",
-                s->command, name);
-        return EXIT_FAILED;
-    }
-    if (pipeline_read_state(s->file.pipeline, bytes_buffer_view(&state), &reset_reason) != 0) {
+    if (pipeline_read_state(s->file.pipeline, bytes_buffer_view(state), &reset_reason) != 0) {
         fprintf(stderr, "perun %s: %s: %s is corrupt or was written by a different version of perun\n", s->command,
                 name, s->checkpoint == NULL ? "the file" : "the checkpoint");
         return EXIT_FAILED;
@@ -208,16 +198,25 @@ static int load_checkpoint(struct simulation *s, const struct json *checkpoint, 
     return EXIT_OK;
 }
 
+/* Loads the state from a response of the checkpoint API. */
 static int load_checkpoint_file(struct simulation *s, const char *path)
 {
     OWNED(text_builder) source = {0};
+    OWNED(bytes_buffer) state = {0};
+    struct text encoded;
     struct json *root = NULL;
     struct json_error why;
     if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return EXIT_FAILED;
     if (json_parse(&root, text_builder_view(&source), &why) != 0) root = NULL;
-    int exit_code = load_checkpoint(s, root, path);
+    bool is_valid = json_as_text(json_get(json_get(root, "checkpoint"), "state"), &encoded) == 0 &&
+                    base64_read(encoded, &state) == 0;
     json_free(root);
-    return exit_code;
+    if (is_valid) return load_checkpoint(s, &state, path);
+    fprintf(stderr,
+            "perun %s: %s is not a checkpoint; create one with POST "
+            "/api/v1/cluster/pipelines/GROUP/PIPELINE/checkpoint\n",
+            s->command, path);
+    return EXIT_FAILED;
 }
 
 /* ---- Standby: a second engine processes the same inputs and must match the primary ---- */

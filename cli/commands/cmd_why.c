@@ -8,17 +8,18 @@
 #include "cli/local/known_connectors.h"
 #include "cli/commands/simulate.h"
 #include "cli/client/spec_file.h"
+#include "cli/client/state_export.h"
 #include "cli/client/table_files.h"
 #include "common/base/clock.h"
 
-/* Sends a request to the pipeline's API path followed by `suffix`. */
-static int pipeline_request(struct client *client, char *const *arguments, enum http_method method, const char *suffix,
-                            struct client_response *out)
+static int fetch_state(struct client *client, char *const *arguments, struct bytes_buffer *out)
 {
-    OWNED(text_builder) path = {0};
-    client_append_pipeline(&path, arguments[0], arguments[1]);
-    text_append_cstr(&path, suffix);
-    return client_call_checked(client, method, text_builder_cstr(&path), method == HTTP_POST ? "{}" : NULL, out);
+    OWNED(state_export) export = {.client = client};
+    client_append_pipeline(&export.path, arguments[0], arguments[1]);
+    text_append_cstr(&export.path, "/export");
+    int exit_code = state_export_read_snapshot(&export, out);
+    if (export.why.length > 0) fprintf(stderr, "perun why: %s/%s: %s\n", arguments[0], arguments[1], export.why.data);
+    return exit_code;
 }
 
 /* Fetches the program version that the pipeline is running, which may differ from the group's latest version. `context`
@@ -27,8 +28,9 @@ static int fetch_program(struct client *client, char *const *arguments, struct c
                          struct arena *arena, struct simulate_context *context)
 {
     OWNED(client_response) placement = {0};
-    OWNED(text_builder) history = {0};
-    int exit_code = pipeline_request(client, arguments, HTTP_GET, "", &placement);
+    OWNED(text_builder) path = {0}, history = {0};
+    client_append_pipeline(&path, arguments[0], arguments[1]);
+    int exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, &placement);
     if (exit_code != EXIT_OK) return exit_code;
     text_append_cstr(&history, "/pipeline-groups/");
     client_append_segment(&history, arguments[0]);
@@ -58,19 +60,20 @@ static int simulate_instance(struct client *client, char *const *arguments)
 {
     char now[CLOCK_RFC3339_BYTES];
     OWNED(text_builder) name = {0};
-    OWNED(client_response) checkpoint = {0}, version = {0};
+    OWNED(client_response) version = {0};
+    OWNED(bytes_buffer) state = {0};
     OWNED(arena) arena = {0};
     struct simulate_context context = {0};
     OWNED(known_connectors) known = {0};
-    int exit_code = pipeline_request(client, arguments, HTTP_POST, "/checkpoint", &checkpoint);
-    if (exit_code == EXIT_OK) exit_code = fetch_program(client, arguments, &version, &arena, &context);
+    int exit_code = fetch_program(client, arguments, &version, &arena, &context);
+    if (exit_code == EXIT_OK) exit_code = fetch_state(client, arguments, &state);
     if (exit_code == EXIT_OK) exit_code = known_connectors_fetch(&known, client);
     if (exit_code != EXIT_OK) return exit_code;
     clock_format_rfc3339((int64_t)clock_wall_ms(), now);
     text_append_format(&name, "%s/%s", arguments[0], arguments[1]);
     char *simulate[] = {"--why", "--topic",   "--end",   "drop",     "--start",
                         now,     "--program", name.data, "--events", arguments[2]};
-    context.checkpoint = checkpoint.json;
+    context.checkpoint = &state;
     context.vpl = (struct vpl_options){.bundle = context.vpl.bundle,
                                        .own_shard = context.vpl.own_shard,
                                        .partition_key = context.partition_key,

@@ -1,6 +1,7 @@
 /* Lets `perun test` and `perun why` run a simulation. Main thread only. */
 #pragma once
 
+#include "common/base/bytes.h"
 #include "common/json/value.h"
 #include "common/vpl/program/program.h"
 
@@ -10,7 +11,7 @@ struct simulate_context {
     const char *partition_key;
     const char *state_budget; /* NULL for the default. */
     const char *source; /* Source of a deployed pipeline, or NULL. If set, --program is only a display name. */
-    const struct json *checkpoint; /* State of the deployed pipeline. NULL if `source` is NULL. */
+    const struct bytes_buffer *checkpoint; /* State of the deployed pipeline. NULL if `source` is NULL. */
 };
 /* Runs `perun simulate` with the given arguments and returns its exit code. `context` is borrowed and may be NULL. */
 int simulate_with(int argc, char **argv, const struct simulate_context *context);

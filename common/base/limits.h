@@ -100,7 +100,7 @@
 #define LIMIT_CREDENTIAL_FILE_BYTES_MAX (4u << 20)
 #define LIMIT_LABELS_MAX 32u
 #define LIMIT_UNREACHABLE_CONNECTORS_MAX 100u /* Unreachable connectors tracked per worker. */
-#define LIMIT_CHECKPOINT_BYTES_MAX (11u << 20) /* The base64 encoding must fit into LIMIT_BODY_BATCH_BYTES_MAX. */
+#define LIMIT_CHECKPOINT_BYTES_MAX (45u << 20) /* A checkpoint is one JSON response. Exports have no limit. */
 /* Buffered reports for instances that are not yet in the coordinator's state. Further reports are dropped. */
 #define LIMIT_REPORTS_EARLY_MAX 1000u
 #define LIMIT_HISTORY_EVENTS_MAX 10000u
@@ -138,7 +138,8 @@
 #define LIMIT_RATE_LIMIT_MAX 1000000u /* Requests per second for each client address. */
 
 /* ---- Raft ---- */
-#define LIMIT_BACKUP_BYTES_MAX (1u << 30) /* Size of a `perun backup` file, which is read and written as a whole. */
+#define LIMIT_BACKUP_BYTES_MAX (1u << 30) /* The configuration in a backup, which is read and written as a whole. */
+#define LIMIT_STATE_PART_BYTES (3u << 19) /* One part of exported state. A multiple of 3, for base64. */
 #define LIMIT_COMMAND_BYTES_MAX (4u << 20) /* Fits a 1 MiB pipeline group and its placements, with a margin. */
 #define LIMIT_RAFT_NODES_MAX 16u
 /* Client writes are rejected below this much free disk space, which equals two log segments. */

@@ -185,6 +185,8 @@ struct run_assignment {
      * for it to be listed before it subscribes. Optional. */
     const char *sessions;
     struct run_origin origin;
+    /* If not 0, the pipeline starts from a restored backup, and the worker downloads that many parts of its state. */
+    uint32_t backup_parts;
     struct run_standby standby;
     /* The target of a move, which replicates the state as a second standby. With is_paused, the worker only serves its
      * stopped copy to that target. Both then have the same epoch and program. */

@@ -338,13 +338,6 @@ void pipeline_miss_share(struct pipeline *pipeline, uint64_t now_ms);
 void pipeline_finish_import(struct pipeline *pipeline);
 void pipeline_clear_state(struct pipeline *pipeline);
 
-struct pipeline_checkpoint { /* A snapshot of a running pipeline. Valid only during the callback. */
-    int result; /* The result of pipeline_replace_state(), if a restore was requested. */
-    struct bytes state;
-    uint64_t events; /* Number of inputs processed so far. */
-};
-typedef void (*pipeline_checkpoint_fn)(void *arg, const struct pipeline_checkpoint *checkpoint);
-
 /* Resets the arena. Call this after each read from the connection, or after each input. */
 void pipeline_batch_end(struct pipeline *pipeline);
 

@@ -1,6 +1,8 @@
 /* The handler for GET /backup, and the masking of secrets in backups. */
 #include "coordinator/api/api_backup.h"
 
+#include <inttypes.h>
+
 #include "common/catalog/connector_params.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
@@ -125,6 +127,13 @@ void backup_put_missing(struct json_writer *w, const struct control *c)
             if (vpl_has_masked_secrets(text_of(pipeline->source))) json_put_text(w, text_builder_view(&line));
         }
     }
+}
+
+/* ---- Restored state ---- */
+const char *backup_part_path(struct text_builder *out, const char *data_dir, const char *pipeline_id, uint64_t part)
+{
+    text_append_format(out, "%s/" BACKUP_PARTS_DIRECTORY "/%s.%" PRIu64, data_dir, pipeline_id, part);
+    return text_builder_cstr(out);
 }
 
 /* ---- GET /backup ---- */

@@ -1,5 +1,5 @@
-/* Removes secrets from a backup. A backup without a passphrase has "***" in place of each secret in connectors and
- * programs, as API responses do. These functions do no I/O. */
+/* Removes secrets from a backup, and names the files of a restored one. A backup without a passphrase has "***" in
+ * place of each secret in connectors and programs, as API responses do. These functions do no I/O. */
 #pragma once
 
 #include "coordinator/control/state/state.h"
@@ -9,3 +9,9 @@ void backup_hide_secrets(struct control *c);
 /* Writes one JSON array element for each object whose secrets must be entered again after a restore, for example
  * "connector mq: password" or "program grp/px". */
 void backup_put_missing(struct json_writer *w, const struct control *c);
+
+#define BACKUP_PARTS_DIRECTORY \
+    "restored" /* The folder of a data directory that has the state in a restored backup. \
+                */
+/* Returns the path of a file in that folder, which is borrowed from *out. */
+const char *backup_part_path(struct text_builder *out, const char *data_dir, const char *pipeline_id, uint64_t part);

@@ -12,7 +12,7 @@ void api_topology(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* ---- Placement, operator metrics and checkpoint of one pipeline ---- */
+/* ---- Placement and operator metrics of one pipeline ---- */
 void api_put_operators(struct json_writer *w, const struct http_response *response)
 {
     struct json *metrics = NULL;
@@ -53,39 +53,6 @@ void api_pipeline_get(struct request *req)
         respond_pipeline(req, NULL);
     else
         inject_call(req, worker, instance->pipeline_id, "metrics", TEXT(""), respond_pipeline, req);
-}
-
-/* Relays the worker's response to the client. */
-static void on_worker_response(void *arg, const struct http_response *response)
-{
-    struct request *req = arg;
-    if (response->error != 0)
-        request_fail(req, 502, "routing_failed", "Cannot reach the worker of pipeline '%s': %s", req->args[1],
-                     inject_error(response));
-    else if (response->status == 413)
-        request_fail(req, 413, "body_too_large", "The state of pipeline '%s' is too large for a checkpoint",
-                     req->args[1]);
-    else if (response->status != 200)
-        request_fail(req, 502, "routing_failed", "The worker of pipeline '%s' responded with status %u", req->args[1],
-                     response->status);
-    else
-        request_respond(req, 200, response->body);
-}
-
-static void forward_to_worker(struct request *req, const char *verb, struct text body)
-{
-    const struct instance *instance = api_find_instance(req);
-    if (instance == NULL) return;
-    const struct worker *worker = inject_runner(instance);
-    if (worker == NULL)
-        request_fail(req, 502, "routing_failed", "Pipeline '%s' is not running", req->args[1]);
-    else
-        inject_call(req, worker, instance->pipeline_id, verb, body, on_worker_response, req);
-}
-
-void api_pipeline_checkpoint(struct request *req)
-{
-    forward_to_worker(req, "checkpoint", TEXT("{}"));
 }
 
 /* ---- Listing migrations ---- */

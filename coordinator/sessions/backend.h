@@ -47,6 +47,7 @@ struct backend {
     uint64_t started_ms; /* Monotonic time. */
     uint64_t leaderless_since_ms; /* Wall-clock time at which the leader was lost, or 0 if a leader is known. */
     char *own_url; /* The URL advertised to workers and other coordinators. */
+    const char *data_dir; /* NULL for an ephemeral coordinator. */
     struct auth_keys keys; /* API keys of clients and workers. */
     struct tls_keys peer_keys; /* Pre-shared keys for calls between coordinators. */
     /* Makes all components re-evaluate the state in the next loop iteration. */

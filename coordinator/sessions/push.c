@@ -266,6 +266,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .has_run = instance->has_run,
         .sessions = instance->sessions,
         .origin = origin_of(instance, role),
+        .backup_parts = instance->copies.backup.is_chosen ? instance->copies.backup.parts : 0,
         .feed = feed_of(instance, epoch, arena),
         .is_standby = role->is_standby,
         .may_lack_journal = role->may_lack_journal,

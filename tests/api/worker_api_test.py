@@ -208,24 +208,6 @@ def test_bad_events(worker_api, body):
     assert worker_api.get(f"{pipeline_id}/metrics").json["events_processed"] == 0
 
 
-def test_pipeline_resumes_from_a_checkpoint(worker_api):
-    source = "stream Third = Reading.window(3).aggregate(total: sum(n))\n"
-    first, second, other = create(worker_api, source), create(worker_api, source), create(worker_api)
-    for n in (1, 2):
-        worker_api.post(f"{first}/events", {"event_type": "Reading", "fields": {"n": n}})
-    taken = worker_api.post(f"{first}/checkpoint").json
-    assert taken["pipeline_id"] == first and taken["checkpoint"]["version"] == 2 and taken["events_processed"] == 2
-    restored = worker_api.post(f"{second}/restore", {"checkpoint": taken["checkpoint"]})
-    assert restored.json == {"pipeline_id": second, "restored": True, "events_restored": 2}
-    for pipeline_id in (first, second):
-        response = worker_api.post(f"{pipeline_id}/events", {"event_type": "Reading", "fields": {"n": 4}}).json
-        assert [event["fields"]["total"] for event in response["output_events"]] == [7]
-    refused = worker_api.post(f"{other}/restore", {"checkpoint": taken["checkpoint"]})
-    assert_error(refused, 422, "invalid_checkpoint")
-    assert_error(worker_api.post(f"{second}/restore", {"checkpoint": {"version": 99}}), 422, "invalid_checkpoint")
-    assert_error(worker_api.post(f"{second}/restore", {}), 400, "invalid_request")
-
-
 @pytest.mark.parametrize(
     "method, path, body",
     [
@@ -234,8 +216,7 @@ def test_pipeline_resumes_from_a_checkpoint(worker_api):
         ("POST", "/reload", {"source": SOURCE}),
         ("POST", "/events", HOT),
         ("POST", "/events-batch", {"events": []}),
-        ("POST", "/checkpoint", None),
-        ("POST", "/restore", {"checkpoint": {}}),
+        ("GET", "/export?export=1", None),
         ("GET", "/metrics", None),
         ("GET", "/logs", None),
     ],

@@ -192,20 +192,6 @@ class Campaign:
 
         yield from self.wait(attempt)
 
-    def call_primary(self, pipeline, replica, action, body=None):
-        """Repeats the request at the new primary if a takeover interrupts it."""
-        for _ in range(5):
-            placement = pipeline.view["placements"][replica]
-            path = f"{placement['pipeline_id']}/{action}"
-            status, response = self.cluster.request(placement["worker_id"], "POST", path, body)
-            if status not in (404, 503):
-                break
-            self.note(f"POST {path} returned {status}")
-            yield 1
-            yield from self.wait(self.cluster_problem)
-        assert status == 200, f"POST {path} returned {status} {response}"
-        return response
-
     def deploy(self, pipeline, query=""):
         division = f"{pipeline.instances} {'filters' if pipeline.has_filters else 'replicas'}"
         self.note(f"deploy {pipeline.name}, revision {pipeline.revision}, {division}")

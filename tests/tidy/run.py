@@ -156,7 +156,7 @@ LAYERS = {
 }
 # (folder, dependency) -> the only files of the dependency that the folder may include.
 ONLY_FILES = {
-    ("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def"},
+    ("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def", "coordinator/backup_archive.h"},
     ("cli", "worker"): {"worker/node.h", "worker/options.def"},
     ("coordinator/sessions", "raft"): {"raft/status.h"},
     ("coordinator", "common/engine"): {"common/engine/diagnose/explanation.h"},

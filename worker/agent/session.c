@@ -156,7 +156,9 @@ uint64_t session_wakeup_ms(const struct session *s)
 
 struct session_view session_get_view(const struct session *s)
 {
-    struct session_view view = {.has_desired = s->has_desired,
+    struct session_view view = {.urls = s->urls,
+                                .urls_count = s->urls_count,
+                                .has_desired = s->has_desired,
                                 .is_stopping = s->is_stopping,
                                 .desired_index = s->desired_index,
                                 .incarnation = s->incarnation,

@@ -1,12 +1,9 @@
-/* Handlers for the state of replaced shards, standby connections and checkpoints. */
+/* Handlers for the state of replaced shards, standby connections and exports. */
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "common/base/base64.h"
 #include "common/net/ticket.h"
 #include "worker/api/call.h"
-
-#define CHECKPOINT_VERSION 2u
 
 /* ---- Requests from other workers, authorized by a ticket from a coordinator ---- */
 static bool has_ticket(const struct call *call, const struct host_share_request *request)
@@ -70,81 +67,54 @@ void worker_api_pipeline_standby(struct call *call)
     }
 }
 
-/* ---- Checkpoints ---- */
-static void on_checkpoint(void *arg, const struct pipeline_checkpoint *checkpoint)
+/* ---- Exports ---- */
+static void fail_export(struct call *call, int rc)
 {
-    struct call *call = arg;
-    struct json_writer *w = call_json(call);
-    if (!call_resume(call)) return;
-    if (checkpoint->state.length > LIMIT_CHECKPOINT_BYTES_MAX) {
-        call_fail(call, 413, "body_too_large",
-                  "the pipeline has %zu bytes of state, which exceeds the checkpoint limit of %u bytes",
-                  checkpoint->state.length, LIMIT_CHECKPOINT_BYTES_MAX);
-        return;
-    }
-    json_begin_object(w);
-    json_field_cstr(w, "pipeline_id", call->id);
-    json_field_object(w, "checkpoint");
-    json_field_u64(w, "version", CHECKPOINT_VERSION);
-    json_field_u64(w, "events_processed", checkpoint->events);
-    text_append_cstr(w->out, ",\"state\":\"");
-    base64_append(w->out, checkpoint->state);
-    text_append_char(w->out, '"');
-    json_end_object(w);
-    json_field_u64(w, "events_processed", checkpoint->events);
-    json_end_object(w);
-    call_respond_json(call, 200);
-}
-void worker_api_pipeline_checkpoint(struct call *call)
-{
-    struct host_view pipeline;
-    if (call_pipeline(call, &pipeline))
-        call_wait(call, &pipeline, host_take_checkpoint(call->api->backend.host, call->id, NULL, on_checkpoint, call));
-}
-static void on_restored(void *arg, const struct pipeline_checkpoint *checkpoint)
-{
-    struct call *call = arg;
-    struct json_writer *w = call_json(call);
-    if (!call_resume(call)) return;
-    if (checkpoint->result == ERR_BUSY) {
-        call_fail(call, 503, "not_ready",
-                  "the pipeline stopped on this worker before its standby confirmed the restore; "
-                  "repeat the request on the pipeline's current worker");
-        return;
-    }
-    if (checkpoint->result != 0) {
-        call_fail(call, 422, "invalid_checkpoint",
-                  "the checkpoint is corrupt or belongs to a different program; the pipeline's state is unchanged");
-        return;
-    }
-    json_begin_object(w);
-    json_field_cstr(w, "pipeline_id", call->id);
-    json_field_bool(w, "restored", true);
-    json_put_key(w, "events_restored");
-    json_put_value(w, json_get(json_get(call->body, "checkpoint"), "events_processed"));
-    json_end_object(w);
-    call_respond_json(call, 200);
-}
-void worker_api_pipeline_restore(struct call *call)
-{
-    struct host_view pipeline;
-    const struct json *checkpoint = json_get(call->body, "checkpoint");
-    OWNED(bytes_buffer) state = {0};
-    struct text source;
-    uint64_t version, events;
-    if (!call_pipeline(call, &pipeline)) return;
-    if (!json_is(checkpoint, JSON_OBJECT)) {
-        call_fail(call, 400, "invalid_request", "checkpoint must be an object");
-        return;
-    }
-    bool is_valid = json_as_u64(json_get(checkpoint, "version"), &version) == 0 && version == CHECKPOINT_VERSION &&
-                    json_as_u64(json_get(checkpoint, "events_processed"), &events) == 0 &&
-                    json_as_text(json_get(checkpoint, "state"), &source) == 0 && base64_read(source, &state) == 0;
-    struct bytes given = bytes_buffer_view(&state);
-    if (is_valid)
-        call_wait(call, &pipeline, host_take_checkpoint(call->api->backend.host, call->id, &given, on_restored, call));
+    if (rc == ERR_NOT_FOUND)
+        call_fail(call, 404, "pipeline_not_found", "the worker has no usable state of the pipeline");
+    else if (rc == ERR_BUSY)
+        call_fail(call, 503, "not_ready", "the pipeline is being stopped, moved or updated");
+    else if (rc == ERR_IO)
+        call_fail(call, 503, "not_ready", "the worker cannot read a file of the pipeline's queues");
     else
-        call_fail(call, 422, "invalid_checkpoint", "expected a valid checkpoint of version %u", CHECKPOINT_VERSION);
+        call_fail(call, 503, "overloaded", "the worker lacks the memory for a snapshot, or has too many in progress");
+}
+static int describe_export(struct call *call, struct host_export_request request)
+{
+    struct host_export export;
+    int rc = host_export(call->api->backend.host, call->id, request, &export);
+    if (rc != 0) return rc;
+    struct json_writer *w = call_json(call);
+    json_begin_object(w);
+    json_field_cstr(w, "pipeline_id", call->id);
+    json_field_u64(w, "parts", export.parts);
+    json_field_u64(w, "epoch", export.version.epoch);
+    json_field_u64(w, "index", export.version.index);
+    json_field_u64(w, "taken_at_ms", export.taken_at_ms);
+    json_field_u64(w, "events_processed", export.events);
+    json_end_object(w);
+    call_respond_json(call, 200);
+    return 0;
+}
+static int send_part(struct call *call, struct host_export_request request, uint64_t number)
+{
+    OWNED(bytes_buffer) part = {0};
+    int rc = host_export_part(call->api->backend.host, call->id, request, number, &part);
+    if (rc == 0) call_respond(call, 200, "application/octet-stream", text_slice((const char *)part.data, part.length));
+    return rc;
+}
+void worker_api_pipeline_export(struct call *call)
+{
+    struct host_export_request request = {0};
+    struct text flag;
+    uint64_t part;
+    if (!call_query_u64(call, "export", &request.id)) {
+        call_fail(call, 400, "invalid_parameter", "the query parameter `export` must be a number");
+        return;
+    }
+    request.is_engine_only = http_request_query(call->http, "engine_only", &flag) && text_is(flag, "true");
+    int rc = call_query_u64(call, "part", &part) ? send_part(call, request, part) : describe_export(call, request);
+    if (rc != 0) fail_export(call, rc);
 }
 
 /* ---- Discarding a queue ---- */

@@ -3,6 +3,7 @@
 
 #include <errno.h>
 
+#include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/rng.h"
@@ -149,15 +150,20 @@ static int compare_ids(const void *a, const void *b)
     return (left > right) - (left < right);
 }
 
+void buffer_list_files(const struct buffer *buffer, struct bytes_buffer *ids)
+{
+    LIST_EACH (node, &buffer->files)
+        bytes_buffer_append(ids, &container_of(node, struct segment, node)->id, sizeof(uint64_t));
+}
+
 void buffer_list_obsolete(struct buffer *buffer, struct bytes_buffer *ids)
 {
     OWNED(bytes_buffer) needed = {0}, present = {0};
     buffer->obsolete_bytes = 0;
-    if (buffer->directory == NULL) return;
+    if (buffer->directory == NULL || clock_monotonic_ms() < buffer->pinned_until_ms) return;
     segment_files_list(buffer->directory, &present);
     bytes_buffer_append(&needed, &(uint64_t){0}, sizeof(uint64_t)); /* qsort and bsearch require an array. */
-    LIST_EACH (node, &buffer->files)
-        bytes_buffer_append(&needed, &container_of(node, struct segment, node)->id, sizeof(uint64_t));
+    buffer_list_files(buffer, &needed);
     size_t count = needed.length / sizeof(uint64_t);
     qsort(needed.data, count, sizeof(uint64_t), compare_ids);
     struct bytes rest = bytes_buffer_view(&present);

@@ -25,6 +25,7 @@ struct buffer {
     uint64_t memory_bytes, disk_bytes;
     uint32_t members; /* The number of pipelines that share the buffer, or 0 for a single pipeline. */
     uint64_t obsolete_bytes; /* The size of the files that were released since buffer_list_obsolete. */
+    _Atomic uint64_t pinned_until_ms; /* No file becomes obsolete before this monotonic time. Any thread may set it. */
     int error; /* The errno of the last attempt to write a file, or 0. */
     struct received_segment *received; /* See buffer_receive. */
     uint32_t received_count;
@@ -35,6 +36,8 @@ struct buffer {
 void buffer_init(struct buffer *buffer, const char *state_dir, const char *pipeline_id, bool is_writable);
 void buffer_free(struct buffer *buffer); /* Free the queues first. Deletes no file. */
 
+/* Appends the ids of the files that the queues use, as an array of uint64_t. */
+void buffer_list_files(const struct buffer *buffer, struct bytes_buffer *ids);
 /* Appends the ids of the files that the queues no longer need, as an array of uint64_t. They may be deleted once a
  * snapshot of the current state is durable. */
 void buffer_list_obsolete(struct buffer *buffer, struct bytes_buffer *ids);

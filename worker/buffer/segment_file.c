@@ -88,6 +88,14 @@ int segment_file_read(const char *directory, uint64_t id, uint32_t size, uint32_
     return out->length == size && bytes_crc32c(0, content, size) == crc ? 0 : ERR_CORRUPT;
 }
 
+int segment_file_append(const char *directory, uint64_t id, struct bytes_buffer *out)
+{
+    OWNED(text_builder) content = {0}, why = {0};
+    if (file_read(open_segment(directory, id), INT32_MAX, &content, &why) != 0) return ERR_IO;
+    bytes_buffer_append(out, content.data, content.length);
+    return 0;
+}
+
 /* ---- The directory ---- */
 
 /* Returns the name of the next segment file and sets *id. Returns NULL at the end, with errno set to 0. */

@@ -20,6 +20,8 @@ MUST_CHECK bool segment_file_write(const char *directory, uint64_t id, struct by
  * Returns ERR_IO and sets errno if the file may be intact. */
 MUST_CHECK int segment_file_read(const char *directory, uint64_t id, uint32_t size, uint32_t crc,
                                  struct bytes_buffer *out);
+/* Appends the file's content without verifying it. Returns ERR_IO on failure. */
+MUST_CHECK int segment_file_append(const char *directory, uint64_t id, struct bytes_buffer *out);
 
 /* These functions treat a missing directory as empty. `ids` is an array of uint64_t. */
 MUST_CHECK bool segment_files_sync(const char *directory); /* Makes the files written so far durable. */

@@ -11,7 +11,7 @@
 #include "worker/runtime/copy_program.h"
 #include "worker/runtime/tail.h"
 
-#define JOURNAL_RETRY_MS 1000u
+#define TIMER_MS 1000u
 
 static const struct host_callbacks callbacks;
 
@@ -39,6 +39,7 @@ static void slot_free(struct pipeline_slot *slot)
 }
 static void host_free(struct host *host)
 {
+    host_expire_exports(host, UINT64_MAX);
     for (uint32_t i = 0; i < host->threads_count; i++) data_thread_join(host->threads[i]);
     MAP_EACH (at, &host->slots) slot_free(at->value);
     host_free_conditions(host);
@@ -65,18 +66,27 @@ static int host_start_threads(struct host *host, uint32_t count)
     }
     return 0;
 }
-/* Starts to read each idle journal that has an obstacle. */
-static void on_journal_timer(uv_timer_t *timer)
+static struct pipeline_slot *slot_of(struct host *host, const char *pipeline_id)
 {
-    struct host *host = container_of(timer, struct host, journal_timer);
+    if (host_slot(host, pipeline_id) == NULL) (void)host_stop(host, pipeline_id, 0, false);
+    return host_slot(host, pipeline_id);
+}
+/* Starts to read each idle journal that has an obstacle. */
+static void retry_journals(struct host *host)
+{
     MAP_EACH (entry, &host->copies.copies) {
         const struct stored_copy *copy = entry->value;
         if (copy->obstacle == NULL || copy->savepoint != NULL || clock_monotonic_ms() < copy->retry_at_ms) continue;
-        (void)host_stop(host, copy->pipeline_id, 0, false); /* Creates the slot if there is none. */
-        struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
+        struct pipeline_slot *slot = slot_of(host, copy->pipeline_id);
         bool is_idle = slot_is_stopped(slot) || slot->restore.phase == RESTORE_READING;
         if (is_idle && slot->instance == NULL && slot->state_jobs == 0) slot_read_journal(slot);
     }
+}
+static void on_timer(uv_timer_t *timer)
+{
+    struct host *host = container_of(timer, struct host, timer);
+    retry_journals(host);
+    host_expire_exports(host, clock_monotonic_ms());
 }
 /* A journal that is not found would be replaced, so the worker must not start with an incomplete list. */
 static int host_find_copies(struct host *host)
@@ -104,6 +114,7 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     host->metrics = options->metrics;
     host->events = options->events;
     list_init(&host->stopped);
+    list_init(&host->exports);
     list_init(&host->conditions_queue);
     int rc = host_find_copies(host);
     if (rc == 0) rc = host_start_threads(host, options->threads == 0 ? 1 : options->threads);
@@ -117,9 +128,8 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
         return rc;
     }
     host_builder_open(host);
-    (void)uv_timer_init(control_loop, &host->journal_timer);
-    if (host->state_dir != NULL)
-        (void)uv_timer_start(&host->journal_timer, on_journal_timer, JOURNAL_RETRY_MS, JOURNAL_RETRY_MS);
+    (void)uv_timer_init(control_loop, &host->timer);
+    (void)uv_timer_start(&host->timer, on_timer, TIMER_MS, TIMER_MS);
     *out = host;
     return 0;
 }
@@ -619,6 +629,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     mem_free_at(&slot->state_lost);
     slot->origin = spec->origin;
     slot_reset_restore(slot);
+    slot->restore.backup_parts = spec->backup_parts;
     slot->was_failed = slot->state == RUN_FAILED;
     slot->state = RUN_STARTING;
     slot->started_wall_ms = clock_wall_ms();
@@ -714,18 +725,18 @@ static void on_builder_closed(struct host *host)
     host_free(host);
     if (done != NULL) done(done_arg);
 }
-static void on_journal_timer_closed(uv_handle_t *handle)
+static void on_timer_closed(uv_handle_t *handle)
 {
-    host_builder_close(container_of((uv_timer_t *)(void *)handle, struct host, journal_timer), on_builder_closed);
+    host_builder_close(container_of((uv_timer_t *)(void *)handle, struct host, timer), on_builder_closed);
 }
 static void on_mailbox_closed(void *arg)
 {
-    uv_close((uv_handle_t *)&((struct host *)arg)->journal_timer, on_journal_timer_closed);
+    uv_close((uv_handle_t *)&((struct host *)arg)->timer, on_timer_closed);
 }
 void host_close(struct host *host, void (*done)(void *arg), void *arg)
 {
     host->is_closing = true;
-    (void)uv_timer_stop(&host->journal_timer);
+    (void)uv_timer_stop(&host->timer);
     host->on_closed = done;
     host->on_closed_arg = arg;
     MAP_EACH (at, &host->slots) {
@@ -741,5 +752,6 @@ static const struct host_callbacks callbacks = {
     .advance_later = slot_advance_later,
     .resume = slot_resume,
     .replace = slot_replace_now,
+    .slot_of = slot_of,
     .on_idle = on_mailbox_closed,
 };

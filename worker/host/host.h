@@ -41,9 +41,11 @@ struct host_events { /* Callbacks run on the control loop, never inside a call t
      * verify the assignment with a coordinator and call host_confirm, or host_start with the same epoch. The request is
      * repeated when the coordinator link comes up. */
     void (*on_state)(void *self, const struct run_report *report, bool needs_confirm);
-    /* Requests the state of a replaced shard for the new shard `pipeline_id`. The receiver must call host_take_share
+    /* Requests the state of a replaced shard for the new shard `pipeline_id`. The receiver must call host_end_download
      * asynchronously. May be NULL. */
     void (*download_share)(void *self, const char *pipeline_id, const char *url);
+    /* Like download_share, for one part of the pipeline's state in a restored backup. */
+    void (*download_backup)(void *self, const char *pipeline_id, uint32_t part);
 };
 
 struct host_options {
@@ -110,9 +112,10 @@ void host_set_link(struct host *host, enum host_link link);
 void host_reset_epochs(struct host *host);
 
 /* ---- Idle copies, and the transfer of state between shards ---- */
-/* Completes download_share and takes ownership of *state. Unless rc is 0, `error` describes the failure. ERR_BUSY means
- * that a later attempt may succeed. */
-void host_take_share(struct host *host, const char *pipeline_id, struct bytes_buffer *state, int rc, const char *error);
+/* Completes download_share or download_backup, and takes ownership of *state. Unless rc is 0, `error` describes the
+ * failure. ERR_BUSY means that a later attempt may succeed. */
+void host_end_download(struct host *host, const char *pipeline_id, struct bytes_buffer *state, int rc,
+                       const char *error);
 /* Lists the copies that no instance is using, and returns their number. They are valid until the next host call. */
 uint32_t host_list_copies(struct host *host, struct arena *arena, const struct run_copy **out);
 /* Deletes a listed copy, unless it has changed or is in use again. */
@@ -195,6 +198,28 @@ struct host_counts host_totals(struct host *host);
 /* Updates the perun_pipeline_* metrics. Call before rendering them. */
 void host_collect_metrics(struct host *host);
 
+/* ---- Exporting state ---- */
+
+struct host_export_request {
+    uint64_t id; /* Chosen by the client. Requests with the same id read the same snapshot. */
+    bool is_engine_only; /* Export the result of pipeline_write_state instead of a savepoint and its queues. */
+};
+struct host_export {
+    uint64_t parts; /* 0 while the snapshot is being taken. */
+    struct state_version version;
+    uint64_t taken_at_ms; /* Wall-clock time. */
+    uint64_t events; /* The inputs that the running instance has processed. */
+};
+/* Starts an export or describes it. Repeat the call until out->parts is set. Returns ERR_NOT_FOUND if this worker has
+ * no usable state, and ERR_BUSY while the pipeline is being changed. Other errors mean a lack of resources. */
+MUST_CHECK int host_export(struct host *host, const char *pipeline_id, struct host_export_request request,
+                           struct host_export *out);
+/* Appends a part, which is a uint64_t and content. The number is the id of a segment file, or 0 for the next chunk of
+ * the snapshot. The last part ends the export. Returns ERR_NOT_FOUND if it has ended, and ERR_IO if a segment file
+ * cannot be read. */
+MUST_CHECK int host_export_part(struct host *host, const char *pipeline_id, struct host_export_request request,
+                                uint64_t part, struct bytes_buffer *out);
+
 /* ---- Injection and tracing ---- */
 
 /* Injects events and later calls `done` once. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not
@@ -202,12 +227,6 @@ void host_collect_metrics(struct host *host);
  * under the request's key. Without events, it only returns the result that it has for that key. */
 MUST_CHECK int host_inject(struct host *host, const char *pipeline_id, struct host_request request,
                            const struct host_event *events, size_t events_count, host_injected_fn done, void *arg);
-
-/* Takes a snapshot of the pipeline's state between two batches. If `given` is not NULL, a copy of it replaces the state
- * instead, and the result is ERR_BUSY if the pipeline stops before its standby has the new state. Errors and completion
- * are the same as for host_inject. */
-MUST_CHECK int host_take_checkpoint(struct host *host, const char *pipeline_id, const struct bytes *given,
-                                    pipeline_checkpoint_fn done, void *arg);
 
 /* Discards the queue of a connector, even while a sink is down. `result` is that of instance_discard_queue, or ERR_BUSY
  * if the pipeline stops before its standby has the discard. Errors and completion are the same as for host_inject. */

@@ -1,4 +1,4 @@
-/* Event injection and checkpoints. Requests and results are passed as messages between the control loop and the data
+/* Injects events and discards queues. Requests and results are passed as messages between the control loop and the data
  * thread, so neither blocks. */
 
 #include "common/base/mem.h"
@@ -93,56 +93,6 @@ int host_inject(struct host *host, const char *pipeline_id, struct host_request 
     injection_tag_write(&injection->tag, &request);
     injection_copy_events(injection, events, events_count);
     data_thread_post(instance->thread, &injection->task);
-    return 0;
-}
-
-/* ---- Checkpoints ---- */
-struct checkpoint_task {
-    struct thread_task task; /* Posted to the data thread, then back to the control loop. */
-    struct instance *instance;
-    struct bytes_buffer state; /* The state to restore, or the resulting snapshot. */
-    bool is_given;
-    int result;
-    uint64_t events;
-    pipeline_checkpoint_fn done;
-    void *arg;
-};
-static void on_checkpoint_taken(struct thread_task *task)
-{
-    struct checkpoint_task *checkpoint = container_of(task, struct checkpoint_task, task);
-    checkpoint->done(
-        checkpoint->arg,
-        &(struct pipeline_checkpoint){checkpoint->result, bytes_buffer_view(&checkpoint->state), checkpoint->events});
-    bytes_buffer_free(&checkpoint->state);
-    free(checkpoint);
-}
-static void on_take_checkpoint(struct thread_task *task) /* Runs on the data thread. */
-{
-    struct checkpoint_task *checkpoint = container_of(task, struct checkpoint_task, task);
-    struct instance *instance = checkpoint->instance;
-    if (checkpoint->is_given)
-        checkpoint->result = instance_restore_checkpoint(instance, bytes_buffer_view(&checkpoint->state));
-    else
-        pipeline_write_state(instance->pipeline, &checkpoint->state);
-    checkpoint->events = pipeline_counters(instance->pipeline)->events_in;
-    checkpoint->task.run = on_checkpoint_taken;
-    /* A takeover would undo a restore that the standby has not received. */
-    if (checkpoint->is_given && checkpoint->result == 0)
-        instance_respond(instance, &checkpoint->task, &checkpoint->result);
-    else
-        mailbox_post(instance->control, &checkpoint->task.item);
-}
-int host_take_checkpoint(struct host *host, const char *pipeline_id, const struct bytes *given,
-                         pipeline_checkpoint_fn done, void *arg)
-{
-    struct instance *instance;
-    int rc = host_find_running(host, pipeline_id, &instance);
-    if (rc != 0) return rc;
-    struct checkpoint_task *checkpoint = mem_zalloc(sizeof *checkpoint);
-    *checkpoint = (struct checkpoint_task){
-        .task.run = on_take_checkpoint, .instance = instance, .is_given = given != NULL, .done = done, .arg = arg};
-    if (given != NULL) bytes_buffer_append(&checkpoint->state, given->data, given->length);
-    data_thread_post(instance->thread, &checkpoint->task);
     return 0;
 }
 

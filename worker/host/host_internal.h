@@ -38,6 +38,7 @@ struct host_callbacks {
     void (*advance_later)(struct pipeline_slot *slot); /* Opens `next` or reports, after the current host call. */
     void (*resume)(struct pipeline_slot *slot); /* Lets a paused assignment connect. */
     void (*replace)(struct pipeline_slot *slot); /* Edits or closes `instance`, after which `next` opens. */
+    struct pipeline_slot *(*slot_of)(struct host *host, const char *pipeline_id); /* Adds a stopped one if needed. */
     void (*on_idle)(void *host); /* A closing host has no work left. */
 };
 
@@ -68,7 +69,8 @@ struct host {
     size_t views_capacity;
     struct host_builder builder;
     struct copy_store copies;
-    uv_timer_t journal_timer; /* Retries the journals that cannot be read. */
+    struct list exports; /* See host_export.c. */
+    uv_timer_t timer; /* Retries the journals that cannot be read, and ends idle exports. */
     uint32_t jobs; /* Queued or running asynchronous jobs, which delay host_close. */
     uint32_t connector_attempts; /* Connector tests and samples in progress. */
     uint32_t instances; /* Number of open instances. */
@@ -95,13 +97,16 @@ enum restore_phase { /* How far `next` is in getting its state. See host_restore
                      RESTORE_LOADING, /* Loads the savepoint. After a reset, also stores it in its new generation. */
                      RESTORE_CLAIMING, /* Waits until the coordinators name this worker primary. */
                      RESTORE_GATHERING, /* A new shard imports its keys from its predecessors. */
+                     RESTORE_DOWNLOADING, /* Downloads the state in a restored backup. */
                      RESTORE_DONE,
                      RESTORE_DECLINED,
 };
 struct restore {
     enum restore_phase phase;
     struct savepoint *savepoint; /* The copy being restored, or NULL. */
-    struct state_job *download; /* The job that awaits host_take_share, or NULL. */
+    struct state_job *download; /* The job that awaits host_end_download, or NULL. */
+    uint32_t backup_parts, downloaded_parts; /* See run_assignment.backup_parts. */
+    struct bytes_buffer downloaded; /* The chunks of the savepoint in those parts. */
 };
 /* Owns a standby's feed, which is on its data thread from the first tunnel until the stop task returns. */
 struct standby_session {
@@ -281,6 +286,7 @@ struct state_job { /* Work on a copy of the state, which would block the control
     struct instance *instance;
     struct feed *feed;
     struct savepoint *savepoint; /* Released after `done`. */
+    struct bytes_buffer bytes; /* The result of a download. */
     uint64_t started_ms; /* Monotonic time at which a replay was requested. */
     bool is_claim;
     void (*on_saved)(struct pipeline_slot *slot);
@@ -347,6 +353,9 @@ void host_counts_add(struct host_counts *sum, const struct host_counts *counts);
 /* host_inject.c */
 /* Gets the running instance. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not running. */
 int host_find_running(const struct host *host, const char *pipeline_id, struct instance **out);
+
+/* host_export.c */
+void host_expire_exports(struct host *host, uint64_t now_ms);
 
 /* host_trace.c */
 void slot_on_traced(struct pipeline_slot *slot, struct instance_report *report);

@@ -7,6 +7,7 @@
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "worker/buffer/segment_file.h"
 #include "worker/host/host_internal.h"
 #include "worker/replication/journal_file.h"
 #include "worker/runtime/snapshot.h"
@@ -24,6 +25,8 @@ static bool is_current(const struct state_job *job)
 void slot_reset_restore(struct pipeline_slot *slot)
 {
     savepoint_release(&slot->restore.savepoint);
+    bytes_buffer_free(&slot->restore.downloaded);
+    slot->restore.downloaded_parts = 0;
     slot->restore.phase = RESTORE_LOCATING;
     slot->claim = RUN_CLAIM_NONE;
 }
@@ -50,14 +53,19 @@ static void record_loss(struct pipeline_slot *slot, const char *why)
     slot_record_loss(slot, slot->next, why);
 }
 
+static void fail(struct pipeline_slot *slot, const char *why)
+{
+    slot->restore.phase = RESTORE_DECLINED;
+    slot_set_state(slot, RUN_FAILED, why, NULL, false);
+}
+
 /* Returns false if the pipeline must not start, because it would replace a journal that could not be set aside. */
 static bool protect_journal(struct pipeline_slot *slot)
 {
     OWNED(text_builder) why = {0};
     if (copy_store_protect(&slot->host->copies, slot_copy(slot))) return true;
     (void)journal_describe_obstacle(&why, slot->host->state_dir, slot->pipeline_id, JOURNAL_IO_ERROR, errno);
-    slot->restore.phase = RESTORE_DECLINED;
-    slot_set_state(slot, RUN_FAILED, text_builder_cstr(&why), NULL, false);
+    fail(slot, text_builder_cstr(&why));
     return false;
 }
 
@@ -111,6 +119,8 @@ static void locate(struct pipeline_slot *slot)
     if (slot->next->is_member) /* The feed has the state. */
         slot->restore.phase =
             slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0 ? RESTORE_GATHERING : RESTORE_DONE;
+    else if (slot->restore.backup_parts > 0)
+        slot->restore.phase = RESTORE_DOWNLOADING;
     else if (!slot->next->is_stateful && (!was_stateful || is_elsewhere))
         slot->restore.phase = RESTORE_DONE;
     else if (slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0)
@@ -149,6 +159,54 @@ static bool read_own(struct pipeline_slot *slot)
     return true;
 }
 
+/* ---- Downloading the state in a restored backup ---- */
+
+/* The coordinators retry the start, so the pipeline never continues without this state by accident. */
+static void fail_backup(struct pipeline_slot *slot, const char *cause)
+{
+    OWNED(text_builder) why = {0};
+    text_append_format(&why, "cannot restore the state from the backup: %s; to start without it, run perun reset-state",
+                       cause);
+    bytes_buffer_free(&slot->restore.downloaded);
+    fail(slot, text_builder_cstr(&why));
+}
+
+/* See host_export_part for the format. */
+static int store_part(struct pipeline_slot *slot, struct bytes part, struct text_builder *why)
+{
+    OWNED(text_builder) directory = {0};
+    const char *state_dir = slot->host->state_dir;
+    uint64_t segment = 0;
+    if (!bytes_take(&part, &segment, sizeof segment) || segment == 0)
+        bytes_buffer_append(&slot->restore.downloaded, part.data, part.length);
+    else if (state_dir == NULL)
+        text_append_cstr(why, "its queues require a worker with a state directory");
+    else if (!segment_file_write(segment_directory(&directory, state_dir, slot->pipeline_id), segment, part))
+        text_append_format(why, "cannot write to %s: %s", text_builder_cstr(&directory), strerror(errno));
+    return why->length > 0 ? ERR_IO : 0;
+}
+
+static void on_part_downloaded(struct state_job *job)
+{
+    if (!is_current(job)) return;
+    job->slot->restore.downloaded_parts++;
+    if (job->rc != 0 || store_part(job->slot, bytes_buffer_view(&job->bytes), &job->why) != 0)
+        fail_backup(job->slot, text_builder_cstr(&job->why));
+}
+
+static void download_backup(struct pipeline_slot *slot)
+{
+    struct restore *restore = &slot->restore;
+    if (restore->downloaded_parts < restore->backup_parts) {
+        restore->download = state_job_new(slot, NULL, on_part_downloaded);
+        slot->host->events.download_backup(slot->host->events.self, slot->pipeline_id, restore->downloaded_parts);
+        return;
+    }
+    restore->savepoint = savepoint_adopt(&restore->downloaded);
+    restore->phase = RESTORE_LOADING;
+    if (restore->savepoint == NULL) fail_backup(slot, "the state is truncated");
+}
+
 /* ---- Loading and claiming ---- */
 
 /* True if the copy starts a generation on this worker. A served copy starts it on the target instead. */
@@ -179,10 +237,9 @@ static void on_loaded(struct state_job *job)
         copy_store_reject(&slot->host->copies, own, unreadable);
     return_next(job);
     if (!is_current(job)) return;
-    if (job->rc != 0) {
-        on_no_copy(slot, unreadable);
-        return;
-    }
+    if (job->rc != 0 && slot->restore.backup_parts > 0) fail_backup(slot, unreadable);
+    if (job->rc != 0 && slot->restore.backup_parts == 0) on_no_copy(slot, unreadable);
+    if (job->rc != 0) return;
     if (job->why.length > 0) record_loss(slot, text_builder_cstr(&job->why));
     slot->restore.phase = RESTORE_CLAIMING;
     if (!job->is_claim) return;
@@ -243,23 +300,13 @@ static void on_share_downloaded(struct state_job *job)
 {
     struct pipeline_slot *slot = job->slot;
     if (!is_current(job)) return;
+    if (job->rc == 0) job->savepoint = savepoint_adopt(&job->bytes);
     if (job->savepoint != NULL)
         state_job_start(lend_next(slot, job->savepoint, import_share, return_next));
     else if (job->rc == ERR_BUSY)
         slot_decline(slot, RUN_CLAIM_NO_SHARE, text_builder_cstr(&job->why));
     else
-        reshard_skip(slot->next, text_builder_cstr(&job->why));
-}
-
-void host_take_share(struct host *host, const char *pipeline_id, struct bytes_buffer *state, int rc, const char *error)
-{
-    struct state_job *job = host_slot(host, pipeline_id)->restore.download;
-    job->slot->restore.download = NULL;
-    job->rc = rc;
-    if (rc == 0) job->savepoint = savepoint_adopt(state);
-    text_append_cstr(&job->why, rc != 0 ? error : "the previous worker's copy is not usable");
-    bytes_buffer_free(state);
-    state_job_end(job);
+        reshard_skip(slot->next, job->rc != 0 ? job->why.data : "the previous worker's copy is not usable");
 }
 
 /* The copy is on disk before it is claimed, because the coordinators then release the copies of the predecessors. */
@@ -314,6 +361,18 @@ static void gather(struct pipeline_slot *slot)
 
 /* ---- Steps ---- */
 
+void host_end_download(struct host *host, const char *pipeline_id, struct bytes_buffer *state, int rc,
+                       const char *error)
+{
+    struct state_job *job = host_slot(host, pipeline_id)->restore.download;
+    job->slot->restore.download = NULL;
+    job->rc = rc;
+    job->bytes = *state;
+    *state = (struct bytes_buffer){0};
+    if (rc != 0) text_append_cstr(&job->why, error);
+    state_job_end(job);
+}
+
 bool slot_awaits_state(struct pipeline_slot *slot)
 {
     while (slot->state_jobs == 0) {
@@ -328,6 +387,7 @@ bool slot_awaits_state(struct pipeline_slot *slot)
             on_claim_granted(slot);
             break;
         case RESTORE_GATHERING: gather(slot); break;
+        case RESTORE_DOWNLOADING: download_backup(slot); break;
         case RESTORE_DONE: return false;
         case RESTORE_DECLINED: return true;
         }

@@ -48,6 +48,7 @@ void state_job_end(struct state_job *job)
     slot->state_jobs--;
     job->done(job);
     savepoint_release(&job->savepoint);
+    bytes_buffer_free(&job->bytes);
     text_builder_free(&job->why);
     free(job);
     slot_delete_if_undeployed(slot);

@@ -72,7 +72,7 @@ bool savepoint_is_valid(const struct savepoint *savepoint)
     return savepoint_head(savepoint)->crc == checksum(savepoint);
 }
 
-struct savepoint *savepoint_take(struct instance *instance)
+void savepoint_serialize(const struct instance *instance, struct bytes_buffer *out)
 {
     const struct state_copy exported = {.generation = instance->epoch, .version = {instance->epoch, 1}};
     const struct state_copy *copy = instance->is_member ? &exported : &instance->replication->copy;
@@ -81,15 +81,20 @@ struct savepoint *savepoint_take(struct instance *instance)
                                   .version = copy->version,
                                   .name_hash = run_name_hash(instance->group, instance->name),
                                   .replicas = instance->replicas};
-    struct bytes_buffer bytes = {0};
-    bytes_buffer_append(&bytes, &head, sizeof head);
+    bytes_buffer_append(out, &head, sizeof head);
     if (instance->is_member)
-        bytes_buffer_append(&bytes, instance->handoff.state.data, instance->handoff.state.length);
+        bytes_buffer_append(out, instance->handoff.state.data, instance->handoff.state.length);
     else
-        feed_write_state(instance, &bytes);
-    struct savepoint *savepoint = savepoint_adopt(&bytes);
-    savepoint_head(savepoint)->crc = checksum(savepoint);
-    return savepoint;
+        feed_write_state(instance, out);
+    const struct savepoint written = {.bytes = *out};
+    savepoint_head(&written)->crc = checksum(&written);
+}
+
+struct savepoint *savepoint_take(struct instance *instance)
+{
+    struct bytes_buffer bytes = {0};
+    savepoint_serialize(instance, &bytes);
+    return savepoint_adopt(&bytes);
 }
 
 /* ---- Files ---- */

@@ -33,6 +33,8 @@ bool savepoint_is_valid(const struct savepoint *savepoint); /* Verifies the chec
 
 /* Serializes an instance that is closed or was never opened. A member must have exported its state. */
 struct savepoint *savepoint_take(struct instance *instance);
+/* Fills the empty *out with the bytes of a savepoint. Also accepts an open instance, on its data thread. */
+void savepoint_serialize(const struct instance *instance, struct bytes_buffer *out);
 /* Durably replaces the journal called `name` with the savepoint. Logs a failure. Does nothing if the instance's state
  * is not stored on disk. */
 void savepoint_write(const struct savepoint *savepoint, const struct instance *instance, const char *name);

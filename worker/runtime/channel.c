@@ -512,10 +512,12 @@ void channel_on_subscribed(struct channel *channel, int result, const char *reas
 static int channel_make_connection(struct channel *channel, struct text_builder *why)
 {
     struct instance *instance = channel->instance;
+    const struct output_queue *queue = channel_queue(channel);
     struct connection_options options = {.class = channel->class,
                                          .thread = instance->thread,
                                          .progress = channel->has_inputs ? channel->data->progress : NULL,
                                          .positions = bytes_buffer_view(&channel->data->sink_positions),
+                                         .pending_outputs = queue == NULL ? 0 : queue->records.count,
                                          .params = &channel->params,
                                          .session_id = channel->data->session.id,
                                          .workdir = instance->workdir,
@@ -552,7 +554,7 @@ void channel_open(struct channel *channel)
     if (channel_make_connection(channel, &why) == 0) {
         const struct output_queue *queue = channel_queue(channel);
         channel->data->connection->recovery_hint = queue == NULL ? 0 : queue->recovery_hint;
-        channel->data->connection->may_reuse_numbers =
+        channel->data->connection->is_state_reset =
             instance->handoff.is_state_new || instance->handoff.is_state_outdated;
         channel->data->breaker = (struct breaker_member){.on_allowed = on_breaker_allowed,
                                                          .on_probe = on_breaker_probe,

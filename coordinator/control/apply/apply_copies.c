@@ -1,4 +1,5 @@
 /* Applies claims, declines and listings of state copies, and starts and ends the wait for state. */
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
 
@@ -29,6 +30,7 @@ void copies_reported(struct change *change, struct instance *instance, const str
     instance->has_state &= is_stateful;
     if (!is_stateful) standby_end(change, instance, NULL, false);
     instance->copies.lacks_share = false;
+    instance->copies.backup = (struct backup_copy){0};
     mem_free_at(&instance->copies.damage);
     if (!is_stateful && (instance->copies.holders.count > 0 || copies_are_needed(instance)))
         holders_release_all(change, instance, report->epoch);
@@ -131,6 +133,17 @@ int apply_copies_listed(struct change *change, const struct command_copies_liste
 
 /* ---- Waiting ---- */
 
+static void describe_backup(struct text_builder *out, const struct backup_copy *backup, uint64_t now_ms)
+{
+    char from[CLOCK_RFC3339_BYTES], to[CLOCK_RFC3339_BYTES];
+    clock_format_rfc3339((int64_t)backup->taken_at_ms, from);
+    clock_format_rfc3339((int64_t)now_ms, to);
+    text_append_format(out,
+                       "; the pipeline continues from the backup, so inputs from %s to %s may be missing, "
+                       "and outputs may be repeated",
+                       from, to);
+}
+
 static void reset(struct change *change, struct instance *instance, const struct copies_wait *wait)
 {
     OWNED(text_builder) why = {0};
@@ -145,14 +158,16 @@ static void reset(struct change *change, struct instance *instance, const struct
         text_append_cstr(&why, "no worker has a copy of the state that is known to be complete");
     if (wait->unreadable != NULL) text_append_cstr(&why, "; the file is kept as ID.journal.aside-N");
     const struct holder *best = holders_reset(change, instance);
-    if (best == NULL)
+    if (instance->copies.backup.is_chosen)
+        describe_backup(&why, &instance->copies.backup, change->cmd->at_ms);
+    else if (best == NULL)
         text_append_cstr(&why, "; the pipeline restarts with empty state");
     else
         text_append_format(&why, "; the pipeline continues from the copy on %s, which may lack the latest inputs",
                            best->worker);
     instance->states_lost++;
     health_count(instance, CONDITION_STATE_LOST, 1, text_builder_cstr(&why), change->cmd->at_ms);
-    instance->has_state &= best != NULL;
+    instance->has_state &= best != NULL || instance->copies.backup.is_chosen;
     history_add_instance(change, HISTORY_STATE_LOST, instance, text_builder_cstr(&why));
 }
 

@@ -435,6 +435,7 @@ static void reset_state(struct change *change, struct instance *instance)
 {
     instance->cleared_before = instance->last_epoch + 1;
     instance->has_state = false;
+    instance->copies.backup = (struct backup_copy){0};
     program_list_free(&instance->quarantine.programs);
     history_add_instance(change, HISTORY_STATE_RESET, instance, "");
     if (instance->status == INSTANCE_WAITING_FOR_STATE)
@@ -460,9 +461,11 @@ int apply_state_reset(struct change *change, const struct command_state_reset *c
         if (is_selected(group->instances.items[i], cmd) && !can_reset(group->instances.items[i])) return ERR_BUSY;
     for (uint32_t i = 0; i < group->instances.count; i++)
         if (is_selected(group->instances.items[i], cmd)) reset_state(change, group->instances.items[i]);
-    for (uint32_t i = 0; i < group->carriers.count; i++)
-        if (group->carriers.items[i]->status == INSTANCE_WAITING_FOR_STATE &&
-            selects_all(group->carriers.items[i], cmd))
-            copies_end_wait(change, group->carriers.items[i]);
+    for (uint32_t i = 0; i < group->carriers.count; i++) {
+        struct instance *carrier = group->carriers.items[i];
+        if (!selects_all(carrier, cmd)) continue;
+        carrier->copies.backup = (struct backup_copy){0};
+        if (carrier->status == INSTANCE_WAITING_FOR_STATE) copies_end_wait(change, carrier);
+    }
     return 0;
 }

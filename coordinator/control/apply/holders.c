@@ -181,6 +181,8 @@ const struct holder *holders_reset(struct change *change, struct instance *insta
                         (holder->epoch == best->epoch && holder->index > best->index);
         if (holder->is_listed && is_newer) best = holder;
     }
+    copies->backup.is_chosen = copies_backup_is_newest(instance);
+    if (copies->backup.is_chosen) best = NULL;
     copies->generation = 0;
     set_role(&copies->primary, best == NULL ? NULL : best->worker, best == NULL ? 0 : best->held_epoch);
     set_role(&copies->previous, NULL, 0);

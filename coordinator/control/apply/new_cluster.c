@@ -31,6 +31,9 @@ static void unplace(struct change *change, struct instance *instance)
     instance_drop_prepared(change, instance);
     instance_unplace(change, instance, stays ? instance->status : INSTANCE_DEPLOYING,
                      "the cluster was restored from a backup");
+    /* The backup was taken before the state in an earlier one was loaded. That state is still needed. */
+    if (instance->copies.backup.is_chosen && !copies_are_needed(instance)) instance->copies.primary.epoch = 1;
+    instance->copies.backup = (struct backup_copy){0};
     /* The pipeline may have moved since the backup, so none of its copies is known to be in sync. */
     for (uint32_t i = 0; i < instance->copies.holders.count; i++)
         holders_demote(change, instance, instance->copies.holders.items[i].worker);

@@ -31,7 +31,8 @@ bool restored_adopt_id(struct change *change, struct instance *instance, const c
     mem_replace(&instance->pipeline_id, pipeline_id);
     map_put_cstr(&change->c->instances, pipeline_id, instance);
     holders_forget_listings(instance);
-    /* The epochs in the backup belong to the other id. */
+    /* The epochs and the state in the backup belong to the other id. */
+    instance->copies.backup = (struct backup_copy){0};
     instance->copies.generation = instance->copies.released_in_memory = instance->copies.released_on_disk = 0;
     return true;
 }
@@ -75,6 +76,7 @@ static void resize(struct change *change, struct instance *first, uint32_t repli
         items[count++] = instance;
         if (instance->pipeline != first->pipeline) continue;
         instance_rename(instance);
+        instance->copies.backup = (struct backup_copy){0}; /* It has the keys of another number of replicas. */
         if (instance != first && instance->copies.restored_from != NULL)
             restored_await_copies(change, instance, first->copies.restored_from);
         if (instance->status != INSTANCE_QUARANTINED) instance_unplace(change, instance, INSTANCE_DEPLOYING, RESIZED);

@@ -67,6 +67,18 @@ bool copies_may_claim(const struct instance *instance, const struct worker *work
 
 /* ---- After a backup was restored ---- */
 
+bool copies_backup_is_newest(const struct instance *instance)
+{
+    const struct backup_copy *backup = &instance->copies.backup;
+    for (uint32_t i = 0; i < instance->copies.holders.count; i++) {
+        const struct holder *holder = &instance->copies.holders.items[i];
+        bool is_older =
+            holder->epoch < backup->epoch || (holder->epoch == backup->epoch && holder->index < backup->index);
+        if (holder->is_listed && !is_older) return false;
+    }
+    return backup->parts > 0;
+}
+
 /* The pipeline can have continued elsewhere only through a move or through its standby. The newest copy is therefore
  * trusted if its primary wrote it, and the copy of that primary's standby has not run since. */
 const struct holder *copies_restored_primary(const struct control *c, const struct instance *instance)
@@ -75,7 +87,7 @@ const struct holder *copies_restored_primary(const struct control *c, const stru
     const struct holder *primary = NULL;
     uint64_t newest = 0;
     uint32_t witnesses = copies->had_one_worker && c->workers.count == 1;
-    if (copies->restored_from == NULL) return NULL;
+    if (copies->restored_from == NULL || copies_backup_is_newest(instance)) return NULL;
     for (uint32_t i = 0; i < copies->holders.count; i++) {
         const struct holder *holder = &copies->holders.items[i];
         if (!holder->is_listed || copies_reachable_worker(c, instance, holder->worker) == NULL) return NULL;
@@ -172,7 +184,8 @@ struct copies_wait copies_wait_of(const struct control *c, const struct instance
     wait.is_needed |= wait.missing > 0;
     wait.expects_unknown = instance->copies.restored_from != NULL &&
                            (copies_restored_primary(c, instance) == NULL || copies_await_first_replica(instance));
-    if (wait.expects_unknown)
+    /* If no worker has a newer copy than the backup, the disks are probably gone, and the shorter wait applies. */
+    if (wait.expects_unknown && !copies_backup_is_newest(instance))
         MAP_EACH (entry, &c->workers) wait.has_missing_disk |= instance_is_on_disk_of(instance, entry->value);
     return wait;
 }

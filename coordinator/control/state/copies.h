@@ -57,6 +57,8 @@ bool copy_is_released(const struct control *c, const struct worker *worker, cons
 
 /* ---- After a backup was restored ---- */
 
+/* True if the backup has the instance's state, and every copy that a worker has listed is older. */
+bool copies_backup_is_newest(const struct instance *instance);
 /* Returns the holder whose copy can continue without a reset, or NULL. */
 const struct holder *copies_restored_primary(const struct control *c, const struct instance *instance);
 /* True until replica 0 has chosen its copy, which determines the number of replicas. */

@@ -203,6 +203,13 @@ struct copy_role {
     uint64_t epoch; /* The copy is valid only if the worker has held it at this epoch or a later one. */
 };
 
+struct backup_copy { /* The state in a restored backup. The coordinator that was restored has its files. */
+    uint32_t parts; /* 0 if there is no such copy. */
+    uint64_t epoch, index; /* See struct run_copy. */
+    uint64_t taken_at_ms;
+    bool is_chosen; /* No worker had a newer copy, so the next start downloads this one. */
+};
+
 /* Records where the copies of an instance's state are (see copies.h). It is independent of the assignments. */
 struct copies {
     uint64_t generation; /* 0 before the first start and during a reset. */
@@ -220,7 +227,8 @@ struct copies {
     uint64_t released_in_memory, released_on_disk;
     char *damage; /* Why an in-sync copy was found unusable since the instance last ran, or NULL. */
     char *restored_from; /* The cluster whose backup was restored, until a copy is chosen. Otherwise NULL. */
-    bool had_one_worker; /* That cluster had one worker, so no standby's copy is expected. */
+    struct backup_copy backup; /* Zeroed once the instance has a primary again. */
+    bool had_one_worker; /* The restored cluster had one worker, so no standby's copy is expected. */
     bool lacks_share; /* The last start failed because the state of a predecessor was unavailable. */
 };
 

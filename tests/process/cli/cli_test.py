@@ -584,7 +584,7 @@ def test_the_manual_page_has_every_flag_of_every_command():
     ).stdout
     parts = dict(part.split("\n", 1) for part in page.replace("\\-", "-").split("\n.SS perun ")[1:])
     assert [name for name in parts if " " not in name] == listed_commands()
-    assert "--with-secrets" in parts["backup save"] and "--spare" in parts["members add"]
+    assert "--allow-incomplete" in parts["backup save"] and "--spare" in parts["members add"]
     for command, part in parts.items():
         flags = re.findall(r"^  (--.*?)  ", perun(None, *command.split(), "--help").stdout, re.M)
         assert re.findall(r"^\.TP\n\.B (--.*)$", part, re.M) == flags and (

@@ -132,7 +132,7 @@ def test_endless_input_is_refused(folder, files):
     (folder / "p.vpl").write_text("stream S = E.where(x > 1)\n")
     for path in "/dev/zero", folder / "sparse":
         assert f"{path}: a line is longer than 64 MiB" in perun(folder, "simulate", "p.vpl", path)
-    assert "larger than 64 MiB" in perun(folder, "backup", "inspect", "/dev/zero")
+    assert "not a perun backup" in perun(folder, "backup", "inspect", "/dev/zero")
 
 
 def test_file_sink_reports_a_pipe_without_a_reader(folder, files):

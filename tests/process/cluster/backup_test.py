@@ -90,9 +90,10 @@ def test_restored_cluster_resumes_broker_sessions_while_old_workers_still_run():
             == 200
         )
         follower = next(c for c in old.coordinators if c is not old.wait_leader())
-        output = perun("backup", "save", path, "--server", follower.url, "--with-secrets", "--passphrase-file", phrase)
+        output = perun("backup", "save", path, "--server", follower.url, "--passphrase-file", phrase)
         assert re.fullmatch(
-            rf"{path}: log index \d+, groups: 1, connectors: 1, with secrets, encrypted, {path.stat().st_size} bytes\n",
+            rf"{path}: log index \d+, groups: 1, connectors: 1, states: 0 of 0, with secrets, encrypted, "
+            rf"{path.stat().st_size} bytes\n",
             output,
         ), output
         assert "actor=anonymous secrets=true" in old.wait_leader().process.wait_line("backup_created")
@@ -326,8 +327,9 @@ def test_invalid_backups_and_overwrites_are_rejected():
         perun("backup", "save", path, "--server", url)
         assert "already exists; use --force to overwrite it" in perun("backup", "save", path, "--server", url, code=1)
         perun("backup", "save", path, "--server", url, "--force")
-        data = path.read_bytes()
-        for message, damage in CORRUPTIONS.items():
+        configuration_only = cluster.api().get("backup").body
+        cases = [(configuration_only, *case) for case in CORRUPTIONS.items()]
+        for data, message, damage in cases + [(path.read_bytes(), *case[1:]) for case in cases[:-2]]:
             (folder / "bad").write_bytes(damage(data))
             for command in (["inspect"], ["restore", "--data-dir", folder / "never"]):
                 assert (
@@ -335,7 +337,7 @@ def test_invalid_backups_and_overwrites_are_rejected():
                     and message in output
                 ), (message, output)
         assert not (folder / "never").exists()
-        assert "must be used together" in perun(
+        assert "requires --passphrase-file" in perun(
             "backup", "save", folder / "s", "--server", url, "--with-secrets", code=2
         )
         assert "at least 8" in perun(

@@ -1,28 +1,263 @@
-"""Tests that stateful pipelines keep their state when an older backup of the coordinators is restored."""
+"""Tests the state of pipelines after a backup is restored, and after the workers' disks go back in time."""
+import base64
+import json
+import re
 import shutil
 
 import pytest
 
+from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster, Worker
+from tests.harness.http import Api
+from tests.harness.kafka import Kafka
+from tests.harness.load import Source, new_client
+from tests.harness.logs import LogScene
+from tests.harness.nats import JetStream
+from tests.harness.postgres import Postgres
 from tests.harness.process import wait_until
-from tests.harness.stateful import pair, placement_field, placement_of
-from tests.process.cluster.backup_test import perun
+from tests.harness.stateful import deploy, pair, placement_field, placement_of
+from tests.harness.webhook import Webhook
+from tests.process.cluster.backup_test import PASSPHRASE, SECRET, inspect_backup, perun
 from tests.process.scaling import rescale_state_test as rescaling
 from tests.process.state.state_copies_test import Sum
 
+SHORT_WAIT = ["--state-wait", "1"]
+PERIOD = r"continues from the backup, so inputs from 20\S+ to 20\S+ may be missing"
 
-def save(cluster):
-    perun("backup", "save", cluster.folder / "c.backup", "--server", cluster.coordinators[0].url)
+
+def save(cluster, *flags, code=0):
+    path = cluster.folder / "c.backup"
+    return perun("backup", "save", path, "--server", cluster.coordinators[0].url, *flags, code=code)
 
 
-def restore(cluster, killed_workers):
+def restore(cluster, killed_workers, *flags):
     coordinator = cluster.coordinators[0]
     for node in [coordinator, *killed_workers]:
         node.kill()
     shutil.rmtree(coordinator.data_dir)
-    perun("restore", cluster.folder / "c.backup", "--data-dir", coordinator.data_dir)
+    output = perun("backup", "restore", cluster.folder / "c.backup", "--data-dir", coordinator.data_dir, *flags)
     coordinator.start()
     cluster.wait_leader()
+    return output
+
+
+def losses(cluster, group="g"):
+    """Returns the cause of `state_lost` for each pipeline that has this condition."""
+    found = cluster.placements_of(group).items()
+    return {name: c["cause"] for name, p in found for c in p["conditions"] if c["type"] == "state_lost"}
+
+
+def copy_disks(cluster):
+    """Copies the workers' disks, and returns a function that makes them start from that copy."""
+    disks, copy = cluster.folder / "perun-state", cluster.folder / "old-state"
+    for worker in cluster.workers:
+        worker.process.freeze()
+    shutil.copytree(disks, copy)
+    for worker in cluster.workers:
+        worker.process.thaw()
+
+    def go_back():
+        for worker in cluster.workers:
+            worker.kill()
+        shutil.rmtree(disks)
+        copy.rename(disks)
+        for worker in cluster.workers:
+            worker.start()
+
+    return go_back
+
+
+# ---- State in the backup ----
+
+
+def test_a_site_continues_on_new_workers_after_the_loss_of_all_disks(tmp_path):
+    """It has a shared feed, replicas, a sink queue and an input backlog. Both of these need several segment files."""
+    keys = [{"key": role * 4, "role": role} for role in ("admin", "operator", "viewer")]
+    (tmp_path / "keys").write_text(json.dumps({"keys": [*keys, {"key": "w" * 20, "role": "worker", "workers": "*"}]}))
+    (tmp_path / "phrase").write_text(PASSPHRASE)
+    admin, phrase = ["--api-key", "admin" * 4], ["--passphrase-file", tmp_path / "phrase"]
+    flags = {
+        "coordinator_flags": [*SHORT_WAIT, "--api-keys", tmp_path / "keys"],
+        "worker_flags": ["--api-key", "w" * 20],
+    }
+    with Cluster(coordinators=1, workers=2, key="admin" * 4, **flags) as cluster, Webhook() as web:
+        bridge, api = Bridge(web.port), cluster.api()
+        cluster.add_mqtt_connector(username="u", password=SECRET)
+        cluster.add_connector("web", "http", {"url": web.url, "batch": 1000})
+        cluster.add_connector("down", "http", {"url": f"http://127.0.0.1:{bridge.port}/", "batch": 1000})
+        perun("probe", "mq", "--server", cluster.coordinators[0].url, *admin)
+
+        def rule(name, key="", sink="web"):
+            return (
+                f'stream S = Reading.from(mq, topic: "in", type: null){key}'
+                f'.emit(rule: "{name}", seq, pad, sum: (prev(sum) ?? 0) + seq).to({sink})'
+            )
+
+        split = {"source": rule("split", ".partition_by(k)"), "replicas": 2, "partition_key": "k"}
+        bridge.open()
+        cluster.deploy("g", {"a": rule("a"), "queued": rule("queued", sink="down"), "split": split})
+        cluster.deploy("paused", {"p": rule("paused")})
+        bridge.cut()
+        api.post("pipeline-groups/paused/pause?wait=9").require_success()
+        assert len({placement_field(cluster, "feed_id")[name] for name in ("a", "queued")} - {None}) == 1
+        publisher = new_client("publisher")
+        publisher.connect("127.0.0.1", cluster.broker.port)
+        publisher.loop_start()
+
+        def publish(numbers):
+            for seq in numbers:
+                publisher.publish("in", json.dumps({"seq": seq, "k": seq % 5, "pad": "CANARY" * 2000}), qos=1)
+
+        def sums(name):
+            return sorted({(event["seq"], event["sum"]) for event in web.events() if event["rule"] == name})
+
+        publish(range(150))
+        wait_until(lambda: len(sums("a")) == len(sums("split")) == 150, 60, "the first results")
+        wait_until(lambda: api.get("pipelines/paused/p").json["backlogs"][0]["records"] >= 150, 60, "the backlog")
+        assert len({path.parent.name for path in cluster.folder.glob("perun-state/*/*.queue/*")}) >= 2
+        assert "requires an admin key" in save(cluster, "--api-key", "operator" * 4, code=1)
+        save(cluster, *admin)
+        plain = (cluster.folder / "c.backup").read_bytes()
+        assert b"CANARY" in plain and SECRET.encode() not in plain
+        assert "states: 4 of 4" in save(cluster, *admin, *phrase, "--force")
+        assert b"CANARY" not in (cluster.folder / "c.backup").read_bytes()
+
+        assert "may be repeated" in restore(cluster, cluster.workers, *phrase)
+        shutil.rmtree(cluster.folder / "perun-state")
+        assert [
+            c["broker"]["verified"] for c in api.get("connectors?brokers=true").json["connectors"] if "broker" in c
+        ] == [True]
+        path = f"backup/restored/{placement_field(cluster, 'pipeline_id')['split#0']}?part=0"
+        assert Api(cluster.coordinators[0].url, "viewer" * 4).get(path).status == 403
+        cluster.workers = [Worker(cluster, f"new-{old.id}", old.home, old.flags).start() for old in cluster.workers]
+        bridge.open()
+        publish(range(150, 160))
+        api.post("pipeline-groups/paused/resume").require_success()
+        for name in "a", "queued", "paused", "split":
+            step = 5 if name == "split" else 1
+            wait_until(lambda: len(sums(name)) >= 160, 60, f"the results of {name}")
+            assert sums(name) == [(seq, sum(range(seq % step, seq + 1, step))) for seq in range(160)]
+        publisher.loop_stop()
+        bridge.cut()
+        found = losses(cluster)
+        assert set(found) == {"a", "queued", "split#0", "split#1"}
+        assert all(re.search(PERIOD, cause) for cause in found.values()), found
+        wait_until(lambda: not (cluster.coordinators[0].data_dir / "restored").exists(), 30, "the files to be deleted")
+        perun("acknowledge", "g", "--server", cluster.coordinators[0].url, *admin)
+        assert losses(cluster) == {}
+
+
+def test_a_large_state_is_saved_exported_and_restored(tmp_path):
+    rule = "stream S = E.partition_by(k).window(2).aggregate(k, text: first(text)).emit(k, n: len(text)).to(web)"
+    with Cluster(coordinators=1, workers=1, coordinator_flags=SHORT_WAIT) as cluster, Webhook() as web:
+        cluster.add_connector("web", "http", {"url": web.url, "batch": 1000})
+        cluster.deploy("g", {"p": rule})
+
+        def inject(text):
+            for first in range(0, 1000, 500):
+                events = [{"event_type": "E", "fields": {"k": k, "text": text(k)}} for k in range(first, first + 500)]
+                cluster.post("pipeline-groups/g/inject-batch", {"events": events}).require_success()
+
+        inject(lambda k: "x" * (12000 + k))
+        (tmp_path / "in.jsonl").write_text('{"event_type": "E", "k": 999, "text": ""}')
+        assert "12999" in perun("why", "g/p", tmp_path / "in.jsonl", "--server", cluster.coordinators[0].url)
+        assert len(base64.b64decode(cluster.api().post("pipelines/g/p/checkpoint").json["checkpoint"]["state"])) > 12e6
+        save(cluster)
+        data = (cluster.folder / "c.backup").read_bytes()
+        damaged = {
+            "truncated": data[:-16],
+            "truncated. Use": data[:9_000_000],
+            "damaged": data.replace(b"x" * 99, b"y" * 99, 1),
+        }
+        for message, content in damaged.items():
+            (tmp_path / "bad").write_bytes(content)
+            assert message in perun("backup", "restore", tmp_path / "bad", "--data-dir", tmp_path / "never", code=1)
+        assert not (tmp_path / "never").exists()
+        restore(cluster, cluster.workers)
+        shutil.rmtree(cluster.folder / "perun-state")
+        cluster.workers[0].start()
+        cluster.wait_running()
+        inject(lambda k: "")
+        wait_until(lambda: len(web.events()) >= 1000, 60, "all windows")
+        assert sorted((e["k"], e["n"]) for e in web.events()) == [(k, 12000 + k) for k in range(1000)]
+
+
+def test_unavailable_state_fails_the_save_and_keeps_the_older_file():
+    with Cluster(coordinators=1, workers=1, worker_flags=["--label", "zone=a"]) as cluster:
+        Sum(cluster, worker_selector={"zone": "a"})
+        path = cluster.folder / "c.backup"
+        save(cluster)
+        before = path.read_bytes()
+        cluster.workers[0].kill()
+        assert "unavailable:\n  g/p: " in save(cluster, "--force", "--wait", "0", code=1)
+        assert path.read_bytes() == before and list(cluster.folder.glob("c.backup*")) == [path]
+        assert "states: 0 of 1" in save(cluster, "--force", "--wait", "0", "--allow-incomplete")
+        assert "state of g/p: not included" in perun("backup", "inspect", path)
+        # A pipeline that cannot start exports the journal on its worker.
+        cluster.workers[0].flags = []
+        cluster.workers[0].start()
+        save(cluster, "--force", "--wait", "30")
+        assert [state["included"] for state in inspect_backup(path)["states"]] == [True]
+        assert placement_of(cluster)[1] != "Running"
+
+
+def test_a_backup_wins_over_an_older_disk_and_is_not_dropped_if_its_files_are_missing():
+    with Cluster(coordinators=1, workers=1, coordinator_flags=SHORT_WAIT) as cluster:
+        total, go_back = Sum(cluster), copy_disks(cluster)
+        total.feed()
+        save(cluster)
+        restore(cluster, cluster.workers)
+        parts, hidden = cluster.coordinators[0].data_dir / "restored", cluster.folder / "hidden"
+        parts.rename(hidden)
+        go_back()
+        wait_until(lambda: "cannot restore the state" in str(placement_field(cluster, "error")), 30, "the failure")
+        hidden.rename(parts)
+        total.feed()
+        assert total.results.results["out/fives"][-1]["sum"] == sum(range(30))
+        assert re.search(PERIOD, losses(cluster)["p"])
+
+
+# ---- Older disks ----
+
+
+@pytest.mark.parametrize("kind", [JetStream, Kafka])
+def test_a_committed_offset_reveals_an_older_disk(tmp_path, kind):
+    with Cluster(coordinators=1, workers=1) as cluster, kind(tmp_path) as log, LogScene(cluster, log) as scene:
+        scene.deploy_program(scene.source(', start: "earliest"') + ".emit(seq, n: (prev(n) ?? 0) + 1).to(web)")
+        scene.send(9)
+        scene.wait_events(9)
+        go_back = copy_disks(cluster)
+        scene.send(9)
+        wait_until(lambda: len({event["seq"] for event in scene.web.events()}) == 18, 60, "all results")
+        cluster.workers[0].process.terminate()  # A graceful stop commits the offsets.
+        assert losses(cluster, scene.name) == {}
+        go_back()
+        assert "older than the committed offset" in scene.wait_condition("state_lost")["cause"]
+
+
+def test_the_progress_in_a_database_reveals_an_older_disk():
+    with Cluster(coordinators=1, workers=1) as cluster, Postgres() as db:
+        db.admin("GRANT CREATE ON SCHEMA public TO perun")
+        db.sql("CREATE TABLE t (seq int)")
+        cluster.add_connector("db", "postgres", db.params(sslmode="disable"))
+        deploy(cluster, 'stream S = SensorReading.from(mq, topic: "in/0").emit(seq).to(db, table: "t")')
+        source = Source(cluster.broker.port, ["in/0"])
+
+        def store():
+            source.publish(10)
+            db.wait_rows("SELECT FROM t", source.sent)
+
+        for _ in range(3):  # The state has the position of a batch by the time that later ones are stored.
+            store()
+        go_back = copy_disks(cluster)
+        store()
+        assert losses(cluster) == {}
+        go_back()
+        assert "at least 10 later rows" in wait_until(lambda: losses(cluster), 30, "the condition")["p"]
+        source.close()
+
+
+# ---- State on the workers ----
 
 
 def test_second_restore_of_a_backup_uses_new_epochs():

@@ -147,6 +147,7 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     /* From the last on_positions of an earlier instance. Those of replaced shards are concatenated. Valid only in
      * `open`. */
     struct bytes positions;
+    uint64_t pending_outputs; /* The queued outputs, which the peer may have stored beyond those positions. */
     const struct connector_params *params;
     const char *name; /* The name of the connector. */
     const char *label; /* "group/pipeline". Valid only in `open`. */
@@ -239,8 +240,9 @@ struct connection { /* The first member of each implementation's struct. */
     uint32_t probed_traits; /* Set by the owner before connect. See common/catalog/broker_traits.h. */
     uint32_t announced_traits; /* Those that the broker has revealed on this connection. Valid with delivery_max. */
     uint8_t delivery_max; /* Highest enum delivery that the peer grants. Valid in on_subscribed. */
-    /* Set by the owner before the first connect. A previous owner may have sent other outputs with the next numbers. */
-    bool may_reuse_numbers;
+    /* Set by the owner before the first connect if the state is empty or known to be outdated. A previous owner may
+     * then have processed later inputs, and sent other outputs with the next numbers. */
+    bool is_state_reset;
     bool has_exchanged_filters; /* Overlapping filters were replaced without duplicates. Valid in on_subscribed. */
     bool is_muted; /* Set by the owner to stop sending and releasing publications. Call `resume` after clearing it. */
     /* Set by the class in `open`. The owner must delay the acknowledgement of an input until `responded` has passed

@@ -21,6 +21,14 @@ static inline void connection_report(const struct connection *connection, struct
     if (options->events->on_problem != NULL) options->events->on_problem(options->self, &problem);
 }
 
+/* Reports that the peer has seen inputs or outputs that the pipeline's state lacks. */
+static inline void connection_report_outdated_state(const struct connection *connection, const char *cause)
+{
+    static const char fix[] =
+        "check the results of that period, and do not start workers from older copies of their disks";
+    connection_report(connection, (struct connection_problem){CONDITION_STATE_LOST, 1, cause, fix});
+}
+
 /* Ends an ongoing condition, if it was reported. This is cheap enough to call after every success. */
 static inline void connection_clear(const struct connection *connection, enum condition_type type)
 {

@@ -3,6 +3,9 @@
  *
  * Every failure counts as a failed attempt and is retried without consulting the coordinators, unless the reader has
  * found a commit of a higher epoch. */
+#include <inttypes.h>
+
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/base/restricted.h"
 #include "worker/connectors/log/log_inputs.h"
@@ -232,6 +235,27 @@ static void report_removals(const struct connection *connection, struct log_part
     }
 }
 
+/* A record is committed only after the state contains it. A commit can also pass offsets without a record for this
+ * reader, so only a record that is read again proves that the state is outdated. */
+static void report_repeats(const struct connection *connection, struct log_partitions partitions)
+{
+    bool should_report = connection->options.is_stateful && !connection->is_state_reset;
+    for (struct log_partition *p = partitions.items; p < partitions.items + partitions.count; p++) {
+        if (!p->repeat.is_found || p->processed == 0) continue;
+        OWNED(text_builder) cause = {0};
+        char since[CLOCK_RFC3339_BYTES];
+        clock_format_rfc3339(p->repeat.time_ms, since);
+        text_append_format(
+            &cause,
+            "the state is older than the committed offset of topic \"%s\"; the records since %s (offsets "
+            "%" PRIu64 " to %" PRIu64 ") are processed again, and their outputs are repeated",
+            p->filter, since, p->repeat.offset, p->processed - 1);
+        if (should_report && !p->allows_gaps) connection_report_outdated_state(connection, cause.data);
+        should_report &= p->allows_gaps;
+        p->processed = 0;
+    }
+}
+
 /* A source with a lost position counts as subscribed, because a failover would not help. It seeks again at each tick.
  */
 static void on_sought(struct log *log)
@@ -256,6 +280,7 @@ static void on_read(void *self, const char *error)
     struct log *log = self;
     const struct connection_options *owner = &log->queue.base.options;
     report_removals(&log->queue.base, log->reader->seek.partitions);
+    report_repeats(&log->queue.base, log->reader->seek.partitions);
     if (error != NULL) {
         fail(log, log->reader->job.client.end, error);
     } else if (log->phase == PHASE_CONNECTING) {

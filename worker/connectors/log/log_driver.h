@@ -54,6 +54,12 @@ struct log_commit_stamp { /* Zeroed in a commit that another tool made. */
     bool is_inherited; /* The shard's predecessors may have processed later records. */
 };
 
+struct log_repeat {
+    bool is_found;
+    uint64_t offset;
+    int64_t time_ms;
+};
+
 /* A sequence of records with increasing offsets, which need not be consecutive. */
 struct log_partition {
     const char *filter; /* The topic filter of a .from. */
@@ -68,6 +74,9 @@ struct log_partition {
     uint64_t committed, committed_identity; /* The offset at which an owner without state resumes. */
     struct log_commit_stamp stamp; /* Stored with `committed`. */
     struct log_fingerprint fingerprint; /* Of the latest record that the driver has seen. It may precede the start. */
+    /* The commit at the start if it was ahead of the pipeline's state. Otherwise 0, and once that is reported. */
+    uint64_t processed;
+    struct log_repeat repeat; /* The first record below `processed` that was read again, if any. */
     uint64_t removed; /* The unread offsets that were removed and are not reported yet. */
     bool allows_gaps, is_resumed;
     bool is_shared; /* Set by `describe` if some offsets can hold records of other filters. */

@@ -89,6 +89,8 @@ void log_partition_add(struct log_partition *partition, const struct log_record 
     partition->next = record->offset + 1;
     buffer->follows_first = false;
     if (was_read_by_replaced_filter(&reader->seek, record)) return;
+    if (record->offset < partition->processed && !partition->repeat.is_found)
+        partition->repeat = (struct log_repeat){true, record->offset, record->time_ms};
     struct text headers = reader->job.client.needs_headers ? encode_headers(&reader->headers, record) : TEXT("");
     struct record_head head = {.offset = record->offset,
                                .time_ms = record->time_ms,

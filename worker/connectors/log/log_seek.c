@@ -69,11 +69,15 @@ static bool shares_records(const struct log_position *position, const struct log
 static void find_saved(struct topic *topic, struct log_partition *partition)
 {
     struct log_mark found = {.next = LOG_NO_OFFSET};
+    bool has_own_commit = partition->committed != LOG_NO_OFFSET && partition->stamp.epoch != 0;
     for (uint32_t i = 0; i < topic->request->saved.count; i++) {
         const struct log_position *saved = &topic->request->saved.items[i];
         bool is_own = saved->mark.number == partition->number && strcmp(saved->filter, partition->filter) == 0;
         if (is_own || (shares_records(saved, partition) && saved->mark.next < found.next)) found = saved->mark;
         if (is_own) partition->fingerprint = saved->fingerprint;
+        if (is_own && has_own_commit && partition->committed > found.next &&
+            partition->committed_identity == found.identity)
+            partition->processed = partition->committed;
         if (is_own) break;
     }
     if (found.next == LOG_NO_OFFSET) return;

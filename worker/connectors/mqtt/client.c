@@ -267,7 +267,7 @@ static void client_recover(struct mqtt_client *c)
         (void)qos2_on_up(&c->qos2, false, c->qos2.quota);
     else
         qos2_recover(&c->qos2, next_number, c->base.recovery_hint, client_release, c);
-    if (c->base.may_reuse_numbers && !c->commits.has_recovered && c->publish_limits.broker.qos_max == 2)
+    if (c->base.is_state_reset && !c->commits.has_recovered && c->publish_limits.broker.qos_max == 2)
         qos2_clear_ids(&c->qos2, client_release, c);
     c->commits.has_recovered = true;
     qos2_release(&c->qos2, c->commits.released, client_release, c);

@@ -67,6 +67,18 @@ static uint64_t find_origin(const struct pg_confirmed *confirmed, const struct p
     return origin;
 }
 
+uint64_t pg_confirmed_count_later(const struct pg_confirmed *confirmed, const struct pg_stored *stored,
+                                  uint32_t stored_count)
+{
+    uint64_t later = 0;
+    for (uint32_t i = stored_count; i-- > 0;) {
+        const struct pg_position *position = find_position(confirmed, stored[i].series);
+        if (position != NULL) return later + (stored[i].rows > position->rows ? stored[i].rows - position->rows : 0);
+        later += stored[i].rows;
+    }
+    return 0;
+}
+
 uint64_t pg_confirmed_reconcile(struct pg_confirmed *confirmed, const struct pg_stored *stored, uint32_t stored_count)
 {
     uint64_t origin = find_origin(confirmed, stored, stored_count), lost = 0;

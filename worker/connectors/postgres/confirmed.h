@@ -29,5 +29,9 @@ void pg_confirmed_free(struct pg_confirmed *confirmed);
 
 /* Records that the current database has stored `rows` rows of the series in total. */
 void pg_confirmed_set(struct pg_confirmed *confirmed, uint64_t series, uint64_t rows);
+/* Returns the number of rows that the database has stored after the last position in the list, or 0 if the list has
+ * none for this database. `stored` is in the order of the last update. */
+uint64_t pg_confirmed_count_later(const struct pg_confirmed *confirmed, const struct pg_stored *stored,
+                                  uint32_t stored_count);
 /* Updates the list to what the current database has stored. Returns the number of confirmed rows that it lacks. */
 uint64_t pg_confirmed_reconcile(struct pg_confirmed *confirmed, const struct pg_stored *stored, uint32_t stored_count);

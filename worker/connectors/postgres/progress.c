@@ -144,6 +144,8 @@ static bool count_lost_rows(struct pg_progress *progress, struct pg_session *ses
         stored[row] = (struct pg_stored){.series = strtoull(pg_value(session, row, 0), NULL, 16),
                                          .rows = pg_number(session, row, 1),
                                          .is_expired = pg_number(session, row, 2) != 0};
+    if (!progress->was_read) progress->later_rows = pg_confirmed_count_later(&progress->confirmed, stored, count);
+    progress->was_read = true;
     progress->lost_rows += pg_confirmed_reconcile(&progress->confirmed, stored, count);
     free(stored);
     return true;

@@ -12,6 +12,8 @@ struct pg_progress {
     uint64_t rows; /* The number of rows that the series has stored. */
     struct pg_confirmed confirmed;
     uint64_t lost_rows; /* Confirmed rows that the database no longer has. The caller resets it. */
+    bool was_read;
+    uint64_t later_rows; /* The result of pg_confirmed_count_later at the first read. The caller resets it. */
 };
 
 /* Creates the tables if they are missing, and checks that they are writable. Does nothing if the session writes no

@@ -1,5 +1,7 @@
 /* The connection class. It passes one batch at a time to the writer's thread. The next batch consists of the outputs
  * that were queued in the meantime, so batches grow with the load and no timer delays a row. */
+#include <inttypes.h>
+
 #include "common/base/mem.h"
 #include "worker/connectors/api/problem.h"
 #include "worker/connectors/api/sink_queue.h"
@@ -85,6 +87,20 @@ static bool write_batch(struct pg_thread *thread)
     return pg_writer_step(&container_of(thread, struct writer_job, thread)->writer, &thread->session);
 }
 
+/* The state may lack the confirmation of its queued outputs. Any further row comes from a later state. */
+static void report_later_rows(const struct connection *connection, struct pg_progress *progress)
+{
+    OWNED(text_builder) cause = {0};
+    uint64_t rows = progress->later_rows, pending = connection->options.pending_outputs;
+    progress->later_rows = 0;
+    if (rows <= pending || connection->is_state_reset) return;
+    text_append_format(&cause,
+                       "the state is older than the database, which has stored at least %" PRIu64
+                       " later rows; their inputs are missing from the state, or are processed and stored again",
+                       rows - pending);
+    connection_report_outdated_state(connection, cause.data);
+}
+
 static void report_results(struct sink *sink, struct pg_writer *writer)
 {
     for (; sink->reported < writer->settled; sink->reported++) {
@@ -97,6 +113,7 @@ static void report_results(struct sink *sink, struct pg_writer *writer)
     const struct connection_options *options = &sink->queue.base.options;
     options->events->on_positions(options->self, pg_confirmed_save(&writer->progress.confirmed),
                                   writer->progress.lost_rows);
+    report_later_rows(&sink->queue.base, &writer->progress);
     if (writer->progress.lost_rows == 0) return;
     connection_report(
         &sink->queue.base,

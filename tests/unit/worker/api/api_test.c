@@ -64,7 +64,7 @@ TEST(unknown_paths_and_methods_are_rejected)
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x/metrics")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x/logs")), "404 pipeline_not_found");
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/x/checkpoint", NULL)), "404 pipeline_not_found");
+    CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x/export?export=1")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/x/events", "{\"event_type\":\"A\"}")),
               "404 pipeline_not_found");
     struct rig_reply reply =
@@ -213,72 +213,13 @@ TEST(invalid_deployments_are_rejected)
     rig_close(&rig);
 }
 
-/* ---- Checkpoints and metrics ---- */
+/* ---- Metrics ---- */
 #define EVENT "{\"event_type\":\"Reading\",\"fields\":{\"n\":11}}"
-static char *checkpoint_of(struct rig *rig)
-{
-    struct rig_reply reply = rig_post(rig, "/api/v1/pipelines/id-1/checkpoint", NULL);
-    struct text_builder body = {0};
-    struct json_writer w = json_writer_of(&body);
-    json_begin_object(&w);
-    json_put_key(&w, "checkpoint");
-    json_put_value(&w, json_get(reply.json, "checkpoint"));
-    json_end_object(&w);
-    rig_reply_free(&reply);
-    return text_builder_take(&body);
-}
-TEST(checkpoint_restores_operator_state)
-{
-    struct rig rig;
-    rig_open(&rig, &(struct rig_options){.is_managed = true});
-    (void)rig_add(&rig, "px", "stream Second = Reading.limit(1)\n");
-    char *empty = checkpoint_of(&rig);
-    struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
-    CHECK_INT(rig.injected.outputs_count, 1);
-    rig_reply_free(&reply);
-    char *full = checkpoint_of(&rig);
-    CHECK(strcmp(empty, full) != 0);
-    reply = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
-    CHECK_INT(rig.injected.outputs_count, 0);
-    rig_reply_free(&reply);
-    reply = rig_post(&rig, "/api/v1/pipelines/id-1/restore", empty);
-    CHECK_STR(reply.body, "{\"pipeline_id\":\"id-1\",\"restored\":true,\"events_restored\":1}");
-    rig_reply_free(&reply);
-    reply = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
-    CHECK_INT(rig.injected.outputs_count, 1);
-    rig_reply_free(&reply);
-    char *before_failure = checkpoint_of(&rig);
-    CHECK(strcmp(before_failure, empty) != 0);
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/id-1/restore",
-                                 "{\"checkpoint\":{\"version\":2,\"events_processed\":9,\"state\":\"AAAA\"}}")),
-              "422 invalid_checkpoint");
-    char *after_failure = checkpoint_of(&rig);
-    CHECK_STR(after_failure, before_failure);
-    free(empty);
-    free(full);
-    free(before_failure);
-    free(after_failure);
-    rig_close(&rig);
-}
-TEST(invalid_checkpoints_are_rejected)
+TEST(metrics_count_injected_events)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){.is_managed = true});
     (void)rig_add(&rig, "px", HOT);
-    static const char *const bad[] = {"{\"version\":1,\"events_processed\":9}",
-                                      "{\"version\":2,\"events_processed\":9}",
-                                      "{\"version\":2,\"events_processed\":9,\"state\":\"A\"}",
-                                      "{\"version\":2,\"events_processed\":9,\"state\":\"A=AA\"}"};
-    for (size_t i = 0; i < ARRAY_COUNT(bad); i++) {
-        struct text_builder body = {0};
-        text_append_format(&body, "{\"checkpoint\":%s}", bad[i]);
-        CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/id-1/restore", text_builder_cstr(&body))),
-                  "422 invalid_checkpoint");
-        text_builder_free(&body);
-    }
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/id-1/restore", "{}")), "400 invalid_request");
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/x/restore", "{\"checkpoint\":{}}")),
-              "404 pipeline_not_found");
     struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
     rig_reply_free(&reply);
     reply = rig_get(&rig, "/api/v1/pipelines/id-1/metrics");

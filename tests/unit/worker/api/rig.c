@@ -96,31 +96,20 @@ int host_inject(struct host *host, const char *id, struct host_request request, 
     net_loop_defer(rig->loop, complete_injection, rig);
     return 0;
 }
-static void complete_checkpoint(void *arg)
-{
-    struct rig *rig = arg;
-    struct pipeline_checkpoint checkpoint = {rig->checkpoint_result, bytes_buffer_view(&rig->state), 1};
-    rig->checkpoint_done(rig->checkpoint_arg, &checkpoint);
-    bytes_buffer_free(&rig->state);
-}
 int host_discard_queue(struct host *host UNUSED, const char *pipeline_id UNUSED, const char *connector UNUSED,
                        host_discarded_fn done UNUSED, void *arg UNUSED)
 {
     return ERR_BUSY;
 }
-int host_take_checkpoint(struct host *host, const char *id, const struct bytes *to_restore, pipeline_checkpoint_fn done,
-                         void *arg)
+int host_export(struct host *host UNUSED, const char *id UNUSED, struct host_export_request request UNUSED,
+                struct host_export *out UNUSED)
 {
-    struct rig *rig = rig_of(host);
-    struct rig_pipeline *pipeline = find(rig, id);
-    if (pipeline == NULL) return ERR_NOT_FOUND;
-    if (!pipeline->is_running) return ERR_BUSY;
-    rig->checkpoint_result = to_restore == NULL ? 0 : pipeline_replace_state(pipeline->pipeline, *to_restore);
-    pipeline_write_state(pipeline->pipeline, &rig->state);
-    rig->checkpoint_done = done;
-    rig->checkpoint_arg = arg;
-    net_loop_defer(rig->loop, complete_checkpoint, rig);
-    return 0;
+    return ERR_NOT_FOUND;
+}
+int host_export_part(struct host *host UNUSED, const char *id UNUSED, struct host_export_request request UNUSED,
+                     uint64_t part UNUSED, struct bytes_buffer *out UNUSED)
+{
+    return ERR_NOT_FOUND;
 }
 struct host_outputs host_poll_outputs(struct host *host UNUSED, const char *id UNUSED, const char *reader UNUSED)
 {

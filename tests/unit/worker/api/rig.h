@@ -33,10 +33,6 @@ struct rig {
     struct text_builder output_texts[8];
     host_injected_fn injected_done;
     void *injected_arg;
-    struct bytes_buffer state; /* Checkpoint data, stored until the deferred callback runs. */
-    int checkpoint_result;
-    pipeline_checkpoint_fn checkpoint_done;
-    void *checkpoint_arg;
     bool is_server_closed;
 };
 struct rig_options {

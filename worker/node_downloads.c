@@ -1,11 +1,12 @@
-/* Downloads the state of a replaced shard for a new shard. The state is fetched over HTTP in chunks, so that a
- * large transfer does not delay other work. */
+/* Downloads the state of a replaced shard from a worker, and the state in a restored backup from a coordinator. Both
+ * are fetched over HTTP in chunks, so that a large transfer does not delay other work. */
 
 #include "common/base/mem.h"
 #include "common/net/http_client.h"
 #include "worker/node_internal.h"
 
 #define CHUNK_TIMEOUT_MS 5000u
+#define PART_TIMEOUT_MS 30000u
 /* Minimum size of every chunk but the last. Prevents a peer from prolonging the transfer with tiny chunks. */
 #define CHUNK_BYTES_MIN (64u << 10)
 #define RETRY_DELAY_MS 10u /* Delay between attempts while the previous worker is stopping the pipeline. */
@@ -16,7 +17,8 @@ struct fetch {
     struct list node; /* Link in node->fetches. */
     struct node *owner;
     char *pipeline_id;
-    char *url;
+    char *url; /* For a part of a backup, only the path. */
+    uint32_t attempts; /* The coordinators that were asked for the part. */
     struct bytes_buffer state;
     uint64_t started_ms;
     struct http_client_request *request; /* NULL while waiting to retry. */
@@ -27,11 +29,24 @@ static void fetch_end(struct fetch *fetch, int rc, const char *error)
 {
     list_remove(&fetch->node);
     net_timer_stop(&fetch->timer);
-    host_take_share(fetch->owner->host, fetch->pipeline_id, &fetch->state, rc, error);
+    host_end_download(fetch->owner->host, fetch->pipeline_id, &fetch->state, rc, error);
     free(fetch->pipeline_id);
     free(fetch->url);
     free(fetch);
 }
+
+static struct fetch *fetch_new(struct node *node, const char *pipeline_id, const char *url)
+{
+    struct fetch *fetch = mem_zalloc(sizeof *fetch);
+    *fetch = (struct fetch){.owner = node,
+                            .pipeline_id = mem_strdup(pipeline_id),
+                            .url = mem_strdup(url),
+                            .started_ms = net_loop_now_ms(node->loop)};
+    list_append(&node->fetches, &fetch->node);
+    return fetch;
+}
+
+/* ---- The state of a replaced shard ---- */
 
 static void request_chunk(void *arg);
 
@@ -93,14 +108,58 @@ static void request_chunk(void *arg)
 
 void node_download_share(void *self, const char *pipeline_id, const char *url)
 {
-    struct node *node = self;
-    struct fetch *fetch = mem_zalloc(sizeof *fetch);
-    *fetch = (struct fetch){.owner = node,
-                            .pipeline_id = mem_strdup(pipeline_id),
-                            .url = mem_strdup(url),
-                            .started_ms = net_loop_now_ms(node->loop)};
-    list_append(&node->fetches, &fetch->node);
-    request_chunk(fetch);
+    request_chunk(fetch_new(self, pipeline_id, url));
+}
+
+/* ---- The state in a restored backup ---- */
+
+static void request_part(void *arg);
+
+/* Only the coordinator into which the backup was restored has the parts, so each is tried in turn. */
+static void on_part(void *arg, const struct http_response *response)
+{
+    struct fetch *fetch = arg;
+    struct node *node = fetch->owner;
+    fetch->request = NULL;
+    if (response->error == 0 && response->status == 200) {
+        bytes_buffer_append(&fetch->state, response->body.data, response->body.length);
+        fetch_end(fetch, 0, NULL);
+    } else if (node->is_closing || ++fetch->attempts >= agent_get_view(node->agent).urls_count) {
+        fetch_end(fetch, ERR_BUSY, "the coordinator into which the backup was restored did not provide it");
+    } else {
+        node->backup_coordinator++;
+        request_part(fetch);
+    }
+}
+
+static void request_part(void *arg)
+{
+    struct fetch *fetch = arg;
+    const struct node *node = fetch->owner;
+    net_timer_stop(&fetch->timer);
+    if (node->is_closing) {
+        fetch_end(fetch, ERR_BUSY, "the worker is shutting down");
+        return;
+    }
+    struct session_view view = agent_get_view(node->agent);
+    struct http_header key = {"x-api-key", node->options->api_key};
+    OWNED(text_builder) url = {0};
+    text_append_format(&url, "%s%s", view.urls[node->backup_coordinator % view.urls_count], fetch->url);
+    fetch->request = http_client_start(node->loop, &(struct http_call){.method = HTTP_GET,
+                                                                       .url = text_builder_cstr(&url),
+                                                                       .headers = &key,
+                                                                       .headers_count = text_of(key.value).length > 0,
+                                                                       .timeout_ms = PART_TIMEOUT_MS,
+                                                                       .on_done = on_part,
+                                                                       .arg = fetch});
+}
+
+void node_download_backup(void *self, const char *pipeline_id, uint32_t part)
+{
+    OWNED(text_builder) path = {0};
+    text_append_format(&path, "/api/v1/cluster/backup/restored/%s?part=%u", pipeline_id, part);
+    struct fetch *fetch = fetch_new(self, pipeline_id, text_builder_cstr(&path));
+    fetch->timer = net_timer_start(fetch->owner->loop, 0, 0, request_part, fetch);
 }
 
 void node_cancel_downloads(struct node *node)
