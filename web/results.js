@@ -1,5 +1,5 @@
 // Results tab of a pipeline. Plots the numeric fields of its outputs per key, and lists recent outputs and errors.
-import { html, icon, render, clock, count, plural, options, $ } from './dom.js';
+import { html, now, icon, render, clock, count, plural, options, $ } from './dom.js';
 import { compareNames, debounced, display, segments } from './dom.js';
 import { follow } from './api.js';
 import { baseOf, state, watch } from './store.js';
@@ -122,7 +122,7 @@ export function mountResults(root, group, name) {
     renderList($('#errors'), errors, `${earlier}New input errors and rejected outputs appear here.`);
   };
   const add = (list, mark, title, message) => {
-    list.unshift({ serial: ++serial, at: message.at ?? Date.now(), mark, title, text: payloadText(message) });
+    list.unshift({ serial: ++serial, at: message.at ?? now(), mark, title, text: payloadText(message) });
     list.sort((a, b) => new Date(b.at) - new Date(a.at)); // The outputs of replicas arrive in separate batches.
     list.splice(LISTED_MAX);
   };

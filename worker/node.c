@@ -412,7 +412,7 @@ static int open_host(struct node *node)
         .silence_ms = (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),
         .peers = &node->tls.client,
         .metrics = node->metrics,
-        .events = {.self = node, .on_state = node_on_state, .download_share = node_download_share}};
+        .events = {.self = node, .on_state = node_on_state, .download_share = node_download_share, .download_backup = node_download_backup}};
     int rc = host_open(&node->host, net_loop_uv(node->loop), &options);
     if (rc != 0) return cannot_start("pipelines", err_text(rc));
     node->watchdog =

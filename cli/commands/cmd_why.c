@@ -6,25 +6,34 @@
 #include "cli/client/client.h"
 #include "cli/core/input.h"
 #include "cli/commands/simulate.h"
+#include "cli/client/state_export.h"
 #include "common/base/clock.h"
+
+static int fetch_state(struct client *client, char *const *arguments, struct bytes_buffer *out)
+{
+    OWNED(state_export) export = {.client = client};
+    client_append_pipeline(&export.path, arguments[0], arguments[1]);
+    text_append_cstr(&export.path, "/export");
+    int exit_code = state_export_read_snapshot(&export, out);
+    if (export.why.length > 0) fprintf(stderr, "perun why: %s/%s: %s\n", arguments[0], arguments[1], export.why.data);
+    return exit_code;
+}
 
 static int simulate_instance(struct client *client, char *const *arguments)
 {
     char now[CLOCK_RFC3339_BYTES];
-    OWNED(text_builder) name = {0}, path = {0};
-    OWNED(client_response) checkpoint = {0};
+    OWNED(text_builder) name = {0};
+    OWNED(bytes_buffer) state = {0};
     OWNED(deployed_program) program = {0};
-    client_append_pipeline(&path, arguments[0], arguments[1]);
-    text_append_cstr(&path, "/checkpoint");
-    int exit_code = client_call_checked(client, HTTP_POST, text_builder_cstr(&path), "{}", &checkpoint);
-    if (exit_code == EXIT_OK) exit_code = deployed_program_fetch(&program, client, arguments[0], arguments[1]);
+    int exit_code = deployed_program_fetch(&program, client, arguments[0], arguments[1]);
+    if (exit_code == EXIT_OK) exit_code = fetch_state(client, arguments, &state);
     if (exit_code != EXIT_OK) return exit_code;
     clock_format_rfc3339((int64_t)clock_wall_ms(), now);
     text_append_format(&name, "%s/%s", arguments[0], arguments[1]);
     char *simulate[] = {"--why", "--topic",   "--end",   "drop",     "--start",
                         now,     "--program", name.data, "--events", arguments[2]};
     struct simulate_context context = simulate_context_of(&program);
-    context.checkpoint = checkpoint.json;
+    context.checkpoint = &state;
     return simulate_with(ARRAY_COUNT(simulate), simulate, &context);
 }
 

@@ -2,6 +2,7 @@
 #pragma once
 
 #include "cli/local/deployed_program.h"
+#include "common/base/bytes.h"
 #include "common/json/value.h"
 #include "common/vpl/program/program.h"
 
@@ -11,7 +12,7 @@ struct simulate_context {
     const char *partition_key;
     const char *state_budget; /* NULL for the default. */
     const char *source; /* Source of a deployed pipeline, or NULL. If set, --program is only a display name. */
-    const struct json *checkpoint; /* State of the deployed pipeline, or NULL. */
+    const struct bytes_buffer *checkpoint; /* State of the deployed pipeline, or NULL. */
     struct client *client; /* If set, the input is the history of the pipeline with these names. */
     const char *group, *pipeline;
 };
