@@ -20,7 +20,7 @@ markdown_extensions:
 nav:
   - Home: README.md
   - Getting started:
-      - getting-started/quickstart.md
+      - getting-started/tutorial.md
       - getting-started/dashboard.md
       - getting-started/first-rule.md
       - getting-started/installation.md

@@ -25,7 +25,6 @@ PAGES = [
     ROOT / "deploy/k8s/README.md",
     ROOT / "docker/README.md",
 ]
-QUICKSTART = ROOT / "docs/getting-started/quickstart.md"
 THIS_FILE = "tests/process/docs/docs_test.py"
 BLOCK = re.compile(r"^```\w*\n(.*?)^```$", re.M | re.S)
 
@@ -117,7 +116,11 @@ def test_commands_and_flags_exist(page):
 
 # Maps each section with a block of commands to the test that covers it. runbooks_test.py covers the runbooks.
 TESTED_BY = {
-    "README.md": {"Run the demo and the tests": "tests/run.py", "Deploy a rule with Compose and curl": THIS_FILE},
+    "README.md": {
+        "Get started": "tests/process/docs/tutorial_test.py",
+        "Run the demo and the tests": "tests/run.py",
+        "Run a cluster with Compose": THIS_FILE,
+    },
     "deploy/README.md": {"Install the package": "tests/package/package_test.py"},
     "deploy/k8s/README.md": dict.fromkeys(
         [
@@ -142,9 +145,15 @@ TESTED_BY = {
         "Deploy to a cluster": "tests/process/cli/cli_test.py",
         "Deploy a rule without a spec file": "tests/process/cli/export_test.py",
     },
-    "docs/getting-started/quickstart.md": dict.fromkeys(
-        ["Start a cluster", "Deploy a rule", "Publish events", "Trigger a failover", "Check a rule for errors"],
-        THIS_FILE,
+    "docs/getting-started/tutorial.md": dict.fromkeys(
+        [
+            "Start a site",
+            "Raise an alarm",
+            "Store rows in a database",
+            "Try a change on past messages",
+            "Survive a crash",
+        ],
+        "tests/process/docs/tutorial_test.py",
     ),
     "docs/operations/backup.md": dict.fromkeys(
         ["Create a backup", "Restore a backup"], "tests/process/cluster/backup_test.py"
@@ -198,25 +207,6 @@ def normalize(text):
     return [re.sub(r"\d+(\.\d+)?", "0", re.sub(r" +", " ", line)).strip() for line in text.strip().split("\n")]
 
 
-def test_quickstart_program_works_with_check_simulate_and_test(single, tmp_path):
-    documented = dict(commands_with_output("".join(BLOCK.findall(read(QUICKSTART)))))
-    hot = '{"event_type":"SensorReading","sensor":7,"temperature":71.5}'
-    (tmp_path / "hot.vpl").write_text(documented["cat hot.vpl"])
-    (tmp_path / "hot.evt").write_text(f">sensors/7/reading {hot}\n")
-
-    def perun(line):
-        return subprocess.run(
-            [binary(), *line.split()], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
-        )
-
-    assert perun("check hot.vpl").returncode == 0 and perun("simulate hot.vpl hot.evt").stdout == f"{hot}\n"
-    assert perun("test --update hot.vpl").returncode == 0 and hot in (tmp_path / "hot.out").read_text()
-    with_cluster = f"test hot.vpl --server {single.peer_urls[0]}"
-    assert perun(with_cluster).returncode == 1  # The connector does not exist yet.
-    single.add_mqtt_connector("plant")
-    assert perun(with_cluster).returncode == 0
-
-
 def test_readme_rule_deploys_with_curl_and_alerts(single, tmp_path):
     """Local processes replace the containers. tests/e2e-compose covers the Compose file itself."""
     blocks = BLOCK.findall(read(ROOT / "README.md"))
@@ -249,54 +239,6 @@ def test_simulated_ovens_publish_readings(single, tmp_path):
         ovens.kill()
     reading = json.loads(payload)
     assert topic == f"ovens/{reading['oven']}" and 65 < reading["celsius"] < 95
-
-
-def test_quickstart_runs_as_documented(tmp_path):
-    """Runs the quickstart in one shell, and waits for the cluster between steps."""
-    text = read(QUICKSTART)
-    ports = {"18830": free_port(), "9100": free_port(2), "9001": free_port(), "9002": free_port()}
-    waits = {
-        "perun apply": 'grep -q "mosquitto version .* running" /tmp/perun.log && [ "$(perun get workers | grep -c " ready ")" = 2 ]',
-        "perun get workers": "perun get workers | grep -q unhealthy",
-        "mosquitto_pub": 'grep -q "Sending SUBACK to auto" /tmp/perun.log',
-        "perun migrate": '[ -z "$(jobs -r %5 2>/dev/null)" ]',
-    }
-    script, expected = ["set -m", f"cd {tmp_path}"], {}
-    for block in BLOCK.findall(text):
-        if not block.startswith("$ "):
-            lines = [line for line in block.splitlines() if not line.startswith((".ci/install", "export PATH"))]
-            script += [
-                line.replace("perun coordinator", "perun coordinator --port 9100").replace(
-                    "mosquitto -p", "mosquitto -v -p"
-                )
-                for line in lines
-            ]
-            continue
-        for command, output in commands_with_output(block):
-            if command.startswith("cat "):
-                (tmp_path / command[4:]).write_text(output)
-                continue
-            wait = next((condition for start, condition in waits.items() if command.startswith(start)), None)
-            script += [f"until {wait}; do :; done"] if wait else []
-            script += [f"echo; echo '=== {len(expected)}'", command]
-            expected[len(expected)] = command, output
-    script += ["echo; echo '=== end'", "kill $(jobs -p)"]
-    documented = "\n".join(script)
-    for shown, port in ports.items():
-        documented = re.sub(rf"(?<=[ :\"]){shown}\b", str(port), documented)
-    documented = documented.replace("/tmp/perun", str(tmp_path / "perun"))
-    env = {
-        **os.environ,
-        "PATH": f"{os.path.dirname(binary())}:{os.environ['PATH']}",
-        "PERUN_SERVER": f"http://127.0.0.1:{ports['9100']}",
-        "PERUN_PING_MISSES": "50",
-    }  # Use the same relaxed timeout as the Cluster harness.
-    done = subprocess.run(["bash", "-c", documented], env=env, capture_output=True, text=True, timeout=120, check=False)
-    actual = dict(re.findall(r"^=== (\w+)\n(.*?)(?=^=== |\Z)", done.stdout, re.M | re.S))
-    for number, (command, output) in expected.items():
-        if output and not command.startswith(("mosquitto_pub", "perun events", "perun check")):
-            assert normalize(actual[str(number)]) == normalize(output), (command, done)
-    assert '{"event_type":"SensorReading","sensor":7,"temperature":71.5}' in done.stdout
 
 
 def test_api_example_matches_responses(single, tmp_path):
