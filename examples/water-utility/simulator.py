@@ -71,6 +71,7 @@ def main():
     parser.add_argument("--port", type=int, default=1883)
     parser.add_argument("--start", default=str(yesterday), help="ISO 8601 time (default: 00:00 yesterday)")
     parser.add_argument("--hours", type=float, default=float("inf"), help="exit after this much simulated time")
+    parser.add_argument("--skip-hours", type=float, default=0, help="continue an earlier run that ended at this hour")
     options = parser.parse_args()
     start_s = int(datetime.datetime.fromisoformat(options.start).timestamp())
     client = mqtt.Client(*([mqtt.CallbackAPIVersion.VERSION2] if hasattr(mqtt, "CallbackAPIVersion") else []))
@@ -79,6 +80,8 @@ def main():
     for topic, payload in messages(start_s):
         if payload["ts"] >= start_s + options.hours * 3600:
             break
+        if payload["ts"] < start_s + options.skip_hours * 3600:
+            continue
         time.sleep(max(payload["ts"] - time.time(), 1 / REPLAY_MESSAGES_PER_S))
         client.publish(topic, json.dumps(payload), qos=1).wait_for_publish()
     client.disconnect()

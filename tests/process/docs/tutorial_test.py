@@ -59,7 +59,8 @@ class Reader(contextlib.ExitStack):
                 shell, cwd=self.folder, env=self.environment, capture_output=True, text=True, timeout=120
             )
             succeeded = done.returncode == (6 if command.startswith("perun diff") else 0)
-            assert succeeded and matches(documented, done.stdout), done
+            if not (succeeded and matches(documented, done.stdout)):
+                raise ValueError(done)
             return True
 
         if command.endswith("&"):

@@ -1,4 +1,5 @@
-"""Runs examples/water-utility on its simulator, and compares all results with a calculation in plain Python."""
+"""Runs examples/water-utility on its simulator through the life of a site, and compares all results with a calculation
+in plain Python."""
 import collections
 import datetime
 import decimal
@@ -6,13 +7,17 @@ import itertools
 import json
 import math
 import runpy
+import shutil
 import subprocess
 import sys
 import threading
 
-from tests.harness.cli import perun
+from tests.harness.cluster import Broker
+from tests.harness.grown_site import GrownSite
 from tests.harness.load import new_client
+from tests.harness.postgres import Postgres
 from tests.harness.process import ROOT, wait_until
+from tests.harness.site import Site
 
 FOLDER = ROOT / "examples/water-utility"
 START = "2026-03-02T00:00:00+01:00"
@@ -22,6 +27,7 @@ DAY_S = 86400
 HOURS = 24.25
 TANKS = {"t1": (30, 90, "p1"), "t2": (20, 80, "p2")}
 SOUTH = {"t2", "t3", "p2"}
+ROWS = "SELECT low, mean, high FROM pressure ORDER BY time"
 
 
 def read_devices():
@@ -141,29 +147,104 @@ def summarize(topic, payload):
     return topic, {name: value for name, value in fields.items() if name not in ("event_type", "timestamp", "id")}
 
 
-def test_a_day_with_faults_gives_the_calculated_results(single):
-    expected, received, subscribed = expected_results(), [], threading.Event()
-    assert len({topic.split("/")[2] for topic in expected if topic.startswith("alarms/")}) == 7
-    single.add_mqtt_connector("plant")
-    assert perun(single, "probe", "plant").returncode == 0
-    applied = perun(single, "apply", str(FOLDER))
-    assert (applied.returncode, applied.stderr) == (0, "")
-    assert len(single.api().get("pipeline-groups/water-utility").json["sources"]) == 12
-    client = new_client("operator")
-    client.on_subscribe = lambda *_: subscribed.set()
-    client.on_message = lambda _client, _data, message: received.append((message.topic, message.payload))
-    client.connect("127.0.0.1", single.broker.port)
-    client.subscribe([(f"{root}/#", 2) for root in ("alarms", "chat", "commands", "reports")])
-    client.loop_start()
-    try:
+class Utility:
+    """Publishes the simulator's messages and collects the results."""
+
+    def __init__(self, port):
+        self.port, self.hour, self.received = port, 0, []
+        self.client, subscribed = new_client("operator"), threading.Event()
+        self.client.on_subscribe = lambda *_: subscribed.set()
+        self.client.on_message = lambda _client, _data, message: self.received.append((message.topic, message.payload))
+        self.client.connect("127.0.0.1", port)
+        self.client.subscribe([(f"{root}/#", 2) for root in ("alarms", "chat", "commands", "reports")])
+        self.client.loop_start()
         assert subscribed.wait(60)
-        options = ["--port", str(single.broker.port), "--start", START, "--hours", str(HOURS)]
-        subprocess.run([sys.executable, FOLDER / "simulator.py", *options], check=True, timeout=180)
-        wait_until(lambda: len(received) >= sum(map(len, expected.values())), 60, "all results")
-    finally:
-        client.disconnect()
-        client.loop_stop()
-    actual = {}
-    for series, result in itertools.starmap(summarize, received):
-        actual.setdefault(series, []).append(result)
-    assert actual == expected
+
+    def close(self):
+        self.client.disconnect()
+        self.client.loop_stop()
+
+    def publish_until(self, hour):
+        """Continues the day."""
+        options = ["--port", self.port, "--start", START, "--skip-hours", self.hour, "--hours", hour]
+        subprocess.run([sys.executable, FOLDER / "simulator.py", *map(str, options)], check=True, timeout=180)
+        self.hour = hour
+
+    def results(self):
+        results = {}
+        for series, result in itertools.starmap(summarize, list(self.received)):
+            results.setdefault(series, []).append(result)
+        return results
+
+    def wait_for_hour(self, hour):
+        wait_until(lambda: len(self.results()["reports/s1/pressure"]) >= hour, 60, f"the report of hour {hour}")
+
+
+def write_site(site, broker, database):
+    """Adds a rule that stores the hourly pressure with a wrong average. Returns the corrected rule."""
+    shutil.copytree(FOLDER, site, ignore=shutil.ignore_patterns(".*"))
+    connectors = site / "connectors.yaml"
+    connectors.write_text(connectors.read_text().replace("1883", f"{broker.port}, qos: 2"))
+    db = {"name": "db", "connector_type": "postgres", "params": database.params()}
+    (site / "database.json").write_text(json.dumps({"connectors": [db]}))
+    database.sql("CREATE TABLE pressure (time timestamptz PRIMARY KEY, id text, low float8, mean float8, high float8)")
+    rule = (FOLDER / "hourly-pressure.vpl").read_text().split(".to(")[0] + '.to(db, table: "pressure", upsert: "time")'
+    (site / "rows.vpl").write_text(rule.replace("avg(bar), 3", "avg(bar), 0"))
+    return rule
+
+
+def test_a_day_with_faults_gives_the_calculated_results(tmp_path):
+    expected = expected_results()
+    rows = [tuple(report.values()) for report in expected["reports/s1/pressure"]]
+    assert len({topic.split("/")[2] for topic in expected if topic.startswith("alarms/")}) == 7
+    with GrownSite(tmp_path) as cluster:
+        broker, database = Broker(tmp_path).start(), cluster.enter_context(Postgres())
+        cluster.callback(broker.stop)
+        corrected, utility = write_site(tmp_path / "site", broker, database), Utility(broker.port)
+        cluster.callback(utility.close)
+
+        # The site starts on one machine, and grows to three while a pump has failed.
+        with Site(tmp_path, "site") as site:
+            utility.publish_until(5.5)
+            utility.wait_for_hour(5)
+            assert site.api.get("conditions").json["health"] == "healthy", site.api.get("conditions").json
+            assert site.terminate() == 0
+        utility.publish_until(6.5)
+        cluster.shell(cluster.prepare + cluster.move)
+        cluster.start()
+
+        # Alarms and reports continue while the database is down.
+        database.stop()
+        utility.publish_until(12.5)
+        utility.wait_for_hour(12)
+        database.start()
+        assert database.wait_rows(ROWS, 12) == [(low, round(mean), high) for low, mean, high in rows[:12]]
+
+        # The corrected rule replaces the wrong rows.
+        (tmp_path / "site/rows.vpl").write_text(corrected)
+        cluster.client("perun apply site")
+        cluster.client("perun simulate site/rows --since 1h --deliver db --connectors site/database.json --yes")
+        assert database.sql(ROWS) == rows[:12]
+
+        # The first machine is lost under load.
+        cluster.wait_redundant()
+        publisher = threading.Thread(target=utility.publish_until, args=[18.5])
+        publisher.start()
+        utility.wait_for_hour(14)
+        cluster.kill(1)
+        publisher.join()
+        utility.wait_for_hour(18)
+        cluster.wait_redundant()
+        assert not cluster.has_lost_state()
+
+        # All disks are lost.
+        database.wait_rows(ROWS, 18)
+        cluster.client("echo correct-horse-battery > phrase; perun backup save site.backup --passphrase-file phrase")
+        cluster.kill(2, 3)
+        cluster.shell("rm -r m?/state/*")
+        cluster.shell("perun backup restore site.backup --passphrase-file phrase --data-dir m1/state/coordinator")
+        cluster.start()
+        utility.publish_until(HOURS)
+        wait_until(lambda: len(utility.received) >= sum(map(len, expected.values())), 60, "all results")
+        assert utility.results() == expected
+        assert database.wait_rows(ROWS, 24) == rows
