@@ -1,5 +1,5 @@
 // Results tab of a pipeline. Plots the numeric fields of its outputs per key, and lists recent outputs and errors.
-import { html, now, icon, render, clock, count, plural, options, $ } from './dom.js';
+import { html, icon, render, clock, count, plural, now, options, $ } from './dom.js';
 import { compareNames, debounced, display, segments } from './dom.js';
 import { follow } from './api.js';
 import { baseOf, state, watch } from './store.js';

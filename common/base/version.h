@@ -8,5 +8,5 @@
 #define VERSION_MISMATCH_ADVICE \
     "Stop all coordinators and workers, install the same version on each, and start them again"
 
-const char *version_text(void); /* For example "0.2.0". */
+const char *version_text(void); /* For example "0.3.0". */
 const char *version_commit(void); /* The short Git hash, or "unknown". */

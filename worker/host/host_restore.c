@@ -376,6 +376,6 @@ void slot_finish_restore(struct pipeline_slot *slot)
     /* A stateless version leaves the copy for a rollback, until the coordinators release it. */
     if (!next->is_stateful) return;
     /* The instance supersedes the stored copy. A journal that it does not replace would later pass for current. */
-    if (!next->is_stateful || next->replication->state_dir == NULL) copy_store_delete(store, slot_copy(slot));
-    if (next->is_stateful) stored_copy_set(slot_touch_copy(slot), NULL);
+    if (next->replication->state_dir == NULL) copy_store_delete(store, slot_copy(slot));
+    stored_copy_set(slot_touch_copy(slot), NULL);
 }

@@ -71,7 +71,7 @@ class Site(contextlib.ExitStack):
         ]
         (folder / "connectors.yaml").write_text(json.dumps({"connectors": self.connectors}))
         (folder / "plant").mkdir()
-        assert self.shell("perun apply -f connectors.yaml").returncode == 0
+        assert self.shell("perun apply connectors.yaml").returncode == 0
 
     def environment(self):
         login = {"PGHOST": "127.0.0.1", "PGPORT": str(self.db.port), "PGUSER": "perun", "PGPASSWORD": PASSWORD}
@@ -159,7 +159,7 @@ def test_guide_replaces_exactly_the_complete_windows_while_the_pipeline_runs(sit
 
     site.db.sql("CREATE TABLE hourly (meter text, hour timestamptz, kwh float8, PRIMARY KEY (meter, hour))")
     (site.folder / "plant/hourly.vpl").write_text(RULE.replace("1000", "100"))
-    assert site.shell("perun apply -f plant").returncode == 0
+    assert site.shell("perun apply plant").returncode == 0
     with Meters(site) as meters:
         wait_windows(1)
         since = now_ms()
@@ -302,7 +302,7 @@ def test_problems_name_their_fix_and_change_nothing(site, readings):
         done = site.shell(f"{environment} {command} --yes")
         assert done.returncode == 1 and message in done.stderr, done.stderr
     assert site.db.sql("SELECT count(*) FROM readings WHERE v = n") == [(12000,)]
-    assert perun(site.cluster, "simulate", "-p", "a.vpl", "-e", "a.evt", "--deliver", "db").returncode == 2
+    assert perun(site.cluster, "simulate", "a.vpl", "a.evt", "--deliver", "db").returncode == 2
 
 
 def test_backlog_of_the_pipeline_is_refused(site):
