@@ -581,6 +581,11 @@ worker:
         events: {items: [Event, {description: "Invalid events are skipped and are not counted in `accepted`."}]}
     responses: {200: {properties: {accepted: integer, output_events: {items: FlatEvent}, processing_time_us: integer}}}
     errors: [pipeline_not_found, not_ready, routing_failed]
+  worker_api_pipeline_restore:
+    summary: Restore a pipeline's state from a checkpoint
+    request: {properties: {checkpoint: CheckpointState}, additionalProperties: true}
+    responses: {200: {properties: {pipeline_id: string, restored: {const: true}, events_restored: integer}}}
+    errors: [pipeline_not_found, invalid_checkpoint, not_ready]
   worker_api_pipeline_export:
     summary: Export a pipeline's state in parts (used by coordinators)
     responses: {200: Export}

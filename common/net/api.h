@@ -87,6 +87,7 @@ void api_request_id(const struct http_request *request, struct rng *rng, char ou
 /* A worker adds this header to a replayed result. Its numbers are the count of the events and the hash of the part. */
 #define API_INJECTED_HEADER "x-perun-injected"
 #define API_NUMBERS_BYTES 64u /* Enough for the value of either header. */
+#define API_CHECKPOINT_VERSION 2u /* The field `version` of a checkpoint. */
 /* Parses exactly `count` decimal numbers that are separated by spaces. */
 bool api_parse_numbers(struct text value, uint64_t *out, size_t count);
 

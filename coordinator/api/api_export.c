@@ -12,7 +12,6 @@
 
 #define NO_PART UINT64_MAX
 #define POLL_MS 10u
-#define CHECKPOINT_VERSION 2u
 
 /* ---- Exports ---- */
 
@@ -120,7 +119,7 @@ static void begin_checkpoint(struct request *req, struct text description)
     json_field_cstr(w, "pipeline_id", json_text_or(json, "pipeline_id", ""));
     json_field_u64(w, "events_processed", json_u64_or(json, "events_processed", 0));
     json_field_object(w, "checkpoint");
-    json_field_u64(w, "version", CHECKPOINT_VERSION);
+    json_field_u64(w, "version", API_CHECKPOINT_VERSION);
     json_field_u64(w, "events_processed", json_u64_or(json, "events_processed", 0));
     text_append_cstr(&req->response, ",\"state\":\"");
     json_free(json);

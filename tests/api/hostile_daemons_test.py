@@ -224,6 +224,7 @@ def bodies():
         },
         {"target_worker_id": "w-x"},
         {"timeout_secs": 1},
+        {"checkpoint": {"version": 1, "events_processed": 1}},
         {
             "min_workers": 0,
             "max_workers": 10,

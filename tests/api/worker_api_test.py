@@ -148,6 +148,7 @@ def test_bad_events(worker_api, create, body):
         ("POST", "/events", HOT),
         ("POST", "/events-batch", {"events": []}),
         ("GET", "/export?export=1", None),
+        ("POST", "/restore", {"checkpoint": {}}),
         ("GET", "/metrics", None),
         ("GET", "/logs", None),
     ],

@@ -30,6 +30,8 @@ class Transitions:
             is_valid = False
         elif transition == "removed":
             is_valid = n <= self.replaced_at
+        elif transition == "raised" and n <= before_n <= self.replaced_at:
+            is_valid = True  # A restore raises with the last stored input, whatever its level is.
         elif stream == ABSENCE:
             is_valid = n > before_n - (transition == "raised") or before_n <= self.replaced_at
         else:

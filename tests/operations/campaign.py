@@ -180,9 +180,11 @@ class Campaign:
         return {**group, "placements": own} if own else None
 
     def call(self, method, path, body=None, refusals=()):
-        """Repeats a request until the cluster is available."""
+        """Repeats a request until the cluster is available, and returns the body of its response."""
+        response = None
 
         def attempt():
+            nonlocal response
             status, response = self.request(method, path, body)
             problem = f"{method} {path} returned {status} {response}"
             if status in (0, 421, 502, 503, 504) or (status == 409 and response["code"] == "shards_busy"):
@@ -191,6 +193,21 @@ class Campaign:
             return None
 
         yield from self.wait(attempt)
+        return response
+
+    def call_primary(self, pipeline, replica, action, body=None):
+        """Repeats the request at the new primary if a takeover interrupts it."""
+        for _ in range(5):
+            placement = pipeline.view["placements"][replica]
+            path = f"{placement['pipeline_id']}/{action}"
+            status, response = self.cluster.request(placement["worker_id"], "POST", path, body)
+            if status not in (404, 503):
+                break
+            self.note(f"POST {path} returned {status}")
+            yield 1
+            yield from self.wait(self.cluster_problem)
+        assert status == 200, f"POST {path} returned {status} {response}"
+        return response
 
     def deploy(self, pipeline, query=""):
         division = f"{pipeline.instances} {'filters' if pipeline.has_filters else 'replicas'}"

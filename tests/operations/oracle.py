@@ -1,5 +1,6 @@
 """Compares the outputs of a rule with the results of its model, as strictly as `perun check` promises."""
 import collections
+import copy
 import json
 import subprocess
 
@@ -82,6 +83,8 @@ class Ledger:
             violation = self.transitions.add(stream, key, *result)
             if violation or stream != EXACT or result[0] == "removed":
                 return violation
+            if expected and expected[0][1] == result[:1]:  # A restore raises with the last stored input.
+                result = result[:1]
         if expected and may_skip:
             skipped = next((at for at, (_, wanted) in enumerate(expected) if wanted == result), 0)
             self.skipped += skipped
@@ -137,6 +140,16 @@ class Oracle:
     def start_generation(self):
         self.models = {key: model.next_generation() for key, model in self.models.items()}
         self.timers.clear()
+
+    def checkpoint(self):
+        return copy.deepcopy((self.inputs, self.models, self.timers), {id(self): self})
+
+    def restore(self, checkpoint):
+        before = self.models
+        self.inputs, self.models, self.timers = checkpoint
+        for key, model in self.models.items():
+            if EXACT in self.streams and model.is_active and not before[key].is_active:
+                self.expect(EXACT, key, ["raised"])
 
     def expect(self, stream, key, result):
         if stream in self.streams:

@@ -217,6 +217,34 @@ def interrupted_reset(test, random):
     yield from random.choice([resetting_edit, reset_state])(test, random, disturb_reset)
 
 
+@requires(lambda pipeline: pipeline.has_state)
+def restore(test, random):
+    """Takes a checkpoint of every replica and restores it later, possibly after an edit and before a crash."""
+    pipeline = random.choice(eligible_pipelines(test, restore))
+    yield from test.quiesce(pipeline)
+    test.note(f"take a checkpoint of {pipeline.name}")
+    saved = []
+    for placement in pipeline.view["placements"]:
+        name = placement["pipeline_name"].replace("#", "%23")
+        saved.append((yield from test.call("POST", f"pipelines/{pipeline.group.name}/{name}/checkpoint"))["checkpoint"])
+    expected, pipeline.group.is_idle = pipeline.oracle.checkpoint(), False
+    pipeline.group.publish(500)
+    if random.random() < 0.5:
+        pipeline.revision += 1
+        yield from test.deploy(pipeline)
+    yield from prepare_reset(test, pipeline)
+    test.note(f"restore the checkpoint of {pipeline.name}")
+    pipeline.oracle.restore(expected)
+    for replica, checkpoint in enumerate(saved):
+        yield from test.call_primary(pipeline, replica, "restore", {"checkpoint": checkpoint})
+    if len(pipeline.group.pipelines) == 1:
+        pipeline.group.inputs = pipeline.oracle.inputs  # The repeated inputs would be late for a neighbour.
+    yield from test.quiesce(pipeline)
+    pipeline.group.is_idle = False
+    if random.random() < 0.5:
+        yield from kill(test, random)
+
+
 def drain(test, random):
     worker = random.choice(choose_workers(test, random))
     test.note(f"drain {worker}")
@@ -525,7 +553,7 @@ def can_queue_outputs(pipeline):
 def long_outage(test, random):
     """Keeps a sink down, with a backlog on disk, during other actions. The other sinks must continue."""
     pipeline, server = choose_sink_server(test, random, long_outage, SINK_SERVERS)
-    extra = [resetting_edit, reset_state, pause_group, *NEIGHBOURS]
+    extra = [resetting_edit, reset_state, restore, pause_group, *NEIGHBOURS]
     pipeline.is_needed = True
     test.stop_server(server)
     yield from publish_backlog(test, pipeline)
@@ -597,7 +625,7 @@ def full_buffer(test, random):
 
 FAULTS = [kill, pause, isolate, server_outage]  # These are drawn twice as often, and can overlap with themselves.
 # These never overlap with another action.
-EXCLUSIVE = [resetting_edit, reshard, interrupted_reshard, long_outage, slow_sink, long_pause, full_buffer]
+EXCLUSIVE = [resetting_edit, restore, reshard, interrupted_reshard, long_outage, slow_sink, long_pause, full_buffer]
 EXCLUSIVE += [
     reset_state,
     interrupted_reset,

@@ -1,7 +1,8 @@
-/* Handlers for the state of replaced shards, standby connections and exports. */
+/* Handlers for the state of replaced shards, standby connections, exports and restores. */
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "common/base/base64.h"
 #include "common/net/ticket.h"
 #include "worker/api/call.h"
 
@@ -115,6 +116,52 @@ void worker_api_pipeline_export(struct call *call)
     request.is_engine_only = http_request_query(call->http, "engine_only", &flag) && text_is(flag, "true");
     int rc = call_query_u64(call, "part", &part) ? send_part(call, request, part) : describe_export(call, request);
     if (rc != 0) fail_export(call, rc);
+}
+
+/* ---- Restoring a checkpoint ---- */
+static void on_restored(void *arg, int result)
+{
+    struct call *call = arg;
+    struct json_writer *w = call_json(call);
+    if (!call_resume(call)) return;
+    if (result == ERR_BUSY) {
+        call_fail(call, 503, "not_ready",
+                  "the pipeline stopped on this worker before its standby confirmed the restore; "
+                  "repeat the request on the pipeline's current worker");
+        return;
+    }
+    if (result != 0) {
+        call_fail(call, 422, "invalid_checkpoint",
+                  "the checkpoint is corrupt or belongs to a different program; the pipeline's state is unchanged");
+        return;
+    }
+    json_begin_object(w);
+    json_field_cstr(w, "pipeline_id", call->id);
+    json_field_bool(w, "restored", true);
+    json_put_key(w, "events_restored");
+    json_put_value(w, json_get(json_get(call->body, "checkpoint"), "events_processed"));
+    json_end_object(w);
+    call_respond_json(call, 200);
+}
+void worker_api_pipeline_restore(struct call *call)
+{
+    struct host_view pipeline;
+    const struct json *checkpoint = json_get(call->body, "checkpoint");
+    OWNED(bytes_buffer) state = {0};
+    struct text source;
+    uint64_t version, events;
+    if (!call_pipeline(call, &pipeline)) return;
+    if (!json_is(checkpoint, JSON_OBJECT)) {
+        call_fail(call, 400, "invalid_request", "checkpoint must be an object");
+        return;
+    }
+    bool is_valid = json_as_u64(json_get(checkpoint, "version"), &version) == 0 && version == API_CHECKPOINT_VERSION &&
+                    json_as_u64(json_get(checkpoint, "events_processed"), &events) == 0 &&
+                    json_as_text(json_get(checkpoint, "state"), &source) == 0 && base64_read(source, &state) == 0;
+    if (is_valid)
+        call_wait(call, &pipeline, host_restore_checkpoint(call->api->backend.host, call->id, bytes_buffer_view(&state), on_restored, call));
+    else
+        call_fail(call, 422, "invalid_checkpoint", "expected a valid checkpoint of version %u", API_CHECKPOINT_VERSION);
 }
 
 /* ---- Discarding a queue ---- */

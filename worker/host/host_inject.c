@@ -1,5 +1,5 @@
-/* Injects events and discards queues. Requests and results are passed as messages between the control loop and the data
- * thread, so neither blocks. */
+/* Injects events, restores checkpoints and discards queues. Requests and results are passed as messages between the
+ * control loop and the data thread, so neither blocks. */
 
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
@@ -93,6 +93,46 @@ int host_inject(struct host *host, const char *pipeline_id, struct host_request 
     injection_tag_write(&injection->tag, &request);
     injection_copy_events(injection, events, events_count);
     data_thread_post(instance->thread, &injection->task);
+    return 0;
+}
+
+/* ---- Restoring a checkpoint ---- */
+struct restore_task {
+    struct thread_task task; /* Posted to the data thread, then back to the control loop. */
+    struct instance *instance;
+    struct bytes_buffer state;
+    int result;
+    host_restored_fn done;
+    void *arg;
+};
+static void on_restored(struct thread_task *task)
+{
+    struct restore_task *restore = container_of(task, struct restore_task, task);
+    restore->done(restore->arg, restore->result);
+    bytes_buffer_free(&restore->state);
+    free(restore);
+}
+static void on_restore(struct thread_task *task) /* Runs on the data thread. */
+{
+    struct restore_task *restore = container_of(task, struct restore_task, task);
+    restore->result = instance_restore_checkpoint(restore->instance, bytes_buffer_view(&restore->state));
+    task->run = on_restored;
+    /* A takeover would undo a restore that the standby has not received. */
+    if (restore->result == 0)
+        instance_respond(restore->instance, task, &restore->result);
+    else
+        mailbox_post(restore->instance->control, &task->item);
+}
+int host_restore_checkpoint(struct host *host, const char *pipeline_id, struct bytes state, host_restored_fn done,
+                            void *arg)
+{
+    struct instance *instance;
+    int rc = host_find_running(host, pipeline_id, &instance);
+    if (rc != 0) return rc;
+    struct restore_task *restore = mem_zalloc(sizeof *restore);
+    *restore = (struct restore_task){.task.run = on_restore, .instance = instance, .done = done, .arg = arg};
+    bytes_buffer_append(&restore->state, state.data, state.length);
+    data_thread_post(instance->thread, &restore->task);
     return 0;
 }
 

@@ -77,7 +77,7 @@ enum input_kind {
     /* Removes an alarm at the time `number`. `topic` is the name of its stream, and `payload` is its key as JSON. */
     INPUT_ALARM_REMOVED = 32,
     /* `payload` is a checkpoint that replaces the engine's state at the time `number`. The alarms first emit the
-     * transitions that lead to it. Occurs only in journals of release 0.2. */
+     * transitions that lead to it. */
     INPUT_CHECKPOINT = 33,
     /* The struct partition_report of the channel's source. `payload` has its partitions, and `position.offset` its
        time. */

@@ -208,11 +208,12 @@ void instance_end_alarms(struct instance *instance, const struct instance *next,
     activity_end();
 }
 
-int instance_restore_alarms(struct instance *instance, const struct input_record *record)
+int instance_restore_alarms(struct instance *instance, const struct input_record *record, bool must_log)
 {
     struct pipeline *restored = pipeline_create_like(instance->pipeline);
     int rc = pipeline_replace_state(restored, record->payload);
     if (rc == 0) {
+        if (must_log) instance_log(instance, *record);
         instance->data->logged_ms = record->number;
         activity_begin(&instance->data->owner);
         alarms_announce_restore(instance->pipeline, restored);

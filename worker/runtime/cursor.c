@@ -16,6 +16,7 @@ static void cross_gap(struct instance *instance, const struct input_record *next
     struct input_record gap = {.kind = INPUT_GAP, .position.offset = sequence - 1, .number = next->number};
     instance_log(instance, gap);
     instance_apply_input(instance, &gap);
+    instance->member->must_restart = false;
     for (uint32_t i = 0; i < instance->channels_count; i++) instance->channels[i]->data->listening.is_in_gap = true;
     tables_start(instance, TABLES_LOADABLE);
 }
@@ -91,7 +92,7 @@ static bool step(struct instance *instance)
         feed_end_run(feed, false);
         backlog_discard(feed, queue_rest_of_span(&feed->backlog.records, member->cursor.index),
                         "a file of the input backlog is missing or damaged", DAMAGED_QUEUE_FIX);
-    } else if (sequence != member->cursor.sequence + 1) {
+    } else if (sequence != member->cursor.sequence + 1 || member->must_restart) {
         cross_gap(instance, &record, sequence);
     } else if (fire_timer(instance, &record)) {
         return true;
@@ -118,8 +119,8 @@ bool cursor_can_advance(const struct instance *instance)
 static void reach_end(struct instance *instance)
 {
     struct member *member = instance->member;
-    if (member->cursor.sequence != instance->feed->backlog.last || pipeline_is_behind(instance->pipeline) ||
-        timekeeping_peek(instance) > member->cursor.time_ms + CAUGHT_UP_MS) {
+    if (member->cursor.sequence != instance->feed->backlog.last || member->must_restart ||
+        pipeline_is_behind(instance->pipeline) || timekeeping_peek(instance) > member->cursor.time_ms + CAUGHT_UP_MS) {
         timekeeping_queue_clock(instance);
         return;
     }

@@ -277,6 +277,8 @@ void instance_await_brokers(struct instance *instance);
 void instance_set_standby(struct instance *instance, const struct standby_config *config);
 /* Processes the events, and posts injection->on_done to the control loop once they are replicated. */
 void instance_inject(struct instance *instance, struct injection *injection);
+/* Replaces the engine's state and replicates the result. Returns the errors of pipeline_replace_state. */
+MUST_CHECK int instance_restore_checkpoint(struct instance *instance, struct bytes state);
 /* Discards the queued outputs of a connector, except those that its current connection may have sent. Returns
  * ERR_NOT_FOUND if the connector has no queue, and ERR_BUSY if the instance is closing. */
 MUST_CHECK int instance_discard_queue(struct instance *instance, struct text connector, struct host_discard *out);

@@ -136,7 +136,7 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     case INPUT_TABLE_LOADED: return tables_replay(instance, record);
     case INPUT_EVENT: instance_replay_event(instance, record); return 0;
     case INPUT_ALARM_REMOVED: instance_apply_alarm_removal(instance, record); return 0;
-    case INPUT_CHECKPOINT: return instance_restore_alarms(instance, record);
+    case INPUT_CHECKPOINT: return instance_restore_alarms(instance, record, false);
     }
     UNREACHABLE();
 }
@@ -176,6 +176,20 @@ void instance_replicate_state(struct instance *instance, struct bytes state)
     record.payload = state.length == 0 ? bytes_buffer_view(&own) : state;
     instance_log(instance, record);
     note_imported(instance->member);
+}
+int instance_restore_checkpoint(struct instance *instance, struct bytes state)
+{
+    struct input_record record = {.kind = INPUT_CHECKPOINT, .number = timekeeping_peek(instance), .payload = state};
+    int rc = instance->program->has_alarms ? instance_restore_alarms(instance, &record, true)
+                                           : pipeline_replace_state(instance->pipeline, state);
+    if (rc != 0) return rc;
+    instance->replication->copy.version.index++;
+    instance_replicate_state(instance, (struct bytes){0});
+    instance->member->must_restart = instance->member->cursor.is_behind && !instance->is_member;
+    timekeeping_start(instance);
+    tables_start(instance, TABLES_LOADABLE);
+    instance_batch_end(instance); /* Reschedule the timer for the restored state. */
+    return rc;
 }
 static void write_snapshot(void *self, struct bytes_buffer *out)
 {

@@ -132,6 +132,7 @@ struct member {
     /* These are used only by the primary. */
     bool is_listed; /* See run_feed.members. */
     bool has_commits; /* deferred_release has run one of its actions. */
+    bool must_restart; /* The engine's state was replaced by an older one. */
     int read_error; /* The errno of the last attempt to read a segment file of the input backlog, or 0. */
     uint64_t processed; /* The number of inputs that it has taken from the input backlog or lost. */
     uint64_t last_record, last_discard; /* The values of replication.records after these records. */
@@ -716,8 +717,8 @@ bool instance_remove_alarm(struct instance *instance, uint64_t id, uint64_t now_
 void instance_apply_alarm_removal(struct instance *instance, const struct input_record *record);
 /* Queues `removed` for the alarms that `next` does not continue. `next` is NULL if the state ends. */
 void instance_end_alarms(struct instance *instance, const struct instance *next, uint64_t now_ms);
-/* Applies an INPUT_CHECKPOINT record. An invalid checkpoint has no effect. */
-MUST_CHECK int instance_restore_alarms(struct instance *instance, const struct input_record *record);
+/* Applies an INPUT_CHECKPOINT record, and logs it if `must_log` is set. An invalid checkpoint has no effect. */
+MUST_CHECK int instance_restore_alarms(struct instance *instance, const struct input_record *record, bool must_log);
 void instance_resend_alarms(struct instance *instance); /* Call about once per second. */
 
 /* ---- members.c ---- */

@@ -6,7 +6,10 @@ import shutil
 
 import pytest
 
+from tests.harness.cluster import Cluster
+from tests.harness.http import Api
 from tests.harness.process import ROOT, wait_until
+from tests.harness.site import Site
 from tests.upgrade import stopped_cluster
 from tests.upgrade.checkpoints import simulate
 from tests.upgrade.stopped_cluster import FixedCluster, fixed_ports, perun, unpack
@@ -113,3 +116,21 @@ def test_a_standby_of_0_2_0_waits_for_its_primary(tmp_path):
         cluster.api().post("pipeline-groups/paused/resume").require_success()
         wait_until(lambda: statuses() == {"Running"}, 60, "all pipelines")
         assert cluster.events_of("state_lost") == []
+
+
+def test_a_checkpoint_of_a_standalone_worker_continues_in_a_site(tmp_path):
+    """Follows "Standalone workers" in docs/operations/upgrade.md."""
+    program = ROOT / "tests/upgrade/0.2.0/checkpoints/event_time.vpl"
+    checkpoint = json.loads(program.with_suffix(".checkpoint.json").read_text())
+    with Cluster(coordinators=0, workers=0) as servers:
+        (tmp_path / "site").mkdir()
+        shutil.copy(program.parent / "sites.csv", tmp_path / "site")
+        (tmp_path / "site/p.vpl").write_text(re.sub(r"port: \d+", f"port: {servers.broker.port}", program.read_text()))
+        with Site(tmp_path, "site") as site:
+            (placement,) = site.api.get("pipeline-groups/site").json["placements"]
+            worker = Api(placement["worker_address"])
+            route = f"/api/v1/pipelines/{placement['pipeline_id']}/restore"
+            assert worker.post(route, {"checkpoint": {"version": 99}}).json["code"] == "invalid_checkpoint"
+            assert worker.post(route, checkpoint).json["restored"]
+            state = site.api.get("pipelines/site/p/state?stream=Running").json
+            assert sorted(entry["key"] for entry in state["entries"]) == ["x", "y"]

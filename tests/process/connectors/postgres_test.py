@@ -384,6 +384,12 @@ def test_rows_stay_exact_through_edits_rescales_resets_and_redeployment(scene, d
     db.sql("CREATE TABLE t (seq int, n int)")
     counts = '.partition_by(seq).aggregate(seq, n: count()).to(db, table: "t")'
 
+    def restore():
+        placement = scene.placement()
+        worker, name = scene.cluster.worker(placement["worker_id"]), placement["pipeline_id"]
+        saved = scene.cluster.api().post(f"pipelines/{scene.name}/{placement['pipeline_name']}/checkpoint").json
+        worker.api.post(f"{name}/restore", {"checkpoint": saved["checkpoint"]}).require_success()
+
     def rescale(operators, replicas):
         """The load pauses, because both the old and the new shards would receive it."""
         source.stop().wait_acked()
@@ -395,6 +401,7 @@ def test_rows_stay_exact_through_edits_rescales_resets_and_redeployment(scene, d
         lambda: rescale('.emit(seq, n: 2).to(db, table: "t")', 2),
         lambda: scene.put(counts, partition_key="seq", replicas=2),
         lambda: rescale(counts, 1),
+        restore,
         lambda: scene.api.post(f"pipeline-groups/{scene.name}/reset-state?wait=9").require_success(),
     ]
     scene.put('.emit(seq).to(db, table: "t")', partition_key="seq")

@@ -241,3 +241,23 @@ def test_resetting_a_pipeline_that_waits_for_its_state_warns(stack, tmp_path, is
     assert "warning" not in site.cluster.api().post("pipeline-groups/g/reset-state?wait=0&pipeline=other", {}).json
     result = perun(site.cluster, "reset-state", "g", "--yes", "--wait", "0")
     assert result.stderr.startswith("warning: Pipeline 'p' is not running and cannot send `removed`"), result
+
+
+def test_a_restore_replaces_only_the_alarms_whose_labels_differ(stack, tmp_path):
+    site = Site(stack, tmp_path, is_shared=False, workers=1)
+    site.deploy(alarm("A", limit="10, labels: {zone}"))
+    site.raise_all("A")
+    set_levels(site.cluster, [1], 5, zone="moved")
+    set_levels(site.cluster, [2], 50)
+    site.expect("A", "cleared", [2])
+    checkpoint = site.cluster.api().post("pipelines/g/p/checkpoint", {}).json["checkpoint"]
+    set_levels(site.cluster, [0, 1], 50)
+    site.expect("A", "cleared", [0, 1])
+    set_levels(site.cluster, [0], 5)
+    set_levels(site.cluster, [1], 5, zone="south")
+    site.expect("A", "raised", [0, 1])
+    path = f"{site.cluster.placements_of('g')['p']['pipeline_id']}/restore"
+    site.cluster.workers[0].api.post(path, {"checkpoint": checkpoint}).require_success()
+    site.expect("A", "removed", [1], wait=False)
+    site.expect("A", "raised", [1])
+    assert [event["labels"]["zone"] for event in site.mqtt.events[-2:]] == ["south", "north"]

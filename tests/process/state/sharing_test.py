@@ -368,19 +368,23 @@ def test_queue_stays_with_a_rule_that_gets_a_neighbor(site):
 # ---- Operations on one rule ----
 
 
-def test_reset_and_move_affect_one_rule(site):
+def test_reset_restore_and_move_affect_one_rule(site):
     site.deploy("a", "b", "c")
     site.publish(3)
     site.check("b")
+    checkpoint = site.api.post("pipelines/g/b/checkpoint", {}).json
     site.do("reset-state", "b")
     site.publish(2)
     site.expect("b", sums(range(3)) + sums([3, 4]))
+    placement = site.placement("b")
+    worker = site.cluster.worker(placement["worker_id"])
+    worker.api.post(f"{placement['pipeline_id']}/restore", {"checkpoint": checkpoint["checkpoint"]}).require_success()
     for name in "bc":
         site.add(name, query="wait=9&allow_duplicates=true", feed="other")
         wait_until(lambda: len(site.api.get("pipeline-groups/g").json["placements"]) == 3, what="the move")
     assert site.placement("a")["feed_id"] != site.placement("b")["feed_id"] == site.placement("c")["feed_id"]
     site.publish(1)
-    site.expect("b", sums(range(3)) + sums([3, 4, 5]))
+    site.expect("b", sums(range(3)) + sums([3, 4]) + [[5, 8]])
     site.check("a", "c")
 
 

@@ -185,18 +185,20 @@ def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
         device.loop_stop()
 
 
-def test_request_fails_if_the_standby_has_taken_over():
+@pytest.mark.parametrize("action", ["restore", "events"])
+def test_request_fails_if_the_standby_has_taken_over(action):
     """The previous primary must not report success for a change that its successor never received."""
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, PROGRAM)
         wait_in_sync(cluster)
         primary, path = cluster.worker(placement_of(cluster)[0]), placement_field(cluster, "pipeline_id")["p"]
-        body = json.dumps({"event_type": "SensorReading"})
+        checkpoint = cluster.api().post("pipelines/g/p/checkpoint").json["checkpoint"]
+        body = json.dumps({"checkpoint": checkpoint} if action == "restore" else {"event_type": "SensorReading"})
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", primary.port, timeout=60)) as client:
             client.request("GET", f"/api/v1/pipelines/{path}")
             client.getresponse().read()
             primary.process.freeze()
-            client.request("POST", f"/api/v1/pipelines/{path}/events", body, {"content-type": "application/json"})
+            client.request("POST", f"/api/v1/pipelines/{path}/{action}", body, {"content-type": "application/json"})
             wait_moved(cluster, primary.id)
             primary.process.thaw()
             assert client.getresponse().status in (404, 502, 503)
