@@ -30,6 +30,7 @@ struct delivery {
     struct backfill *backfill;
     struct upsert_keys keys;
     int64_t since_ms, until_ms; /* The period of the history. */
+    bool awaits_watermark; /* See mark_start. */
     bool is_after_gap; /* No input has followed the start or the latest gap yet. */
     bool has_table_rows; /* The history has supplied lookup tables since then. */
     uint64_t rows, skipped, invalid;
@@ -126,13 +127,25 @@ static bool check_tables(const struct delivery *d, uint64_t time_ms)
     return refuse(&d->options, &why);
 }
 
+/* A history that has all inputs of the pipeline covers event time from its first event on. That is long before the
+ * start of the history if the devices have sent old readings. */
+static void mark_start(struct delivery *d)
+{
+    int64_t watermark_ms = pipeline_time_progress(d->options.pipeline).watermark_ms;
+    d->awaits_watermark = watermark_ms == INT64_MIN;
+    if (!d->awaits_watermark) pipeline_miss_inputs(d->options.pipeline, clock_earlier(watermark_ms, d->since_ms) - 1);
+}
+
 /* During downtime the running pipeline received no inputs either, so the history lacks nothing. */
 bool delivery_on_record(struct delivery *d, const struct history_record *record)
 {
+    if (d->awaits_watermark) mark_start(d);
     if (record->kind == HISTORY_BEGIN) {
         d->since_ms = (int64_t)record->time_ms;
         d->until_ms = (int64_t)record->number;
-        miss_inputs(d, record->time_ms, d->since_ms - 1);
+        d->is_after_gap = true;
+        d->awaits_watermark = record->detail != 0 && pipeline_time_progress(d->options.pipeline).watermark_ms != 0;
+        if (!d->awaits_watermark) miss_inputs(d, record->time_ms, d->since_ms - 1);
     } else if (record->kind == HISTORY_GAP && record->detail != HISTORY_GAP_DOWNTIME) {
         miss_inputs(d, record->time_ms, (int64_t)record->number);
     } else if (record->kind == HISTORY_END) {

@@ -63,8 +63,10 @@ static void begin(struct input_history *history, const struct history_record *fi
     history->has_begun = true;
     history->since_ms = first->time_ms;
     if (first->time_ms < history->until_ms) {
-        history_record_write(out, &(struct history_record){
-                                      .kind = HISTORY_BEGIN, .time_ms = first->time_ms, .number = history->until_ms});
+        history_record_write(out, &(struct history_record){.kind = HISTORY_BEGIN,
+                                                           .detail = first->detail,
+                                                           .time_ms = first->time_ms,
+                                                           .number = history->until_ms});
         return;
     }
     text_append_cstr(&why, "the period is outside the history, which is available ");
