@@ -147,19 +147,6 @@ static PRINTF_LIKE(2, 3) void put_note(struct json_writer *w, const char *format
     json_put_text(w, text_builder_view(&note));
 }
 
-static bool is_recorded(const struct program *old, const struct program *new, const struct program_subscription *wanted)
-{
-    uint32_t count;
-    struct program_subscription *read = program_subscriptions(old, &count);
-    bool is_found = false;
-    for (const struct program_subscription *s = read; s < read + count && !is_found; s++)
-        is_found = text_equal(old->connectors[s->connector].name, new->connectors[wanted->connector].name) &&
-                   s->topics->covers(s->filter, wanted->filter) &&
-                   (s->query == NULL || wanted->query == NULL || text_equal(s->query->query, wanted->query->query));
-    free(read);
-    return is_found;
-}
-
 /* Lists the sources of the new program that the deployed one does not read. */
 static void put_missing_sources(const struct backtest *b, struct json_writer *w)
 {
@@ -168,7 +155,7 @@ static void put_missing_sources(const struct backtest *b, struct json_writer *w)
     struct program_subscription *read = program_subscriptions(new, &count);
     json_field_array(w, "missing_sources");
     for (const struct program_subscription *s = read; s < read + count; s++) {
-        if (is_recorded(b->runs[COMPARISON_OLD].program, new, s)) continue;
+        if (history_has_source(b->runs[COMPARISON_OLD].program, new, s)) continue;
         json_begin_object(w);
         json_field_text(w, "connector", new->connectors[s->connector].name);
         json_field_text(w, "reads", s->query == NULL ? s->filter : s->query->query);

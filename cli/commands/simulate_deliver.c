@@ -15,8 +15,8 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_params.h"
-#include "common/catalog/topic_syntax.h"
 #include "common/engine/operators/tables.h"
+#include "common/history/replay.h"
 #include "common/vpl/program/recompute.h"
 #include "worker/host/backfill.h"
 
@@ -180,25 +180,7 @@ void delivery_on_invalid_output(struct delivery *d, uint32_t connector, struct b
 
 /* ---- Earlier versions. The history has only the inputs that the pipeline subscribed to at the time. ---- */
 
-static bool is_subscribed(const struct program *deployed, struct text connector,
-                          const struct program_subscription *wanted)
-{
-    uint32_t count;
-    bool is_found = false;
-    struct program_subscription *all = program_subscriptions(deployed, &count);
-    for (const struct program_subscription *own = all; own < all + count && !is_found; own++) {
-        if (!text_equal(deployed->connectors[own->connector].name, connector)) continue;
-        if (own->query != NULL || wanted->query != NULL)
-            is_found =
-                own->query != NULL && wanted->query != NULL && text_equal(own->query->query, wanted->query->query);
-        else
-            is_found = text_equal(own->filter, wanted->filter) || own->topics->covers(own->filter, wanted->filter);
-    }
-    free(all);
-    return is_found;
-}
-
-/* Returns the first topic filter or query of the program that a version of the pipeline did not read, or "". */
+/* Returns the first topic filter or queried table of the program that a version of the pipeline did not read, or "". */
 static struct text find_unread_source(const struct delivery *d, const struct json *pipeline)
 {
     OWNED(arena) arena = {0};
@@ -215,8 +197,7 @@ static struct text find_unread_source(const struct delivery *d, const struct jso
     struct text unread = TEXT("");
     struct program_subscription *wanted = program_subscriptions(program, &count);
     for (uint32_t i = 0; i < count && unread.length == 0; i++)
-        if (deployed.program == NULL ||
-            !is_subscribed(deployed.program, program->connectors[wanted[i].connector].name, &wanted[i]))
+        if (deployed.program == NULL || !history_has_source(deployed.program, program, &wanted[i]))
             unread = wanted[i].filter;
     free(wanted);
     return unread;

@@ -49,6 +49,20 @@ static uint32_t find_subscription(const struct history_replay *replay, const str
     return NO_ROUTE;
 }
 
+bool history_has_source(const struct program *recorder, const struct program *program,
+                        const struct program_subscription *wanted)
+{
+    uint32_t count;
+    struct program_subscription *all = program_subscriptions(recorder, &count);
+    bool is_found = false;
+    for (const struct program_subscription *s = all; s < all + count && !is_found; s++)
+        is_found = text_equal(recorder->connectors[s->connector].name, program->connectors[wanted->connector].name) &&
+                   s->topics->covers(s->filter, wanted->filter) &&
+                   (s->query == NULL || wanted->query == NULL || text_equal(s->query->query, wanted->query->query));
+    free(all);
+    return is_found;
+}
+
 /* ---- Time ---- */
 
 /* Fires the timers one at a time. A single jump would skip timer periods, and hide which time caused an output. */

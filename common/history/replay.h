@@ -34,3 +34,8 @@ MUST_CHECK int history_replay_apply(struct history_replay *replay, const struct 
 /* Returns the name of a lookup table whose load is not in the history, or an empty string. Call it at the end. */
 struct text history_replay_missing_table(const struct history_replay *replay);
 void history_replay_free(struct history_replay *replay);
+
+/* True if the inputs that `recorder` received include those of `wanted`, which is a subscription of `program`. A query
+ * must have the same text and the same stream name, because its rows are recorded under that name. */
+bool history_has_source(const struct program *recorder, const struct program *program,
+                        const struct program_subscription *wanted);
