@@ -4,6 +4,7 @@
 
 #include <ctype.h>
 
+#include "common/base/duration.h"
 #include "common/base/limits.h"
 #include "common/json/scan.h"
 #include "common/json/validate.h"
@@ -51,19 +52,10 @@ static struct text consume_token(struct text *source)
 /* Parses a duration such as "100ms", "5s", "1.5m", "2h" or "1d". The default unit is milliseconds. */
 static int parse_duration(struct text source, uint64_t *out_ms)
 {
-    static const struct {
-        const char *unit;
-        double ms;
-    } units[] = {{"ms", 1}, {"s", 1e3}, {"m", 6e4}, {"h", 3.6e6}, {"d", 8.64e7}, {"", 1}};
-    double value;
-    for (size_t i = 0; i < ARRAY_COUNT(units); i++) {
-        if (!text_ends_with(source, units[i].unit)) continue;
-        struct text number = text_slice(source.data, source.length - strlen(units[i].unit));
-        if (text_parse_f64(number, &value) != 0 || value < 0 || value * units[i].ms > 9e15) return ERR_PARSE;
-        *out_ms = (uint64_t)(value * units[i].ms + 0.5);
-        return 0;
-    }
-    return ERR_PARSE;
+    double ms;
+    if (duration_parse(source, 1, &ms) != 0) return ERR_PARSE;
+    *out_ms = (uint64_t)(ms + 0.5);
+    return 0;
 }
 
 /* ---- Converting a payload to JSON ---- */

@@ -155,31 +155,23 @@ static int check_pipeline_name(struct reader *r, const struct spec_pipeline *pip
     return 0;
 }
 
-/* Accepts "forever", a number of seconds, or a whole number with a unit, such as "90s". */
+/* Accepts "forever", a number of seconds, or a duration. The normal form has whole seconds, so this rounds up. */
 static bool parse_wait(const struct json *value, uint64_t *out_ms)
 {
-    static const struct {
-        char suffix;
-        uint64_t ms;
-    } units[] = {{'s', 1000}, {'m', 60000}, {'h', 3600000}, {'d', 86400000}};
     struct text text;
-    uint64_t count = 0, unit_ms = 1000;
+    uint64_t seconds = 0;
+    double ms;
     if (json_as_text(value, &text) != 0) {
-        if (json_as_u64(value, &count) != 0) return false;
+        if (json_as_u64(value, &seconds) != 0) return false;
     } else if (text_is(text, "forever")) {
         *out_ms = UINT64_MAX;
         return true;
     } else {
-        struct text digits = text;
-        for (size_t i = 0; text.length > 0 && i < ARRAY_COUNT(units); i++) {
-            if (text.data[text.length - 1] != units[i].suffix) continue;
-            unit_ms = units[i].ms;
-            digits.length--;
-        }
-        if (text_parse_u64(digits, UINT32_MAX, &count) != 0) return false;
+        if (duration_parse(text, 1000, &ms) != 0) return false;
+        seconds = ((uint64_t)ms + 999) / 1000;
     }
-    *out_ms = count * unit_ms;
-    return count <= UINT32_MAX && *out_ms / 1000 <= UINT32_MAX;
+    *out_ms = seconds * 1000;
+    return seconds <= UINT32_MAX;
 }
 
 static int read_state(struct reader *r, const struct json *item, struct spec_pipeline *out)
