@@ -368,6 +368,17 @@ stream Out = Use.from(plant, topic: "use").lookup(Prices, id).emit(n, v: Prices.
     assert done.returncode == 1 and "`lookup` needs the rows of the table Prices" in done.stderr, done.stderr
 
 
+def test_query_under_another_stream_name_is_refused(site):
+    """The history has the rows of a query under the name of its stream, so a renamed stream would miss them."""
+    rule = """stream Rates = Rate.from(db, query: "SELECT 'a' AS id, 3 AS eur")
+stream Out = Use.from(plant, topic: "rated").lookup(Rates, id).emit(n, v: Rates.eur).to(db, table: "rated", upsert: "n")"""
+    site.db.sql("CREATE TABLE rated (n int PRIMARY KEY, v int)")
+    site.deploy("rated", rule, {"state": {"wait": "1h30m"}})
+    (site.folder / "rated.vpl").write_text(rule.replace("Rates", "Tariffs"))
+    done = site.shell("perun simulate rated/p rated.vpl --since 1h --deliver db --connectors connectors.yaml --yes")
+    assert done.returncode == 1 and "the history lacks the inputs from Tariffs" in done.stderr, done.stderr
+
+
 def test_shards_whose_clocks_differ_are_delivered_one_at_a_time(site):
     rule = """stream Out = R.from(plant, topic: "halls/+", time: ts, max_ahead: 1ms).partition_by(topic(1)).window(100ms)
     .aggregate(hall: topic(1), start: window_start(), n: count() * 1).to(db, table: "halls", upsert: ["hall", "start"])"""
