@@ -208,6 +208,11 @@ class Broker:
 
     def _connect(self, stream, body):
         _, version, flags, _ = body.string(), body.integer(1), body.integer(1), body.integer(2)
+        if version != 5 and body.string().endswith("-probe"):
+            # A worker probes both versions if MQTT 5 gets no response, as during a partition.
+            self.send(stream, packet(CONNACK, bytes(2)))
+            self.disconnect(stream)
+            return
         assert version == 5, "a worker fell back to MQTT 3.1.1 although the broker supports MQTT 5"
         properties, client_id = body.properties(), body.string()
         for other, session in list(self.connected.items()):
