@@ -5,6 +5,9 @@
 #include "common/base/duration.h"
 #include "common/base/limits.h"
 
+/* A number from here on is a Unix time in seconds or milliseconds. As an age, it would exceed 31 years. */
+#define UNIX_SECONDS_MIN UINT64_C(1000000000)
+
 struct head { /* Followed by the connector, the topic, the headers and the payload. */
     uint64_t time_ms, number;
     uint32_t payload_bytes, headers_bytes, topic_bytes;
@@ -62,7 +65,10 @@ bool history_parse_time(struct text source, uint64_t now_ms, uint64_t *out_ms)
 {
     double age_ms;
     int64_t time_ms;
-    if (duration_parse(source, 1000, &age_ms) == 0)
+    uint64_t number;
+    if (text_parse_u64(source, CLOCK_MS_MAX, &number) == 0 && number >= UNIX_SECONDS_MIN)
+        time_ms = (int64_t)(number < 1000 * UNIX_SECONDS_MIN ? 1000 * number : number);
+    else if (duration_parse(source, 1000, &age_ms) == 0)
         time_ms = (int64_t)now_ms - (int64_t)age_ms;
     else if (clock_parse_time(source, 0, &time_ms) != 0)
         return false;
