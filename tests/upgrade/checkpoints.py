@@ -16,8 +16,8 @@ RUNNING = """n: count(), known: count(odd), sum: sum(v), avg: avg(v), min: min(v
     high: duration_where(v > 20), start: window_start()"""
 WINDOWED = RUNNING + ", median: median(v), p90: percentile(v, 90), all: collect(mixed), end: window_end()"
 WINDOWS = {
-    "Tumbling": "1m",
-    "Sliding": "8s, sliding: 2s",
+    "Tumbling": "1m, keep: 2m",
+    "Sliding": "8s, sliding: 2s, keep: 10s",
     "FromFirst": '30s, align: "first", keep: 1m',
     "Calendar": '1d, zone: "UTC"',
     "Count": "9",
@@ -26,7 +26,7 @@ WINDOWS = {
     "While": "while: n < 30",
     "Trailing": "last: 6s",
     "TrailingCount": "last: 10",
-    "Early": "1m, early: 2s",
+    "Early": "1m, early: 4s, keep: 10s",
 }
 # The identity of an aggregate is a hash of its argument, so `formula` uses every kind of statement and expression.
 PROGRAM = """connector mq = mqtt(host: "127.0.0.1", port: {port})

@@ -17,7 +17,7 @@ from tests.upgrade.stopped_cluster import FixedCluster, fixed_ports, perun, unpa
 RELEASES = sorted(path.parent for path in ROOT.glob("tests/upgrade/*/cluster.json"))
 CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
 # The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
-UNRELEASED = {"alarm", ".alarm", "delay", ".delay", "PROGRAM_WINDOW_LATEST"}
+UNRELEASED = set()
 # How a program spells the constructs that have no name of their own.
 SPELLINGS = {
     "match": r" -> ",
@@ -39,16 +39,25 @@ def by_stream(lines):
     return streams
 
 
-@pytest.mark.parametrize("is_strict", [False, True], ids=["unchanged", "strict"])
-@pytest.mark.parametrize("program", CHECKPOINTS, ids=lambda path: f"{path.parts[-3]}-{path.stem}")
-def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(tmp_path, program, is_strict):
-    """Two results have changed since 0.2.0. Only a strict `increase` treats each drop as a reset. A held value causes
-    further results without events, in which totals are null."""
+def resume(program, edited):
     start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
+    return simulate(edited, events, start, "--state", program.with_suffix(".checkpoint.json"))
+
+
+@pytest.mark.parametrize("program", CHECKPOINTS[2:], ids=lambda path: f"{path.parts[-3]}-{path.stem}")
+def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
+    assert by_stream(resume(program, program)) == by_stream(program.with_suffix(".out").read_text().splitlines())
+
+
+@pytest.mark.parametrize("is_strict", [False, True], ids=["unchanged", "strict"])
+@pytest.mark.parametrize("program", CHECKPOINTS[:2], ids=lambda path: path.stem)
+def test_a_checkpoint_of_0_2_0_gives_its_results_except_for_two_changes(tmp_path, program, is_strict):
+    """Only a strict `increase` treats each drop as a reset. A held value causes further results without events, in
+    which totals are null."""
     edited = shutil.copytree(program.parent, tmp_path / "copy") / program.name
     if is_strict:
         edited.write_text(program.read_text().replace("increase(v)", "increase(v, strict: true)"))
-    found = by_stream(simulate(edited, events, start, "--state", program.with_suffix(".checkpoint.json")))
+    found = by_stream(resume(program, edited))
     expected = by_stream(program.with_suffix(".out").read_text().splitlines())
     for stream, outputs in expected.items():
         if "time_avg" in outputs[0]:
