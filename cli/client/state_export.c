@@ -17,6 +17,10 @@ static int get(struct state_export *export, const char *path, struct client_resp
     client_response_free(out);
     int exit_code = client_call(export->client, HTTP_GET, path, NULL, out);
     if (exit_code != EXIT_OK || out->status == 200) return exit_code;
+    if (out->status == 401 || out->status == 403) {
+        client_print_error(export->client, out, NULL);
+        return client_exit_code(out);
+    }
     text_append_cstr(&export->why, json_text_or(out->json, "error", "the coordinator sent an invalid response"));
     return EXIT_FAILED;
 }

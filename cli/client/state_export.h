@@ -13,7 +13,7 @@ struct state_export {
 };
 void state_export_free(struct state_export *export);
 
-/* These return an enum exit_code. They set `why` if a coordinator responded, and otherwise print an error. */
+/* These return an enum exit_code. They set `why` if the state is unavailable, and print any other error. */
 /* Takes a snapshot and waits until it is ready. */
 int state_export_start(struct state_export *export);
 /* Replaces *out with a part. Parts must be read in order. See host_export_part for the format. */

@@ -147,7 +147,8 @@ class Worker(Node):
         return self.id
 
     def role_flags(self):
-        return ["--worker-id", self.id, "--workdir", self.cluster.folder, "--coordinator", self.home.url]
+        home = [] if self.home is None else ["--coordinator", self.home.url]  # Otherwise `flags` lists them.
+        return ["--worker-id", self.id, "--workdir", self.cluster.folder, *home]
 
 
 class Cluster:

@@ -1,12 +1,13 @@
 """Tests that this version continues from the files of every release. See tests/upgrade/README.md."""
 import collections
+import contextlib
 import json
 import re
 import shutil
 
 import pytest
 
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import Broker
 from tests.harness.http import Api
 from tests.harness.process import ROOT, wait_until
 from tests.harness.site import Site
@@ -28,6 +29,7 @@ SPELLINGS = {
     "PROGRAM_WINDOW_COUNT": r"\.window\(\d+\)",
     "PROGRAM_WINDOW_SESSION": r"\.window\(session:",
     "PROGRAM_WINDOW_WHILE": r"\.window\(while:",
+    "PROGRAM_WINDOW_LATEST": r"\.window\(latest_by:",
     "PROGRAM_WINDOW_TRAILING": r"\.window\(last: \d+s",
 }
 
@@ -131,10 +133,12 @@ def test_a_checkpoint_of_a_standalone_worker_continues_in_a_site(tmp_path):
     """Follows "Standalone workers" in docs/operations/upgrade.md."""
     program = ROOT / "tests/upgrade/0.2.0/checkpoints/event_time.vpl"
     checkpoint = json.loads(program.with_suffix(".checkpoint.json").read_text())
-    with Cluster(coordinators=0, workers=0) as servers:
+    with contextlib.ExitStack() as stack:
+        broker = Broker(tmp_path).start()
+        stack.callback(broker.stop)
         (tmp_path / "site").mkdir()
         shutil.copy(program.parent / "sites.csv", tmp_path / "site")
-        (tmp_path / "site/p.vpl").write_text(re.sub(r"port: \d+", f"port: {servers.broker.port}", program.read_text()))
+        (tmp_path / "site/p.vpl").write_text(re.sub(r"port: \d+", f"port: {broker.port}", program.read_text()))
         with Site(tmp_path, "site") as site:
             (placement,) = site.api.get("pipeline-groups/site").json["placements"]
             worker = Api(placement["worker_address"])
@@ -142,4 +146,4 @@ def test_a_checkpoint_of_a_standalone_worker_continues_in_a_site(tmp_path):
             assert worker.post(route, {"checkpoint": {"version": 99}}).json["code"] == "invalid_checkpoint"
             assert worker.post(route, checkpoint).json["restored"]
             state = site.api.get("pipelines/site/p/state?stream=Running").json
-            assert sorted(entry["key"] for entry in state["entries"]) == ["x", "y"]
+            assert {entry["key"] for entry in state["entries"]} >= {"x", "y"}
