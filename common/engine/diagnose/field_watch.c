@@ -14,6 +14,8 @@
 #define SEARCHED_SAMPLES 16u /* Only the first events without a field are searched for similar names. */
 #define REGULAR_PERCENT 90u /* A field that appears in fewer periods is optional. */
 #define SAMPLES_PER_WEIGHT 4u /* This many events that all have a field are as good evidence as one more period. */
+#define LAPSED_MS 45000u /* A field that was not yet steady counts as renamed if a similar one replaces it this long. \
+                          */
 #define SEARCHED_BYTES_MAX 8192u
 #define COALESCE_DISTANCE_MAX 4u /* Instructions between an argument of coalesce() and the call. */
 #define FIELDS_MAX 64u /* Per source or table. */
@@ -168,10 +170,21 @@ static void watch_sources(struct pipeline *p)
 
 /* ---- Periods ---- */
 
+static bool is_expected(const struct watched_field *field)
+{
+    return !field->is_optional && 100 * field->present_ms >= REGULAR_PERCENT * (field->present_ms + field->absent_ms);
+}
+
 static bool has_vanished(const struct field_watch *watch, const struct watched_field *field)
 {
-    return !field->is_optional && cadence_is_overdue(&field->cadence, watch->now_ms) &&
-           100 * field->present_ms >= REGULAR_PERCENT * (field->present_ms + field->absent_ms);
+    return is_expected(field) && cadence_is_overdue(&field->cadence, watch->now_ms);
+}
+
+/* Unlike has_vanished, this does not require that the field was steady, so it is no problem without a similar field. */
+static bool has_lapsed(const struct field_watch *watch, const struct watched_field *field)
+{
+    return is_expected(field) && field->period_values == 0 &&
+           watch->now_ms - field->cadence.last_ms >= (uint64_t)LAPSED_MS << field->cadence.usual_classes;
 }
 
 /* The time stands still without events, so that a silent source does not make its fields vanish. */
@@ -287,7 +300,7 @@ static void examine(const struct pipeline *p, struct field_watch *watch, struct 
             field->period_values += kind != SCAN_NULL;
             field->searches_left = SEARCHED_SAMPLES;
             mem_free_at(&field->similar);
-        } else if (field->searches_left > 0 && (field->has_appeared ? has_vanished(watch, field) : field->is_direct)) {
+        } else if (field->searches_left > 0 && (field->has_appeared ? has_lapsed(watch, field) : field->is_direct)) {
             field->searches_left--;
             if (body.length <= SEARCHED_BYTES_MAX) find_similar(p->program, field, body, TEXT(""), 0);
         }
@@ -318,6 +331,7 @@ void field_watch_offer_row(struct pipeline *p, uint32_t table, const struct valu
 /* Returns FIELD_PROBLEMS if the field has no problem. */
 static enum field_problem problem_of(const struct field_watch *watch, const struct watched_field *field)
 {
+    if (field->has_appeared && field->similar != NULL) return FIELD_VANISHED;
     if (field->has_appeared)
         return field->period_values == 0 && has_vanished(watch, field) ? FIELD_VANISHED : FIELD_PROBLEMS;
     if (!field->is_direct || watch->samples < SAMPLES_MIN) return FIELD_PROBLEMS;

@@ -237,6 +237,25 @@ TEST(a_field_that_vanishes_is_reported_until_it_returns)
     }
 }
 
+TEST(a_field_that_was_not_yet_steady_is_reported_only_if_renamed)
+{
+    static const struct {
+        const char *after, *expected;
+    } cases[] = {{"{\"Level\":1}", "stream S reads `level`, but the events have `Level`"}, {"{\"depth\":1}", ""}};
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct site s;
+        CHECK(site_open(&s, FROM "stream S = In.where(level < 20)"));
+        run(&s, 3, 1, "{\"level\":1}");
+        run(&s, 45, 1, cases[i].after);
+        CHECK(s.alarms == 0);
+        run(&s, 10, 1, cases[i].after);
+        CHECK_STR(text_builder_cstr(&s.vanished), cases[i].expected);
+        run(&s, 1, 1, "{\"level\":1}");
+        CHECK_STR(text_builder_cstr(&s.vanished), "");
+        site_close(&s);
+    }
+}
+
 TEST(a_field_that_comes_and_goes_is_optional)
 {
     static const struct {
