@@ -262,7 +262,11 @@ static void end_with_uv_error(struct net_stream *s, int status)
 {
     bool is_closed = status == UV_EOF || status == UV_ECONNRESET || status == UV_EPIPE;
     const char *reason = status == UV_EOF ? "connection closed by peer" : uv_strerror(status);
-    if (s->phase == PHASE_CONNECTED && s->tls != NULL && !tls_is_open(s->tls))
+    if (status == UV_EAI_NONAME || status == UV_EAI_NODATA)
+        reason = "unknown host name";
+    else if (status == UV_EAI_AGAIN)
+        reason = "cannot resolve the host name: DNS is unavailable";
+    else if (s->phase == PHASE_CONNECTED && s->tls != NULL && !tls_is_open(s->tls))
         reason = tls_reason(s->tls, ERR_PROTOCOL);
     else if (is_closed && s->websocket != NULL && !websocket_stream_is_open(s->websocket))
         reason = "WebSocket: the peer closed the connection during the handshake; check the scheme, port and path";
