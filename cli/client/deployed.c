@@ -183,6 +183,8 @@ static void print_duplicate(const struct spec_item *item, const struct spec_rule
     fprintf(stderr, "perun: %s: this rule already runs as pipeline %s/%s\n", rule->path, p->group, p->name);
     if (strcmp(p->name, rule->name) == 0)
         fprintf(stderr, "  To update it there, run: perun apply %s --group %s\n", rule->path, p->group);
+    if (item->is_folder && strcmp(p->group, item->name) != 0 && strcmp(p->name, rule->name) == 0)
+        fprintf(stderr, "  To keep updating it with its folder, put the file in a folder named %s\n", p->group);
     fprintf(stderr, "  To move it to %s/%s without its state, ", item->name, rule->name);
     if (item->is_folder && strcmp(p->group, item->name) == 0)
         fprintf(stderr, "pass --prune\n");

@@ -115,6 +115,11 @@ static int read_specs(struct reader *r)
         if (is_program(file->path) || (file->is_in_folder && input_set_has(&r->referenced, file->path))) continue;
         int rc = file->is_in_folder ? input_check_regular(file->path) : 0;
         if (rc == 0) rc = spec_file_read(r->items, file->path);
+        if (rc != 0 && file->is_in_folder)
+            fprintf(stderr,
+                    "  Nothing is applied until this is fixed. If %s is not a spec file, move it out of the folder "
+                    "or give it another suffix, such as .ndjson\n",
+                    file->path);
         if (rc != 0) return rc;
     }
     for (size_t i = 0; i < r->items->count; i++) {
@@ -152,7 +157,9 @@ static struct spec_item *group_item(struct reader *r, const char *name, const st
 static void add_rule(struct reader *r, const struct found_file *file, const char *group, struct spec_rule *rule)
 {
     if (!text_is_name(text_of(group), LIMIT_NAME_BYTES_MAX)) {
-        fprintf(stderr, "perun: %s: '%s' is not a valid group name; pass --group NAME, which must " NAME_SYNTAX "\n",
+        fprintf(stderr,
+                "perun: %s: '%s' is not a valid group name; pass --group NAME or rename the folder. The name "
+                "must " NAME_SYNTAX "\n",
                 file->path, group);
         r->items->has_failed_rules = true;
         spec_rule_free(rule);
@@ -271,6 +278,16 @@ static int refuse_former_rules(const struct reader *r)
         exit_code = EXIT_FAILED;
     }
     return exit_code;
+}
+
+int folders_list_specs(const char *folder, struct option_list *out)
+{
+    struct file_list files = {0};
+    int rc = list_folder(&files, folder, true);
+    for (size_t i = 0; i < files.count; i++)
+        if (!is_program(files.items[i].path)) option_list_add(out, text_of(files.items[i].path));
+    file_list_free(&files);
+    return rc;
 }
 
 int folders_list_programs(const char *path, struct option_list *out)

@@ -208,7 +208,9 @@ static int check_with_connectors(const struct option_rest *rest, const struct ch
     vpl.shards_count = parse_shards(text_of(options->shards), shards, &arena);
     if (vpl.shards_count > LIMIT_SHARDS_MAX)
         return command_usage("check", "--shards must define at most %u shards", LIMIT_SHARDS_MAX);
-    int exit_code = known_connectors_load(&known, &options->known, &vpl);
+    struct known_connectors_options sources = options->known;
+    if (rest->positional_count == 1) sources.checked = rest->positional[0];
+    int exit_code = known_connectors_load(&known, &sources, &vpl);
     const char *brokers = options->known.servers.count > 0 ? text_builder_cstr(&known.brokers) : NULL;
     if (exit_code != EXIT_OK) return exit_code;
     return check_paths(rest->positional, rest->positional_count, &vpl, brokers, strcmp(options->output, "json") == 0);

@@ -1,7 +1,10 @@
 /* Converts connector definitions from JSON to the form that the compiler uses. */
 #include "cli/local/known_connectors.h"
 
+#include <sys/stat.h>
+
 #include "cli/client/client.h"
+#include "cli/client/folders.h"
 #include "cli/core/input.h"
 #include "cli/core/yaml.h"
 #include "common/base/mem.h"
@@ -48,18 +51,43 @@ static int add_document(void *arg, const struct json *root)
     return 0;
 }
 
-static int load_from_file(struct known_connectors *known, const char *path)
+static int add_file(struct known_connectors *known, const char *path, struct text source)
+{
+    struct json_error why = {0};
+    if (documents_each(source, add_document, known, &why) == 0) return EXIT_OK;
+    fprintf(stderr, "perun: %s:%u:%u: %s\n", path, why.line, why.column, why.message);
+    return EXIT_FAILED;
+}
+
+static bool is_folder(const char *path)
+{
+    struct stat info;
+    return stat(path, &info) == 0 && S_ISDIR(info.st_mode);
+}
+
+/* Skips the files that cannot define connectors, such as the data of lookup tables. */
+static int load_from_folder(struct known_connectors *known, const char *folder)
+{
+    OWNED(option_list) paths = {0};
+    int exit_code = folders_list_specs(folder, &paths) == 0 ? EXIT_OK : EXIT_FAILED;
+    for (size_t i = 0; i < paths.count && exit_code == EXIT_OK; i++) {
+        OWNED(text_builder) source = {0}, ignored = {0};
+        if (file_load(paths.items[i], INPUT_BYTES_MAX, &source, &ignored) == 0 &&
+            strstr(text_builder_cstr(&source), "connector_type") != NULL)
+            exit_code = add_file(known, paths.items[i], text_builder_view(&source));
+    }
+    return exit_code;
+}
+
+static int load_from_path(struct known_connectors *known, const char *path)
 {
     OWNED(text_builder) source = {0};
-    struct json_error why = {0};
-    if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return EXIT_FAILED;
-    int rc = documents_each(text_builder_view(&source), add_document, known, &why);
-    if (rc != 0)
-        fprintf(stderr, "perun: %s:%u:%u: %s\n", path, why.line, why.column, why.message);
-    else if (!known->has_list)
-        fprintf(stderr, "perun: %s: expected {\"connectors\":[...]}, as written by `perun get connectors -o json`\n",
-                path);
-    return rc == 0 && known->has_list ? EXIT_OK : EXIT_FAILED;
+    if (is_folder(path)) return load_from_folder(known, path);
+    if (input_read(path, INPUT_BYTES_MAX, &source) != 0 || add_file(known, path, text_builder_view(&source)) != EXIT_OK)
+        return EXIT_FAILED;
+    if (known->has_list) return EXIT_OK;
+    fprintf(stderr, "perun: %s: expected {\"connectors\":[...]}, as written by `perun get connectors -o json`\n", path);
+    return EXIT_FAILED;
 }
 
 int known_connectors_fetch(struct known_connectors *out, struct client *client)
@@ -95,7 +123,9 @@ int known_connectors_load(struct known_connectors *out, const struct known_conne
 {
     int exit_code = EXIT_OK;
     *out = (struct known_connectors){0};
-    if (options->file != NULL) exit_code = load_from_file(out, options->file);
+    if (options->file != NULL) exit_code = load_from_path(out, options->file);
+    if (options->file == NULL && options->servers.count == 0 && options->checked != NULL && is_folder(options->checked))
+        exit_code = load_from_folder(out, options->checked);
     if (exit_code == EXIT_OK && options->servers.count > 0) exit_code = load_from_cluster(out, options);
     vpl->connectors = out->items;
     vpl->connectors_count = out->count;

@@ -12,6 +12,7 @@ struct known_connectors_options { /* Values of the flags in known_connectors.def
     char *tls_ca_cert;
     char *tls_client_cert;
     char *tls_client_key;
+    const char *checked; /* Not a flag. If it is a folder, its connectors are the default. May be NULL. */
 };
 
 struct known_connectors {

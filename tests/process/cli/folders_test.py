@@ -206,6 +206,7 @@ def test_a_rule_that_cannot_start_does_not_roll_back_its_neighbours(cluster, sit
     "files, message",
     [
         ({"special.yaml": "pipelines: ["}, "special.yaml:"),
+        ({"out.json": '{"x":1}\n{"x":2}\n'}, "out.json is not a spec file, move it out of the folder"),
         ({"a.vpl": 'import "b.vpl"\n', "b.vpl": 'import "a.vpl"\n'}, "cycle of imports"),
     ],
 )
@@ -284,6 +285,7 @@ def test_a_forgotten_group_flag_does_not_duplicate_a_rule(cluster, site, tmp_pat
     write(site, {"low.vpl": rule("low", 2), "high.vpl": rule("high", 2)})
     for path in site, site / "low.vpl":
         assert_refused(cluster, path, fix="--group plant")
+    assert_refused(cluster, site, fix="put the file in a folder named plant")
     apply(cluster, site / "low.vpl", "--group", "plant")
     apply(cluster, write(tmp_path / "other", {"low.vpl": rule("other")}))  # The same name, but other topics.
     assert deployed(cluster) == {

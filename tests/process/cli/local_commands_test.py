@@ -93,6 +93,21 @@ def test_check_and_simulate_read_connectors_from_a_file(tmp_path):
     assert result.returncode == 1 and b'expected {"connectors":[...]}' in result.stderr, result
 
 
+def test_check_reads_the_connectors_of_a_folder(tmp_path):
+    (tmp_path / "p.vpl").write_text('stream A = E.from(plant, topic: "in").to(office, topic: "out")\n')
+    (tmp_path / "rows.json").write_text('{"x":1}\n{"x":2}\n')
+    spec = "connectors: [{name: %s, connector_type: mqtt, params: {host: b1}}]\n"
+    (tmp_path / "plant.yaml").write_text(spec % "plant")
+    assert b"W033: connector `office` is not declared" in perun("check", tmp_path).stderr
+    (tmp_path / "office.yaml").write_text(spec % "office")
+    for argv in [tmp_path], [tmp_path / "p.vpl", "--connectors", tmp_path]:
+        result = perun("check", *argv)
+        assert result.stderr == b"" and b"office:out: at least once" in result.stdout, result
+    (tmp_path / "office.yaml").write_text(spec % "[office")
+    result = perun("check", tmp_path)
+    assert result.returncode == 1 and b"office.yaml:" in result.stderr, result
+
+
 def test_check_prints_json_diagnostics(tmp_path):
     path = tmp_path / "p.vpl"
     path.write_text("stream A = E.whree(x > 1)\n")
