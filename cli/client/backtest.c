@@ -182,6 +182,7 @@ int backtest_item(struct client *client, const struct spec_item *item, const cha
         return client_exit_code(&plan);
     }
     if (json_parse_trusted(&wanted, text_of(item->body)) != 0) return EXIT_FAILED;
+    bool has_compared = false;
     EACH_ITEM (planned, plan.json, "pipelines") {
         OWNED(text_builder) body = {0};
         const char *change = text_at(planned, "change"), *pipeline = text_at(planned, "name");
@@ -189,10 +190,13 @@ int backtest_item(struct client *client, const struct spec_item *item, const cha
             fprintf(stderr, "perun: %s/%s is new, so it has no history to run on\n", item->name, pipeline);
         /* The data files of a rule count as settings. */
         if (strcmp(change, "program") != 0 && strcmp(change, "settings") != 0) continue;
+        has_compared = true;
         write_request(&body, spec_find_pipeline(wanted, text_of(pipeline)), since);
         if (backtest_pipeline(client, item->name, pipeline, text_builder_cstr(&body), summary) != EXIT_OK)
             exit_code = EXIT_FAILED;
     }
+    if (!has_compared && !client_is_json_output(client))
+        printf("backtest %s: nothing to compare, because no deployed rule differs from its file\n", item->name);
     json_free(wanted);
     return exit_code;
 }

@@ -906,6 +906,21 @@ static int find_pipeline(struct client *client, const char *path, struct text_bu
     return EXIT_OK;
 }
 
+/* Completes the name of a group with its only pipeline. */
+static int complete_name(struct client *client, struct text_builder *name)
+{
+    OWNED(deployed) deployed = {0};
+    int exit_code = deployed_read(&deployed, client);
+    if (exit_code != EXIT_OK) return exit_code;
+    for (size_t i = 0; i < deployed.count; i++) {
+        if (!deployed.items[i].is_alone || !text_is(text_builder_view(name), deployed.items[i].group)) continue;
+        text_append_format(name, "/%s", deployed.items[i].name);
+        return EXIT_OK;
+    }
+    return command_usage("simulate", "%s must have the form GROUP/PIPELINE; 'perun get pipelines' lists them",
+                         text_builder_cstr(name));
+}
+
 static int simulate_pipeline(struct simulate_options options, struct client *client, char *file, const char *argument)
 {
     OWNED(text_builder) label = {0};
@@ -913,9 +928,9 @@ static int simulate_pipeline(struct simulate_options options, struct client *cli
     OWNED(deployed_program) program = {0};
     if (argument != NULL) text_append_cstr(&label, argument);
     int exit_code = argument != NULL ? EXIT_OK : find_pipeline(client, file, &label);
+    if (argument != NULL && strchr(argument, '/') == NULL) exit_code = complete_name(client, &label);
     if (exit_code != EXIT_OK) return exit_code;
     if (!pipeline_name_parse("simulate", text_builder_cstr(&label), &name)) return EXIT_USAGE;
-    if (name.pipeline == NULL) return command_usage("simulate", "%s must have the form GROUP/PIPELINE", label.data);
     exit_code = deployed_program_fetch(&program, client, name.group, name.instance);
     if (exit_code != EXIT_OK) return exit_code;
     struct simulate_context context = simulate_context_of(&program);

@@ -132,6 +132,11 @@ def test_counts_and_examples_match_the_model(site, tmp_path):
         assert part in text
 
 
+def test_an_unchanged_rule_is_not_compared(site, tmp_path):
+    result = diff(site, tmp_path, RULE.format(**OLD))
+    assert result.returncode == 0 and "backtest plant: nothing to compare" in result.stdout, result
+
+
 def test_an_equivalent_rule_has_no_differences_and_missing_topics_are_named(site, tmp_path):
     rule = (
         RULE.format(**OLD).replace("t > 80", "80 < t")
