@@ -15,11 +15,12 @@
 #define ARCHIVE_MAGIC "perun backup 2\n"
 #define ARCHIVE_TAG_BYTES 16u
 
-enum archive_frame { /* The values are stored. */
-                     ARCHIVE_CONFIGURATION = 1,
-                     ARCHIVE_STATE = 2, /* A JSON object, as returned by the export route of a worker. */
-                     ARCHIVE_PART = 3, /* See host_export_part. */
-                     ARCHIVE_END = 4,
+/* The values are stored. */
+enum archive_frame {
+    ARCHIVE_CONFIGURATION = 1,
+    ARCHIVE_STATE = 2, /* A JSON object, as returned by the export route of a worker. */
+    ARCHIVE_PART = 3, /* See host_export_part. */
+    ARCHIVE_END = 4,
 };
 
 struct archive_key {

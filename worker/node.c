@@ -397,22 +397,25 @@ static void on_crash(void *self, const struct activity_owner *owner, const char 
 
 static int open_host(struct node *node)
 {
-    struct host_options options = {
-        .threads = (uint32_t)node->options->threads,
-        .worker_id = node->worker_id,
-        .workdir = node->options->workdir,
-        .secrets_dir = node->options->secrets_dir,
-        .state_dir = node->state_dir,
-        .watches_drops = !node->options->no_broker_stats,
-        .is_local = node->options->is_local,
-        .keeps_client_ids = node->options->keeps_client_ids,
-        .is_state_synced = node->options->state_sync,
-        .sync_interval_ms = (uint32_t)node->options->state_sync_interval_ms,
-        .link = HOST_LINK_DOWN,
-        .silence_ms = (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),
-        .peers = &node->tls.client,
-        .metrics = node->metrics,
-        .events = {.self = node, .on_state = node_on_state, .download_share = node_download_share, .download_backup = node_download_backup}};
+    struct host_options options = {.threads = (uint32_t)node->options->threads,
+                                   .worker_id = node->worker_id,
+                                   .workdir = node->options->workdir,
+                                   .secrets_dir = node->options->secrets_dir,
+                                   .state_dir = node->state_dir,
+                                   .watches_drops = !node->options->no_broker_stats,
+                                   .is_local = node->options->is_local,
+                                   .keeps_client_ids = node->options->keeps_client_ids,
+                                   .is_state_synced = node->options->state_sync,
+                                   .sync_interval_ms = (uint32_t)node->options->state_sync_interval_ms,
+                                   .link = HOST_LINK_DOWN,
+                                   .silence_ms =
+                                       (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),
+                                   .peers = &node->tls.client,
+                                   .metrics = node->metrics,
+                                   .events = {.self = node,
+                                              .on_state = node_on_state,
+                                              .download_share = node_download_share,
+                                              .download_backup = node_download_backup}};
     int rc = host_open(&node->host, net_loop_uv(node->loop), &options);
     if (rc != 0) return cannot_start("pipelines", err_text(rc));
     node->watchdog =

@@ -28,8 +28,8 @@
 
 #define DEFAULT_URL "http://127.0.0.1:9100"
 #define WORKER_ID "w1"
-#define PING_MISSES "--ping-misses=100" /* No other machine could take over, so a stall is not treated as a failure. \
-                                         */
+/* No other machine could take over, so a stall is not treated as a failure. */
+#define PING_MISSES "--ping-misses=100"
 #define TICK_MS 300
 #define RETRY_MS 20u
 #define LOCK_WAIT_MS 1000u /* The children of a killed run hold the lock until they have exited. */

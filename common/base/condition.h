@@ -9,13 +9,14 @@
 /* Starts the reason for a state reset that is the expected effect of an update. */
 #define CONDITION_UPDATE_PREFIX "the update changed "
 
-enum condition_type { /* A row of conditions.def, which is a condition or a further cause of one. */
+/* A row of conditions.def, which is a condition or a further cause of one. */
+enum condition_type {
 #define X(TYPE, ...) CONDITION_##TYPE,
 #define CAUSE X
 #include "common/base/conditions.def"
 #undef CAUSE
 #undef X
-                      CONDITION_TYPES
+    CONDITION_TYPES
 };
 
 enum severity { SEVERITY_INFO, SEVERITY_DEGRADED, SEVERITY_FAILING, SEVERITIES };

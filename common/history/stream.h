@@ -36,11 +36,11 @@ enum history_gap {
     HISTORY_GAP_DAMAGED = 2,
 };
 
-enum history_retain { /* The `detail` of a message. */
-                      HISTORY_NOT_RETAINED = 0,
-                      HISTORY_RETAINED = 1,
-                      HISTORY_RETAINED_FOR_TABLES =
-                          2, /* Only a subscription for a lookup table sees the retain flag. */
+/* The `detail` of a message. */
+enum history_retain {
+    HISTORY_NOT_RETAINED = 0,
+    HISTORY_RETAINED = 1,
+    HISTORY_RETAINED_FOR_TABLES = 2, /* Only a subscription for a lookup table sees the retain flag. */
 };
 
 struct history_record { /* A decoded record borrows from the input. */

@@ -10,8 +10,7 @@ void backup_hide_secrets(struct control *c);
  * "connector mq: password" or "program grp/px". */
 void backup_put_missing(struct json_writer *w, const struct control *c);
 
-#define BACKUP_PARTS_DIRECTORY \
-    "restored" /* The folder of a data directory that has the state in a restored backup. \
-                */
+/* The folder of a data directory that has the state in a restored backup. */
+#define BACKUP_PARTS_DIRECTORY "restored"
 /* Returns the path of a file in that folder, which is borrowed from *out. */
 const char *backup_part_path(struct text_builder *out, const char *data_dir, const char *pipeline_id, uint64_t part);

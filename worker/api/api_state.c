@@ -159,7 +159,9 @@ void worker_api_pipeline_restore(struct call *call)
                     json_as_u64(json_get(checkpoint, "events_processed"), &events) == 0 &&
                     json_as_text(json_get(checkpoint, "state"), &source) == 0 && base64_read(source, &state) == 0;
     if (is_valid)
-        call_wait(call, &pipeline, host_restore_checkpoint(call->api->backend.host, call->id, bytes_buffer_view(&state), on_restored, call));
+        call_wait(
+            call, &pipeline,
+            host_restore_checkpoint(call->api->backend.host, call->id, bytes_buffer_view(&state), on_restored, call));
     else
         call_fail(call, 422, "invalid_checkpoint", "expected a valid checkpoint of version %u", API_CHECKPOINT_VERSION);
 }

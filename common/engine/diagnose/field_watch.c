@@ -14,8 +14,8 @@
 #define SEARCHED_SAMPLES 16u /* Only the first events without a field are searched for similar names. */
 #define REGULAR_PERCENT 90u /* A field that appears in fewer periods is optional. */
 #define SAMPLES_PER_WEIGHT 4u /* This many events that all have a field are as good evidence as one more period. */
-#define LAPSED_MS 45000u /* A field that was not yet steady counts as renamed if a similar one replaces it this long. \
-                          */
+/* A field that was not yet steady counts as renamed if a similar one replaces it for this long. */
+#define LAPSED_MS 45000u
 #define SEARCHED_BYTES_MAX 8192u
 #define COALESCE_DISTANCE_MAX 4u /* Instructions between an argument of coalesce() and the call. */
 #define FIELDS_MAX 64u /* Per source or table. */

@@ -37,7 +37,9 @@ CHECK_NAME = """(name => {
 def site():
     flags = ["--heartbeat-interval", "0.5"]
     # By default, Mosquitto drops retained messages for a slow reader.
-    with Cluster(coordinators=1, workers=1, coordinator_flags=flags, broker_extra="max_queued_messages 20000\n") as cluster:
+    with Cluster(
+        coordinators=1, workers=1, coordinator_flags=flags, broker_extra="max_queued_messages 20000\n"
+    ) as cluster:
         cluster.add_mqtt_connector("plant")
         yield cluster
 
