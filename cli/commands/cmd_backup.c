@@ -126,7 +126,9 @@ static void print_restored(const struct json *summary, const char *data_dir)
                "repeated\n"
                "  - without included state, it starts empty\n",
                json_text_or(summary, "created_at", ""), now);
-    printf("restored into %s; start the new cluster with 'perun coordinator --data-dir %s'\n", data_dir, data_dir);
+    printf("restored into %s; start the new cluster with 'perun coordinator --data-dir %s', or the site with 'perun "
+           "run'\n",
+           data_dir, data_dir);
 }
 
 /* A restore reads the backup twice, so a pipe is copied to a temporary file. Prints an error and returns NULL on
