@@ -56,8 +56,11 @@ static void add_cell(struct table *table, const struct json *item, struct text f
     char *slash = strchr(name, '/');
     if (slash != NULL) {
         *slash = '\0';
-        table_cell(table, "%s/%s", json_text_or(item, name, ""), json_text_or(item, slash + 1, ""));
-        return;
+        const char *group = json_text_or(item, name, NULL); /* A condition of a connector has no pipeline. */
+        if (group != NULL) {
+            table_cell(table, "%s/%s", group, json_text_or(item, slash + 1, ""));
+            return;
+        }
     }
     const struct json *value = json_get(item, name);
     struct text text;
