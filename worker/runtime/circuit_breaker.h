@@ -56,6 +56,7 @@ struct peer_drops { /* The messages that the broker has dropped. See drops.c. */
     uint64_t total; /* Since the first reading. */
     uint64_t reading;
     bool has_reading;
+    bool began_with_change; /* The first reading was not a retained message. */
     uint64_t watch_at_ms; /* Loop time from which a member may start a watch. UINT64_MAX during a watch. */
 };
 struct peer_drops *breaker_drops(const struct breaker_member *member); /* NULL if the member has no breaker. */

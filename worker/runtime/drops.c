@@ -20,7 +20,10 @@ static void on_message(void *self, const struct connection_message *message)
     struct bytes payload = message->payload;
     if (text_parse_u64(text_slice((const char *)payload.data, payload.length), JSON_INTEGER_MAX, &reading) != 0) return;
     if (reading < drops->reading) drops->reading = 0; /* The broker has restarted. */
-    if (drops->has_reading) drops->total += reading - drops->reading;
+    if (drops->has_reading)
+        drops->total += reading - drops->reading;
+    else
+        drops->began_with_change = !message->is_retained;
     drops->reading = reading;
     drops->has_reading = true;
 }
@@ -121,7 +124,9 @@ static void check_detection(const struct channel *channel, const struct peer_dro
     if (topic == NULL || channel->is_retired || (drops != NULL && drops->has_reading)) return;
     if (channel->instance->thread->watches_drops)
         condition_observe(channel->instance, CONDITION_LOSS_UNDETECTABLE, NULL,
-                          "connector %s: the broker does not publish %s, or denies access to it", channel->name, topic);
+                          "connector %s: %s has not arrived; this is harmless on Mosquitto, which publishes it when "
+                          "it changes, if the worker may read it",
+                          channel->name, topic);
     else
         condition_observe(channel->instance, CONDITION_LOSS_UNDETECTABLE, NULL,
                           "connector %s: the worker runs with --no-broker-stats", channel->name);
@@ -135,10 +140,13 @@ void drops_check(struct channel *channel, bool has_backlog)
     drops_watch(channel);
     if (channel->data->phase != CHANNEL_READY) return;
     check_detection(channel, drops);
+    seen->lacked_reading |= drops != NULL && !drops->has_reading;
     if (drops == NULL || !drops->has_reading) return;
     seen->undecided += drops->total - seen->total;
     seen->total = drops->total;
-    if (seen->is_resumed && seen->ready_checks < EVIDENCE_CHECKS) {
+    /* Mosquitto retains the counter for only a minute. If the first reading is a change, it contains new drops. */
+    bool counts_first_reading = seen->is_resumed || (seen->lacked_reading && drops->began_with_change);
+    if (counts_first_reading && seen->ready_checks < EVIDENCE_CHECKS) {
         if (!is_busy && ++seen->ready_checks < EVIDENCE_CHECKS) return;
         if (is_busy && is_first_source(channel) && drops->reading > seen->undecided)
             channel->instance->data->health.conditions[CONDITION_BROKER_DROPS].drops.first =

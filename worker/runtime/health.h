@@ -21,6 +21,7 @@ struct channel_drops { /* Decides whether the broker's drops can have affected a
     uint32_t undecided_checks;
     uint32_t ready_checks; /* Checks with a connection and a reading. It stops at a small limit. */
     bool is_resumed; /* The broker had a session when the channel connected. */
+    bool lacked_reading; /* The channel was connected before the first reading arrived. */
 };
 
 struct backlog_watch { /* Decides whether one queue is a backlog. See backlog_watch.c. */

@@ -4,6 +4,7 @@ import contextlib
 import http.server
 import json
 import re
+import signal
 import subprocess
 import threading
 import time
@@ -516,6 +517,22 @@ def small_queue(rule):
 
 
 @scenario
+def drops_before_the_first_reading(rule):
+    """Mosquitto's retained counter expires after a minute. Enabling the statistics late has the same effect."""
+    (worker,) = rule.own_cluster(workers=1, coordinator_flags=PATIENT).workers
+    broker = rule.own_broker("max_queued_messages 1000\nsys_interval 0")
+    rule.deploy(FROM + TO, ", inflight: 20")
+    rule.wait(lambda _: rule.connector_conditions("loss_undetectable"), "the note")
+    worker.process.freeze()
+    rule.publish(*[{}] * 1100)
+    broker.config.write_text(broker.config.read_text().replace("sys_interval 0", "sys_interval 1"))
+    broker.process.signal(signal.SIGHUP)
+    worker.process.thaw()
+    rule.expect("broker_drops", f":{broker.port}", 1100 - 20 - 1000)
+    rule.acknowledge("broker_drops")
+
+
+@scenario
 def drops_of_several_pipelines(rule):
     other = Rule(rule.cluster, "second")
     cluster = other.cluster = rule.own_cluster(workers=1, coordinator_flags=PATIENT)
@@ -536,6 +553,7 @@ def drops_of_several_pipelines(rule):
     assert "broker_drops" not in str(rule.placement()["conditions"] + other.placement()["conditions"])
     assert 'type="broker_drops",severity="degraded",connector="mq"} 1' in cluster.api().get("/metrics").body.decode()
     assert rule.cli("doctor").count("mq: the broker dropped messages") == 1
+    assert re.search(r"^- +broker_drops ", rule.cli("get", "conditions"), re.M)
     rule.wait(lambda _: not reported(), "the acknowledgement", meanwhile=lambda: other.cli("acknowledge", other.name))
     assert "broker_drops" not in str(cluster.api().get("conditions").json)
 
