@@ -130,7 +130,8 @@ def test_lost_broker_session_is_shown_everywhere_until_it_is_acknowledged(single
     (condition, _) = (c for c in single.api().get("conditions").json["conditions"] if c["type"] == "inputs_lost")
     for screen in "pipelines", "graph", "g/filters", "p/filters/p0":
         page.run(f"location.hash = '#/{screen}'")
-        assert "degraded" in page.wait_text(condition["problem"][1:], f"main.screen-{screen.split('/')[0]}")
+        for text in condition["problem"][1:], "degraded":
+            page.wait_text(text, f"main.screen-{screen.split('/')[0]}")
     page.click("[data-acknowledge=inputs_lost]")
     page.wait_text("healthy", ".state")
     page.click(".brand")

@@ -91,7 +91,8 @@ class Site(contextlib.ExitStack):
 
     def cause_of(self, condition):
         def find():
-            return [c["cause"] for c in self.api.get("conditions").json["conditions"] if c["type"] == condition]
+            found = self.api.get("conditions").json["conditions"]
+            return [c["cause"] for c in found if c["type"] == condition and "redelivered" not in c["problem"]]
 
         return wait_until(find, 30, condition)[0]
 
