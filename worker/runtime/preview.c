@@ -57,9 +57,16 @@ void preview_refusal(struct json_writer *w, const struct channel *channel,
     preview_message(w, publication->topic, publication->payload, PREVIEW_SHORT_BYTES);
 }
 
+/* Uses the feed's thread. A standby's instance has none of its own, and it emits the end of its alarms when an edited
+ * program replaces it. */
+uint64_t preview_now_ms(const struct instance *instance)
+{
+    return uv_now(&instance->replication->thread->loop);
+}
+
 bool preview_budget_take(struct preview_budget *budget, const struct instance *instance)
 {
-    uint64_t now_us = uv_now(&instance->thread->loop) * 1000;
+    uint64_t now_us = preview_now_ms(instance) * 1000;
     if (budget->spent_until_us >= now_us + budget->burst_us) return false;
     budget->spent_until_us = (budget->spent_until_us > now_us ? budget->spent_until_us : now_us) + budget->interval_us;
     return true;

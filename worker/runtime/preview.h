@@ -25,6 +25,8 @@ void preview_output(struct json_writer *w, struct output_preview output, uint64_
 void preview_refusal(struct json_writer *w, const struct channel *channel,
                      const struct connection_publication *publication, const char *response);
 
+uint64_t preview_now_ms(const struct instance *instance); /* The time of the event loop. Data thread only. */
+
 struct preview_budget { /* A token bucket that limits the number of previews. It starts full. */
     uint64_t interval_us; /* The time in which one token is added. */
     uint64_t burst_us; /* The time in which the bucket fills. */

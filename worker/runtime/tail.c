@@ -213,7 +213,7 @@ static void add_to_readers(const struct instance *instance, const struct pipelin
 {
     struct tail *tail = instance->tail;
     (void)pthread_mutex_lock(&tail->lock);
-    drop_idle_readers(tail, uv_now(&instance->thread->loop));
+    drop_idle_readers(tail, preview_now_ms(instance));
     MAP_EACH (entry, &tail->readers) {
         struct reader *reader = entry->value;
         add_recent(tail, reader);
@@ -267,7 +267,7 @@ void tail_on_output(const struct instance *instance, const struct pipeline_outpu
     struct output_preview preview = preview_of_output(instance, output);
     tail->replica = instance->replica;
     if (UNLIKELY(tail_is_active(tail))) add_to_readers(instance, output, &preview);
-    store_recent(tail, preview, inspect_output_json(output, &tail->scratch), uv_now(&instance->thread->loop));
+    store_recent(tail, preview, inspect_output_json(output, &tail->scratch), preview_now_ms(instance));
 }
 
 void tail_on_refused(const struct channel *channel, const struct connection_publication *publication,
@@ -275,7 +275,7 @@ void tail_on_refused(const struct channel *channel, const struct connection_publ
 {
     struct tail *tail = channel->instance->tail;
     (void)pthread_mutex_lock(&tail->lock);
-    drop_idle_readers(tail, uv_now(&channel->instance->thread->loop));
+    drop_idle_readers(tail, preview_now_ms(channel->instance));
     MAP_EACH (entry, &tail->readers) {
         struct reader *reader = entry->value;
         if (reader->format != TAIL_PREVIEWS || !preview_budget_take(&reader->refusals, channel->instance)) continue;
