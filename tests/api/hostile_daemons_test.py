@@ -136,7 +136,7 @@ def test_pipelined_requests_with_upgrade_and_empty_body(port):
         reader = Reader(sock)
         assert [reader.read_response().status for _ in range(5)] in (
             [200, 400, 405, 200, 200],
-            [200, 409, 405, 200, 200],
+            [200, 405, 405, 200, 200],
         )
 
 

@@ -158,6 +158,7 @@ LAYERS = {
         "common/history",
         "coordinator",
         "worker",
+        "worker/host",
         "common/engine",
         "common/vpl",
         "common/net",
@@ -170,7 +171,8 @@ LAYERS = {
 # (folder, dependency) -> the only files of the dependency that the folder may include.
 ONLY_FILES = {
     ("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def", "coordinator/backup_archive.h"},
-    ("cli", "worker"): {"worker/node.h", "worker/options.def", "worker/host/backfill.h"},
+    ("cli", "worker"): {"worker/node.h", "worker/options.def"},
+    ("cli", "worker/host"): {"worker/host/backfill.h"},
     ("coordinator/sessions", "raft"): {"raft/status.h"},
     ("coordinator", "common/engine"): {"common/engine/diagnose/explanation.h", "common/engine/diagnose/comparison.h"},
     ("worker/runtime", "worker/connectors/log"): {"worker/connectors/log/log_coverage.h"},

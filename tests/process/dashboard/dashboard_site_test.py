@@ -192,7 +192,8 @@ def test_long_names_are_readable_on_a_phone(site, page, publish):
     group, rule, connector = "northern-pumping-station", "discharge-pressure-deviation", "pumping_station_edge_broker_1"
     alarm, device = "DischargePressureDeviation", "booster-pump-a81758fffe0523b4"
     site.add_mqtt_connector(connector)
-    assert perun(site, "apply", str(ROOT / "examples/water-utility")).returncode == 0
+    rules = [str(path) for path in (ROOT / "examples/water-utility").glob("*.vpl")]
+    assert perun(site, "apply", "--group", "water-utility", *rules).returncode == 0
     source = f'R.from({connector}, topic: "station/+/bar").partition_by(topic(1)).alarm(when: bar > 1)'
     site.deploy(group, {rule: f"stream {alarm} = {source}"})
     publish(f"station/{device}/bar", {"bar": 4}, retain=True)
