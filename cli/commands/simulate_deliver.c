@@ -216,23 +216,23 @@ static struct text find_unread_source(const struct delivery *d, const struct jso
     return unread;
 }
 
-static int get_history(const struct delivery *d, const char *query, struct client_response *out)
+static int get_group(const struct delivery *d, const char *suffix, struct client_response *out)
 {
     OWNED(text_builder) path = {0};
     text_append_cstr(&path, "/pipeline-groups/");
     client_append_segment(&path, d->options.history->group);
-    text_append_format(&path, "/history%s", query);
+    text_append_cstr(&path, suffix);
     return client_call_checked(d->options.client, HTTP_GET, path.data, NULL, out);
 }
 
 /* `replaced_ms` is the time until which the version may have run. */
 static bool check_version(const struct delivery *d, uint64_t number, int64_t replaced_ms)
 {
-    OWNED(text_builder) query = {0}, why = {0};
+    OWNED(text_builder) suffix = {0}, why = {0};
     OWNED(client_response) version = {0};
     char time[CLOCK_RFC3339_BYTES];
-    text_append_format(&query, "?version=%" PRIu64, number);
-    if (get_history(d, query.data, &version) != EXIT_OK) return false;
+    text_append_format(&suffix, "/history?version=%" PRIu64, number);
+    if (get_group(d, suffix.data, &version) != EXIT_OK) return false;
     struct text name = without_replica(d->options.history->pipeline);
     const struct json *pipeline = spec_find_pipeline(json_get(version.json, "spec"), name);
     struct text unread = pipeline == NULL ? TEXT("") : find_unread_source(d, pipeline);
@@ -252,7 +252,7 @@ static bool check_version(const struct delivery *d, uint64_t number, int64_t rep
 static bool check_versions(const struct delivery *d)
 {
     OWNED(client_response) list = {0};
-    if (get_history(d, "", &list) != EXIT_OK) return false;
+    if (get_group(d, "/history", &list) != EXIT_OK) return false;
     int64_t replaced_ms = CLOCK_MS_MAX;
     for (const struct json *v = json_first(json_get(list.json, "versions")); v != NULL && replaced_ms > d->since_ms;
          v = json_next(v)) {
@@ -292,28 +292,36 @@ static bool check_backlog(const struct delivery *d, const struct json *replica)
     return true;
 }
 
-/* Each shard has its own watermark, so an event that is late in the merged history may have been on time. */
-static bool check_lateness(const struct delivery *d, const char *shard)
+/* Each shard has its own watermark, so an event that is late in the merged history may have been on time. Reads the
+ * placements, because the metrics lack a shard until its worker has reported it. */
+static bool check_lateness(const struct delivery *d)
 {
     OWNED(text_builder) why = {0};
+    OWNED(client_response) group = {0};
+    const struct input_history_query *history = d->options.history;
     if (pipeline_counters(d->options.pipeline)->events_late == 0) return true;
-    text_append_format(
-        &why, "some events are late if the shards share one watermark; deliver each shard by itself, as in %s/%s",
-        d->options.history->group, shard);
-    return refuse(&d->options, &why);
+    if (get_group(d, "", &group) != EXIT_OK) return false;
+    for (const struct json *p = json_first(json_get(group.json, "placements")); p != NULL; p = json_next(p)) {
+        const char *name = json_text_or(p, "pipeline_name", "");
+        if (strchr(name, '#') == NULL || !text_is(without_replica(name), history->pipeline)) continue;
+        text_append_format(
+            &why, "some events are late if the shards share one watermark; deliver each shard by itself, as in %s/%s",
+            history->group, name);
+        return refuse(&d->options, &why);
+    }
+    return true;
 }
 
-static bool check_replicas(const struct delivery *d)
+static bool check_backlogs(const struct delivery *d)
 {
     OWNED(client_response) metrics = {0};
     const struct input_history_query *history = d->options.history;
     if (client_call_checked(d->options.client, HTTP_GET, "/metrics", NULL, &metrics) != EXIT_OK) return false;
     for (const struct json *p = json_first(json_get(metrics.json, "pipelines")); p != NULL; p = json_next(p)) {
         const char *name = json_text_or(p, "pipeline_name", "");
-        bool is_named = strcmp(name, history->pipeline) == 0;
         if (strcmp(json_text_or(p, "group", ""), history->group) != 0) continue;
-        if (!is_named && !text_is(without_replica(name), history->pipeline)) continue;
-        if (!check_backlog(d, p) || (!is_named && !check_lateness(d, name))) return false;
+        if (strcmp(name, history->pipeline) != 0 && !text_is(without_replica(name), history->pipeline)) continue;
+        if (!check_backlog(d, p)) return false;
     }
     return true;
 }
@@ -346,7 +354,8 @@ int delivery_finish(struct delivery *d)
     if (d->skipped > 0)
         fprintf(stderr, "deliver: skipping %" PRIu64 " result%s that the history covers only in part\n", d->skipped,
                 d->skipped == 1 ? "" : "s");
-    if (!check_versions(d) || !check_keys(d) || !check_replicas(d) || (d->rows > 0 && !confirm(d))) return EXIT_FAILED;
+    if (!check_versions(d) || !check_keys(d) || !check_lateness(d) || !check_backlogs(d)) return EXIT_FAILED;
+    if (d->rows > 0 && !confirm(d)) return EXIT_FAILED;
     progress_begin(d->options.history->progress, true);
     int rc = backfill_send(d->backfill, &events, &counts, &why);
     progress_clear(d->options.history->progress);
