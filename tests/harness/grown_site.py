@@ -59,5 +59,11 @@ class GrownSite(contextlib.ExitStack):
             for daemon in self.machines[number]:
                 daemon.kill()
 
+    def has_backlog(self):
+        """Returns True also if the row of a pipeline is missing from the metrics."""
+        rows = self.api.get("metrics").json["pipelines"]
+        placements = self.api.get("pipeline-groups/site").json["placements"]
+        return len(rows) < len(placements) or any("backlogs" in row for row in rows)
+
     def has_lost_state(self):
         return any(" state_lost " in line for daemons in self.machines.values() for d in daemons for line in d.lines)

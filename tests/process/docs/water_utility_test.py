@@ -225,6 +225,7 @@ def test_a_day_with_faults_gives_the_calculated_results(tmp_path):
         rows[0] = database.sql(ROWS)[0]
         (tmp_path / "site/rows.vpl").write_text(corrected)
         cluster.client("perun apply site")
+        wait_until(lambda: not cluster.has_backlog(), 60, "the report that the backlog is gone")
         cluster.client("perun simulate site/rows --since 1h --deliver db --connectors site/database.json --yes")
         assert database.sql(ROWS) == rows[:12]
 
