@@ -188,7 +188,7 @@ static void wait_while(const struct site *site, struct client *client,
     (void)fclose(discarded);
 }
 
-/* Returns the name of a single program, or NULL if `perun apply` would not accept its file as a rule. */
+/* Returns the rule name if the site runs one file that `perun apply` accepts as a rule. Otherwise returns NULL. */
 static char *rule_name(const struct site *site)
 {
     char *name = site->path != NULL && text_ends_with(text_of(site->path), ".vpl") ? spec_rule_name(site->path) : NULL;

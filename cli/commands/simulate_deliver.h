@@ -21,7 +21,7 @@ struct delivery_options { /* All pointers must stay valid until delivery_free. *
 
 /* Prints the cause and the fix, and returns NULL, if the program or the connector does not allow a delivery. */
 struct delivery *delivery_create(struct delivery_options options);
-/* Call it before the replay applies the record. Prints the cause and returns false if the delivery must not go on. */
+/* Call before the replay applies the record. If the delivery must stop, prints the cause and returns false. */
 bool delivery_on_record(struct delivery *delivery, const struct history_record *record);
 void delivery_on_output(struct delivery *delivery, const struct pipeline_output *output);
 /* See pipeline_options.on_invalid_output. */

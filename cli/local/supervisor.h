@@ -17,7 +17,7 @@ struct child {
     const char *name; /* Its process name is "perun-NAME". */
     int (*main)(void *arg); /* Returns the exit status. */
     void *arg;
-    bool is_condensed; /* Its standard error is a text log, of which only the problems are printed. */
+    bool is_condensed; /* The supervisor prints only the problems from the child's text log. */
     /* The supervisor sets the remaining fields. */
     pid_t pid; /* 0 unless the child is running. */
     int status; /* The wait status of its last exit. */

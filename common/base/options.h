@@ -73,6 +73,6 @@ bool options_is_misspelt(const struct option *table, size_t count, struct text v
 /* Appends one help line per visible flag, including its default and its environment variable. */
 void options_help(const struct option *table, size_t count, struct text_builder *out);
 void options_free(const struct option *table, size_t count, void *target);
-/* Moves the first positional argument into the field of a TEXT option, unless that option is set or none is left. */
+/* Moves the first positional argument, if there is one, into a TEXT option's field. Does nothing if it is set. */
 void option_rest_take(struct option_rest *rest, char **field);
 void option_rest_free(struct option_rest *rest);
