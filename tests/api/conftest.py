@@ -9,7 +9,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
 from tests.api.scripted_worker import ScriptedWorker  # noqa: E402
 from tests.harness import contract  # noqa: E402
 from tests.harness.cluster import Cluster  # noqa: E402
-from tests.harness.guard import check_child_errors, pytest_runtest_protocol  # noqa: E402,F401
+from tests.harness.guard import check_child_errors, pytest_runtest_call, pytest_runtest_protocol  # noqa: E402,F401
 from tests.harness.http import Api  # noqa: E402
 from tests.harness.process import wait_until  # noqa: E402
 

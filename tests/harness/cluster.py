@@ -13,6 +13,7 @@ from .http import Api
 from .process import ROOT, Process, Skip, free_port, wait_until
 
 LAST_LINES = 40
+running_clusters = []
 RELAXED_PINGS = ["--ping-misses", "50"]  # Close a worker connection only after 5 s without a message.
 # Prevents spurious elections on a busy machine. The leader changes only if it exits or transfers leadership.
 STABLE_LEADER = ["--raft-election-ms", "20000"]
@@ -244,6 +245,7 @@ class Cluster:
             )
 
     def start(self):
+        running_clusters.append(self)
         self.backend.prepare()
         if self.broker:
             self.broker.start()
@@ -261,6 +263,8 @@ class Cluster:
         return self
 
     def stop(self):
+        if self in running_clusters:
+            running_clusters.remove(self)
         for node in self.workers + self.coordinators:
             if node.process:
                 node.process.stop()

@@ -4,6 +4,7 @@ import signal
 
 import pytest
 
+from .cluster import running_clusters
 from .process import WaitTimeout, fatal_errors
 
 TEST_SECONDS_MAX = 600  # Time limit for one test, including its fixtures.
@@ -19,6 +20,15 @@ def pytest_runtest_protocol(item):
     yield
     signal.alarm(0)
     signal.signal(signal.SIGALRM, before)
+
+
+@pytest.hookimpl(hookwrapper=True, trylast=True)
+def pytest_runtest_call():
+    """Adds the logs of the fixtures' clusters to the report of a failure, because a fixture never sees the exception."""
+    outcome = yield
+    if outcome.excinfo is not None:
+        for cluster in running_clusters:
+            cluster.print_last_lines()
 
 
 @pytest.fixture(autouse=True)

@@ -6,7 +6,7 @@ import pytest
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
 from tests.harness.cluster import Cluster  # noqa: E402
-from tests.harness.guard import check_child_errors, pytest_runtest_protocol  # noqa: E402,F401
+from tests.harness.guard import check_child_errors, pytest_runtest_call, pytest_runtest_protocol  # noqa: E402,F401
 
 # Give workers 60 s to reconnect after their coordinator fails, because the other coordinators may still be starting.
 GRACE = ["--reconnect-grace", "60"]

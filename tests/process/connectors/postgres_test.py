@@ -103,7 +103,6 @@ def shared(secrets):
 def scene(shared, db):
     with Scene(shared, db) as started:
         yield started
-        shared.print_last_lines()  # pytest shows them only if the test has failed.
 
 
 # ---- Rows ----
