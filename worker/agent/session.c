@@ -177,7 +177,7 @@ struct session_view session_get_view(const struct session *s)
         const struct instance *instance = entry->value;
         if (instance->epoch == 0 || instance->state == RUN_STOPPED || instance->state == RUN_DRAINED) continue;
         view.instances[instance->state]++;
-        view.instances_with_state += instance->is_stateful || instance->has_state || instance->has_target;
+        view.instances_with_state += instance->needs_handover || instance->has_target;
         view.is_copying |= instance->has_target;
     }
     return view;

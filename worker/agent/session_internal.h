@@ -61,6 +61,7 @@ struct instance {
     uint64_t sessions_lost; /* Broker sessions lost during this epoch. */
     char *sessions; /* See run_report.sessions. */
     bool is_stateful, has_state; /* See struct run_report. */
+    bool needs_handover; /* An epoch has reported state since the instance last stopped. A new epoch inherits it. */
     char *state_lost;
     enum run_claim claim;
     bool is_previous_running;

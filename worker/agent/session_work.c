@@ -323,6 +323,8 @@ void session_work_instance(struct session *s, const struct run_report *report, b
     if (report->sessions_lost > instance->sessions_lost) instance->sessions_lost = report->sessions_lost;
     instance->is_stateful = report->is_stateful;
     instance->has_state |= report->has_state;
+    instance->needs_handover =
+        is_live(instance) && (instance->needs_handover || report->is_stateful || report->has_state);
     instance->is_previous_running = report->is_previous_running;
     instance->is_paused = report->is_paused;
     instance->has_retired_sessions = report->has_retired_sessions;

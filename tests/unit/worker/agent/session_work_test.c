@@ -113,6 +113,22 @@ TEST(higher_epoch_restarts_the_pipeline_and_old_reports_are_dropped)
     run_free(run);
 }
 
+TEST(state_needs_a_handover_until_the_pipeline_stops)
+{
+    struct run *run = running();
+    struct run_report report = {.pipeline_id = "p", .epoch = 2, .state = RUN_RUNNING, .is_stateful = true};
+    CHECK_INT(session_get_view(run->session).instances_with_state, 0);
+    run_event(run, (struct session_event){.kind = SESSION_INSTANCE, .report = &report});
+    run_frame(run, 1, ASSIGN("6", ASSIGNMENT("p", "3")));
+    CHECK_INT(session_get_view(run->session).instances_with_state, 1);
+    run_instance(run, "p", 3, RUN_STARTING, false);
+    CHECK_INT(session_get_view(run->session).instances_with_state, 1);
+    run_instance(run, "p", 3, RUN_STOPPED, false);
+    run_frame(run, 1, ASSIGN("7", ASSIGNMENT("p", "4")));
+    CHECK_INT(session_get_view(run->session).instances_with_state, 0);
+    run_free(run);
+}
+
 TEST(revoked_epoch_is_never_restarted)
 {
     struct run *run = running();
