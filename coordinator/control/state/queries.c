@@ -91,6 +91,11 @@ bool instance_is_move_urgent(const struct instance *instance)
     return source->is_leaving || (source->drain != WORKER_REASON_NONE && instance->failures > 0);
 }
 
+bool instance_awaits_shutdown(const struct instance *instance)
+{
+    return instance->standby.is_in_sync && instance->current.worker->is_leaving && !instance_can_replicate(instance);
+}
+
 bool instance_lacks_copy_on(const struct instance *instance, const struct worker *worker)
 {
     const struct copy_role *primary = &instance->copies.primary;

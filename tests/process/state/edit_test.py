@@ -205,6 +205,22 @@ def test_update_that_a_worker_cannot_build_leaves_the_old_version_running(stack,
     scene.assert_exact()
 
 
+def test_standby_stays_in_sync_while_its_primary_shuts_down_during_an_update(stack, tmp_path):
+    """The frozen broker keeps the update waiting. A move would replace the standby with a new copy of the state."""
+    scene = Scene(stack, tmp_path)
+    primary, standby = scene.pair
+    other = add_far_broker(stack, scene, tmp_path)
+    other.process.freeze()
+    stack.callback(other.process.thaw)
+    scene.put(revision(1, PROGRAM + 'stream Copy = In.emit(seq).to(far, topic: "copy")\n'), wait=0)
+    assert primary.process.terminate() == 0
+    other.process.thaw()
+    scene.wait_revision(1)
+    assert placement_of(scene.cluster)[0] == standby.id
+    assert "drain" not in [event["why"] for event in scene.cluster.events_of("migration_started")]
+    scene.assert_exact()
+
+
 def test_reset_keeps_the_standby_which_then_has_the_empty_state(stack, tmp_path):
     scene = Scene(stack, tmp_path)
     assert scene.cluster.post("pipeline-groups/g/reset-state?wait=9", {}).status < 300

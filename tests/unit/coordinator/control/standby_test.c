@@ -335,6 +335,47 @@ TEST(standby_takes_over_with_the_new_program_once_its_primary_may_edit)
     teardown(&w);
 }
 
+static void begin_shutdown(struct world *w, const char *id)
+{
+    struct command *cmd = world_command(w, COMMAND_WORKER_DRAINING);
+    cmd->worker_draining = (struct command_worker_draining){
+        .id = command_text(cmd, text_of(id)), .reason = WORKER_REASON_DRAIN, .is_leaving = true};
+    CHECK_INT(world_apply(w, cmd), 0);
+}
+
+TEST(standby_takes_over_from_a_worker_that_shuts_down_during_an_update)
+{
+    for (int variant = 0; variant < 4; variant++) {
+        bool is_renewed = variant & 1, reports_stop = variant & 2;
+        struct world w;
+        setup_updating(&w);
+        if (is_renewed) CHECK_INT(world_report_edit(&w, world_instance(&w, "p0")), 0);
+        begin_shutdown(&w, "w1");
+        CHECK_STR(world_plan(&w), "");
+        if (reports_stop)
+            CHECK_INT(world_report(&w, "w1", "g", "p0", 3, RUN_STOPPED), 0);
+        else
+            world_close(&w, "w1");
+        (void)world_run(&w);
+        CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@3>w2@4");
+        CHECK_STR(world_instance(&w, "p0")->copies.primary.worker, "w2");
+        teardown(&w);
+    }
+}
+
+TEST(worker_that_shuts_down_switches_to_the_standby_when_the_update_ends)
+{
+    struct world w;
+    setup_updating(&w);
+    CHECK_INT(world_report_edit(&w, world_instance(&w, "p0")), 0);
+    begin_shutdown(&w, "w1");
+    CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@3>w2@4");
+    CHECK(world_instance(&w, "p0")->target_was_standby);
+    teardown(&w);
+}
+
 TEST(renewed_standby_stays_through_a_rollback_and_is_lost_under_its_first_epoch)
 {
     struct world w;
