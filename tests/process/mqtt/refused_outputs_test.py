@@ -96,7 +96,8 @@ def test_dead_letter_survives_a_kill(scene, inputs, outputs):
     scene.worker.start()
     scene.publish([10])
     delivered, letters = scene.wait(11)
-    if outputs == 2:  # These outputs wait in a queue, and their dead letters have QoS 1 and can repeat after a crash.
+    # A queued output is sent again if the kill separates the record of its dead letter from that of its delivery.
+    if outputs == 2:
         letters = list(dict.fromkeys(letters))
     assert letters == [1, 3, 5, 7, 9]
     assert sorted(set(delivered)) == [0, 2, 4, 6, 8, 10]
