@@ -27,18 +27,10 @@ void history_record_write(struct bytes_buffer *out, const struct history_record 
                         .kind = (uint8_t)record->kind,
                         .detail = record->detail};
     bytes_buffer_append(out, &head, sizeof head);
-    if (head.connector_bytes > 0) bytes_buffer_append(out, record->connector.data, head.connector_bytes);
-    if (head.topic_bytes > 0) bytes_buffer_append(out, record->topic.data, head.topic_bytes);
-    if (head.headers_bytes > 0) bytes_buffer_append(out, record->headers.data, head.headers_bytes);
-    if (head.payload_bytes > 0) bytes_buffer_append(out, record->payload.data, head.payload_bytes);
-}
-
-static bool cut_text(struct bytes *in, size_t length, struct text *out)
-{
-    struct bytes part;
-    if (!bytes_cut(in, length, &part)) return false;
-    *out = text_slice((const char *)part.data, length);
-    return true;
+    bytes_buffer_append(out, record->connector.data, head.connector_bytes);
+    bytes_buffer_append(out, record->topic.data, head.topic_bytes);
+    bytes_buffer_append(out, record->headers.data, head.headers_bytes);
+    bytes_buffer_append(out, record->payload.data, head.payload_bytes);
 }
 
 int history_record_read(struct bytes *in, struct history_record *out)
@@ -50,14 +42,19 @@ int history_record_read(struct bytes *in, struct history_record *out)
         head.topic_bytes > UINT16_MAX || head.headers_bytes > LIMIT_BODY_BATCH_BYTES_MAX ||
         head.payload_bytes > 2 * LIMIT_BODY_BATCH_BYTES_MAX)
         return ERR_CORRUPT;
-    struct history_record record = {
-        .kind = head.kind, .detail = head.detail, .time_ms = head.time_ms, .number = head.number};
-    if (!cut_text(&rest, head.connector_bytes, &record.connector) ||
-        !cut_text(&rest, head.topic_bytes, &record.topic) || !cut_text(&rest, head.headers_bytes, &record.headers) ||
-        !bytes_cut(&rest, head.payload_bytes, &record.payload))
-        return ERR_NOT_FOUND;
-    *in = rest;
-    *out = record;
+    size_t length = (size_t)head.connector_bytes + head.topic_bytes + head.headers_bytes + head.payload_bytes;
+    if (rest.length < length) return ERR_NOT_FOUND;
+    const char *connector = (const char *)rest.data, *topic = connector + head.connector_bytes;
+    const char *headers = topic + head.topic_bytes, *payload = headers + head.headers_bytes;
+    *out = (struct history_record){.kind = head.kind,
+                                   .detail = head.detail,
+                                   .time_ms = head.time_ms,
+                                   .number = head.number,
+                                   .connector = text_slice(connector, head.connector_bytes),
+                                   .topic = text_slice(topic, head.topic_bytes),
+                                   .headers = text_slice(headers, head.headers_bytes),
+                                   .payload = bytes_of(payload, head.payload_bytes)};
+    *in = bytes_of(rest.data + length, rest.length - length);
     return 0;
 }
 

@@ -76,7 +76,7 @@ static void begin(struct input_history *history, const struct history_record *fi
 
 /* The first shard supplies the records that describe the whole pipeline, such as its tables and its clock. */
 static void merge_record(struct input_history *history, struct shard *shard, struct history_record record,
-                         struct bytes_buffer *out)
+                         struct bytes encoded, struct bytes_buffer *out)
 {
     bool is_first = shard == history->shards, is_split = history->count > 1 && !history->is_hashed;
     if (record.kind == HISTORY_END) {
@@ -96,7 +96,7 @@ static void merge_record(struct input_history *history, struct shard *shard, str
         history_record_write(out, &record);
     } else if (record.kind == HISTORY_MESSAGE || record.kind == HISTORY_EVENT || record.kind == HISTORY_ALARM_REMOVED ||
                (is_first && !(is_split && record.kind == HISTORY_PARTITIONS))) {
-        history_record_write(out, &record);
+        bytes_buffer_append(out, encoded.data, encoded.length);
     }
 }
 
@@ -177,8 +177,9 @@ static void step(struct input_history *history)
     bool is_last = true;
     if (!history->is_wanted) return;
     for (struct shard *shard; history->status == 0 && (shard = oldest_shard(history, &record, &after)) != NULL;) {
+        if (out.capacity == 0) (void)bytes_buffer_reserve(&out, shard->rest.length);
+        merge_record(history, shard, record, bytes_of(shard->rest.data, shard->rest.length - after.length), &out);
         shard->rest = after;
-        merge_record(history, shard, record, &out);
     }
     for (struct shard *shard = history->shards; shard < history->shards + history->count; shard++) {
         is_last &= shard->has_ended;

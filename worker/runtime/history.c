@@ -497,6 +497,7 @@ struct history_reader *history_reader_new(const struct history_query *query, str
 bool history_reader_next(struct history_reader *r, struct bytes_buffer *out)
 {
     r->out = out;
+    (void)bytes_buffer_reserve(out, 2 * PAGE_BYTES); /* The last record of a page exceeds PAGE_BYTES. */
     if (r->phase == READER_NEW) {
         r->files = history_files_list(r->directory.data, &r->files_count);
         while (r->main.file + 1 < r->files_count && r->files[r->main.file + 1].start_ms < r->query.since_ms)
