@@ -250,9 +250,7 @@ export function mount(root, [group = '', name = '']) {
     if (result)
       return html`<span class="${result.bad ? 'bad' : 'why'}">${icon(result.bad ? 'fail' : 'run')}
         ${result.text}</span>${result.href ? html`<a class="button" href="${result.href}">View results</a>` : ''}`;
-    if (!checked?.valid || isSame) return '';
-    if (running !== null)
-      return html`<span class="why">The new version subscribes before the old version stops.</span>`;
+    if (!checked?.valid || isSame || running !== null) return '';
     if (!spec) return html`<span class="why">This creates a new group.</span>`;
     return defaults.proposed === value('#group')
       ? html`<span class="why">This joins the group ${defaults.proposed}, which already reads these topics.</span>`
