@@ -394,7 +394,7 @@ static void on_handover_timer(void *arg)
 {
     struct agent *agent = arg;
     uint64_t left = work_left(agent), now_ms = net_loop_now_ms(agent->loop);
-    if (left != agent->work_left || session_get_view(agent->session).is_copying) agent->last_progress_ms = now_ms;
+    if (left != agent->work_left || session_get_view(agent->session).is_handing_over) agent->last_progress_ms = now_ms;
     agent->work_left = left;
     bool is_stuck = now_ms - agent->last_progress_ms >= HANDOVER_STALL_MS || now_ms >= agent->handover_deadline_ms;
     if (left > 0 && !is_stuck) return;

@@ -178,7 +178,7 @@ struct session_view session_get_view(const struct session *s)
         if (instance->epoch == 0 || instance->state == RUN_STOPPED || instance->state == RUN_DRAINED) continue;
         view.instances[instance->state]++;
         view.instances_with_state += instance->needs_handover || instance->has_target;
-        view.is_copying |= instance->has_target;
+        view.is_handing_over |= instance->has_target || (instance->needs_handover && instance->is_stop_requested);
     }
     return view;
 }

@@ -62,6 +62,7 @@ struct instance {
     char *sessions; /* See run_report.sessions. */
     bool is_stateful, has_state; /* See struct run_report. */
     bool needs_handover; /* An epoch has reported state since the instance last stopped. A new epoch inherits it. */
+    bool is_stop_requested; /* The coordinators have ended this epoch. */
     char *state_lost;
     enum run_claim claim;
     bool is_previous_running;

@@ -174,6 +174,7 @@ static void start_instance(struct session *s, struct instance *instance, const s
     mem_free_at(&instance->sessions);
     mem_free_at(&instance->brokers);
     instance->is_stateful = instance->has_state = instance->is_previous_running = instance->is_paused = false;
+    instance->is_stop_requested = false;
     instance->standby = instance->standby_lost = 0;
     instance->claim = RUN_CLAIM_NONE;
     mem_free_at(&instance->state_lost);
@@ -237,6 +238,7 @@ static void apply_assignment(struct session *s, const struct run_assignment *ass
 
 static void stop_instance(struct session *s, struct instance *instance, bool is_undeployed)
 {
+    instance->is_stop_requested = true;
     set_needs_confirm(s, instance, false);
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_END);
     effect->pipeline_id = instance->pipeline_id;

@@ -129,6 +129,19 @@ TEST(state_needs_a_handover_until_the_pipeline_stops)
     run_free(run);
 }
 
+TEST(stop_of_a_stateful_pipeline_is_part_of_its_handover)
+{
+    struct run *run = running();
+    struct run_report report = {.pipeline_id = "p", .epoch = 2, .state = RUN_RUNNING, .is_stateful = true};
+    run_event(run, (struct session_event){.kind = SESSION_INSTANCE, .report = &report});
+    CHECK(!session_get_view(run->session).is_handing_over);
+    run_frame(run, 1, REVOKE("6", "p", "2"));
+    CHECK(session_get_view(run->session).is_handing_over);
+    run_frame(run, 1, ASSIGN("7", ASSIGNMENT("p", "3")));
+    CHECK(!session_get_view(run->session).is_handing_over);
+    run_free(run);
+}
+
 TEST(revoked_epoch_is_never_restarted)
 {
     struct run *run = running();
