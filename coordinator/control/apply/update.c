@@ -63,11 +63,20 @@ static bool is_restarting(const struct instance *instance)
     return instance->program != NULL && !instance->is_unsubscribed && is_starting && is_idle;
 }
 
+/* True if the target of a move is getting the state while the standby stays in sync. An update would drop the standby,
+ * and the source may exit before it has served its copy. A probe does not count, because the update may fix its cause.
+ */
+static bool is_moving_with_standby(const struct instance *instance)
+{
+    return instance->program != NULL && !instance->is_unsubscribed && instance->target_sync != TARGET_SYNC_NONE &&
+           instance->standby.is_in_sync && !migration_is_probe(instance->migration);
+}
+
 void update_start(struct change *change, struct instance *instance)
 {
     instance->roll = ROLL_STARTED;
     instance->rolled_at_ms = change->cmd->at_ms;
-    if (!is_restarting(instance)) update_assign(change, instance);
+    if (!is_restarting(instance) && !is_moving_with_standby(instance)) update_assign(change, instance);
 }
 
 bool update_is_postponed(const struct instance *instance)

@@ -91,9 +91,11 @@ bool instance_is_move_urgent(const struct instance *instance)
     return source->is_leaving || (source->drain != WORKER_REASON_NONE && instance->failures > 0);
 }
 
-bool instance_awaits_shutdown(const struct instance *instance)
+bool instance_defers_drain(const struct instance *instance)
 {
-    return instance->standby.is_in_sync && instance->current.worker->is_leaving && !instance_can_replicate(instance);
+    if (!instance->standby.is_in_sync || instance_can_replicate(instance)) return false;
+    bool is_editing = instance->status == INSTANCE_DEPLOYING && instance->current.waiting.error == NULL;
+    return is_editing || instance->current.worker->is_leaving;
 }
 
 bool instance_lacks_copy_on(const struct instance *instance, const struct worker *worker)

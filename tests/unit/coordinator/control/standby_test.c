@@ -376,6 +376,56 @@ TEST(worker_that_shuts_down_switches_to_the_standby_when_the_update_ends)
     teardown(&w);
 }
 
+TEST(drain_waits_for_an_edit_and_then_switches_to_the_standby)
+{
+    struct world w;
+    setup_in_sync(&w);
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'t'}]}", NULL), 0);
+    CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
+    CHECK_STR(world_plan(&w), "");
+    CHECK_INT(world_report_edit(&w, world_instance(&w, "p0")), 0);
+    CHECK_STR(world_plan(&w), "");
+    CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@3>w2@4");
+    CHECK(world_instance(&w, "p0")->target_was_standby);
+    teardown(&w);
+}
+
+TEST(drain_does_not_wait_for_an_update_that_cannot_connect)
+{
+    struct world w;
+    setup_updating(&w);
+    CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
+    CHECK_STR(world_plan(&w), "ASSIGNED p0@4>w2 drain\n");
+    teardown(&w);
+}
+
+TEST(update_waits_for_a_move_that_keeps_the_standby)
+{
+    for (int is_source_lost = 0; is_source_lost < 2; is_source_lost++) {
+        struct world w;
+        setup_in_sync(&w);
+        const struct instance *instance = world_instance(&w, "p0");
+        CHECK_INT(world_move(&w, instance, "w3"), 0);
+        CHECK_INT(world_report(&w, "w3", "g", "p0", 3, RUN_PREPARED), 0);
+        begin_shutdown(&w, "w1");
+        CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'t'}]}", NULL), 0);
+        CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3+w2@2");
+        if (is_source_lost) {
+            world_close(&w, "w1");
+            CHECK_INT(world_run(&w), 1);
+        } else {
+            CHECK_INT(world_report_primary(&w, "p0", 3, 0), 0);
+            CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
+        }
+        CHECK_INT(world_report_stateful(&w, instance->target.worker->id, instance, instance->target.epoch, 0, 0), 0);
+        CHECK_STR(world_show(&w, "p0"), is_source_lost ? "p0 Deploying w2@4" : "p0 Deploying w3@4");
+        CHECK_STR(instance_program_at(instance, 4).pipeline->source, "t");
+        teardown(&w);
+    }
+}
+
 TEST(renewed_standby_stays_through_a_rollback_and_is_lost_under_its_first_epoch)
 {
     struct world w;
