@@ -25,7 +25,9 @@ CLIENT_CHUNK = 6  # The type of a session in mosquitto.db.
 
 
 def perun(*arguments):
-    return subprocess.run([binary(), *map(str, arguments)], capture_output=True, text=True, check=True).stdout
+    result = subprocess.run([binary(), *map(str, arguments)], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 @contextlib.contextmanager
