@@ -416,7 +416,7 @@ coordinator:
            moves_with: {items: string}}
         optional: [moves_with]
     errors: [group_not_found, pipeline_not_found, worker_not_found, worker_draining, worker_not_ready, worker_full,
-             move_in_progress]
+             move_in_progress, update_in_progress]
   release:
     summary: End a pipeline's quarantine or its wait for state
     responses: {200: {properties: {pipeline: string, group_id: string, status: {enum: instance_status}}}}

@@ -5,6 +5,8 @@
 #include "coordinator/api/inject.h"
 #include "coordinator/control/state/sharing.h"
 
+#define COMMIT_RESERVE_MS 1000u /* Time reserved before the request deadline for committing a migration. */
+
 void api_topology(struct request *req)
 {
     struct json_writer *w = request_json(req);
@@ -215,6 +217,26 @@ void api_release(struct request *req)
     request_propose(req, command, on_released);
 }
 
+/* A move that is in progress is refused at once. */
+static bool must_await_update(const struct instance *instance)
+{
+    return instance_host(instance)->target.worker == NULL && instance_defers_move(instance_host(instance));
+}
+
+static bool poll_updated(struct request *req, bool is_late)
+{
+    const struct instance *instance = api_find_instance(req);
+    if (instance == NULL) return true;
+    if (!must_await_update(instance))
+        request_execute(req);
+    else if (is_late)
+        request_fail(req, 409, "update_in_progress", "Pipeline '%s' is being updated. Migrate it when the update ends",
+                     instance->name);
+    else
+        return false;
+    return true;
+}
+
 void api_migrate(struct request *req)
 {
     struct text target_id;
@@ -228,6 +250,10 @@ void api_migrate(struct request *req)
     const struct worker *target = control_worker(backend_control(req->backend), target_id.data);
     if (target == NULL) {
         request_fail(req, 404, "worker_not_found", "There is no worker '%.*s'", TEXT_ARGS(target_id));
+        return;
+    }
+    if (must_await_update(instance)) {
+        request_wait(req, req->deadline_ms - COMMIT_RESERVE_MS, poll_updated);
         return;
     }
     struct plan_policy policy = PLAN_POLICY_DEFAULT;

@@ -1,4 +1,7 @@
 """Tests the topology route, manual migration, rebalancing and placement dry runs."""
+import itertools
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from conftest import assert_error, spec
@@ -142,6 +145,31 @@ def test_manual_migration(pair):
     pair.first.wait("Revoke")
     again = api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"})
     assert again.status == 200 and again.json["migration_id"] is None and again.json["status"] == "unchanged"
+
+
+def test_migration_waits_for_an_update_that_has_a_standby(pair):
+    api, move, seq = pair.coordinators[0].api, {"target_worker_id": "w-2"}, itertools.count(1)
+
+    def placement():
+        return api.get("pipeline-groups/grp").json["placements"][0]
+
+    def report(epoch, **more):
+        pair.first.report(placement()["pipeline_id"], epoch, "running", is_stateful=True, seq=next(seq), **more)
+
+    pair.first.auto = pair.second.auto = False
+    report(1)
+    wait_until(lambda: (placement()["standby"] or {}).get("worker_id"), 30, "a standby")
+    report(1, standby=2)
+    wait_until(lambda: placement()["standby"]["in_sync"], 30, "the standby to be in sync")
+    changed = spec("grp", ("px", "py"))
+    changed["pipelines"][0]["source"] += "\n# edited"
+    api.put("pipeline-groups/grp?wait=0", changed).require_success()
+    assert_error(api.post("pipelines/grp/px/migrate", move), 409, "update_in_progress")
+    assert placement()["standby"]["in_sync"]
+    with ThreadPoolExecutor() as pool:
+        response = pool.submit(api.post, "pipelines/grp/px/migrate", move)
+        report(3, standby=2)
+        assert response.result().status == 202
 
 
 def test_migration_request_is_validated(pair):

@@ -64,8 +64,7 @@ static bool is_restarting(const struct instance *instance)
 }
 
 /* True if the target of a move is getting the state while the standby stays in sync. An update would drop the standby,
- * and the source may exit before it has served its copy. A probe does not count, because the update may fix its cause.
- */
+ * and the source may exit before it has served its copy. A probe is excluded, because the update may end the outage. */
 static bool is_moving_with_standby(const struct instance *instance)
 {
     return instance->program != NULL && !instance->is_unsubscribed && instance->target_sync != TARGET_SYNC_NONE &&

@@ -328,7 +328,7 @@ static void plan_drain_moves(struct planner *p, const struct worker *worker)
         bool is_first_move = instance->assigned_at_ms < worker->status_since_ms;
         bool is_moving = instance->target.worker != NULL && !instance_is_update_preparing(instance);
         if (is_moving || instance->status == INSTANCE_FAILED || (!is_first_move && !may_retry(p, instance))) continue;
-        if (instance_defers_drain(instance)) continue;
+        if (instance_defers_move(instance)) continue;
         struct placement_candidate *standby = drain_standby(p, instance);
         if (standby != NULL && planner_can_add_move(p, planner_moves(p))) {
             planner_move_to(p, planner_moves(p), instance, standby->worker, MOVE_DRAIN);

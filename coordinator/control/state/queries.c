@@ -91,7 +91,7 @@ bool instance_is_move_urgent(const struct instance *instance)
     return source->is_leaving || (source->drain != WORKER_REASON_NONE && instance->failures > 0);
 }
 
-bool instance_defers_drain(const struct instance *instance)
+bool instance_defers_move(const struct instance *instance)
 {
     if (!instance->standby.is_in_sync || instance_can_replicate(instance)) return false;
     bool is_editing = instance->status == INSTANCE_DEPLOYING && instance->current.waiting.error == NULL;

@@ -668,10 +668,10 @@ bool instance_standby_report_is_new(const struct instance *instance, const struc
 /* True if COMMAND_WORKER_SILENT would have an effect. This requires the worker to host a standby, or a primary with an
  * in-sync standby, for an instance that is not being moved or updated. */
 bool worker_is_in_standby_pair(const struct worker *worker);
-/* True if a drain must not move the instance yet. The move would drop its in-sync standby, and the worker may exit
- * before it has served its copy. An update that waits for a connector can take long, so it defers the drain only during
- * a shutdown. The standby takes over if the worker stops the instance first. */
-bool instance_defers_drain(const struct instance *instance);
+/* True if a drain or migration must wait, because it would drop the in-sync standby during an update. An update that
+ * waits for a connector can take long, so it defers a move only during a shutdown. The standby takes over if the worker
+ * stops the instance first. */
+bool instance_defers_move(const struct instance *instance);
 /* True if an update is pending, and the standby's epoch still has the previous program. */
 bool instance_standby_is_outdated(const struct instance *instance);
 /* Returns the epoch by which the primary knows its standby, or 0. A renewal changes standby.epoch, but not this one. */
