@@ -306,7 +306,7 @@ static bool write_part(const char *data_dir, const char *pipeline_id, uint32_t p
     OWNED(text_builder) path = {0};
     int fd = open(backup_part_path(&path, data_dir, pipeline_id, part), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
     if (fd < 0) return false;
-    bool is_written = file_write(fd, content.data, content.length);
+    bool is_written = file_write(fd, content.data, content.length) && fsync(fd) == 0;
     return close(fd) == 0 && is_written;
 }
 
@@ -453,7 +453,9 @@ static int restore_states(struct backup *backup, struct archive archive, off_t o
     int fd = mkdir(path.data, 0700) == 0 ? open(path.data, O_RDONLY | O_DIRECTORY | O_CLOEXEC) : -1;
     int rc = fd >= 0 && fseeko(archive.file, offset, SEEK_SET) == 0 ? read_states(backup, archive, data_dir, why)
                                                                     : refuse_errno(why, "cannot restore the state");
-    if (rc == 0 && syncfs(fd) != 0) rc = refuse_errno(why, "cannot sync the data directory");
+    /* syncfs would also fail for the write errors of unrelated files. */
+    if (rc == 0 && (fsync(fd) != 0 || !file_sync_parent_directory(path.data)))
+        rc = refuse_errno(why, "cannot sync the data directory");
     if (fd >= 0) (void)close(fd);
     if (rc != 0) text_append_format(why, ". Delete %s before the next attempt", data_dir);
     return rc;
