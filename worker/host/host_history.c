@@ -16,9 +16,9 @@ struct open_history { /* A download in progress. */
     char *id;
     struct history_reader *reader;
     uint64_t used_ms; /* Monotonic time of the last page, or UINT64_MAX while a page is being read. */
-    struct bytes_buffer page;
-    bool has_more;
-    host_reply_fn done;
+    struct bytes_buffer page; /* The next page, which is read while the previous one is being sent. */
+    bool has_page, has_more;
+    host_reply_fn done; /* NULL unless a request waits for the page. */
     void *arg;
 };
 
@@ -26,6 +26,7 @@ static void close_history(struct open_history *history)
 {
     (void)map_remove_cstr(&history->host->histories, history->id);
     history_reader_free(history->reader);
+    bytes_buffer_free(&history->page);
     free(history->id);
     free(history);
 }
@@ -44,7 +45,22 @@ void host_close_histories(struct host *host, uint64_t idle_ms)
 static void on_read(uv_work_t *work)
 {
     struct open_history *history = container_of(work, struct open_history, work);
-    history->has_more = history_reader_next(history->reader, &history->page);
+    if (!history->has_page) history->has_more = history_reader_next(history->reader, &history->page);
+    history->has_page = true;
+}
+
+static void start_read(struct open_history *history);
+
+static void send_page(struct open_history *history)
+{
+    history->done(history->arg, text_slice((const char *)history->page.data, history->page.length));
+    history->done = NULL;
+    history->has_page = false;
+    history->page.length = 0;
+    if (history->has_more && !history->host->is_closing)
+        start_read(history);
+    else
+        close_history(history);
 }
 
 static void on_page(uv_work_t *work, int status UNUSED)
@@ -52,11 +68,16 @@ static void on_page(uv_work_t *work, int status UNUSED)
     struct open_history *history = container_of(work, struct open_history, work);
     struct host *host = history->host;
     history->used_ms = clock_monotonic_ms();
-    history->done(history->arg, text_slice((const char *)history->page.data, history->page.length));
-    bytes_buffer_free(&history->page);
-    if (!history->has_more) close_history(history);
+    if (history->done != NULL) send_page(history);
     host->jobs--;
     host_finish_if_closed(host);
+}
+
+static void start_read(struct open_history *history)
+{
+    history->used_ms = UINT64_MAX;
+    history->host->jobs++;
+    INVARIANT(uv_queue_work(history->host->control_loop, &history->work, on_read, on_page) == 0);
 }
 
 static void make_room(struct host *host)
@@ -98,15 +119,12 @@ int host_read_history(struct host *host, const char *pipeline_id, const struct j
 {
     struct open_history *history = map_get_cstr(&host->histories, json_text_or(request, "reader", ""));
     bool is_first = json_get(request, "since_ms") != NULL;
-    if (host->is_closing || is_first != (history == NULL) || (!is_first && history->used_ms == UINT64_MAX))
-        return ERR_STALE;
+    if (host->is_closing || is_first != (history == NULL) || (!is_first && history->done != NULL)) return ERR_STALE;
     int rc = is_first ? open_history(host, pipeline_id, request, &history) : 0;
     if (rc != 0) return rc;
-    history->used_ms = UINT64_MAX;
     history->done = done;
     history->arg = arg;
-    host->jobs++;
-    INVARIANT(uv_queue_work(host->control_loop, &history->work, on_read, on_page) == 0);
+    if (history->used_ms != UINT64_MAX) start_read(history);
     return 0;
 }
 
