@@ -77,6 +77,7 @@ class Site:
         self.expect(names, "raised")
 
     def delete_group(self):
+        self.cluster.wait_running()  # Outputs can arrive before the coordinator has recorded a takeover.
         result = perun(self.cluster, "delete", "group", "g")
         assert (result.returncode, result.stderr) == (0, "")
 
