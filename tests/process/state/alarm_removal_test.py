@@ -76,9 +76,9 @@ class Site:
         set_levels(self.cluster, KEYS, 5)
         self.expect(names, "raised")
 
-    def delete_group(self):
+    def delete_group(self, *flags):
         self.cluster.wait_running()  # Outputs can arrive before the coordinator has recorded a takeover.
-        result = perun(self.cluster, "delete", "group", "g")
+        result = perun(self.cluster, "delete", "group", "g", *flags)
         assert (result.returncode, result.stderr) == (0, "")
 
 
@@ -150,7 +150,7 @@ def test_removal_by_an_edit_survives_a_crash(stack, tmp_path, is_shared, workers
     if workers == 1:
         primary.start()
     site.expect("A", "removed")
-    site.delete_group()
+    site.delete_group("--discard-backlog")  # The last heartbeat may still list the outputs that were just delivered.
     site.expect("B", "removed")
 
 
