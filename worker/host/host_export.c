@@ -90,10 +90,9 @@ static void on_take(struct thread_task *task) /* Runs on the data thread. */
     }
     if (replication_is_converting(replication))
         export->rc = ERR_BUSY;
-    else if (replication_state_bytes(replication) < SNAPSHOT_INLINE_BYTES)
+    else if (replication_state_bytes(replication) < SNAPSHOT_INLINE_BYTES ||
+             forked_child_start_with(&export->child, FORKED_CHILD_NORMAL, -1, serialize, export) != 0)
         export->rc = serialize(export, &export->state);
-    else
-        export->rc = forked_child_start_with(&export->child, FORKED_CHILD_NORMAL, -1, serialize, export);
     task->run = on_taken;
     mailbox_post(export->instance->control, &task->item);
 }
