@@ -77,6 +77,9 @@ bool confirm_plan(const char *group, const struct json *plan, struct confirmatio
 
 const char *confirm_query(struct confirmations accepted)
 {
-    if (!accepted.discards_backlog) return accepted.allows_duplicates ? "&allow_duplicates=true" : "";
-    return accepted.allows_duplicates ? "&allow_duplicates=true&discard_backlog=true" : "&discard_backlog=true";
+    static char query[64];
+    (void)snprintf(query, sizeof query, "%s%s%s", accepted.allows_duplicates ? "&allow_duplicates=true" : "",
+                   accepted.discards_backlog ? "&discard_backlog=true" : "",
+                   accepted.skips_check ? "&skip_check=true" : "");
+    return query;
 }

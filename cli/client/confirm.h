@@ -6,10 +6,12 @@
 #define CONFIRM_RESET_HELP "do not ask for confirmation if operator state would be reset"
 #define CONFIRM_DUPLICATES_HELP "do not ask for confirmation if a change of shards may process messages twice"
 #define CONFIRM_BACKLOG_HELP "delete pipelines even if they have a backlog, which is then lost"
+#define CONFIRM_SKIP_CHECK_HELP "store edits without checking that their brokers, databases and secrets work"
 
 struct confirmations { /* The consequences that the user has accepted. */
     bool allows_state_reset, allows_duplicates, discards_backlog;
     bool allows_removal; /* Pipelines may be removed with their state. */
+    bool skips_check; /* Edits are stored although no worker has checked them. */
 };
 
 /* `plan` is the response to a dry run for `group`. Returns true if *accepted covers its consequences, or if the user
@@ -17,7 +19,8 @@ struct confirmations { /* The consequences that the user has accepted. */
 bool confirm_plan(const char *group, const struct json *plan, struct confirmations *accepted);
 /* Like confirm_plan, for the pipelines that the plan removes. */
 bool confirm_prune(const char *group, const struct json *plan, struct confirmations *accepted);
-/* Returns the query parameters that pass the confirmations on. Each starts with "&". */
+/* Returns the query parameters that pass the confirmations on. Each starts with "&". The string is valid until the next
+ * call. */
 const char *confirm_query(struct confirmations accepted);
 /* Asks a question. Returns false if the user declines or there is no terminal. */
 bool confirm_prompt(const char *question);

@@ -41,6 +41,7 @@ static const struct option rows[] = {
     ROW(accepted.allows_state_reset, "allow-state-reset", BOOL, "false", CONFIRM_RESET_HELP)
     ROW(accepted.allows_duplicates, "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)
     ROW(accepted.discards_backlog, "discard-backlog", BOOL, "false", CONFIRM_BACKLOG_HELP)
+    ROW(accepted.skips_check, "skip-check", BOOL, "false", CONFIRM_SKIP_CHECK_HELP)
 };
 /* clang-format on */
 
@@ -145,7 +146,8 @@ static int apply_connector(struct client *client, const struct spec_item *item)
     /* Send a PUT even if the connector is unchanged, so that pipelines that failed with these settings are retried. */
     if (is_same || is_update) {
         client_response_free(&response);
-        exit_code = send_item(client, HTTP_PUT, "/connectors/", item, &response);
+        struct confirmations accepted = {.skips_check = options_of(client)->accepted.skips_check};
+        exit_code = send_with_query(client, HTTP_PUT, "/connectors/", item, confirm_query(accepted), &response);
         if (exit_code != EXIT_OK) return exit_code;
     }
     if (client_exit_code(&response) != EXIT_OK) return report_rejection(client, item, &response);

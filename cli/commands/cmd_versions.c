@@ -9,14 +9,16 @@ struct rollback_options {
     uint64_t version;
     struct confirmations accepted;
 };
+#define ROW(field, names, kind, fallback, help) OPTION_ROW(struct rollback_options, field, names, kind, fallback, help)
+/* clang-format off */
 static const struct option option_rows[] = {
-    OPTION_ROW(struct rollback_options, version, "to", U64, "0",
-               "version to roll back to; 0 selects the previous version")
-        OPTION_ROW(struct rollback_options, accepted.allows_state_reset, "allow-state-reset", BOOL, "false",
-                   CONFIRM_RESET_HELP) OPTION_ROW(struct rollback_options, accepted.allows_duplicates,
-                                                  "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)
-            OPTION_ROW(struct rollback_options, accepted.discards_backlog, "discard-backlog", BOOL, "false",
-                       CONFIRM_BACKLOG_HELP)};
+    ROW(version, "to", U64, "0", "version to roll back to; 0 selects the previous version")
+    ROW(accepted.allows_state_reset, "allow-state-reset", BOOL, "false", CONFIRM_RESET_HELP)
+    ROW(accepted.allows_duplicates, "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)
+    ROW(accepted.discards_backlog, "discard-backlog", BOOL, "false", CONFIRM_BACKLOG_HELP)
+    ROW(accepted.skips_check, "skip-check", BOOL, "false", CONFIRM_SKIP_CHECK_HELP)
+};
+/* clang-format on */
 
 static int get_versions(struct client *client, const char *group, struct client_response *response)
 {
