@@ -4,7 +4,7 @@
 /* The format of commands, control snapshots and all messages between nodes. Nodes work together only if their formats
  * are equal. Increment it for any change that a released version would apply or read differently. See
  * docs/internals/saved-state.md. */
-#define CONTROL_FORMAT 9u
+#define CONTROL_FORMAT 10u
 #define VERSION_MISMATCH_ADVICE \
     "Stop all coordinators and workers, install the same version on each, and start them again"
 

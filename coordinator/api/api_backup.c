@@ -96,7 +96,6 @@ void backup_hide_secrets(struct control *c)
         hide_program(instance->current.program);
         hide_program(instance->sharing.program);
         for (uint32_t i = 0; i < instance->previous.count; i++) hide_program(&instance->previous.items[i]);
-        for (uint32_t i = 0; i < instance->retired.count; i++) hide_program(&instance->retired.items[i]);
         hide_sessions(&instance->sessions);
     }
 }

@@ -12,8 +12,8 @@
 #include "worker/connectors/api/record.h"
 
 /* The HTTP Upgrade token. */
-#define REPLICATION_PROTOCOL "perun-standby-9"
-_Static_assert(CONTROL_FORMAT == 9, "the number in REPLICATION_PROTOCOL is CONTROL_FORMAT");
+#define REPLICATION_PROTOCOL "perun-standby-10"
+_Static_assert(CONTROL_FORMAT == 10, "the number in REPLICATION_PROTOCOL is CONTROL_FORMAT");
 
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "records, snapshots and journals are little-endian");
 

@@ -92,8 +92,6 @@ static int apply_format_raised(struct change *change, const struct command_forma
     if (cmd->format > CONTROL_FORMAT) return ERR_UNSUPPORTED;
     if (cmd->format <= change->c->format) return ERR_STALE;
     if (control_format_is_obsolete(cmd->format)) return ERR_OBSOLETE;
-    if (change->c->format < CONTROL_FORMAT_RESHARDS && cmd->format >= CONTROL_FORMAT_RESHARDS)
-        release_0_2_upgrade(change);
     change->c->format = cmd->format;
     return 0;
 }

@@ -58,7 +58,6 @@ void copies_declined(struct change *change, struct instance *instance, const str
     bool is_primary = copy_role_is(&instance->copies.primary, worker->id);
     instance->copies.lacks_share = report->claim == RUN_CLAIM_NO_SHARE;
     holders_forget_listings(instance);
-    if (rescale_declined(change, instance, report)) return;
     if (is_primary && report->claim == RUN_CLAIM_NOT_IN_SYNC) {
         history_add_instance(change, HISTORY_STANDBY_FAILED, instance, why);
         holders_revert_promotion(instance);
@@ -179,7 +178,6 @@ static void abandon_shares(struct change *change, const struct instance *instanc
         while (old->reshard == RESHARD_PREDECESSOR && copies_are_unreachable(change->c, old) &&
                old->copies.holders.count > 0)
             holders_remove(change, old, old->copies.holders.items);
-    rescale_abandon_holders(change->c, instance);
 }
 
 void copies_end_wait(struct change *change, struct instance *instance)

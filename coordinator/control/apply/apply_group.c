@@ -168,7 +168,6 @@ static void create_group(struct put *put)
     struct group *group = mem_zalloc(sizeof *group);
     group->id = mem_strdup(put->cmd->id);
     group->name = mem_strdup(put->spec->name);
-    group->has_keyed_replicas = c->format < CONTROL_FORMAT_RESHARDS;
     group->created_at_ms = put->change->cmd->at_ms;
     map_put_cstr(&c->groups, group->id, group);
     map_put_cstr(&c->groups_by_name, group->name, group);
@@ -271,8 +270,7 @@ static struct instance *make_instance(struct put *put, uint32_t pipeline, uint32
         instance_new(put->change, put->group, pipeline, placement->replica, placement->pipeline_id);
     OWNED(text_builder) name = {0};
     const struct spec_pipeline *spec = &put->group->spec->pipelines.items[pipeline];
-    if (!put->group->has_keyed_replicas || spec->shards.count > 0)
-        mem_replace(&instance->shard, instance_shard_name(spec, position, &name));
+    mem_replace(&instance->shard, instance_shard_name(spec, position, &name));
     struct worker *worker = control_worker(put->change->c, placement->worker_id);
     if (spec->reads.feed_id != NULL) carriers_add_member(put->change, instance);
     if (put->cmd->version > 1)
@@ -406,14 +404,12 @@ int apply_group_paused(struct change *change, const struct command_group_paused 
     if (!has_changed) return 0;
     group_mark_desired_changed(change, group);
     /* A direct pipeline restarts with an input backlog, which a worker creates only when it builds the pipeline. */
-    for (uint32_t i = 0;
-         cmd->is_paused && change->c->format >= CONTROL_FORMAT_QUEUES_INPUTS && i < group->instances.count; i++) {
+    for (uint32_t i = 0; cmd->is_paused && i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
         if (belongs_to(instance, cmd->pipeline) && !instance->is_stateful && instance_runs_undisturbed(instance) &&
             instance->roll == ROLL_NONE)
             instance_reassign(change, instance, NULL);
     }
-    if (!cmd->is_paused && group->rollout.state != ROLLOUT_ROLLING) rescale_advance(change, group);
     return 0;
 }
 
@@ -426,8 +422,7 @@ static bool is_selected(const struct instance *instance, const struct command_st
 static bool can_reset(const struct instance *instance)
 {
     return instance->target.worker == NULL && instance->current.program == NULL &&
-           instance->group->rollout.state != ROLLOUT_ROLLING && instance->reshard == RESHARD_NONE &&
-           !rescale_is_switching(instance);
+           instance->group->rollout.state != ROLLOUT_ROLLING && instance->reshard == RESHARD_NONE;
 }
 
 /* The next epoch starts from the current copy as usual, so pending outputs and acknowledgements stay exact. */

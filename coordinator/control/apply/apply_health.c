@@ -1,6 +1,5 @@
 /* Stores reported conditions, losses and acknowledgements. */
 #include "common/base/mem.h"
-#include "coordinator/control/state/format.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/control/apply/machine.h"
 
@@ -115,17 +114,14 @@ static void acknowledge_drops(const struct control *c, const char *cause)
 static void acknowledge(struct change *change, struct instance *instance, const char *type)
 {
     OWNED(text_builder) names = {0};
-    bool is_merged = change->c->format >= CONTROL_FORMAT_MERGES_CONDITIONS;
     for (uint32_t i = 0; i < instance->conditions.count; i++) {
         struct condition_record *record = &instance->conditions.items[i];
         if (record->count == 0 || !health_is_present(record, instance->current.epoch, change->cmd->at_ms)) continue;
-        if (is_merged ? !condition_is_named(record->type, type) : type != NULL && condition_find(type) != record->type)
-            continue;
-        struct condition_def def = condition_def(record->type);
-        text_append_format(&names, "%s%s (%llu)", names.length == 0 ? "" : ", ", is_merged ? def.name : def.key,
+        if (!condition_is_named(record->type, type)) continue;
+        text_append_format(&names, "%s%s (%llu)", names.length == 0 ? "" : ", ", condition_def(record->type).name,
                            (unsigned long long)record->count);
         record->count = 0;
-        if (is_merged && record->type == CONDITION_BROKER_DROPS) acknowledge_drops(change->c, record->cause);
+        if (record->type == CONDITION_BROKER_DROPS) acknowledge_drops(change->c, record->cause);
     }
     if (names.length > 0)
         history_add_instance(change, HISTORY_CONDITIONS_ACKNOWLEDGED, instance, text_builder_cstr(&names));

@@ -25,7 +25,7 @@ static bool is_switching_to_standby(const struct instance *instance)
 }
 
 /* True if the standby took over after this move was planned. A new epoch would only delay the takeover. */
-static bool has_been_taken_over(const struct control *c, const struct instance *instance, enum move_reason reason)
+static bool has_been_taken_over(const struct instance *instance, enum move_reason reason)
 {
     bool predates_takeover =
         reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_FAILOVER;
@@ -33,9 +33,7 @@ static bool has_been_taken_over(const struct control *c, const struct instance *
     bool has_not_tried = instance->target.waiting.error == NULL;
     predates_takeover |= reason == MOVE_CONNECTOR_FAILURE && has_not_tried;
     if (!predates_takeover || instance->target.worker == NULL || !instance_is_source_gone(instance)) return false;
-    bool is_promoted = c->format >= CONTROL_FORMAT_EDITS_IN_PLACE
-                           ? copy_role_is(&instance->copies.primary, instance->target.worker->id)
-                           : instance->copies.primary.epoch == instance->target.epoch;
+    bool is_promoted = copy_role_is(&instance->copies.primary, instance->target.worker->id);
     return is_promoted && !worker_is_lost(instance->target.worker);
 }
 
@@ -55,7 +53,7 @@ static bool move_apply(struct change *change, struct instance *instance, const s
     if (instance_is_member(instance)) return retry_member(change, instance);
     if (move->reason == MOVE_STANDBY) return standby_begin(change, instance, target);
     if (move->reason == MOVE_FAILOVER && is_switching_to_standby(instance)) return false;
-    if (has_been_taken_over(change->c, instance, move->reason)) return false;
+    if (has_been_taken_over(instance, move->reason)) return false;
     if (move->reason == MOVE_FAILOVER && standby_take_over(change, instance, move->migration_id)) return true;
     if (standby_switch(change, instance, target, move->reason, move->migration_id)) return true;
     if (!target_fits(instance, target) || is_unnecessary(instance, target)) return false;
@@ -182,8 +180,7 @@ static void handle_target_waiting(struct change *change, struct instance *instan
 
 static void target_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
-    if (report->state == RUN_PREPARED && change->c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY)
-        waiting_end(&instance->target.waiting);
+    if (report->state == RUN_PREPARED) waiting_end(&instance->target.waiting);
     if (report->state == RUN_RUNNING)
         switch_over(change, instance);
     else if (report->state == RUN_PREPARED && instance->target_sync == TARGET_SYNC_CHECKING)
@@ -289,10 +286,7 @@ static void sessions_reported(struct change *change, struct instance *instance, 
                               const struct command_report *report)
 {
     if (instance_seq(instance, worker, report->epoch) == NULL) return;
-    if (change->c->format < CONTROL_FORMAT_RECORDS_SESSIONS)
-        release_0_2_sessions_reported(change, instance, report);
-    else if (report->state == RUN_RUNNING && report->sessions != NULL)
-        session_records_running(change, instance, report);
+    if (report->state == RUN_RUNNING && report->sessions != NULL) session_records_running(change, instance, report);
 }
 
 static void brokers_reported(struct instance *instance, const struct worker *worker,
@@ -364,12 +358,10 @@ static void replication_reported(struct change *change, struct instance *instanc
 }
 
 /* A target that is only probing a connector has no engine that it could pause. */
-static void pause_reported(const struct change *change, struct instance *instance, const struct worker *worker,
-                           const struct command_report *report)
+static void pause_reported(struct instance *instance, const struct worker *worker, const struct command_report *report)
 {
     if (instance_seq(instance, worker, report->epoch) == NULL) return;
-    bool is_preparing = change->c->format >= CONTROL_FORMAT_QUEUES_INPUTS && worker != instance->current.worker &&
-                        !instance_is_source_gone(instance);
+    bool is_preparing = worker != instance->current.worker && !instance_is_source_gone(instance);
     if (report->state == RUN_RUNNING || (report->state == RUN_STARTING && !is_preparing))
         instance->is_paused = report->is_paused;
 }
@@ -379,7 +371,7 @@ static void report_apply(struct change *change, const struct command_report *rep
     struct instance *instance = control_instance(change->c, report->pipeline_id);
     struct worker *worker = control_worker(change->c, report->worker_id);
     if (instance == NULL || worker == NULL || worker_is_lost(worker)) return;
-    if (change->c->format >= CONTROL_FORMAT_RECORDS_SESSIONS) session_records_add(change, instance, worker, report);
+    session_records_add(change, instance, worker, report);
     if (is_outdated(instance, worker, report)) return;
     if (instance_seq(instance, worker, report->epoch) == &instance->standby.seq) {
         standby_reported(change, instance, report);
@@ -393,7 +385,7 @@ static void report_apply(struct change *change, const struct command_report *rep
     session_reported(change, instance, report);
     sessions_reported(change, instance, worker, report);
     brokers_reported(instance, worker, report);
-    pause_reported(change, instance, worker, report);
+    pause_reported(instance, worker, report);
     state_reported(change, instance, worker, report);
     struct report_view view = {.epoch = report->epoch,
                                .state = report->state,
@@ -426,7 +418,6 @@ int apply_reported(struct change *change, const struct command_reported *cmd)
         bool may_reshard = instance->reshard != RESHARD_NONE || instance->roll != ROLL_NONE;
         report_apply(change, &cmd->reports.items[i]);
         instance = control_instance(change->c, cmd->reports.items[i].pipeline_id);
-        if (instance != NULL) rescale_repeat_switch(change, instance);
         if (instance != NULL) rollout_resume(change, instance);
         if (instance != NULL) quarantine_end_if_replaced(change, instance);
         if (may_reshard) reshard_advance(change, group);

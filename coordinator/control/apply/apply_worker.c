@@ -301,8 +301,7 @@ int apply_worker_lost(struct change *change, const struct command_worker_lost *c
     worker->lost_at_ms = change->cmd->at_ms;
     worker->silent_since_ms = cmd->silent_since_ms;
     worker->lost_cause = cmd->cause;
-    worker->was_loss_planned =
-        change->c->format >= CONTROL_FORMAT_TRACKS_STANDBYS && worker->drain != WORKER_REASON_NONE;
+    worker->was_loss_planned = worker->drain != WORKER_REASON_NONE;
     worker->superseded_session = worker->session;
     worker->session = 0;
     worker->coordinator = 0;
@@ -370,7 +369,7 @@ int apply_worker_draining(struct change *change, const struct command_worker_dra
     bool was_draining = worker->drain != WORKER_REASON_NONE;
     worker->is_leaving |= cmd->is_leaving;
     /* The sources of moves in progress may have to pause. */
-    if (change->c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY) worker_mark_desired_changed(change, worker);
+    worker_mark_desired_changed(change, worker);
     if (worker->drain != WORKER_REASON_DELETE) worker->drain = cmd->reason;
     worker->drain_deadline_ms = worker->drain == WORKER_REASON_DELETE ? 0 : cmd->deadline_ms;
     if (!worker_is_lost(worker)) set_connected_status(change, worker);

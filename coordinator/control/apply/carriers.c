@@ -78,7 +78,7 @@ void carriers_demote(struct change *change, struct instance *solo, const struct 
     memset(&solo->conditions, 0, sizeof solo->conditions);
     solo->sharing.first_member = mem_strdup(id);
     solo->sharing.publishes_exactly_once = instance_spec(solo)->reads.has_exactly_once_sink;
-    update_pin_current_program(change, solo);
+    update_pin_current_program(solo);
     make_carrier(change, solo);
     make_member(member, solo);
 }

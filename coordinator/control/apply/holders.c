@@ -120,7 +120,7 @@ void holders_release_spares(struct change *change, struct instance *instance, ui
 void holders_notify_primary(struct change *change, const struct instance *instance)
 {
     struct worker *primary = control_worker(change->c, instance->copies.primary.worker);
-    if (primary != NULL && change->c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY) primary->desired_index = change->index;
+    if (primary != NULL) primary->desired_index = change->index;
 }
 
 void holders_drop_standby(struct change *change, struct instance *instance)

@@ -3,7 +3,6 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "coordinator/control/state/format.h"
 #include "coordinator/control/apply/machine.h"
 #include "coordinator/control/state/snapshot_fields.h"
 
@@ -201,18 +200,18 @@ static void assign_directly(struct change *change, struct instance *instance, st
 }
 
 /* True if the current worker has yet to receive or claim the state, so it has nothing to hand over. */
-static bool is_source_waiting(const struct control *c, const struct instance *instance)
+static bool is_source_waiting(const struct instance *instance)
 {
     bool is_reset = copies_are_needed(instance) && instance->copies.generation == 0;
-    return c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY && !instance_is_source_gone(instance) &&
-           !instance->current.is_running && (is_reset || instance_lacks_copy_on(instance, instance->current.worker));
+    return !instance_is_source_gone(instance) && !instance->current.is_running &&
+           (is_reset || instance_lacks_copy_on(instance, instance->current.worker));
 }
 
 static void start_move(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
                        enum move_reason reason, const char *migration_id)
 {
     if (instance->current.worker == NULL || worker_is_lost(instance->current.worker) ||
-        instance->status == INSTANCE_FAILED || is_source_waiting(change->c, instance))
+        instance->status == INSTANCE_FAILED || is_source_waiting(instance))
         handover_step(change, instance, HANDOVER_SOURCE_GONE);
     if (reason == MOVE_CONNECTOR_FAILURE && instance->target.worker != NULL)
         waiting_record_unreachable(change, instance, instance->target.worker, &instance->target.waiting);
@@ -239,16 +238,16 @@ uint64_t instance_next_epoch(struct change *change, struct instance *instance)
 void instance_assign(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
                      const char *migration_id)
 {
-    bool moves_state = target != instance->current.worker && standby_moves_state(change->c, instance, reason);
+    bool moves_state = target != instance->current.worker && standby_moves_state(instance, reason);
     bool is_standby = moves_state && instance->standby.is_in_sync && instance->standby.worker == target;
     bool keeps_standby = moves_state ? instance->standby.is_in_sync : standby_stays(instance, target, reason);
-    keeps_standby |= standby_stays_for_edit(change->c, instance, target, reason);
+    keeps_standby |= standby_stays_for_edit(instance, target, reason);
     if (!keeps_standby) standby_end(change, instance, NULL, false);
     uint64_t epoch = is_standby ? instance->standby.epoch : ++instance->last_epoch;
     const struct worker *source = copies_source(change->c, instance);
     if (source != NULL && !copy_role_is(&instance->copies.primary, source->id)) {
         holders_promote_standby(instance);
-        if (change->c->format >= CONTROL_FORMAT_TRACKS_STANDBYS) instance->copies.promoted_epoch = epoch;
+        instance->copies.promoted_epoch = epoch;
     }
     holders_forget_listings(instance);
     instance->assigned_at_ms = change->cmd->at_ms;

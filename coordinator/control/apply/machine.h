@@ -39,7 +39,6 @@ void worker_mark_desired_changed(struct change *change, struct worker *worker);
 void group_mark_desired_changed(struct change *change, const struct group *group); /* Applies to all its workers. */
 /* Updates the history of each shard, and resends the list of shards. Call it whenever the group's spec has changed. */
 void shard_history_update(struct change *change, const struct group *group);
-void shard_history_add_readers(struct instance *instance, const char *ids); /* `ids` are separated by spaces. */
 /* Allocates a new epoch. This drops any standby, whose epoch would no longer be the highest. */
 uint64_t instance_next_epoch(struct change *change, struct instance *instance);
 struct instance *instance_new(struct change *change, struct group *group, uint32_t pipeline, uint32_t replica,
@@ -84,7 +83,6 @@ void quarantine_clear(struct quarantine *quarantine);
 /* ---- standby.c ---- */
 /* Makes the current worker, the target and the standby receive their assignments again. */
 void instance_notify_workers(const struct change *change, const struct instance *instance);
-void standby_place(struct change *change, struct instance *instance, struct worker *worker);
 /* Detaches the standby from its worker, either to drop it or to promote it. */
 void standby_release(struct change *change, struct instance *instance);
 /* Makes `worker` the standby. Returns false if the instance needs none or the worker is not eligible. */
@@ -103,12 +101,11 @@ void standby_evict_excess(struct change *change, struct worker *worker);
 /* True if the instance keeps its standby during a planned move whose source stops before it serves `target`. */
 bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason);
 /* True if the instance keeps its standby because the new assignment is an update on the same worker. */
-bool standby_stays_for_edit(const struct control *c, const struct instance *instance, const struct worker *target,
-                            enum move_reason reason);
+bool standby_stays_for_edit(const struct instance *instance, const struct worker *target, enum move_reason reason);
 /* Gives an in-sync standby an epoch with the desired program and the current sessions. Its replication continues. */
 void standby_renew(struct change *change, struct instance *instance);
 /* True if the source of this planned move keeps running while it replicates to the target. */
-bool standby_moves_state(const struct control *c, const struct instance *instance, enum move_reason reason);
+bool standby_moves_state(const struct instance *instance, enum move_reason reason);
 /* Handles RUN_PREPARED from a target in TARGET_SYNC_CHECKING. */
 void standby_target_prepared(struct change *change, struct instance *instance);
 void standby_target_in_sync(struct change *change, struct instance *instance);
@@ -164,7 +161,7 @@ void update_pin_program(struct instance *instance);
 void update_add_previous(const struct control *c, struct instance *instance);
 /* Saves the current assignment's program before the desired program changes. An assignment must not change within its
  * epoch. */
-void update_pin_current_program(struct change *change, struct instance *instance);
+void update_pin_current_program(struct instance *instance);
 void update_unpin_program(struct instance *instance);
 void update_assign(struct change *change, struct instance *instance);
 void update_start(struct change *change, struct instance *instance);
@@ -298,36 +295,6 @@ void session_records_add(struct change *change, struct instance *instance, struc
                          const struct command_report *report);
 /* Handles a RUN_RUNNING report with a record, from the current assignment or the target. */
 void session_records_running(struct change *change, struct instance *instance, const struct command_report *report);
-
-/* ---- release_0_2_sessions.c ---- */
-void release_0_2_sessions_reported(struct change *change, struct instance *instance,
-                                   const struct command_report *report);
-void release_0_2_record_programs(const struct control *c, struct instance *instance); /* Part of release_0_2_upgrade. */
-/* Records the sessions of instance.previous if that program has not run since the upgrade. */
-void release_0_2_record_previous(const struct control *c, struct instance *instance);
-
-/* ---- release_0_2.c ---- */
-void release_0_2_upgrade(struct change *change); /* Call when the format is raised to CONTROL_FORMAT_RESHARDS. */
-void release_0_2_note_predecessors(struct instance *instance);
-/* Handles a RUN_STALE report of a replica that missed its switch. Returns false for other reports. */
-bool rescale_declined(struct change *change, struct instance *instance, const struct command_report *report);
-void rescale_plan(struct change *change, struct group *group); /* Call when a rollout starts. */
-/* Call before each rollout step. Returns false if a new replica count must wait, because the replicas are still
- * exchanging their state for the previous one. */
-bool rescale_finish_previous(struct change *change, const struct group *group);
-/* Advances pending rescales. Call when a rollout ends, or when an instance starts running outside a rollout. */
-void rescale_advance(struct change *change, const struct group *group);
-/* Call after each report. Repeats the switch of a replica that was interrupted before the barrier and runs again. */
-void rescale_repeat_switch(struct change *change, struct instance *instance);
-void rescale_abandon_holders(const struct control *c, const struct instance *instance); /* Ends a wait for state. */
-bool rescale_is_switching(const struct instance *instance);
-bool rescale_is_pending(const struct instance *instance); /* True if the instance's pipeline is being rescaled. */
-
-/* In release 0.2, an update dropped the standby, and restored it within the same log entry if the previous program kept
- * running. The saved struct has no worker if there is nothing to restore. */
-struct standby release_0_2_save_standby(const struct control *c, const struct instance *instance);
-void release_0_2_restore_standby(struct change *change, struct instance *instance, const struct standby *before,
-                                 const struct worker *source);
 
 /* ---- draining.c ---- */
 void draining_begin(struct change *change, struct instance *instance); /* Requires instance->program to be set. */

@@ -19,7 +19,6 @@
  * changes. */
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
-#include "coordinator/control/state/format.h"
 
 struct verdict {
     struct instance *only; /* The last instance found that reached QUARANTINE_OOM_COUNT. */
@@ -59,10 +58,9 @@ static void stop(struct change *change, struct instance *instance, const char *w
 }
 
 /* A draining instance could never finish during a pause, and no update can fix its program. */
-static bool may_pause(const struct control *c, const struct instance *instance)
+static bool may_pause(const struct instance *instance)
 {
-    return c->format >= CONTROL_FORMAT_PAUSES_IN_QUARANTINE && instance->quarantine.reason == NULL &&
-           !instance_is_draining(instance);
+    return instance->quarantine.reason == NULL && !instance_is_draining(instance);
 }
 
 static void pause_engine(struct change *change, struct instance *instance, uint64_t crashed_epoch, const char *why)
@@ -96,7 +94,7 @@ static void isolate(struct change *change, struct instance *instance, uint64_t c
 {
     struct group *group = instance->group;
     if (!rollout_failed(change, instance, why)) {
-        if (crashed_epoch != 0 && may_pause(change->c, instance))
+        if (crashed_epoch != 0 && may_pause(instance))
             pause_engine(change, instance, crashed_epoch, why);
         else
             stop(change, instance, why);

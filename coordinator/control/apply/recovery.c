@@ -98,7 +98,7 @@ static void keep_assignment(struct change *change, struct instance *instance)
     /* No other program has subscribed in the meantime. */
     if (instance->current.is_running) {
         program_list_free(&instance->previous);
-        if (change->c->format >= CONTROL_FORMAT_RECORDS_SESSIONS) session_list_remove_unused(&instance->sessions);
+        session_list_remove_unused(&instance->sessions);
     }
     instance_set_status(change, instance, instance_source_status(instance), NULL);
 }
@@ -181,8 +181,7 @@ void instance_reassign(struct change *change, struct instance *instance, struct 
     }
     /* A probe for a sink that is down is cancelled, so that the update keeps the backlog's two copies in place. */
     bool is_probing = migration_is_probe(instance->migration) && instance->handover == HANDOVER_PREPARING;
-    if (change->c->format >= CONTROL_FORMAT_EDITS_IN_PLACE && may_stay && is_probing &&
-        instance_is_buffering(instance)) {
+    if (may_stay && is_probing && instance_is_buffering(instance)) {
         handover_step(change, instance, HANDOVER_ABORTED);
         instance_end_move(change, instance, "replaced by an update");
     }

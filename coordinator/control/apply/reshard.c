@@ -7,10 +7,7 @@
 
 void reshard_add(struct instance *instance)
 {
-    if (instance->group->has_keyed_replicas)
-        release_0_2_note_predecessors(instance);
-    else if (instance_next_predecessor(instance, &(uint32_t){0}) != NULL)
-        instance->reshard = RESHARD_SUCCESSOR;
+    if (instance_next_predecessor(instance, &(uint32_t){0}) != NULL) instance->reshard = RESHARD_SUCCESSOR;
 }
 
 /* True if an earlier update removed the instance, and it may never be able to drain. */

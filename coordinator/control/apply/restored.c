@@ -86,8 +86,7 @@ static void resize(struct change *change, struct instance *first, uint32_t repli
     free(group->instances.items);
     group->instances.items = items;
     group->instances.count = count;
-    first->rescale.phase = 0;
-    for (uint32_t i = 0; !group->has_keyed_replicas && i < count; i++) {
+    for (uint32_t i = 0; i < count; i++) {
         OWNED(text_builder) name = {0};
         if (items[i]->pipeline == first->pipeline)
             mem_replace(&items[i]->shard, instance_shard_name(instance_spec(first), items[i]->replica, &name));

@@ -13,7 +13,6 @@
 
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
-#include "coordinator/control/state/format.h"
 #include "coordinator/control/state/instance_index.h"
 #include "coordinator/control/apply/machine.h"
 #include "coordinator/control/state/snapshot_fields.h"
@@ -115,11 +114,9 @@ static bool is_complete(const struct group *group, const char *pipeline)
 /* Starts draining removed instances. They must keep reading until all instances that remain have subscribed. */
 static void drain_removed_replicas(struct change *change, const struct group *group)
 {
-    rescale_advance(change, group);
     for (uint32_t i = group->instances.count; i > 0 && group->instances.items[i - 1]->pipeline == NOT_IN_SPEC; i--) {
         struct instance *instance = group->instances.items[i - 1];
-        if (instance->roll == ROLL_LEAVING && is_complete(group, instance_spec(instance)->name) &&
-            !rescale_is_pending(instance))
+        if (instance->roll == ROLL_LEAVING && is_complete(group, instance_spec(instance)->name))
             draining_begin(change, instance);
     }
 }
@@ -136,8 +133,7 @@ static void remove_leaving(struct change *change, struct group *group)
         bool is_leaving = instance->roll == ROLL_LEAVING,
              is_replica = map_get_cstr(&at, instance_spec(instance)->name) != NULL;
         bool has_stopped = instance->status == INSTANCE_STOPPED && instance->reshard != RESHARD_PREDECESSOR;
-        bool is_deleted = !is_replica && (is_leaving || change->c->format >= CONTROL_FORMAT_RESHARDS);
-        if (is_deleted || (is_leaving && instance_awaits_predecessors(instance, UINT64_MAX)) || has_stopped) {
+        if (!is_replica || (is_leaving && instance_awaits_predecessors(instance, UINT64_MAX)) || has_stopped) {
             instance_remove(change, instance, "no longer part of its group");
             continue;
         }
@@ -154,13 +150,6 @@ static void finish(struct change *change, struct group *group)
     drain_removed_replicas(change, group);
     rollout_base_free(group->base);
     group->base = NULL;
-}
-
-/* Release 0.2 updated keyed replicas from the highest number down. */
-static bool must_update_before(const struct instance *instance, const struct instance *next)
-{
-    return instance->group->has_keyed_replicas && instance->pipeline == next->pipeline &&
-           instance_spec(instance)->partition_key != NULL;
 }
 
 static bool uses_shared_subscription(const struct spec_pipeline *pipeline)
@@ -185,7 +174,7 @@ static struct instance *must_leave_before(const struct group *group, const struc
 
 static void start_leaving(struct change *change, struct instance *instance)
 {
-    update_pin_current_program(change, instance);
+    update_pin_current_program(instance);
     instance->is_unsubscribed = true;
     instance->roll = ROLL_STARTED;
     instance->rolled_at_ms = change->cmd->at_ms;
@@ -200,9 +189,8 @@ void rollout_continue(struct change *change, struct group *group)
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
         if (instance->roll == ROLL_STARTED) return;
-        if (instance->roll == ROLL_WAITING && (next == NULL || must_update_before(instance, next))) next = instance;
+        if (instance->roll == ROLL_WAITING && next == NULL) next = instance;
     }
-    if (!rescale_finish_previous(change, group)) return;
     struct instance *leaving = next == NULL ? NULL : must_leave_before(group, next);
     if (leaving != NULL)
         start_leaving(change, leaving);
@@ -221,7 +209,6 @@ void rollout_begin(struct change *change, struct group *group)
         enum roll roll = group->instances.items[i]->roll;
         group->rollout.total += roll == ROLL_WAITING || roll == ROLL_STARTED;
     }
-    rescale_plan(change, group);
     carriers_touch(change, group);
     rollout_continue(change, group);
 }
@@ -240,8 +227,6 @@ void rollout_running(struct change *change, struct instance *instance)
         rollout_continue(change, group);
     } else if (group->rollout.state != ROLLOUT_ROLLING) {
         drain_removed_replicas(change, group);
-    } else if (rescale_is_pending(instance)) {
-        rollout_continue(change, group);
     }
 }
 
@@ -276,7 +261,7 @@ static void connector_changes(struct change *change, struct instance *instance, 
     update_pin_program(instance);
     connector_list_add(&instance->program->contents, old);
     if (follows_while_draining(instance, old)) {
-        update_pin_current_program(change, instance);
+        update_pin_current_program(instance);
         connector_list_remove(&instance->program->contents, old->name);
         instance_reassign(change, instance, NULL);
         return;
@@ -362,7 +347,7 @@ static void unpin_connector(struct instance *instance, const struct connector_sp
 static void restore_connector(struct change *change, const struct connector_spec *working, const char *reason)
 {
     struct connector *connector = control_connector(change->c, working->name);
-    if (change->c->format < CONTROL_FORMAT_RESTORES_CONNECTORS || connector == NULL) return;
+    if (connector == NULL) return;
     if (connector_spec_difference(&connector->spec, working) == NULL) return;
     if (!is_rejected_by_all_users(change->c, working->name)) return;
     MAP_EACH (entry, &change->c->instances) {
@@ -453,7 +438,7 @@ static void classify_instances(struct rollback *rollback)
                              : ROLL_NONE;
         if (instance->roll == ROLL_WAITING) {
             update_add_previous(rollback->change->c, instance);
-            update_pin_current_program(rollback->change, instance);
+            update_pin_current_program(instance);
         }
         instance->pipeline = pipeline_index;
         group->instances.items[count++] = instance;

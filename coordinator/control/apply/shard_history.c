@@ -22,14 +22,6 @@ static void add_readers(struct text_builder *list, struct text ids)
     }
 }
 
-void shard_history_add_readers(struct instance *instance, const char *ids)
-{
-    OWNED(text_builder) readers = {0};
-    add_readers(&readers, text_of(ids));
-    add_readers(&readers, text_of(instance->history.readers));
-    mem_replace(&instance->history.readers, readers.length == 0 ? NULL : readers.data);
-}
-
 /* Returns the pipeline's record so far. `*is_needed` is set if it has one, or has shards that could read a log. */
 static struct read_history find_history(const struct group *group, const struct spec_pipeline *pipeline,
                                         bool *is_needed)

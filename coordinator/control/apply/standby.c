@@ -8,7 +8,6 @@
  * - During a planned move, the standby stays in sync until the target replaces it.
  * - During an in-place update, the standby stays, unless the worker must restart the pipeline. */
 #include "common/base/mem.h"
-#include "coordinator/control/state/format.h"
 #include "coordinator/control/apply/machine.h"
 
 #define FAILED_WORKERS_MAX 16u
@@ -30,7 +29,7 @@ static bool may_get_standby(const struct instance *instance)
            !list_is_empty(&instance->standby.wanted);
 }
 
-void standby_place(struct change *change, struct instance *instance, struct worker *worker)
+static void standby_place(struct change *change, struct instance *instance, struct worker *worker)
 {
     instance->standby.worker = worker;
     list_append(&worker->standbys, &instance->standby.node);
@@ -64,8 +63,7 @@ void standby_release(struct change *change, struct instance *instance)
     if (standby->epoch == instance->target.epoch) instance->target_sync = TARGET_SYNC_DROPPED;
     standby->epoch = standby->seq = 0;
     standby->since_ms = change->cmd->at_ms;
-    if (standby->is_in_sync && change->c->format >= CONTROL_FORMAT_TRACKS_STANDBYS)
-        standby->lost_at_ms = change->cmd->at_ms;
+    if (standby->is_in_sync) standby->lost_at_ms = change->cmd->at_ms;
     standby->is_in_sync = false;
     standby_update_wanted(change->c, instance);
 }
@@ -146,11 +144,11 @@ bool standby_stays(const struct instance *instance, const struct worker *target,
  * with a stopped copy serves it as a primary that takes no input. The entry that records the sync then replaces the
  * standby with the target and promotes it. */
 
-bool standby_moves_state(const struct control *c, const struct instance *instance, enum move_reason reason)
+bool standby_moves_state(const struct instance *instance, enum move_reason reason)
 {
     bool is_planned =
         reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_CONNECTOR_FAILURE;
-    return c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY && is_planned && instance_can_replicate(instance);
+    return is_planned && instance_can_replicate(instance);
 }
 
 void standby_target_prepared(struct change *change, struct instance *instance)
@@ -196,12 +194,11 @@ void standby_promote_served(struct change *change, struct instance *instance)
  * The standby keeps replicating while its primary prepares the update. When the primary is ready to edit its feed, the
  * standby gets an epoch with the new program. From that entry on, no worker runs the previous program again. */
 
-bool standby_stays_for_edit(const struct control *c, const struct instance *instance, const struct worker *target,
-                            enum move_reason reason)
+bool standby_stays_for_edit(const struct instance *instance, const struct worker *target, enum move_reason reason)
 {
     bool is_in_place = reason == MOVE_DEPLOY && target == instance->current.worker && instance->target.worker == NULL &&
                        !instance_is_source_gone(instance) && !instance->is_unsubscribed;
-    return c->format >= CONTROL_FORMAT_EDITS_IN_PLACE && is_in_place && instance->standby.is_in_sync;
+    return is_in_place && instance->standby.is_in_sync;
 }
 
 void standby_renew(struct change *change, struct instance *instance)
@@ -235,7 +232,6 @@ void standby_primary_reported(struct change *change, struct instance *instance, 
         return;
     }
     if (instance_standby_is_outdated(instance)) {
-        if (change->c->format < CONTROL_FORMAT_EDITS_IN_PLACE) return;
         instance->current.is_running = false;
         standby_renew(change, instance);
         return;

@@ -2,7 +2,6 @@
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 #include "coordinator/control/apply/machine.h"
-#include "coordinator/control/state/format.h"
 
 void standby_force_takeover(struct change *change, struct instance *instance, const char *migration_id)
 {
@@ -12,7 +11,7 @@ void standby_force_takeover(struct change *change, struct instance *instance, co
     standby_release(change, instance);
     if (is_outdated) rollout_postpone(change, instance);
     /* The worker builds the program that is now desired, and continues from the standby's state. */
-    if (is_outdated && change->c->format >= CONTROL_FORMAT_EDITS_IN_PLACE) epoch = ++instance->last_epoch;
+    if (is_outdated) epoch = ++instance->last_epoch;
     holders_promote_standby(instance);
     instance_fail_over(change, instance, worker, epoch, migration_id);
 }
@@ -21,19 +20,15 @@ void standby_force_takeover(struct change *change, struct instance *instance, co
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id)
 {
     if (!instance->standby.is_in_sync || instance_is_source_gone(instance)) return false;
-    /* A standby of release 0.2 could take over only with its own program. */
-    if (change->c->format < CONTROL_FORMAT_EDITS_IN_PLACE && instance_standby_is_outdated(instance) &&
-        instance_previous_program(instance) == NULL)
-        return false;
     standby_force_takeover(change, instance, migration_id);
     return true;
 }
 
 /* True if a move may switch to the standby without a check of its connectors. A drain must empty its worker, and a
  * pipeline that is not running risks no outage. */
-static bool may_switch(const struct control *c, const struct instance *instance, enum move_reason reason)
+static bool may_switch(const struct instance *instance, enum move_reason reason)
 {
-    if (standby_moves_state(c, instance, reason))
+    if (standby_moves_state(instance, reason))
         return reason == MOVE_DRAIN ||
                (reason == MOVE_MANUAL && (!instance->current.is_running || instance->current.worker->is_leaving));
     return (reason == MOVE_MANUAL || reason == MOVE_DRAIN) && instance_runs_undisturbed(instance);
@@ -46,8 +41,8 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
     if (target == NULL || instance->standby.worker != target || !instance->standby.is_in_sync ||
         !worker_is_ready(target))
         return false;
-    if (change->c->format >= CONTROL_FORMAT_EDITS_IN_PLACE && instance_standby_is_outdated(instance)) return false;
-    if (!may_switch(change->c, instance, reason)) return false;
+    if (instance_standby_is_outdated(instance)) return false;
+    if (!may_switch(instance, reason)) return false;
     standby_release(change, instance);
     instance_switch(change, instance, target, epoch, reason, migration_id);
     return true;

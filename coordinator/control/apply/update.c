@@ -1,7 +1,6 @@
 /* Replaces the program of one instance. rollout.c decides when each instance of a group is updated. */
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
-#include "coordinator/control/state/format.h"
 
 void update_pin_program(struct instance *instance)
 {
@@ -10,16 +9,13 @@ void update_pin_program(struct instance *instance)
 
 void update_add_previous(const struct control *c, struct instance *instance)
 {
-    bool has_records = c->format >= CONTROL_FORMAT_RECORDS_SESSIONS;
-    if (instance->last_epoch == 0 || (has_records && instance->previous.count > 0)) return;
+    if (instance->last_epoch == 0 || instance->previous.count > 0) return;
     program_list_add(&instance->previous, program_copy_of(instance_program(instance)), c->retention.previous_programs);
-    if (has_records) release_0_2_record_previous(c, instance);
 }
 
-void update_pin_current_program(struct change *change, struct instance *instance)
+void update_pin_current_program(struct instance *instance)
 {
     if (instance->current.program != NULL || instance->current.worker == NULL) return;
-    if (change->c->format < CONTROL_FORMAT_EDITS_IN_PLACE) standby_end(change, instance, NULL, false);
     instance->current.program = program_copy_of(instance_program(instance));
 }
 
@@ -37,21 +33,18 @@ static bool is_failing(const struct instance *instance)
 
 void update_assign(struct change *change, struct instance *instance)
 {
-    const struct worker *source = instance->current.worker;
-    struct standby standby = release_0_2_save_standby(change->c, instance);
     if (instance->program != NULL) {
         instance->was_down |= instance->previous.count == 0 && is_failing(instance);
-        instance->was_buffering |= change->c->format >= CONTROL_FORMAT_QUEUES_INPUTS && instance_is_buffering(instance);
+        instance->was_buffering |= instance_is_buffering(instance);
         update_add_previous(change->c, instance);
     }
-    update_pin_current_program(change, instance);
+    update_pin_current_program(instance);
     update_unpin_program(instance);
     instance->is_unsubscribed = false;
     instance_rename(instance);
     struct worker *preferred = control_worker(change->c, instance->preferred_worker);
     mem_replace(&instance->preferred_worker, NULL);
     instance_reassign(change, instance, preferred);
-    release_0_2_restore_standby(change, instance, &standby, source);
 }
 
 /* True if the instance is about to start again after a failover, worker restart or move. */
@@ -89,7 +82,7 @@ void rollout_postpone(struct change *change, struct instance *instance)
     if (instance_previous_program(instance) == NULL || instance_is_member(instance)) return;
     update_add_previous(change->c, instance);
     if (instance->current.program == NULL) standby_end(change, instance, NULL, false);
-    update_pin_current_program(change, instance);
+    update_pin_current_program(instance);
     update_unpin_program(instance);
     instance->program = program_copy_of(program_view_of(&instance->previous.items[0]));
     instance->version = instance->program->version;

@@ -160,12 +160,6 @@ static void add_missing_shares(const struct control *c, const struct instance *i
         if (holder != NULL && old->reshard == RESHARD_PREDECESSOR)
             add_missing(wait, holder->worker, holder->is_on_disk);
     }
-    for (uint32_t i = 0; instance->group->has_keyed_replicas && i < instance->group->instances.count; i++) {
-        const struct instance *other = instance->group->instances.items[i];
-        const struct worker *worker = control_worker(c, other->rescale.holder);
-        if (worker != NULL && worker_is_lost(worker) && instance_sibling(instance, other->replica) == other)
-            add_missing(wait, worker->id, instance_is_on_disk_of(other, worker));
-    }
 }
 
 struct copies_wait copies_wait_of(const struct control *c, const struct instance *instance)

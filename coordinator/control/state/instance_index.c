@@ -85,8 +85,7 @@ uint32_t instance_position(const struct instance *instance, const struct spec_pi
         return POSITION_NONE;
     if (pipeline->shards.count == 0) {
         if (instance->replica >= pipeline->replicas) return POSITION_NONE;
-        const char *shard =
-            instance->group->has_keyed_replicas ? NULL : instance_shard_name(pipeline, instance->replica, &name);
+        const char *shard = instance_shard_name(pipeline, instance->replica, &name);
         return text_equal(text_of(shard), text_of(instance->shard)) ? instance->replica : POSITION_NONE;
     }
     if (instance->shard == NULL) return POSITION_NONE;

@@ -122,7 +122,6 @@ const struct fields *program_copy_fields(void)
         {"contents", FIELD_LIST, offsetof(self, contents), NULL, connector_spec_fields},
         {"version", FIELD_U32, offsetof(self, version), NULL, NULL},
         {"is_draining", FIELD_BOOL, offsetof(self, is_draining), NULL, NULL},
-        {"sessions", FIELD_TEXT, offsetof(self, sessions), NULL, NULL},
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;

@@ -19,7 +19,6 @@ struct program_copy { /* Owned by an instance. */
     struct connector_list contents; /* Older connector settings that override the stored ones. */
     uint32_t version; /* Group version at the time of assignment. */
     bool is_draining; /* The replica has unsubscribed. */
-    char *sessions; /* In instance.retired, the session layout that the program was planned from. Otherwise NULL. */
 };
 
 struct program_list {

@@ -151,7 +151,6 @@ static int read_group_body(struct group *group, const struct json *line, uint32_
 static int read_group(struct control *c, const struct json *line, uint32_t *lines_left)
 {
     struct group *group = mem_zalloc(sizeof *group);
-    group->has_keyed_replicas = c->format < CONTROL_FORMAT_RESHARDS;
     int rc = read_group_body(group, line, lines_left);
     if (rc == 0 && map_get_cstr(&c->groups_by_name, group->name) != NULL) rc = ERR_CORRUPT;
     if (rc == 0) rc = put_new(&c->groups, group->id, group);
@@ -213,7 +212,6 @@ static int read_instance(struct control *c, const struct json *line)
     list_init(&instance->attention);
     int rc = fields_read(line, instance_fields(), instance, NULL);
     for (uint32_t i = 0; rc == 0 && i < instance->previous.count; i++) rc = check_program(&instance->previous.items[i]);
-    for (uint32_t i = 0; rc == 0 && i < instance->retired.count; i++) rc = check_program(&instance->retired.items[i]);
     const struct program_list *crashed = &instance->quarantine.programs;
     for (uint32_t i = 0; rc == 0 && i < crashed->count; i++) rc = check_program(&crashed->items[i]);
     if (rc == 0) rc = read_program(&instance->program, json_get(line, "program"));

@@ -292,13 +292,6 @@ static const struct fields *condition_fields(void)
         "quarantine_programs", FIELD_LIST, offsetof(self, quarantine.programs), NULL, program_copy_fields \
     }
 
-#define RELEASE_0_2_FIELDS \
-    NAMED_FIELD("rescale_phase", FIELD_U32, rescale.phase), NAMED_FIELD("rescale_from", FIELD_U32, rescale.from), \
-        NAMED_FIELD("rescale_to", FIELD_U32, rescale.to), \
-        NAMED_FIELD("copies.barrier_holder", FIELD_TEXT, rescale.holder), \
-        NAMED_FIELD("copies.is_before_barrier", FIELD_BOOL, rescale.must_repeat), \
-        NAMED_FIELD("predecessors", FIELD_TEXT, rescale.predecessors)
-
 const struct fields *instance_fields(void)
 {
     typedef struct instance self;
@@ -323,7 +316,6 @@ const struct fields *instance_fields(void)
         BROKER_FIELDS,
         TEXT_FIELD(last_worker),
         COPIES_FIELDS,
-        RELEASE_0_2_FIELDS,
         BOOL_FIELD(is_stateful),
         TARGET_FIELDS,
         BOOL_FIELD(has_state),
@@ -355,7 +347,6 @@ const struct fields *instance_fields(void)
         U64_FIELD(rolled_at_ms),
         TEXT_FIELD(preferred_worker),
         {"previous", FIELD_LIST, offsetof(self, previous), NULL, program_copy_fields},
-        {"retired", FIELD_LIST, offsetof(self, retired), NULL, program_copy_fields},
         BOOL_FIELD(has_run),
         {"standby_epoch", FIELD_U64, offsetof(self, standby.epoch), NULL, NULL},
         {"standby_seq", FIELD_U64, offsetof(self, standby.seq), NULL, NULL},

@@ -180,14 +180,6 @@ struct read_history {
     uint64_t since_ms;
 };
 
-/* Needed only to replay the log of release 0.2 (see release_0_2.c). It is zeroed from format 9 on. */
-struct release_0_2_rescale {
-    uint32_t phase, from, to; /* Used only in replica 0. */
-    char *holder; /* The worker that has the replica's state at the switch. */
-    bool must_repeat; /* The replica was interrupted before the switch. */
-    char *predecessors; /* The ids of the instances that a shard replaced. */
-};
-
 struct holder { /* A worker that may have a copy of an instance's state. */
     char *worker;
     bool is_on_disk;
@@ -327,7 +319,6 @@ struct instance {
     uint64_t crashed_epoch; /* The epoch that first crashed a worker, or 0. */
     uint64_t cleared_epoch; /* Crashes up to this epoch precede the last update, quarantine or release. */
     struct quarantine quarantine;
-    struct release_0_2_rescale rescale;
     enum roll roll;
     bool is_unsubscribed; /* The replica was asked to unsubscribe and has not been reactivated. */
     uint64_t processing_epoch; /* The last assignment that reported RUN_CLAIM_PROCESSING, or 0. */
@@ -338,9 +329,8 @@ struct instance {
     char *preferred_worker; /* The worker planned for a pending update, or NULL. */
     /* The desired program if it differs from the group's active version, otherwise NULL. */
     struct program_copy *program;
-    /* The last program that ran, until the desired one runs. Release 0.2 also listed the programs assigned since. */
+    /* The last program that ran, until the desired one runs. */
     struct program_list previous;
-    struct program_list retired; /* Needed only to replay the log of release 0.2. It is empty from format 9 on. */
     bool has_run; /* The broker sessions of the first record in `sessions` exist. */
     struct list attention; /* Node in control.attention. */
 };
@@ -421,7 +411,6 @@ struct group {
         struct instance **items;
         uint32_t count;
     } carriers; /* The carriers of the group's shared feeds, oldest first. They are not in `instances`. */
-    bool has_keyed_replicas; /* The format is that of release 0.2, in which hash shards are replicas without a name. */
     uint32_t status_counts[INSTANCE_QUARANTINED + 1]; /* Counts instances and carriers by their status. */
 };
 

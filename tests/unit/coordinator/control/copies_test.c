@@ -109,21 +109,6 @@ TEST(restarted_standby_starts_unless_the_primary_has_reported_its_loss)
     finish(&w, 0);
 }
 
-/* Another coordinator may restore the same history from a snapshot, which lacks these fields. */
-TEST(log_of_an_earlier_format_sets_no_field_that_its_snapshots_lack)
-{
-    struct world w;
-    const struct instance *instance = start_pair(&w, true);
-    w.control->format = CONTROL_FORMAT_MIN;
-    CHECK(world_lose(&w, "w2") == 0 && world_lose(&w, "w1") == 0);
-    (void)world_run(&w);
-    CHECK_INT(world_join(&w, "w2", 2), 0);
-    CHECK_PLANNED(&w, "p0 Deploying w2@3");
-    CHECK_INT(instance->standby.lost_at_ms, 0);
-    CHECK_INT(instance->copies.promoted_epoch, 0);
-    finish(&w, 0);
-}
-
 /* Neither worker can read its copy. */
 static void block_pair(struct world *w)
 {
@@ -192,21 +177,6 @@ TEST(restarted_diskless_workers_are_not_awaited)
     (void)world_run(&w);
     CHECK_INT(instance->status, INSTANCE_DEPLOYING);
     finish(&w, 1);
-}
-
-/* The log of 0.2.0 must replay with the rules that wrote it. */
-TEST(source_of_a_move_in_an_old_log_stays_primary_until_the_target_claims)
-{
-    struct world w;
-    const struct instance *instance = start_pair(&w, true);
-    w.control->format = CONTROL_FORMAT_MIN;
-    CHECK(world_move(&w, instance, "w3") == 0 && world_report(&w, "w3", "g", "p0", 3, RUN_PREPARED) == 0);
-    CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
-    CHECK(instance_is_served_by(instance, control_worker(w.control, "w1"))); /* In case the log ends here. */
-    CHECK_INT(world_claim(&w, RUN_CLAIM_READY), 0);
-    CHECK_STR(instance->copies.primary.worker, "w3");
-    CHECK(instance->copies.standby.worker == NULL && instance->copies.holders.count == 3);
-    finish(&w, 0);
 }
 
 /* Both copies are stopped, and their workers may not run the pipeline. */

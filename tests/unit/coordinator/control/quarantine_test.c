@@ -314,18 +314,6 @@ TEST(the_second_crash_pauses_a_pipeline_and_the_third_stops_it)
     world_free(&w);
 }
 
-TEST(the_second_crash_stops_a_pipeline_in_a_log_of_format_8)
-{
-    struct world w;
-    deploy_faulty(&w);
-    w.control->format = 8;
-    report(&w, RUN_CRASHED);
-    CHECK_INT(world_join(&w, "w1", 2), 0);
-    report(&w, RUN_CRASHED);
-    CHECK_STR(world_show(&w, "p0"), "p0 Quarantined -@2");
-    world_free(&w);
-}
-
 TEST(an_assignment_that_started_before_the_quarantine_restarts_paused_and_its_crash_is_ignored)
 {
     struct world w;

@@ -266,18 +266,6 @@ TEST(stored_connector_is_restored_when_its_last_group_is_rolled_back)
     world_free(&w);
 }
 
-TEST(log_of_an_earlier_format_is_replayed_without_restoring_connectors)
-{
-    struct world w;
-    start(&w);
-    w.control->format = CONTROL_FORMAT_RESTORES_CONNECTORS - 1;
-    CHECK_INT(world_connector(&w, "mq", "b2"), 0);
-    CHECK_INT(report(&w, "p0", RUN_FAILED), 0);
-    CHECK_STR(stored_host(&w), "b2");
-    CHECK(is_connector_outdated(&w, "p0"));
-    world_free(&w);
-}
-
 /* Rolls back group "g", while another group keeps the new settings. */
 static void setup_connector_rollback(struct world *w)
 {

@@ -106,37 +106,6 @@ TEST(full_list_keeps_its_first_record_and_reports_the_eviction)
     world_free(&w);
 }
 
-#define PROGRAM(source) "{\"connectors\":[],\"source\":\"" source "\",\"replicas\":1,\"partition_key\":null}\n"
-
-TEST(earlier_programs_of_release_0_2_become_records)
-{
-    struct world w;
-    start(&w);
-    w.control->format = CONTROL_FORMAT_MIN;
-    report(&w, &p(&w)->current, RUN_RUNNING, "0a", false);
-    put(&w, "b", "w1");
-    report(&w, &p(&w)->current, RUN_RUNNING, "0b", true);
-    put(&w, "c", "w1");
-    put(&w, "d", "w1");
-    struct command *raise = world_command(&w, COMMAND_FORMAT_RAISED);
-    raise->format_raised.format = CONTROL_FORMAT;
-    CHECK_INT(world_apply(&w, raise), 0);
-    CHECK_STR(p(&w)->sessions, "0b" PROGRAM("b") "0b" PROGRAM("c") "-0a" PROGRAM("a"));
-    CHECK(p(&w)->previous.count == 1 && p(&w)->retired.count == 0 && world_survives_snapshot(&w));
-    world_free(&w);
-}
-
-TEST(update_right_after_the_upgrade_records_the_program_of_release_0_2)
-{
-    struct world w;
-    start(&w);
-    world_settle(&w);
-    mem_replace(&p(&w)->sessions, "0a");
-    put(&w, "b", "w1");
-    CHECK_STR(p(&w)->sessions, "0a" PROGRAM("a"));
-    world_free(&w);
-}
-
 TEST(masking_keeps_what_identifies_a_session)
 {
     OWNED(text_builder) masked = {0};

@@ -211,37 +211,6 @@ static void assign(struct world *world, const char *group, const char *to, uint6
     state_apply(&world->state, c);
 }
 
-/* An earlier move target may have received the state, but its copy counts only after its promotion. */
-TEST(stopped_primary_serves_its_copy_to_the_latest_target)
-{
-    struct world world;
-    struct push source, target = {0};
-    world_init(&world);
-    state_deploy(&world.state, "a");
-    report_with_state(&world, "w-1", "a", 1, RUN_RUNNING, true, 0);
-    state_join(&world.state, "w-2", 1);
-    state_join(&world.state, "w-3", 1);
-    migrate(&world, "a", "w-2");
-    report(&world, "w-2", "a", 2, RUN_PREPARED);
-    report(&world, "w-1", "a", 1, RUN_STOPPED);
-    assign(&world, "a", "w-3", 2, MOVE_RETRY);
-    source = world.push;
-    world.push = target;
-    CHECK_STR(step(&world, "w-3"), "Desired a/p@3 paused standby\n");
-    target = world.push;
-    world.push = source;
-    CHECK_STR(step(&world, "w-1"), "Desired a/p@3 paused\n");
-    CHECK(text_starts_with(text_builder_view(&world.urls), "http://w-3/"));
-    world.state.control->format = CONTROL_FORMAT; /* The move began in the log of release 0.2. */
-    report_with_state(&world, "w-1", "a", 3, RUN_PREPARED, true, 3);
-    CHECK_STR(step(&world, "w-1"), "Revoke @3\n");
-    source = world.push;
-    world.push = target;
-    CHECK_STR(step(&world, "w-3"), "Assign a/p@3\n");
-    push_free(&source);
-    world_free(&world);
-}
-
 /* Checks the messages that are pushed to w-1 and then to w-2. */
 static void check_both(struct world *world, struct push *second, const char *first_expected,
                        const char *second_expected)
