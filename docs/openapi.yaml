@@ -69,7 +69,7 @@ parameters:
     description: Epoch of the pipeline instance. For a trace, use the `epoch` from the previous response.
   allow_duplicates:
     schema: boolean
-    description: Accept that a change of the shards of a stateful MQTT pipeline may process messages twice.
+    description: Accept that a change of shards or of a broker session may process messages twice.
   discard_backlog:
     schema: boolean
     description: Accept that the backlogs of deleted pipelines are lost.
@@ -435,7 +435,7 @@ coordinator:
     summary: Update a connector and the pipelines that use it
     request: ConnectorSpecUpdate
     responses: {200: ChangedConnector}
-    errors: [connector_validation, connector_not_found, superseded]
+    errors: [connector_validation, connector_not_found, confirmation_required, superseded]
   connector_test:
     summary: Test a saved or unsaved connector
     request: ConnectorToTest
@@ -1053,7 +1053,8 @@ schemas:
       rolled_back: boolean
       rolled_pipelines: {items: string}
       not_running: {items: {properties: {pipeline: string, status: string, error: [string, "null"]}}}
-    optional: [description]
+      may_duplicate: boolean
+    optional: [description, may_duplicate]
   ConnectorSpec:
     properties: &connector_spec
       name: {pattern: "^[A-Za-z_][A-Za-z0-9_]{0,63}$"}

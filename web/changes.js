@@ -150,8 +150,8 @@ export function describeLosses(pipelines) {
 export function describeDuplicates(pipelines) {
   const names = pipelines.filter(c => c.may_duplicate).map(c => c.name);
   return names.length
-    ? html`<p class="bad" id="duplicates">While the shards of <b>${names.join(', ')}</b> change, new messages may be
-        processed twice.</p>`
+    ? html`<p class="bad" id="duplicates">The shards or broker sessions of <b>${names.join(', ')}</b> change, so
+        messages may be processed twice.</p>`
     : '';
 }
 

@@ -100,11 +100,14 @@ function mountForm(form, types, saved) {
     await leave(link(BROWSABLE[type().name] ? 'topics' : 'connectors', connector.name));
   };
   const update = async connector => {
-    const { rolled_pipelines: affected } = await send('PUT', `${path}?dry_run=true`, connector),
-      effect = html`<p class="why">${plural(affected.length, 'pipeline')} will reconnect with the new settings.</p>`;
+    const { rolled_pipelines: affected, may_duplicate } = await send('PUT', `${path}?dry_run=true`, connector),
+      duplicates = html`<p class="bad" id="duplicates">A broker session changes, so messages may be processed twice or
+        lost.</p>`,
+      effect = html`<p class="why">${plural(affected.length, 'pipeline')} will reconnect with the new settings.</p>
+        ${may_duplicate ? duplicates : ''}`;
     if (!form.isConnected || (affected.length && !(await confirm(`Update ${saved.name}?`, effect, 'Update')))) return;
     report('wait', 'Saving …');
-    const result = await send('PUT', path, connector),
+    const result = await send('PUT', may_duplicate ? `${path}?allow_duplicates=true` : path, connector),
       [failed] = result.not_running,
       outcome = result.rolled_back ? 'Not saved, because it failed for' : 'Saved, but not applied to';
     if (failed) throw new Error(`${outcome} ${failed.pipeline}: ${failed.error || failed.status}`);

@@ -60,13 +60,21 @@ static bool confirm_duplicates(const char *group, const struct json *plan, bool 
         if (json_bool_or(p, "may_duplicate", false))
             text_append_format(&names, "%s%s", names.length == 0 ? "" : ", ", json_text_or(p, "name", "?"));
     if (names.length == 0) return true;
-    fprintf(stderr,
-            "perun: group %s: while the shards or subscriptions of %s change, new messages may be processed twice\n",
+    fprintf(stderr, "perun: group %s: the shards or broker sessions of %s change, so messages may be processed twice\n",
             group, text_builder_cstr(&names));
     *is_accepted = confirm_prompt("Continue?");
     if (!*is_accepted)
         fprintf(stderr, "perun: group %s was not changed; pass --allow-duplicates to accept that\n", group);
     return *is_accepted;
+}
+
+bool confirm_session_change(const struct client_response *response)
+{
+    OWNED(text_builder) question = {0};
+    if (strcmp(json_text_or(response->json, "code", ""), "confirmation_required") != 0) return false;
+    const char *error = json_text_or(response->json, "error", ""), *fix = strstr(error, ". ");
+    text_append_format(&question, "perun: %.*s. Continue?", (int)(fix == NULL ? 0 : fix - error), error);
+    return confirm_prompt(text_builder_cstr(&question));
 }
 
 bool confirm_plan(const char *group, const struct json *plan, struct confirmations *accepted)

@@ -4,7 +4,7 @@
 #include "cli/client/client.h"
 
 #define CONFIRM_RESET_HELP "do not ask for confirmation if operator state would be reset"
-#define CONFIRM_DUPLICATES_HELP "do not ask for confirmation if a change of shards may process messages twice"
+#define CONFIRM_DUPLICATES_HELP "do not ask for confirmation if a change may process messages twice"
 #define CONFIRM_BACKLOG_HELP "delete pipelines even if they have a backlog, which is then lost"
 #define CONFIRM_SKIP_CHECK_HELP "store edits without checking that their brokers, databases and secrets work"
 
@@ -19,6 +19,9 @@ struct confirmations { /* The consequences that the user has accepted. */
 bool confirm_plan(const char *group, const struct json *plan, struct confirmations *accepted);
 /* Like confirm_plan, for the pipelines that the plan removes. */
 bool confirm_prune(const char *group, const struct json *plan, struct confirmations *accepted);
+/* Returns true if `response` refuses a change of a connector for lack of a confirmation, and the user then gives it on
+ * the terminal. */
+bool confirm_session_change(const struct client_response *response);
 /* Returns the query parameters that pass the confirmations on. Each starts with "&". The string is valid until the next
  * call. */
 const char *confirm_query(struct confirmations accepted);

@@ -130,6 +130,9 @@ static int diff_connector(struct client *client, const struct spec_item *item, c
     if (out.length == 0 && json_count(rolled) > 0)
         text_append_cstr(&out, "  a password changed, or a change that was rolled back will be retried\n");
     append_affected_pipelines(&out, rolled);
+    if (json_bool_or(plan.json, "may_duplicate", false))
+        text_append_cstr(&out, "  a broker session changes, so messages may be processed twice or lost; "
+                               "this needs --allow-duplicates\n");
     summary->changes += is_new || out.length > 0;
     summary->new_connectors += is_new;
     printf("connector %s: %s%s\n%s", item->name,

@@ -137,6 +137,17 @@ static int connector_exit_code(struct client *client, const struct spec_item *it
     return exit_code;
 }
 
+static int put_connector(struct client *client, const struct spec_item *item, struct client_response *response)
+{
+    struct confirmations accepted = options_of(client)->accepted;
+    accepted.discards_backlog = false; /* The route rejects this parameter. */
+    int exit_code = send_with_query(client, HTTP_PUT, "/connectors/", item, confirm_query(accepted), response);
+    if (exit_code != EXIT_OK || !confirm_session_change(response)) return exit_code;
+    accepted.allows_duplicates = true;
+    client_response_free(response);
+    return send_with_query(client, HTTP_PUT, "/connectors/", item, confirm_query(accepted), response);
+}
+
 static int apply_connector(struct client *client, const struct spec_item *item)
 {
     OWNED(client_response) response = {0};
@@ -146,8 +157,7 @@ static int apply_connector(struct client *client, const struct spec_item *item)
     /* Send a PUT even if the connector is unchanged, so that pipelines that failed with these settings are retried. */
     if (is_same || is_update) {
         client_response_free(&response);
-        struct confirmations accepted = {.skips_check = options_of(client)->accepted.skips_check};
-        exit_code = send_with_query(client, HTTP_PUT, "/connectors/", item, confirm_query(accepted), &response);
+        exit_code = put_connector(client, item, &response);
         if (exit_code != EXIT_OK) return exit_code;
     }
     if (client_exit_code(&response) != EXIT_OK) return report_rejection(client, item, &response);

@@ -222,6 +222,7 @@ static const struct connector_type types[] = {
      .required = PARAMS("host", "url"),
      .endpoint =
          PARAMS("host", "port", "url", "tls", "ca", "ca_file", "cert_file", "key_file", "client", "websocket", "alpn"),
+     .session = PARAMS("client_id", "clean", "client", "version"),
      .param_capabilities = mqtt_capabilities,
      .has_conflict = has_broker_conflict},
     {.name = "http",
@@ -249,6 +250,7 @@ static const struct connector_type types[] = {
      .to_args = PARAMS("topic", "headers"),
      .required = PARAMS("servers"),
      .endpoint = PARAMS("servers", "tls", "ca_file", "cert_file", "key_file", "server_name"),
+     .session = PARAMS("stream", "domain"),
      .param_capabilities = log_capabilities,
      .has_conflict = has_nats_conflict},
     {.name = "kafka",
@@ -258,6 +260,7 @@ static const struct connector_type types[] = {
      .to_args = PARAMS("topic", "key", "headers"),
      .required = PARAMS("brokers"),
      .endpoint = PARAMS("brokers", "tls", "security_protocol", "sasl_mechanism", "ca_file", "cert_file", "key_file"),
+     .session = PARAMS("group_id"),
      .param_capabilities = log_capabilities,
      .has_conflict = has_kafka_conflict},
     {.name = "file", .capabilities = CONNECTOR_LOCAL, .required = PARAMS("path")},

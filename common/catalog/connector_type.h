@@ -43,6 +43,8 @@ struct connector_type {
     /* The remaining fields may be NULL. Lists end with NULL. */
     const char *const *required; /* At least one of these parameters must be set. */
     const char *const *endpoint; /* Parameters that determine where secrets are sent, and how they are protected. */
+    /* Parameters that select the session or the consumer at the peer, or determine whether it can be resumed. */
+    const char *const *session;
     const struct topic_syntax *topics; /* If set, each .from and .to needs a topic. */
     /* The arguments of .from and .to that apply to this type. An argument that no type lists applies to all. */
     const char *const *from_args, *const *to_args;

@@ -7,7 +7,7 @@
  * A session list is a string with one record per line. The first record belongs to the last version that ran, if any
  * has. A line consists of:
  * - "-" if the record is retired. A later version has run, and may already have deleted these sessions.
- * - The session layout (worker/runtime/session_layout.h).
+ * - The session layout (common/catalog/session_layout.h).
  * - The description, a JSON object (worker/runtime/session_record.c). It identifies the record, and is the same on all
  *   workers. Release 0.2 stored only a layout.
  *

@@ -9,6 +9,7 @@
 #include "common/catalog/connector_type.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inspect.h"
+#include "coordinator/api/session_change.h"
 #include "coordinator/control/state/sharing.h"
 
 static void put_connector(struct json_writer *w, const void *item, const struct request *req)
@@ -272,12 +273,37 @@ static void put_if_not_running(struct json_writer *w, const char *name, const st
     json_end_object(w);
 }
 
+/* Returns a pipeline that cannot continue its broker session with the settings `next`, or NULL. */
+static const struct instance *find_session_change(const struct control *control, const struct connector_spec *next)
+{
+    const struct connector *stored = control_connector(control, next->name);
+    MAP_EACH (entry, &control->instances)
+        if (session_change_in_connector(entry->value, &stored->spec, next)) return entry->value;
+    return NULL;
+}
+
+/* Responds with an error and returns false if the update needs a confirmation that the request lacks. */
+static bool check_sessions(struct request *req, const struct connector_spec *next)
+{
+    bool is_allowed = false;
+    if (!api_query_bool(req, "allow_duplicates", &is_allowed)) return false;
+    const struct instance *user =
+        is_allowed || req->is_dry_run ? NULL : find_session_change(backend_control(req->backend), next);
+    if (user != NULL)
+        request_fail(req, 409, "confirmation_required",
+                     "Connector '%s', pipeline '%s/%s': " SESSION_CHANGE_WARNING DUPLICATES_FIX, next->name,
+                     user->group->name, user->name);
+    return user == NULL;
+}
+
 static void respond_updated(struct request *req, const struct connector_update *roll, const struct connector_spec *spec)
 {
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     connector_spec_write_fields(w, spec, false);
     json_field_bool(w, "rolled_back", roll->is_rolled_back);
+    if (req->is_dry_run)
+        json_field_bool(w, "may_duplicate", find_session_change(backend_control(req->backend), spec) != NULL);
     json_field_array(w, "rolled_pipelines");
     for (uint32_t i = 0; i < roll->count; i++) json_put_cstr(w, roll->names[i]);
     json_end_array(w);
@@ -343,6 +369,7 @@ void api_connector_put(struct request *req)
                      spec.name, fixed);
         return;
     }
+    if (!check_sessions(req, &spec)) return;
     struct connector_update *roll = request_state(req, sizeof *roll);
     roll->name = request_copy(req, spec.name);
     roll->wait_ms = wait_ms;

@@ -181,7 +181,7 @@ static void put_change(struct json_writer *w, const struct update *u, const stru
         bool has_losses = strcmp(u->compiled->state_losses[at], "[]") != 0;
         json_field_bool(w, "keeps_state", !has_losses);
         if (effect.has_state || has_losses) json_field_raw(w, "state_losses", text_of(u->compiled->state_losses[at]));
-        json_field_bool(w, "may_duplicate", u->compiled->shard_changes[at] == SHARDS_REPLACED_WITH_DUPLICATES);
+        json_field_bool(w, "may_duplicate", compile_may_duplicate(u->compiled->shard_changes[at]));
         json_field_cstr(w, "worker_id", e->first_worker);
     }
     json_end_object(w);

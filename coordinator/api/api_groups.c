@@ -11,6 +11,7 @@
 #include "common/catalog/shard.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/cluster_metrics.h"
+#include "coordinator/api/session_change.h"
 #include "coordinator/api/zone_rules.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/sessions/telemetry.h"
@@ -349,7 +350,12 @@ static bool check_shard_changes(struct request *req, const struct put *put, cons
     const struct spec_pipeline *busy = put->group == NULL ? NULL : group_reshard_conflict(put->group, put->spec);
     for (uint32_t i = 0; put->group != NULL && i < put->spec->pipelines.count; i++) {
         const struct spec_pipeline *pipeline = &put->spec->pipelines.items[i];
-        if (pipeline != busy && changes[i] == SHARDS_KEPT) continue;
+        if (changes[i] == SHARDS_KEPT_WITH_NEW_SESSION && !allows_duplicates) {
+            request_fail(req, 409, "confirmation_required", "Pipeline '%s': " SESSION_CHANGE_WARNING DUPLICATES_FIX,
+                         pipeline->name);
+            return false;
+        }
+        if (pipeline != busy && (changes[i] == SHARDS_KEPT || changes[i] == SHARDS_KEPT_WITH_NEW_SESSION)) continue;
         const char *obstacle = pipeline == busy ? "the previous change has not finished. Wait for it"
                                                 : drain_obstacle(backend_control(req->backend), put->group, pipeline);
         bool changes_feed = compile_changes_feed(put->group, pipeline);
@@ -361,8 +367,7 @@ static bool check_shard_changes(struct request *req, const struct put *put, cons
                          "In pipeline '%s', " COMPILE_LOSS_ERROR ". Remove `client` from the connector",
                          pipeline->name);
         else if (changes[i] == SHARDS_REPLACED_WITH_DUPLICATES && !allows_duplicates)
-            request_fail(req, 409, "confirmation_required",
-                         "Pipeline '%s' is stateful, and %s. Set allow_duplicates=true to accept that", pipeline->name,
+            request_fail(req, 409, "confirmation_required", "Pipeline '%s': %s" DUPLICATES_FIX, pipeline->name,
                          changes_feed ? COMPILE_FEED_WARNING : COMPILE_DUPLICATES_WARNING);
         else
             continue;

@@ -14,6 +14,7 @@
 #include "coordinator/control/state/health.h"
 #include "coordinator/control/state/instance_index.h"
 #include "coordinator/api/reads.h"
+#include "coordinator/api/session_change.h"
 #include "coordinator/control/plan/plan_feeds.h"
 #include "coordinator/control/state/sharing.h"
 
@@ -389,6 +390,40 @@ static bool excludes_duplicates(const struct program *program)
     return is_exact;
 }
 
+/* Returns the deployed program, which the caller owns, or NULL if it no longer compiles. */
+static struct program *compile_deployed(const struct spec_pipeline *deployed, struct vpl_options options)
+{
+    OWNED(diag_list) ignored = {0};
+    OWNED(arena) arena = {0};
+    struct program *program = NULL;
+    options.bundle = spec_bundle(&deployed->files, &arena);
+    return vpl_compile(&program, text_of(deployed->source), &options, &ignored) == 0 ? program : NULL;
+}
+
+/* `old` is NULL if the source is unchanged. Replicas without a partition key switch to a shared subscription, which
+ * matters only if the pipeline excludes duplicates. */
+static bool changes_session(const struct group *group, const struct spec_pipeline *next, const struct program *old,
+                            const struct program *program)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (instance->pipeline == UINT32_MAX) continue;
+        const struct spec_pipeline *before = &group->spec->pipelines.items[instance->pipeline];
+        if (strcmp(before->name, next->name) != 0) continue;
+        if (old != NULL && session_change_in_program(instance, old, program)) return true;
+        if (spec_is_load_balanced(before) != spec_is_load_balanced(next) && instance_is_stateful(instance) &&
+            !reads_only_logs(program) && excludes_duplicates(program))
+            return true;
+    }
+    return false;
+}
+
+static void put_warning(const struct loss_report *report, const char *message)
+{
+    put_state_message(&(struct loss_report){report->diagnostics, NULL, report->pipeline, report->program}, DIAG_WARNING,
+                      TEXT(""), NULL, message);
+}
+
 /* Reports the state that is lost if pipeline `at` of `spec` replaces the deployed pipeline of the same name. */
 static enum shard_change put_state_losses(const struct loss_report *report, const struct control *control,
                                           const struct spec *spec, uint32_t at, const struct vpl_options *options)
@@ -399,29 +434,27 @@ static enum shard_change put_state_losses(const struct loss_report *report, cons
         group == NULL ? NULL : spec_pipeline_find(group->spec, text_of(pipeline->name));
     if (before == NULL) return SHARDS_KEPT;
     struct division_change division = put_shard_changes(report, group, pipeline);
-    if (division.has_state ||
-        (division.any_remains && compile_has_state(group, (uint32_t)(before - group->spec->pipelines.items)))) {
-        OWNED(diag_list) ignored = {0};
-        OWNED(arena) arena = {0};
-        struct program *old = NULL;
-        struct vpl_options old_options = *options;
-        old_options.bundle = spec_bundle(&before->files, &arena);
-        if (vpl_compile(&old, text_of(before->source), &old_options, &ignored) == 0)
-            put_state_changes(report, old, &division);
-        else
-            put_state_message(report, DIAG_WARNING, TEXT(""), NULL,
-                              "any state may be reset because the deployed program no longer compiles");
-        program_free(old);
-    }
-    if (!division.is_replaced) return SHARDS_KEPT;
-    if (reads_only_logs(report->program)) return SHARDS_REPLACED;
+    bool is_edited = strcmp(before->source, pipeline->source) != 0;
+    bool has_state =
+        division.has_state ||
+        (division.any_remains && compile_has_state(group, (uint32_t)(before - group->spec->pipelines.items)));
+    struct program *old = has_state || is_edited ? compile_deployed(before, *options) : NULL;
+    if (has_state && old != NULL)
+        put_state_changes(report, old, &division);
+    else if (has_state)
+        put_state_message(report, DIAG_WARNING, TEXT(""), NULL,
+                          "any state may be reset because the deployed program no longer compiles");
+    bool has_new_session = changes_session(group, pipeline, is_edited ? old : NULL, report->program);
+    program_free(old);
+    if (has_new_session) put_warning(report, SESSION_CHANGE_WARNING);
+    if (!division.is_replaced) return has_new_session ? SHARDS_KEPT_WITH_NEW_SESSION : SHARDS_KEPT;
+    if (reads_only_logs(report->program)) return has_new_session ? SHARDS_REPLACED_WITH_DUPLICATES : SHARDS_REPLACED;
     bool loses_messages = has_source_that_acks_early(report->program);
     const char *duplicates = compile_changes_feed(group, pipeline) ? COMPILE_FEED_WARNING : COMPILE_DUPLICATES_WARNING;
-    put_state_message(&(struct loss_report){report->diagnostics, NULL, report->pipeline, report->program}, DIAG_WARNING,
-                      TEXT(""), NULL, loses_messages ? COMPILE_LOSS_ERROR : duplicates);
+    put_warning(report, loses_messages ? COMPILE_LOSS_ERROR : duplicates);
     if (loses_messages) return SHARDS_REPLACED_WITH_LOSS;
     bool needs_consent = division.has_state || (division.has_feed && excludes_duplicates(report->program));
-    return needs_consent ? SHARDS_REPLACED_WITH_DUPLICATES : SHARDS_REPLACED;
+    return needs_consent || has_new_session ? SHARDS_REPLACED_WITH_DUPLICATES : SHARDS_REPLACED;
 }
 
 /* ---- Compiler options ---- */

@@ -11,7 +11,12 @@ enum shard_change {
     SHARDS_REPLACED,
     SHARDS_REPLACED_WITH_DUPLICATES, /* The state may count messages twice, so the user must confirm the change. */
     SHARDS_REPLACED_WITH_LOSS, /* A source acknowledges on receipt, so a waiting shard would lose its messages. */
+    SHARDS_KEPT_WITH_NEW_SESSION, /* See session_change.h. The user must confirm the change. */
 };
+static inline bool compile_may_duplicate(enum shard_change change)
+{
+    return change == SHARDS_REPLACED_WITH_DUPLICATES || change == SHARDS_KEPT_WITH_NEW_SESSION;
+}
 #define COMPILE_DUPLICATES_WARNING "messages that are published while the shards change may be processed twice"
 #define COMPILE_FEED_WARNING \
     "the pipeline moves to another subscription, and messages that are published meanwhile may be processed twice"

@@ -31,7 +31,7 @@ class SinkScene(contextlib.ExitStack):
         if self.api.get(f"connectors/{name}").status == 404:
             self.api.post("connectors", spec).require_success()
         else:
-            self.api.put(f"connectors/{name}?wait={wait}", spec).require_success()
+            self.api.put(f"connectors/{name}?wait={wait}&allow_duplicates=true", spec).require_success()
 
     def deploy(self, operators):
         """Deploys a stream that applies `operators` to the events of `publish`."""

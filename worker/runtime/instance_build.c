@@ -5,11 +5,11 @@
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 #include "common/catalog/connector_type.h"
+#include "common/catalog/session_layout.h"
 #include "common/catalog/shard.h"
 #include "common/vpl/program/feed.h"
 #include "worker/connectors/registry.h"
 #include "worker/runtime/runtime.h"
-#include "worker/runtime/session_layout.h"
 #include "worker/runtime/trace.h"
 #include "common/base/tzdata.h"
 #include "worker/runtime/trace_delivery.h"
@@ -314,7 +314,7 @@ static int describe_subscription(const struct build_context *build, const struct
                                         .connector = instance->program->connectors[subscription->connector].name,
                                         .filter = subscription->filter,
                                         .share = subscription->share,
-                                        .ops = ops};
+                                        .filters_conflict = ops->filters_conflict};
     return 0;
 }
 /* Each query gets a channel, so that it has its own refresh interval and fails independently. */

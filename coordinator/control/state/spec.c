@@ -522,6 +522,11 @@ bool spec_has_hash_shards(const struct spec_pipeline *pipeline)
     return pipeline->replicas > 1 && pipeline->partition_key != NULL;
 }
 
+bool spec_is_load_balanced(const struct spec_pipeline *pipeline)
+{
+    return pipeline->replicas > 1 && pipeline->partition_key == NULL;
+}
+
 bool spec_is_undivided(const struct spec_pipeline *pipeline)
 {
     return pipeline->shards.count == 0 && pipeline->replicas == 1 && pipeline->partition_key == NULL;

@@ -110,6 +110,7 @@ MUST_CHECK int spec_parse_files(struct label_list *out, const struct json *objec
 struct file_bundle spec_bundle(const struct label_list *files, struct arena *arena);
 uint32_t spec_pipeline_instances(const struct spec_pipeline *pipeline); /* The number of replicas or shards. */
 bool spec_has_hash_shards(const struct spec_pipeline *pipeline); /* True for several replicas with a partition key. */
+bool spec_is_load_balanced(const struct spec_pipeline *pipeline); /* True if replicas use a shared subscription. */
 bool spec_is_undivided(const struct spec_pipeline *pipeline); /* True without replicas, shards and partition key. */
 /* True if both have the same replicas or shards, in any order, and the same shared feed. */
 bool spec_has_same_division(const struct spec_pipeline *a, const struct spec_pipeline *b);

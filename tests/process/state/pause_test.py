@@ -38,7 +38,7 @@ def rig(shared):
 
 def deploy(cluster, **sources):
     pipelines = [{"name": name, "source": source} for name, source in sources.items()]
-    return cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": pipelines}).json["status"]
+    return cluster.api().put("pipeline-groups/g?wait=9&allow_duplicates=true", {"pipelines": pipelines}).json["status"]
 
 
 def run(cluster, *argv):

@@ -1,9 +1,10 @@
 /* Matches subscriptions to the entries of the previous layout greedily, from the strongest similarity to the weakest.
  */
-#include "worker/runtime/session_layout.h"
+#include "common/catalog/session_layout.h"
 
 #include <stdio.h>
 
+#include "common/base/bytes.h"
 #include "common/base/mem.h"
 
 #define ENTRY_BYTES 32u
@@ -116,7 +117,7 @@ static void try_join(struct planner *p, struct layout_subscription *subscription
     if (*connection != LAYOUT_NONE && *connection != subscription->connection) return;
     for (uint32_t i = 0; i < p->count; i++)
         if (p->subscriptions[i].session == session &&
-            subscription->ops->filters_conflict(p->subscriptions[i].filter, subscription->filter))
+            subscription->filters_conflict(p->subscriptions[i].filter, subscription->filter))
             return;
     *connection = subscription->connection;
     subscription->session = session;
@@ -208,6 +209,21 @@ void session_layout_plan(struct session_layout *out, struct text previous, struc
     for (uint32_t i = 0; i < out->count; i++) write_session(&p, i);
     free(p.entries);
     free(p.previous);
+}
+
+bool session_layout_is_shared(struct text layout, struct text connector)
+{
+    OWNED(session_layout) sessions = {0};
+    struct planner p = {.layout = &sessions};
+    uint32_t hash = (uint32_t)text_hash(BYTES_HASH_SEED, connector);
+    bool is_shared = false;
+    read_previous(&p, layout);
+    for (uint32_t i = 1; i < p.previous_count; i++) {
+        const struct entry *a = &p.previous[i - 1], *b = &p.previous[i];
+        is_shared |= a->session == b->session && (a->connector == hash) != (b->connector == hash);
+    }
+    free(p.previous);
+    return is_shared;
 }
 
 void session_layout_free(struct session_layout *layout)

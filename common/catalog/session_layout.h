@@ -7,13 +7,13 @@
  * four hexadecimal 32-bit numbers: the session's tag, and hashes of the broker, the connector name and the filter. */
 #pragma once
 
-#include "worker/connectors/api/session.h"
+#include "common/base/text.h"
 
 struct layout_subscription {
     uint32_t connection; /* Only subscriptions with the same connection can share a session. */
     uint32_t broker; /* See source_session.broker. */
     struct text connector, filter, share;
-    const struct session_ops *ops;
+    bool (*filters_conflict)(struct text a, struct text b); /* True if the filters need separate sessions. */
     uint32_t session; /* Output. An index into session_layout.sessions. */
 };
 
@@ -33,4 +33,6 @@ struct session_layout {
  * The caller frees *out. */
 void session_layout_plan(struct session_layout *out, struct text previous, struct layout_subscription *subscriptions,
                          uint32_t count);
+/* True if a session of the layout has subscriptions of this connector and of another one. */
+bool session_layout_is_shared(struct text layout, struct text connector);
 void session_layout_free(struct session_layout *layout);
