@@ -20,6 +20,7 @@ DRILLS = {
     "sink_backlog": "`tests/process/health/backlog_test.py`",
     "inputs_rejected": "`D-B05`",
     "standby_missing": "`D-M01`, `D-M02`",
+    "standby_blocked": "`tests/process/state/standby_dependencies_test.py`",
     "state_lost": "`D-M02`",
     "inputs_lost": "`D-B04`, `D-B02`",
 }

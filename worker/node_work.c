@@ -12,6 +12,7 @@ static int on_run(void *self, const struct run_assignment *assignment)
 static void on_confirm(void *self, const struct run_assignment *assignment)
 {
     const struct node *node = self;
+    host_replace_placeholders(node->host, assignment);
     host_set_brokers(node->host, assignment);
     if (assignment->is_paused) {
         host_update_standby(node->host, assignment);

@@ -186,6 +186,8 @@ static void add_standby(struct table *table, const struct json *standby)
         table_cell(table, "-");
     else if (worker == NULL)
         table_cell(table, "none: %s", json_text_or(standby, "reason", "not assigned yet"));
+    else if (json_text_or(standby, "reason", NULL) != NULL)
+        table_cell(table, "%s cannot take over", worker);
     else
         table_cell(table, "%s %s", worker, json_bool_or(standby, "in_sync", false) ? "in sync" : "copying");
 }

@@ -11,7 +11,7 @@
     X(FAILED, "failed") \
     X(STOPPED, "stopped") \
     X(FENCED, "fenced") /* Another client took over the broker session. */ \
-    X(PREPARED, "prepared") /* A paused assignment is ready to connect. */ \
+    X(PREPARED, "prepared") /* A paused assignment is built. An error names the dependencies that it lacks. */ \
     X(DRAINED, "drained") /* Stopped permanently after emptying and deleting its broker sessions. */ \
     X(STALE, "stale") /* Declined to run because the worker has no in-sync copy of the state. */ \
     X(CRASHED, "crashed") /* The instance crashed its worker, which is about to exit. */

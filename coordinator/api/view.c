@@ -5,6 +5,7 @@
 #include "common/base/url.h"
 #include "common/vpl/syntax/secrets.h"
 #include "common/base/clock.h"
+#include "coordinator/control/state/dependencies.h"
 #include "coordinator/control/state/sharing.h"
 
 /* ---- Sorting ---- */
@@ -193,16 +194,18 @@ static void put_group_health(struct json_writer *w, const struct control *contro
 /* Writes the "standby" field, which is null for a direct pipeline. */
 static void put_standby(struct json_writer *w, const struct control *control, const struct instance *instance)
 {
-    const struct standby *standby = &instance->standby;
+    const struct instance *host = instance_host(instance);
+    const struct standby *standby = &host->standby;
+    const struct missing_dependency *obstacle = dependencies_standby_obstacle(instance);
     json_put_key(w, "standby");
-    if (!instance_is_stateful(instance)) {
+    if (!instance_is_stateful(host)) {
         json_put_null(w);
         return;
     }
     json_begin_object(w);
     json_field_cstr(w, "worker_id", standby->worker == NULL ? NULL : standby->worker->id);
-    json_field_bool(w, "in_sync", standby->is_in_sync);
-    json_field_cstr(w, "reason", instance_standby_obstacle(control, instance));
+    json_field_bool(w, "in_sync", standby->is_in_sync && obstacle == NULL);
+    json_field_cstr(w, "reason", obstacle != NULL ? obstacle->cause : instance_standby_obstacle(control, host));
     json_end_object(w);
 }
 
@@ -226,7 +229,7 @@ void view_placement(struct json_writer *w, const struct control *control, const 
     json_field_bool(w, "has_state", instance->has_state);
     json_field_u64(w, "states_lost", instance->states_lost + (host != instance ? host->states_lost : 0));
     put_health(w, control, instance);
-    put_standby(w, control, host);
+    put_standby(w, control, instance);
 }
 
 static void put_placement(struct json_writer *w, const struct control *control, const struct instance *instance)
@@ -418,7 +421,7 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
         json_field_cstr(w, "error", view_reason(instance));
         json_field_bool(w, "paused", instance_is_pause_requested(instance));
         put_health(w, control, instance);
-        put_standby(w, control, instance_host(instance));
+        put_standby(w, control, instance);
         json_end_object(w);
     }
     json_end_array(w);

@@ -223,6 +223,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline has no standby, so its state exists on only one worker."
           runbook: docs/operations/runbooks.md#perunstandbymissing
+      - alert: PerunStandbyBlocked
+        expr: max by (group, pipeline) (perun_cluster_condition{type="standby_blocked"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline's standby lacks a secret, file or library, so it cannot take over."
+          runbook: docs/operations/runbooks.md#perunstandbyblocked
       - alert: PerunJournalFailed
         expr: max by (group, pipeline) (perun_cluster_condition{type="journal_failed"}) > 0
         for: 60s

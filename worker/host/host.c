@@ -82,9 +82,19 @@ static void retry_journals(struct host *host)
         if (is_idle && slot->instance == NULL && slot->state_jobs == 0) slot_read_journal(slot);
     }
 }
+/* Continues the preparation of a carrier that may have been waiting for the builds of its members. Accepts NULL. */
+static void slot_retry_prepare(struct pipeline_slot *slot)
+{
+    if (slot == NULL || slot->phase != SLOT_PAUSED || slot_is_serving(slot) || slot->state != RUN_STARTING) return;
+    if (slot->next != NULL && slot->instance == NULL && slot->preflight == NULL) slot_prepare(slot);
+}
 static void on_timer(uv_timer_t *timer)
 {
     struct host *host = container_of(timer, struct host, timer);
+    MAP_EACH (at, &host->slots) {
+        slot_retry_prepare(at->value);
+        slot_recheck_dependencies(at->value);
+    }
     retry_journals(host);
     host_trim_histories(host);
     host_expire_exports(host, clock_monotonic_ms());
@@ -360,6 +370,7 @@ static void slot_advance_later(struct pipeline_slot *slot)
 void slot_resume(struct pipeline_slot *slot)
 {
     slot_enter(slot, SLOT_ACTIVE);
+    slot_set_dependencies(slot, NULL);
     slot_stop_standby(slot);
     if (slot->next != NULL && slot->instance == NULL) slot_advance_later(slot);
 }
@@ -489,6 +500,7 @@ void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
 {
     slot->job = NULL;
     slot->next = made->instance;
+    slot_set_dependencies(slot, made->dependencies);
     slot->record = made->is_recorded ? RECORD_STORED : RECORD_UNREPORTED;
     if (slot->next != NULL) {
         slot->next->on_report = host_on_report;
@@ -499,7 +511,9 @@ void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
         slot_replace(slot);
     else if (slot->next != NULL)
         slot_next_is_ready(slot);
+    if (made->lacks_dependency) slot->claim = RUN_CLAIM_NO_DEPENDENCY;
     if (made->rc != 0) slot_set_state(slot, RUN_FAILED, made->why, NULL, false);
+    slot_retry_prepare(slot_carrier(slot));
 }
 
 /* ---- Starting and stopping ---- */
@@ -565,6 +579,16 @@ static void on_prepare_task(struct thread_task *task)
     slot_stop_preflight(slot);
     slot->needs_report = true;
     slot_prepare(slot);
+}
+void host_replace_placeholders(struct host *host, const struct run_assignment *spec)
+{
+    struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
+    if (slot == NULL || slot->epoch != spec->epoch || slot->phase != SLOT_PAUSED || slot_is_serving(slot)) return;
+    if (slot->next == NULL || !slot->next->has_placeholders || slot->state == RUN_FAILED) return;
+    slot_stop_preflight(slot);
+    slot_drop_next(slot);
+    slot->state = RUN_STARTING;
+    slot_build(slot, spec);
 }
 void host_update_standby(struct host *host, const struct run_assignment *spec)
 {
@@ -652,6 +676,7 @@ int host_start(struct host *host, const struct run_assignment *spec)
         return ERR_STALE;
     if (spec->epoch == slot->epoch && !slot_is_stopped(slot)) {
         if (spec->is_paused) return 0;
+        host_replace_placeholders(host, spec);
         host_set_origin(host, spec->pipeline_id, spec->epoch, &spec->origin);
         host_confirm(host, spec->pipeline_id, spec->epoch);
         return 0;

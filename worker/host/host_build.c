@@ -21,6 +21,7 @@ struct build_job {
     struct arena arena; /* Owns the copy of the assignment. */
     struct run_assignment spec;
     struct instance *built;
+    struct dependencies *dependencies;
     struct text_builder why;
     int rc;
 };
@@ -83,13 +84,28 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->dead_letter = (struct run_dead_letter){copy_cstr(arena, from->dead_letter.connector),
                                                copy_cstr(arena, from->dead_letter.topic)};
 }
+/* If a build fails only without placeholders, this worker lacks a dependency. */
+static void build_with_placeholders(struct build_job *job, struct instance_spec from)
+{
+    OWNED(text_builder) ignored = {0};
+    struct instance *built;
+    from.is_replay = true;
+    if (instance_create_inheriting(&built, &from, &ignored) != 0) return;
+    if (built->has_placeholders)
+        job->built = built;
+    else
+        instance_free(built);
+}
 static void on_build(uv_work_t *work)
 {
     struct build_job *job = container_of(work, struct build_job, work);
     struct instance_spec from = host_instance_spec(job->host, &job->spec);
     from.is_replay = job->spec.is_paused && job->spec.target.epoch != 0; /* The instance only serves a stopped copy. */
     job->rc = instance_create_inheriting(&job->built, &from, &job->why);
-    if (job->rc != 0) return;
+    if (job->rc != 0) build_with_placeholders(job, from);
+    if (job->built == NULL) return;
+    if (job->spec.is_paused && !from.is_replay)
+        job->dependencies = dependencies_check(job->host, &job->spec, job->built);
     job->built->replication->copy.generation = job->spec.origin.generation;
     copy_program_write(&job->built->assignment, &job->spec, job->built->sessions);
     const char *state_dir = job->built->replication->state_dir;
@@ -102,6 +118,7 @@ static void job_end(struct build_job *job)
     host->jobs--;
     job->slot->tasks--;
     instance_free(job->built);
+    dependencies_free(job->dependencies);
     text_builder_free(&job->why);
     arena_free(&job->arena);
     free(job);
@@ -111,14 +128,31 @@ static bool is_superseded(const struct build_job *job) /* True after a later sta
 {
     return job->slot->job != job;
 }
+/* A standby replicates although it lacks a dependency, because its copy may become the only one. A worker that receives
+ * the state only in order to run the pipeline fails instead. */
+static struct build_result take_result(struct build_job *job)
+{
+    bool is_paused = job->slot->phase == SLOT_PAUSED, lacks_dependency = job->rc != 0 && job->built != NULL;
+    if (job->rc != 0 && !(lacks_dependency && is_paused && !job->slot->may_lack_journal))
+        return (struct build_result){
+            .why = text_builder_cstr(&job->why), .rc = job->rc, .lacks_dependency = lacks_dependency};
+    /* A session record must not contain placeholders. */
+    struct build_result result = {.instance = job->built,
+                                  .is_recorded = job->spec.cluster_id == NULL || lacks_dependency ||
+                                                 instance_is_recorded(job->built, &job->spec)};
+    job->built = NULL;
+    if (is_paused) {
+        result.dependencies = job->dependencies;
+        job->dependencies = NULL;
+    }
+    return result;
+}
 static void on_built(uv_work_t *work, int status)
 {
     struct build_job *job = container_of(work, struct build_job, work);
-    struct build_result built = {.instance = job->built, .why = text_builder_cstr(&job->why), .rc = job->rc};
-    built.is_recorded = job->rc == 0 && (job->spec.cluster_id == NULL || instance_is_recorded(job->built, &job->spec));
     (void)status;
     if (!is_superseded(job)) {
-        job->built = NULL;
+        struct build_result built = take_result(job);
         slot_on_built(job->slot, &built);
     }
     job_end(job);

@@ -10,6 +10,7 @@
 
 struct standby_link;
 struct build_job;
+struct dependencies;
 struct preflight;
 struct state_job;
 struct trace;
@@ -177,6 +178,8 @@ struct pipeline_slot {
     uint32_t thread_index;
     struct build_job *job; /* The job that is building the instance for `epoch`. */
     struct instance *next; /* The built successor, which waits for `instance` to close. */
+    struct dependencies *dependencies; /* Those of `next`, or NULL unless the assignment is paused. */
+    char *missing; /* Names the dependencies that this worker lacks, or is NULL. */
     enum record_phase record;
     struct instance *instance; /* The open instance. */
     /* Non-NULL while `next` waits for its brokers. The old instance keeps running in the meantime. */
@@ -243,6 +246,7 @@ bool slot_can_edit(const struct pipeline_slot *slot); /* True if `next` can cont
 bool slot_request_permission(struct pipeline_slot *slot);
 struct pipeline_slot *slot_carrier(const struct pipeline_slot *slot); /* NULL unless this worker knows it. */
 bool slot_is_carried(const struct pipeline_slot *member); /* True if the member may open in its carrier's feed. */
+bool slot_is_building_members(const struct pipeline_slot *carrier);
 void slot_advance_members(const struct pipeline_slot *carrier); /* Lets the members open that have been waiting. */
 void host_finish_if_closed(struct host *host);
 
@@ -253,6 +257,8 @@ struct build_result {
     struct instance *instance; /* Ownership passes to slot_on_built. NULL on error. */
     const char *why; /* The error message if rc is not 0. */
     int rc;
+    struct dependencies *dependencies; /* Ownership passes to slot_on_built. NULL unless the assignment is paused. */
+    bool lacks_dependency; /* The error is specific to this worker. */
     bool is_recorded; /* See instance_is_recorded. Always true without a cluster. */
 };
 void slot_on_built(struct pipeline_slot *slot, const struct build_result *build_result);
@@ -265,6 +271,14 @@ void slot_build(struct pipeline_slot *slot, const struct run_assignment *spec);
 void host_builder_open(struct host *host);
 void host_builder_cancel(struct host *host); /* Cancels the queued builds. */
 void host_builder_close(struct host *host, void (*on_closed)(struct host *host));
+
+/* host_dependencies.c */
+/* Lists and checks the dependencies of a built instance. The caller owns the result. Runs on the thread pool. */
+struct dependencies *dependencies_check(struct host *host, const struct run_assignment *spec,
+                                        const struct instance *instance);
+void dependencies_free(struct dependencies *all); /* Accepts NULL. */
+void slot_set_dependencies(struct pipeline_slot *slot, struct dependencies *all); /* Takes `all`, which may be NULL. */
+void slot_recheck_dependencies(struct pipeline_slot *slot); /* Starts a check if one is due, and reports any change. */
 
 /* host_preflight.c */
 void slot_replace(

@@ -104,7 +104,7 @@ static void finish_preflight(struct pipeline_slot *slot)
     }
     slot_stop_preflight(slot);
     if (slot->phase == SLOT_PAUSED)
-        slot_set_state(slot, RUN_PREPARED, NULL, NULL, false);
+        slot_set_state(slot, RUN_PREPARED, slot->missing, NULL, false);
     else
         slot->host->callbacks->replace(slot);
 }
@@ -162,7 +162,9 @@ void slot_on_permission(struct pipeline_slot *slot)
 }
 void slot_prepare(struct pipeline_slot *slot)
 {
-    if (slot->must_reach)
+    /* The reports of the members come first, so that a move or a new standby is judged by all of them. */
+    if (slot_is_building_members(slot)) return;
+    if (slot->must_reach && slot->missing == NULL)
         begin(slot, 0);
     else
         finish_preflight(slot);

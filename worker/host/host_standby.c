@@ -236,6 +236,7 @@ void slot_drop_next(struct pipeline_slot *slot)
     else
         instance_free(next);
     slot->next = NULL;
+    slot_set_dependencies(slot, NULL);
 }
 bool slot_awaits_standby(struct pipeline_slot *slot)
 {

@@ -84,6 +84,17 @@ bool slot_is_carried(const struct pipeline_slot *member)
            lists_member(carrier, member->pipeline_id);
 }
 
+bool slot_is_building_members(const struct pipeline_slot *carrier)
+{
+    struct text id;
+    for (struct text rest = text_of(carrier->members); rest.length > 0;) {
+        (void)text_cut(rest, ' ', &id, &rest);
+        const struct pipeline_slot *member = map_get(&carrier->host->slots, id);
+        if (member != NULL && member->job != NULL) return true;
+    }
+    return false;
+}
+
 void slot_advance_members(const struct pipeline_slot *carrier)
 {
     if (carrier->members == NULL) return;

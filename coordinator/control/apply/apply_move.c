@@ -1,6 +1,7 @@
 /* Applies moves from the planner and status reports from workers. */
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/dependencies.h"
 
 /* ---- Moves ---- */
 
@@ -51,6 +52,8 @@ static bool move_apply(struct change *change, struct instance *instance, const s
 {
     struct worker *target = control_worker(change->c, move->worker_id);
     if (instance_is_member(instance)) return retry_member(change, instance);
+    if (move->reason == MOVE_STANDBY && instance->standby.worker != NULL)
+        return standby_give_way(change, instance, target);
     if (move->reason == MOVE_STANDBY) return standby_begin(change, instance, target);
     if (move->reason == MOVE_FAILOVER && is_switching_to_standby(instance)) return false;
     if (has_been_taken_over(instance, move->reason)) return false;
@@ -178,8 +181,24 @@ static void handle_target_waiting(struct change *change, struct instance *instan
         instance_settle_on_target(change, instance);
 }
 
+/* Fails a move that would stop a pipeline because the target lacks a dependency. A feed that must leave its worker
+ * moves anyway, so that its other members continue. */
+static bool refuse_target(struct change *change, struct instance *instance)
+{
+    const struct worker *source = instance->current.worker, *target = instance->target.worker;
+    bool is_forced = instance->migration == NULL || source == NULL || source->is_leaving;
+    const struct missing_dependency *obstacle =
+        is_forced ? dependencies_missing(instance, target) : dependencies_move_obstacle(instance, target);
+    if (obstacle == NULL) return false;
+    OWNED(text_builder) error = {0};
+    text_append_cstr(&error, obstacle->cause);
+    handle_failure(change, instance, &(struct command_report){.state = RUN_FAILED, .error = error.data});
+    return true;
+}
+
 static void target_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
+    if (report->state == RUN_PREPARED && refuse_target(change, instance)) return;
     if (report->state == RUN_PREPARED) waiting_end(&instance->target.waiting);
     if (report->state == RUN_RUNNING)
         switch_over(change, instance);
@@ -373,6 +392,7 @@ static void report_apply(struct change *change, const struct command_report *rep
     if (instance == NULL || worker == NULL || worker_is_lost(worker)) return;
     session_records_add(change, instance, worker, report);
     if (is_outdated(instance, worker, report)) return;
+    dependencies_reported(change, instance, worker, report);
     if (instance_seq(instance, worker, report->epoch) == &instance->standby.seq) {
         standby_reported(change, instance, report);
         return;

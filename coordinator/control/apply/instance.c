@@ -40,6 +40,7 @@ struct instance *instance_new(struct change *change, struct group *group, uint32
     list_init(&instance->target.node);
     list_init(&instance->standby.node);
     list_init(&instance->standby.wanted);
+    list_init(&instance->missing_node);
     list_init(&instance->attention);
     list_append(&change->c->attention, &instance->attention);
     instance_rename(instance);
@@ -59,6 +60,7 @@ void instance_remove(struct change *change, struct instance *instance, const cha
     instance->group->status_counts[instance->status]--;
     list_remove(&instance->attention);
     list_remove(&instance->standby.wanted);
+    list_remove(&instance->missing_node);
     map_remove_cstr(&change->c->instances, instance->pipeline_id);
     instance_delete(instance);
 }

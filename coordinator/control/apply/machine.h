@@ -80,9 +80,19 @@ void instance_set_oom_count(struct change *change, struct instance *instance, ui
 void quarantine_reset(struct change *change, struct instance *instance);
 void quarantine_clear(struct quarantine *quarantine);
 
+/* ---- apply_dependencies.c ---- */
+/* Stores or removes the worker's record if the report shows whether it has the instance's dependencies. */
+void dependencies_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                           const struct command_report *report);
+/* Call after a change of the program or its connectors. Keeps only the standby's record, until its next report. */
+void dependencies_changed(struct instance *instance);
+
 /* ---- standby.c ---- */
 /* Makes the current worker, the target and the standby receive their assignments again. */
 void instance_notify_workers(const struct change *change, const struct instance *instance);
+/* Drops a standby that lacks dependencies, so that the planner can choose `worker` or an equally good one. Returns
+ * false if that is no longer an improvement. */
+bool standby_give_way(struct change *change, struct instance *instance, const struct worker *worker);
 /* Detaches the standby from its worker, either to drop it or to promote it. */
 void standby_release(struct change *change, struct instance *instance);
 /* Makes `worker` the standby. Returns false if the instance needs none or the worker is not eligible. */

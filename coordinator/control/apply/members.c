@@ -2,7 +2,7 @@
  * therefore needs one log entry for the whole feed.
  *
  * A member runs on the worker where the carrier is active. It also has a paused assignment with a later epoch on the
- * worker that would take over, which compiles the program in advance. */
+ * worker that would take over, which compiles the program and checks its dependencies in advance. */
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
 #include "coordinator/control/state/sharing.h"
@@ -66,6 +66,7 @@ static void prepare(struct change *change, struct instance *member, struct worke
     if (worker == NULL) return;
     member->sharing.prepared_worker = mem_strdup(worker->id);
     member->sharing.prepared_epoch = ++member->last_epoch;
+    member->standby.seq = 0;
     worker_mark_desired_changed(change, worker);
 }
 
@@ -73,13 +74,15 @@ static void follow(struct change *change, struct instance *member, struct worker
 {
     export_again(change, member, active);
     if (member->current.worker != NULL && has_left(member, active)) {
+        member->retry_at_ms = 0;
         if (should_run(member))
             instance_unplace(change, member, INSTANCE_DEPLOYING, NULL);
         else
             instance_place(change, member, NULL);
     }
     if (should_run(member) && member->current.worker == NULL && active != NULL) start(change, member, active);
-    prepare(change, member, should_run(member) && member->last_epoch > 0 && next != active ? next : NULL);
+    bool may_run = should_run(member) || member->status == INSTANCE_FAILED;
+    prepare(change, member, may_run && member->last_epoch > 0 && next != active ? next : NULL);
 }
 
 static void follow_carrier(struct change *change, struct instance *carrier)

@@ -162,6 +162,7 @@ static void reassign_member(struct change *change, struct instance *member)
 void instance_reassign(struct change *change, struct instance *instance, struct worker *preferred)
 {
     quarantine_reset(change, instance);
+    dependencies_changed(instance);
     mem_replace(&instance->logged_error, NULL);
     instance->failures = 0;
     instance->retry_at_ms = 0;

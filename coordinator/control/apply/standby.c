@@ -9,6 +9,7 @@
  * - During an in-place update, the standby stays, unless the worker must restart the pipeline. */
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/dependencies.h"
 
 #define FAILED_WORKERS_MAX 16u
 #define STEADY_MS 10000u /* The consecutive failure count restarts if a standby was in sync for this long. */
@@ -108,6 +109,16 @@ void standby_end(struct change *change, struct instance *instance, const char *w
     bool has_primary = control_connected_worker(change->c, instance->copies.primary.worker) != NULL;
     if (has_primary && !instance_is_on_disk_of(instance, standby->worker)) holders_drop_standby(change, instance);
     standby_release(change, instance);
+}
+
+bool standby_give_way(struct change *change, struct instance *instance, const struct worker *worker)
+{
+    if (worker == NULL || !worker_is_ready(worker) || !instance_runs_undisturbed(instance)) return false;
+    if (dependencies_count_blocked(instance, worker) >= dependencies_count_blocked(instance, instance->standby.worker))
+        return false;
+    text_list_remove(&instance->standby.failed_workers, worker->id);
+    standby_end(change, instance, NULL, false);
+    return true;
 }
 
 void standby_end_all(struct change *change, struct worker *worker, const char *why, uint64_t pause_ms)

@@ -2,6 +2,7 @@
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/dependencies.h"
 
 void standby_force_takeover(struct change *change, struct instance *instance, const char *migration_id)
 {
@@ -42,6 +43,9 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
         !worker_is_ready(target))
         return false;
     if (instance_standby_is_outdated(instance)) return false;
+    if (instance->current.is_running && !instance->current.worker->is_leaving &&
+        dependencies_move_obstacle(instance, target) != NULL)
+        return false;
     if (!may_switch(instance, reason)) return false;
     standby_release(change, instance);
     instance_switch(change, instance, target, epoch, reason, migration_id);

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "coordinator/control/state/dependencies.h"
 
 const char *placement_obstacle_text(enum placement_obstacle obstacle)
 {
@@ -258,7 +259,16 @@ static bool may_stay(const struct placement_candidate *candidate, const struct p
 }
 
 /* Ranking rules in priority order. The first rule that distinguishes two candidates decides. */
-enum rule { RULE_AVOID, RULE_SUSPECTS, RULE_STEADY, RULE_REACHES, RULE_ZONE, RULE_SIBLINGS, RULE_LOAD };
+enum rule {
+    RULE_DEPENDENCIES,
+    RULE_AVOID,
+    RULE_SUSPECTS,
+    RULE_STEADY,
+    RULE_REACHES,
+    RULE_ZONE,
+    RULE_SIBLINGS,
+    RULE_LOAD
+};
 
 /* Workers with the same `zone` label may fail together. */
 static bool shares_zone(const struct worker *worker, const struct worker *other)
@@ -268,9 +278,31 @@ static bool shares_zone(const struct worker *worker, const struct worker *other)
     return zone != NULL && own != NULL && strcmp(zone, own) == 0;
 }
 
+static uint32_t count_blocked(const struct placement *p, const struct placement_candidate *candidate,
+                              const struct placement_request *request)
+{
+    if (request->instance == NULL || list_is_empty(&p->control->missing_dependencies)) return 0;
+    return dependencies_count_blocked(request->instance, candidate->worker);
+}
+
+/* A negative result prefers `a`. Workers that all lack a dependency take turns, because any of them may get it. */
+static int compare_dependencies(const struct placement *p, const struct placement_candidate *a,
+                                const struct placement_candidate *b, const struct placement_request *request)
+{
+    uint32_t blocked_a = count_blocked(p, a, request), blocked_b = count_blocked(p, b, request);
+    if (blocked_a != blocked_b || blocked_a == 0) return (int)blocked_a - (int)blocked_b;
+    const struct missing_dependency *on_a = dependencies_missing(request->instance, a->worker);
+    const struct missing_dependency *on_b = dependencies_missing(request->instance, b->worker);
+    if (on_a == NULL || on_b == NULL) return 0;
+    return (on_a->reported_ms > on_b->reported_ms) - (on_a->reported_ms < on_b->reported_ms);
+}
+
 static bool is_better(struct placement *p, const struct placement_candidate *a, const struct placement_candidate *b,
                       const struct placement_request *request, enum rule *rule)
 {
+    int dependencies = compare_dependencies(p, a, b, request);
+    *rule = RULE_DEPENDENCIES;
+    if (dependencies != 0) return dependencies < 0;
     bool avoid_a = a->worker == request->avoid, avoid_b = b->worker == request->avoid;
     *rule = RULE_AVOID;
     if (avoid_a != avoid_b) return avoid_b;
@@ -317,7 +349,8 @@ static struct placement_candidate *choose(struct placement *p, const struct plac
             continue;
         if (request->allowed != NULL && !request->allowed[i]) continue;
         if (request->primary != NULL && !can_host_standby(candidate, request->primary)) continue;
-        if (affinity != NULL && candidate->worker != request->avoid && strcmp(affinity, candidate->worker->id) == 0)
+        if (affinity != NULL && candidate->worker != request->avoid && strcmp(affinity, candidate->worker->id) == 0 &&
+            count_blocked(p, candidate, request) == 0)
             return candidate;
         if (best == NULL || is_better(p, candidate, best, request, &rule)) best = candidate;
     }
@@ -347,6 +380,7 @@ static void explain_choice(struct placement *p, const struct placement_request *
         text_append_format(request->reason, "least loaded of %u eligible", eligible);
     else
         text_append_format(request->reason, "%s is less loaded, but ", idlest->worker->id);
+    if (rule == RULE_DEPENDENCIES) text_append_cstr(request->reason, "lacks a secret, file or library");
     if (rule == RULE_STEADY) text_append_cstr(request->reason, "has only just reconnected");
     if (rule == RULE_REACHES)
         text_append_format(request->reason, "recently failed to reach connector %s",

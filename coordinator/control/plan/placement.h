@@ -2,7 +2,7 @@
  * Eligible workers are ranked by these preferences, in order:
  * 1. The instance's current worker.
  * 2. The worker named by worker_affinity.
- * 3. Workers that are stable and can reach the pipeline's connectors.
+ * 3. Workers that have the pipeline's dependencies, are stable and can reach its connectors.
  * 4. Fewer replicas of the same pipeline.
  * 5. Fewer primaries per core. For a standby, fewer standbys of the same primary's worker per core, which spreads the
  *    takeovers after that worker is lost.

@@ -145,7 +145,7 @@ static void plan_return(struct planner *p, const struct instance *instance, enum
 
 static void plan_failed(struct planner *p, const struct instance *instance)
 {
-    if (!may_retry(p, instance)) return;
+    if (!may_retry(p, instance) && !plan_dependencies_have_new_worker(p, instance)) return;
     const struct worker *worker = instance->current.worker;
     bool is_lost = worker != NULL && worker_is_lost(worker);
     const struct worker *source = copies_source(p->in->control, instance);
@@ -282,7 +282,7 @@ static bool plan_rollout(struct planner *p, const struct instance *instance)
     return true;
 }
 
-/* A member never moves its feed. After a failure it is retried on the carrier's worker. */
+/* A failed member is retried on the carrier's worker. */
 static void plan_member(struct planner *p, const struct instance *member)
 {
     const struct worker *worker = instance_next(member->sharing.carrier)->worker;
@@ -316,8 +316,18 @@ static struct placement_candidate *drain_standby(struct planner *p, const struct
 {
     struct placement_candidate *standby = placement_find(planner_placement(p), instance->standby.worker);
     if (!instance->standby.is_in_sync || !worker_is_ready(standby->worker)) return NULL;
+    if (!instance->current.worker->is_leaving && dependencies_move_obstacle(instance, standby->worker) != NULL)
+        return NULL;
     bool may_choose = instance->failures == 0 && instance_runs_undisturbed(instance);
     return may_choose && placement_is_crowded(&p->placement, standby, instance_spec(instance)) ? NULL : standby;
+}
+
+/* During a shutdown, a failed switch would return the instance and drop the second copy of its state. The standby takes
+ * over when the worker stops instead. */
+static bool must_keep_standby(const struct instance *instance)
+{
+    return instance->current.worker->is_leaving && instance->standby.is_in_sync &&
+           dependencies_missing(instance, instance->standby.worker) != NULL;
 }
 
 static void plan_drain_moves(struct planner *p, const struct worker *worker)
@@ -328,7 +338,7 @@ static void plan_drain_moves(struct planner *p, const struct worker *worker)
         bool is_first_move = instance->assigned_at_ms < worker->status_since_ms;
         bool is_moving = instance->target.worker != NULL && !instance_is_update_preparing(instance);
         if (is_moving || instance->status == INSTANCE_FAILED || (!is_first_move && !may_retry(p, instance))) continue;
-        if (instance_defers_move(instance)) continue;
+        if (instance_defers_move(instance) || must_keep_standby(instance)) continue;
         struct placement_candidate *standby = drain_standby(p, instance);
         if (standby != NULL && planner_can_add_move(p, planner_moves(p))) {
             planner_move_to(p, planner_moves(p), instance, standby->worker, MOVE_DRAIN);
@@ -413,6 +423,7 @@ void control_plan(const struct plan_input *in, struct command_list *out)
     plan_attention(&p);
     MAP_EACH (entry, &in->control->workers) plan_worker(&p, entry->value);
     plan_standbys(&p);
+    plan_dependencies(&p);
     plan_balance(&p);
     plan_prune(&p);
     planner_finish(&p);

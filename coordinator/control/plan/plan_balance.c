@@ -93,6 +93,7 @@ static struct placement_candidate *find_target(const struct balance *b, const st
         if (candidate == from || placement_obstacle(candidate, instance_spec(instance)) != PLACEMENT_FREE) continue;
         if (best != NULL && placement_score(candidate) >= placement_score(best)) continue;
         if (!is_eligible_target(b, candidate->worker) || has_replica(candidate->worker, instance)) continue;
+        if (dependencies_move_obstacle(instance, candidate->worker) != NULL) continue;
         if (placement_unreachable_connector(&b->p->placement, candidate,
                                             &(struct placement_request){.instance = instance}) == NULL)
             best = candidate;
@@ -116,7 +117,8 @@ static void add_balancing_moves(struct balance *b)
             /* If an instance without placement constraints has no better target, skip the rest of this worker's
              * instances. */
             const struct spec_pipeline *pipeline = instance_spec(instance);
-            if (pipeline->worker_selector.count == 0 && spec_pipeline_instances(pipeline) <= 1)
+            if (pipeline->worker_selector.count == 0 && spec_pipeline_instances(pipeline) <= 1 &&
+                list_is_empty(&b->p->in->control->missing_dependencies))
                 b->cursors[from - b->p->placement.candidates] = NULL;
             continue;
         }

@@ -150,6 +150,8 @@ static bool place_and_move(struct planner *p, struct command *cmd, const struct 
 void planner_move(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *stay,
                   const struct worker *avoid, enum move_reason reason)
 {
+    bool should_leave = dependencies_missing(instance, stay) != NULL;
+    if (should_leave && place_and_move(p, cmd, instance, (struct placement_request){.avoid = avoid}, reason)) return;
     (void)place_and_move(p, cmd, instance, (struct placement_request){.stay = stay, .avoid = avoid}, reason);
 }
 
@@ -169,6 +171,12 @@ bool planner_standby(struct planner *p, const struct instance *instance)
     }
     free(allowed);
     return is_placed;
+}
+
+void planner_standby_among(struct planner *p, const struct instance *instance, const bool *allowed)
+{
+    struct placement_request request = {.allowed = allowed, .primary = instance->current.worker};
+    (void)place_and_move(p, planner_moves(p), instance, request, MOVE_STANDBY);
 }
 
 void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *allowed,

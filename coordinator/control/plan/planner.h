@@ -2,6 +2,7 @@
 #pragma once
 
 #include "coordinator/control/state/copies.h"
+#include "coordinator/control/state/dependencies.h"
 #include "coordinator/control/plan/plan.h"
 
 struct planner {
@@ -42,6 +43,8 @@ void planner_report(struct planner *p, const struct instance *instance, const st
                     enum run_state state, const char *error);
 /* Assigns a standby to the instance. Returns false if no worker is eligible or the command is full. */
 bool planner_standby(struct planner *p, const struct instance *instance);
+/* Makes the instance's standby give way to the best eligible candidate in `allowed`, if there is one. */
+void planner_standby_among(struct planner *p, const struct instance *instance, const bool *allowed);
 void planner_finish(struct planner *p);
 
 /* ---- plan_balance.c ---- */
@@ -51,6 +54,12 @@ void plan_balance(struct planner *p);
 /* ---- plan_copies.c ---- */
 /* Starts, updates or ends the instance's wait for state. Returns true if no other rule should handle the instance. */
 bool plan_state_wait(struct planner *p, const struct instance *instance);
+
+/* ---- plan_dependencies.c ---- */
+/* Moves standbys and feeds away from workers that lack a dependency. */
+void plan_dependencies(struct planner *p);
+/* True if a worker has become ready since the instance failed for lack of a dependency. */
+bool plan_dependencies_have_new_worker(const struct planner *p, const struct instance *instance);
 
 /* ---- plan_standby.c ---- */
 /* Assigns standbys to stateful instances that lack one. */

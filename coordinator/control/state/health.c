@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "common/base/mem.h"
+#include "coordinator/control/state/dependencies.h"
 #include "coordinator/control/state/state_internal.h"
 
 #define UPDATE_MS 5000u /* A new count or cause of a visible condition is committed at most once per period. */
@@ -295,6 +296,14 @@ static void excuse_expected_types(struct instance_health *health, const struct i
     ignored->cause = health->ignored;
 }
 
+/* A pipeline that cannot run on its own worker either has a more severe condition for that. */
+static void add_blocked_standby(struct instance_health *health, const struct instance *instance)
+{
+    const struct missing_dependency *obstacle = dependencies_standby_obstacle(instance);
+    if (obstacle != NULL && dependencies_missing(instance, instance_host(instance)->current.worker) == NULL)
+        add(health, CONDITION_STANDBY_BLOCKED, obstacle->reported_ms, obstacle->cause);
+}
+
 void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,
                         struct instance_health *out)
 {
@@ -325,6 +334,7 @@ void health_of_instance(const struct control *c, const struct instance *instance
         add_feed(out, c, instance->sharing.carrier, wall_ms);
     else
         add_standby(out, c, instance, wall_ms);
+    add_blocked_standby(out, instance);
     add_outdated_connector(out, c, instance);
     for (size_t i = 0; i < ARRAY_COUNT(broker_types); i++)
         if (belongs_to_connector(c, instance, broker_types[i], wall_ms))

@@ -179,6 +179,7 @@ static int link_instance(struct control *c, struct instance *instance, const str
     *slot = instance;
     group->status_counts[instance->status]++;
     c->suspects += instance->oom_count > 0;
+    if (instance->missing.count > 0) list_append(&c->missing_dependencies, &instance->missing_node);
     instance->group = group;
     instance_rename(instance);
     instance->current.worker = control_worker(c, json_text_or(line, "worker", NULL));
@@ -209,6 +210,7 @@ static int read_instance(struct control *c, const struct json *line)
     list_init(&instance->target.node);
     list_init(&instance->standby.node);
     list_init(&instance->standby.wanted);
+    list_init(&instance->missing_node);
     list_init(&instance->attention);
     int rc = fields_read(line, instance_fields(), instance, NULL);
     for (uint32_t i = 0; rc == 0 && i < instance->previous.count; i++) rc = check_program(&instance->previous.items[i]);
@@ -397,6 +399,7 @@ static void replace(struct control *c, struct control *fresh)
     *c = *fresh;
     relink(&c->attention, &fresh->attention);
     relink(&c->standbys_wanted, &fresh->standbys_wanted);
+    relink(&c->missing_dependencies, &fresh->missing_dependencies);
     relink(&c->requests_by_age, &fresh->requests_by_age);
     relink(&c->requests_with_body, &fresh->requests_with_body);
     *fresh = old;

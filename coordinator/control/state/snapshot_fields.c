@@ -223,6 +223,19 @@ static const struct fields *holder_fields(void)
     return &table;
 }
 
+static const struct fields *missing_fields(void)
+{
+    typedef struct missing_dependency self;
+    static const struct field list[] = {
+        TEXT_FIELD(worker),
+        U64_FIELD(incarnation),
+        TEXT_FIELD(cause),
+        U64_FIELD(reported_ms),
+    };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
+    return &table;
+}
+
 static const char *const condition_texts[] = {
 #define X(TYPE, name, ...) name,
 #define CAUSE X
@@ -322,6 +335,7 @@ const struct fields *instance_fields(void)
         U64_FIELD(states_lost),
         U64_FIELD(state_lost_epoch),
         LIST_FIELD(condition_fields, conditions),
+        LIST_FIELD(missing_fields, missing),
         ENUM_FIELD(handover, handover),
         U64_FIELD(handover_at_ms),
         {"is_running", FIELD_BOOL, offsetof(self, current.is_running), NULL, NULL},

@@ -44,6 +44,7 @@ struct control *control_new(void)
     c->retention = retention_initial;
     list_init(&c->attention);
     list_init(&c->standbys_wanted);
+    list_init(&c->missing_dependencies);
     list_init(&c->requests_by_age);
     list_init(&c->requests_with_body);
     return c;
@@ -443,6 +444,8 @@ const uint64_t *instance_seq(const struct instance *instance, const struct worke
 {
     if (instance->target.worker == worker && epoch == instance->target.epoch) return &instance->target.seq;
     if (instance->standby.worker == worker && epoch == instance->standby.epoch) return &instance->standby.seq;
+    if (epoch == instance->sharing.prepared_epoch && text_is(text_of(instance->sharing.prepared_worker), worker->id))
+        return &instance->standby.seq;
     return instance->current.worker == worker && epoch == instance->current.epoch ? &instance->current.seq : NULL;
 }
 

@@ -174,6 +174,13 @@ struct standby {
     struct list wanted; /* Node in control.standbys_wanted. */
 };
 
+struct missing_dependency { /* The secrets, files and libraries that one process lacks. See dependencies.h. */
+    char *worker;
+    uint64_t incarnation;
+    char *cause; /* Names the worker, the connectors and what is missing. */
+    uint64_t reported_ms;
+};
+
 /* What a pipeline has read from a log. All its instances have the same record (see shard_history.c). */
 struct read_history {
     char *readers; /* See run_history. */
@@ -284,7 +291,12 @@ struct instance {
     struct assignment target;
     enum target_sync target_sync;
     bool target_was_standby; /* The target is the confirmed standby in `copies`, so it already has the state. */
-    struct standby standby;
+    struct standby standby; /* A member uses only `seq`, for the reports of its prepared assignment. */
+    struct {
+        struct missing_dependency *items;
+        uint32_t count;
+    } missing; /* At most one per worker. */
+    struct list missing_node; /* Node in control.missing_dependencies. */
     uint64_t last_epoch; /* Highest epoch assigned so far. */
     char *sessions; /* See run_assignment.sessions. */
     uint64_t sessions_lost; /* Last reported number of lost broker sessions. */
@@ -507,6 +519,7 @@ struct control {
     struct list attention; /* Deploying, migrating and failed instances, which the planner must check. */
     /* Running stateful instances without an in-sync standby. Those with a sync in progress come first. */
     struct list standbys_wanted;
+    struct list missing_dependencies; /* The instances whose list `missing` is not empty. */
     uint32_t suspects; /* Number of instances with a nonzero out-of-memory count. */
     struct state_check check;
 };
@@ -669,7 +682,8 @@ uint64_t instance_standby_link(const struct instance *instance);
 bool instance_is_stateful(const struct instance *instance);
 /* Returns the reason why a stateful instance has no standby. Returns NULL if it has one or needs none. */
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);
-/* Counts the instances that lack an in-sync standby although another ready worker matches their selector. */
+/* Counts the instances that lack an in-sync standby although another ready worker matches their selector. Includes
+ * dependencies_count_new_obstacles. */
 uint32_t control_standbys_pending(const struct control *c);
 /* True if a report contains broker session losses that are not recorded yet. The count restarts at 0 in each epoch. */
 bool instance_session_loss_is_new(const struct instance *instance, uint64_t epoch, uint64_t sessions_lost);
@@ -678,7 +692,7 @@ bool instance_session_loss_is_new(const struct instance *instance, uint64_t epoc
 bool instance_session_record_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
                                     const char *record);
 /* Returns a pointer to the latest report sequence number for this worker and epoch. Returns NULL unless they match the
- * current, target or standby assignment. */
+ * current, target or standby assignment, or the prepared assignment of a member. */
 const uint64_t *instance_seq(const struct instance *instance, const struct worker *worker, uint64_t epoch);
 /* Returns the reason why the instance has failed or is waiting, or NULL if none is known. */
 const char *instance_error(const struct instance *instance);

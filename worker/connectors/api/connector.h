@@ -198,6 +198,8 @@ struct connection_class {
     struct loader *(*query)(const struct load_request *request, struct text_builder *why);
     /* Time that the client itself can add to an attempt. It does not indicate a slow peer. */
     uint32_t connect_delay_ms;
+    /* Loads the client library, or returns ERR_NOT_FOUND with a message in *why. Thread-safe. NULL if there is none. */
+    int (*load_library)(struct text_builder *why);
     /* Creates an unconnected connection. Returns ERR_INVALID with a message in *why if a parameter is invalid. Never
      * frees anything in `options`. */
     int (*open)(struct connection **out, const struct connection_options *options, struct text_builder *why);

@@ -430,6 +430,7 @@ static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sin
 const struct connection_class http_class = {
     .type = "http",
     .client = "",
+    .load_library = transfers_load,
     .open = sink_open,
     .connect = sink_connect,
     .sink = &sink_ops,
@@ -441,6 +442,7 @@ const struct connection_class http_class = {
 const struct connection_class alertmanager_class = {
     .type = "alertmanager",
     .client = "",
+    .load_library = transfers_load,
     .open = sink_open,
     .connect = sink_connect,
     .sink = &sink_ops,

@@ -219,11 +219,15 @@ bool kafka_reach_broker(struct kafka *kafka, rd_kafka_t *handle)
     return kafka_check(kafka, error, NULL);
 }
 
+int kafka_load_library(struct text_builder *why)
+{
+    return shared_library_load("librdkafka.so.1", LIBRDKAFKA_FUNCTIONS(SHARED_LIBRARY_NAME), &rd, why);
+}
+
 bool kafka_connect(struct log_client *client)
 {
     OWNED(text_builder) why = {0};
-    if (shared_library_load("librdkafka.so.1", LIBRDKAFKA_FUNCTIONS(SHARED_LIBRARY_NAME), &rd, &why) != 0)
-        return log_fail(client, CONNECTION_REFUSED, "%s", text_builder_cstr(&why));
+    if (kafka_load_library(&why) != 0) return log_fail(client, CONNECTION_REFUSED, "%s", text_builder_cstr(&why));
     struct kafka *kafka = client->handle = mem_zalloc(sizeof *kafka);
     kafka->client = client;
     kafka->handle = client->role == LOG_WRITER ? open_producer(kafka) : open_consumer(kafka);

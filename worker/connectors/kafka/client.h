@@ -85,6 +85,7 @@ struct kafka_setting { /* A list ends with a NULL name. */
     const char *name, *value; /* A NULL value keeps the default. */
 };
 
+MUST_CHECK int kafka_load_library(struct text_builder *why);
 bool kafka_connect(struct log_client *client);
 /* Appends the name of the group that stores the commits of `consumer`. */
 void kafka_append_group(const struct log_client *client, const char *consumer, struct text_builder *out);

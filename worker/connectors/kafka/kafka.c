@@ -281,4 +281,4 @@ static const struct log_driver driver = {.id_header = "perun-id",
                                          .fetch = fetch,
                                          .send = kafka_producer_send};
 
-const struct connection_class kafka_class = LOG_CONNECTION_CLASS("kafka", &driver, append_address);
+const struct connection_class kafka_class = LOG_CONNECTION_CLASS("kafka", &driver, append_address, kafka_load_library);

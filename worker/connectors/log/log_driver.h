@@ -148,12 +148,12 @@ struct log_driver {
 
 /* The initializer of a driver's struct connection_class. In the catalog, the type needs CONNECTOR_LOG and the
  * parameters `timeout_ms` and `on_data_loss`. `append_address` implements probe_ops.address. */
-#define LOG_CONNECTION_CLASS(type_name, driver, append_address) \
+#define LOG_CONNECTION_CLASS(type_name, driver, append_address, load) \
     { \
         .type = (type_name), .client = "", .log = (driver), .sink = &log_sink_ops, .source = &log_source_ops, \
         .probe = &(const struct probe_ops){append_address, log_probe}, .connect_delay_ms = LOG_SEEK_MS, \
-        .open = log_connection_open, .connect = log_connection_connect, .disconnect = log_connection_disconnect, \
-        .close = log_connection_close \
+        .load_library = (load), .open = log_connection_open, .connect = log_connection_connect, \
+        .disconnect = log_connection_disconnect, .close = log_connection_close \
     }
 
 extern const struct sink_ops log_sink_ops;

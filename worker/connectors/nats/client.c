@@ -117,12 +117,16 @@ static natsStatus open_connection(struct jetstream *js)
     return status;
 }
 
+int jetstream_load_library(struct text_builder *why)
+{
+    return shared_library_load(SONAME(NATS_VERSION_MAJOR, NATS_VERSION_MINOR), LIBNATS_FUNCTIONS(SHARED_LIBRARY_NAME),
+                               &libnats, why);
+}
+
 bool jetstream_connect(struct log_client *client)
 {
     OWNED(text_builder) why = {0}, replies = {0};
-    if (shared_library_load(SONAME(NATS_VERSION_MAJOR, NATS_VERSION_MINOR), LIBNATS_FUNCTIONS(SHARED_LIBRARY_NAME),
-                            &libnats, &why) != 0)
-        return log_fail(client, CONNECTION_REFUSED, "%s", why.data);
+    if (jetstream_load_library(&why) != 0) return log_fail(client, CONNECTION_REFUSED, "%s", why.data);
     struct jetstream *js = client->handle = mem_zalloc(sizeof *js);
     const char *domain = connector_param(&client->params, "domain", "");
     js->client = client;

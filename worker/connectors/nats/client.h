@@ -65,6 +65,7 @@ struct jetstream { /* The handle of a log_client. */
     bool has_fetched; /* Since the partitions were last described. */
 };
 
+MUST_CHECK int jetstream_load_library(struct text_builder *why);
 bool jetstream_connect(struct log_client *client);
 void jetstream_disconnect(struct log_client *client);
 bool jetstream_check(const struct jetstream *js, natsStatus status); /* True for NATS_OK. */

@@ -266,4 +266,5 @@ static const struct log_driver driver = {.id_header = "Nats-Msg-Id",
                                          .peek_topic = jetstream_peek_topic,
                                          .send = send_outputs};
 
-const struct connection_class nats_class = LOG_CONNECTION_CLASS("nats", &driver, append_address);
+const struct connection_class nats_class =
+    LOG_CONNECTION_CLASS("nats", &driver, append_address, jetstream_load_library);

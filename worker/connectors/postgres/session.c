@@ -221,12 +221,16 @@ static bool connect_to_any(struct pg_session *session, struct text list)
     return pg_fail(session, "", "%s", text_builder_cstr(&errors));
 }
 
+int pg_load_library(struct text_builder *why)
+{
+    return shared_library_load("libpq.so.5", PQ_FUNCTIONS(SHARED_LIBRARY_NAME), &pq, why);
+}
+
 bool pg_connect(struct pg_session *session)
 {
     OWNED(text_builder) why = {0};
     session->was_reached = false;
-    if (shared_library_load("libpq.so.5", PQ_FUNCTIONS(SHARED_LIBRARY_NAME), &pq, &why) != 0 ||
-        connector_params_check_files(&session->params, &why) != 0)
+    if (pg_load_library(&why) != 0 || connector_params_check_files(&session->params, &why) != 0)
         return pg_fail(session, "", "%s", text_builder_cstr(&why));
     connector_params_reload(&session->params);
     return connect_to_any(session, text_of(connector_param(&session->params, "host", "")));

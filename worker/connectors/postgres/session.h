@@ -35,6 +35,7 @@ void pg_session_free(struct pg_session *session);
 bool pg_append_address(const struct connector_params *params, struct text_builder *out); /* Always returns true. */
 
 /* The functions that return a bool return false after a failure. */
+MUST_CHECK int pg_load_library(struct text_builder *why);
 bool pg_connect(struct pg_session *session); /* A session with tables selects the writable host of a list. */
 void pg_disconnect(struct pg_session *session);
 

@@ -958,3 +958,53 @@ TEST(update_cancels_the_probe_of_a_sink_and_keeps_the_standby)
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@4+w2@2");
     teardown(&w);
 }
+
+/* ---- Missing dependencies ---- */
+
+/* Makes the standby of p0 report that it lacks `missing`, which may be NULL, and lets it catch up. */
+static void check_and_sync(struct world *w, const char *missing)
+{
+    const struct instance *instance = world_instance(w, "p0");
+    struct command *cmd = world_command(w, COMMAND_REPORTED);
+    struct command_report *report = cmd->reported.reports.items = command_items(cmd, 1, sizeof *report);
+    cmd->reported.reports.count = 1;
+    *report = (struct command_report){.worker_id = command_text(cmd, text_of(instance->standby.worker->id)),
+                                      .pipeline_id = command_text(cmd, text_of(instance->pipeline_id)),
+                                      .epoch = instance->standby.epoch,
+                                      .state = RUN_PREPARED,
+                                      .seq = w->index,
+                                      .error = command_text(cmd, text_of(missing))};
+    CHECK_INT(world_apply(w, cmd), 0);
+    CHECK_INT(world_report_primary(w, "p0", instance->standby.epoch, 0), 0);
+    world_advance(w, WORKER_STABLE_MS);
+    (void)world_run(w);
+}
+
+TEST(blocked_standby_tries_each_worker_process_once)
+{
+    struct world w;
+    setup_in_sync(&w);
+    check_and_sync(&w, "no secret");
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1~w3@3");
+    check_and_sync(&w, "no secret");
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1+w3@3");
+    CHECK(world_survives_snapshot(&w));
+    CHECK_INT(world_join(&w, "w2", 2), 0);
+    CHECK_STR(world_plan(&w), "");
+    check_and_sync(&w, "no secret");
+    check_and_sync(&w, NULL);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1+w2@4");
+    teardown(&w);
+}
+
+TEST(blocked_standby_does_not_give_way_again_to_a_worker_that_fails)
+{
+    struct world w;
+    setup_in_sync(&w);
+    check_and_sync(&w, "no secret");
+    CHECK_INT(world_report(&w, "w3", "g", "p0", 3, RUN_FAILED), 0);
+    (void)world_run(&w);
+    check_and_sync(&w, "no secret");
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1+w2@4");
+    teardown(&w);
+}
