@@ -28,6 +28,7 @@
 
 #define DEFAULT_URL "http://127.0.0.1:9100"
 #define WORKER_ID "w1"
+#define WORKER_CAPACITY "10000" /* The limit on the instances of a group. A site has no other worker to use. */
 /* No other machine could take over, so a stall is not treated as a failure. */
 #define PING_MISSES "--ping-misses=100"
 #define TICK_MS 300
@@ -140,6 +141,7 @@ static int run_worker(void *arg)
     text_append_cstr(&site->state_dir, "/worker");
     add(&arguments, "--state-dir=", text_builder_cstr(&site->state_dir));
     add(&arguments, "--state-sync", getenv("PERUN_STATE_SYNC") == NULL ? "" : NULL);
+    add(&arguments, "--max-pipelines=", getenv("PERUN_MAX_PIPELINES") == NULL ? WORKER_CAPACITY : NULL);
     add(&arguments, "--coordinator=", text_builder_cstr(&site->url));
     add(&arguments, "--worker-id=", WORKER_ID);
     add(&arguments, "--bind=", "127.0.0.1");

@@ -1,7 +1,6 @@
 /* Compiles the programs of a deployment in a job (job.h). The replicated state can change while the job runs, so the
  * handler starts over afterwards and uses the result only if its inputs are unchanged. */
 #include "coordinator/api/api_common.h"
-#include "coordinator/control/state/sharing.h"
 
 struct compilation { /* Allocated in the request's arena. */
     struct text spec; /* The group spec in normal form. */
@@ -129,24 +128,12 @@ static void on_compiled(struct request *req, struct text body)
     request_to_leader(req);
 }
 
-/* A solo that the job has chosen as a carrier may have begun to move or fail since. */
-static bool can_demote_all(const struct control *control, const struct spec *spec)
-{
-    for (uint32_t i = 0; i < spec->pipelines.count; i++) {
-        const struct spec_pipeline *pipeline = &spec->pipelines.items[i];
-        const struct instance *host = control_instance(control, pipeline->reads.feed_id);
-        if (host != NULL && strcmp(host->name, pipeline->name) == 0 && !sharing_may_demote(host, pipeline))
-            return false;
-    }
-    return true;
-}
-
 /* Also sets the reads of `spec` from the job's result. */
 static bool is_current(const struct compilation *compilation, const struct control *control, struct spec *spec)
 {
     const struct plan_use *uses = compilation->result.uses;
     return uses != NULL && compilation->inputs_hash == hash_inputs(control, spec, uses) &&
-           spec_parse_reads(spec, text_of(compilation->reads)) == 0 && can_demote_all(control, spec);
+           spec_parse_reads(spec, text_of(compilation->reads)) == 0;
 }
 
 const struct api_compiled *api_compile(struct request *req, struct spec *spec)

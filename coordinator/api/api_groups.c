@@ -323,8 +323,7 @@ static const char *drain_obstacle(const struct control *control, const struct gr
         struct instance_health health;
         if (strcmp(instance_spec(instance)->name, pipeline->name) != 0) continue;
         if (instance_must_pause(instance)) return "it is quarantined. Update its program or release it first";
-        if (!instance_has_ever_run(instance) || instance_is_draining(instance) ||
-            instance_awaits_predecessors(instance, UINT64_MAX))
+        if (!instance->has_run || instance_is_draining(instance) || instance_awaits_predecessors(instance, UINT64_MAX))
             continue;
         health_of_instance(control, instance, clock_wall_ms(), &health);
         /* A shard whose partitions no longer exist is down until the number of shards is lowered. */

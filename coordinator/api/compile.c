@@ -16,7 +16,6 @@
 #include "coordinator/api/reads.h"
 #include "coordinator/api/session_change.h"
 #include "coordinator/control/plan/plan_feeds.h"
-#include "coordinator/control/state/sharing.h"
 
 /* ---- Feedback loops and mismatches between pipelines ---- */
 
@@ -165,9 +164,7 @@ bool compile_has_state(const struct group *group, uint32_t pipeline)
 bool compile_changes_feed(const struct group *group, const struct spec_pipeline *next)
 {
     const struct spec_pipeline *before = group == NULL ? NULL : spec_pipeline_find(group->spec, text_of(next->name));
-    if (before == NULL || text_equal(text_of(before->reads.feed_id), text_of(next->reads.feed_id))) return false;
-    const struct instance *only = sharing_only_instance(group, next->name);
-    return only == NULL || instance_position(only, next) == POSITION_NONE;
+    return before != NULL && !text_equal(text_of(before->reads.feed_id), text_of(next->reads.feed_id));
 }
 
 struct loss_report {
@@ -551,6 +548,15 @@ static const char *first_error(const struct diag_list *list)
 
 /* ---- Feeds ---- */
 
+static struct feed_context feed_context_of(const struct spec *spec, const struct spec_pipeline *pipeline,
+                                           const struct program *program, const struct vpl_options *options)
+{
+    return (struct feed_context){.is_stateful = declares_state(program),
+                                 .is_declined = pipeline->declines_feed,
+                                 .is_requested = spec_requests_feed(pipeline),
+                                 .dead_letters = feed_find_connector(options, spec->dead_letter_connector)};
+}
+
 /* Returns why the pipeline needs a feed although it has `feed: none`, or NULL. */
 static const char *feed_conflict(const struct spec_pipeline *pipeline, const struct program *program)
 {
@@ -571,7 +577,6 @@ static bool runs_direct(const struct group *group, const char *name)
 /* Reports that an update gives a direct pipeline a feed, unless the program shows that by its state or identities. */
 static void put_feed_note(const struct loss_report *report, const struct group *group, struct feed_context context)
 {
-    context.is_stateful = declares_state(report->program);
     if (feed_reason_of(report->program, context) != FEED_FOR_SINKS || !runs_direct(group, report->pipeline)) return;
     OWNED(text_builder) note = {0};
     text_append_format(&note, "the pipeline gets a log and a standby, because %s; `feed: none` keeps it direct",
@@ -612,7 +617,6 @@ static void put_broker_messages(const struct loss_report *report, const struct c
         if (stored != NULL)
             broker_list_add(&brokers, program->connectors[i].name, control_broker_traits(control, stored));
     }
-    context.is_stateful = declares_state(program);
     struct guarantee_paths *paths = guarantee_find_paths(program, context);
     bool *is_reported = mem_zalloc(program->connectors_count + 1);
     guarantee_limit_to_brokers(paths, program, brokers.data);
@@ -667,6 +671,8 @@ static int compile_pipeline(struct compiled *out, uint32_t at, struct spec *spec
         rc = fail_spec(why, "Pipeline '%s' cannot share a feed, because ", pipeline->name);
         text_append_format(&why->message, "%s. Remove `feed: %s`", unshared, pipeline->feed_name);
     } else {
+        pipeline->reads.is_direct =
+            unshared == NULL && feed_reason_of(program, feed_context_of(spec, pipeline, program, options)) == FEED_NONE;
         collect_connectors(out, &out->uses[at], program);
         out->has_alarms[at] = program->has_alarms;
         out->zones[at] = zone_rules_list(&out->arena, program);
@@ -680,7 +686,7 @@ static int compile_pipeline(struct compiled *out, uint32_t at, struct spec *spec
 static int assign_feeds(const struct control *control, struct spec *spec, struct compile_failure *why)
 {
     uint64_t seed = text_hash(text_hash(control->applied_index, text_of(control->cluster_id)), text_of(spec->name));
-    int rc = plan_feeds(control_group(control, spec->name), spec, seed, &why->message);
+    int rc = plan_feeds(control, spec, seed, &why->message);
     why->is_spec = rc != 0;
     return rc;
 }
@@ -698,9 +704,7 @@ static void describe_update(struct compiled *out, const struct control *control,
         &(struct loss_report){notes.diagnostics, &w, notes.pipeline, notes.program}, control, spec, at, options);
     json_end_array(&w);
     out->state_losses[at] = arena_strndup(&out->arena, losses.data, losses.length);
-    struct feed_context context = {.is_declined = pipeline->declines_feed,
-                                   .is_requested = spec_requests_feed(pipeline),
-                                   .dead_letters = feed_find_connector(options, spec->dead_letter_connector)};
+    struct feed_context context = feed_context_of(spec, pipeline, notes.program, options);
     put_feed_note(&notes, group, context);
     put_broker_messages(&notes, control, context);
 }

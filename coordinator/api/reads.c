@@ -30,18 +30,6 @@ static char *declaration_of(const struct program_connector *connector)
     return text_builder_take(&out);
 }
 
-static bool has_exactly_once_sink(const struct program *program, const struct program_connector *source)
-{
-    for (uint32_t s = 0; s < program->streams_count; s++)
-        for (uint32_t i = 0; i < program->streams[s].operators_count; i++) {
-            const struct program_operator *op = &program->streams[s].operators[i];
-            if (op->kind == OPERATOR_TO && op->sink.delivery == 2 &&
-                feed_shares_connection(&program->connectors[op->sink.connector], source))
-                return true;
-        }
-    return false;
-}
-
 /* `all` has `count` subscriptions and no queries. */
 static const char *add_filters(struct text_list *filters, const struct program *program,
                                const struct program_subscription *all, uint32_t count)
@@ -78,7 +66,6 @@ const char *reads_describe(struct spec_pipeline *pipeline, const struct program 
         reads->connector = mem_strndup(connector->name.data, connector->name.length);
         reads->declaration = connector->is_external ? NULL : declaration_of(connector);
         reads->qos = all[0].delivery;
-        reads->has_exactly_once_sink = has_exactly_once_sink(program, connector);
     } else {
         spec_reads_free(reads);
     }

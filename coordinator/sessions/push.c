@@ -59,7 +59,7 @@ static struct role placement_role(const struct instance *instance, const struct 
     struct role role = {.epoch = epoch,
                         .coverage_version = pipeline_to_cover(instance) == NULL ? 0 : instance->group->version,
                         .sessions_hash = text_hash(0, text_of(instance->sessions)),
-                        .members_hash = sharing_carries_at(instance, epoch) ? instance->sharing.members_hash : 0,
+                        .members_hash = instance->sharing.members_hash,
                         .is_local = is_local,
                         .is_primary = is_local && instance->copies.generation != 0};
     if (instance_is_served_by(instance, worker)) {
@@ -198,16 +198,13 @@ static struct run_history history_of(const struct instance *instance, struct are
                             arena);
 }
 
-static struct run_feed feed_of(const struct instance *instance, uint64_t epoch, struct arena *arena)
+static struct run_feed feed_of(const struct instance *instance, struct arena *arena)
 {
     const struct sharing *sharing = &instance->sharing;
-    if (!sharing_carries_at(instance, epoch))
-        return (struct run_feed){.id = instance_is_member(instance) ? sharing->feed_id : NULL};
+    if (!instance_is_carrier(instance)) return (struct run_feed){.id = sharing->feed_id};
     const char **members = arena_alloc(arena, (instance->group->instances.count + 1) * sizeof *members);
-    struct run_feed feed = {.id = sharing->feed_id,
-                            .members = members,
-                            .first_member = sharing->first_member,
-                            .publishes_exactly_once = sharing->publishes_exactly_once};
+    struct run_feed feed = {
+        .id = sharing->feed_id, .members = members, .publishes_exactly_once = sharing->publishes_exactly_once};
     const struct instance *member;
     for (uint32_t at = 0; (member = sharing_next_pipeline(instance, &at)) != NULL;)
         if (sharing_is_listed(member)) members[feed.members_count++] = member->pipeline_id;
@@ -269,7 +266,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .sessions = instance->sessions,
         .origin = origin_of(instance, role),
         .backup_parts = instance->copies.backup.is_chosen ? instance->copies.backup.parts : 0,
-        .feed = feed_of(instance, epoch, arena),
+        .feed = feed_of(instance, arena),
         .is_standby = role->is_standby,
         .may_lack_journal = role->may_lack_journal,
         .standby = link_to(instance, instance->standby.worker, epoch, role->standby, arena),

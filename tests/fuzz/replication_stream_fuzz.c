@@ -82,7 +82,11 @@ static void append_shared_feed(struct bytes_buffer *log, uint64_t now_ms)
     struct bytes payload = bytes_of(event, sizeof event - 1);
     input_record_write(&retained,
                        &(struct input_record){.kind = INPUT_RETAINED, .topic = TEXT("in/b"), .payload = payload});
-    append_edit(log, 0, (struct run_feed){.id = "p1", .first_member = "m1"}, CARRIER_PROGRAM);
+    append_edit(log, 0, (struct run_feed){.id = "p1"}, CARRIER_PROGRAM);
+    input_record_write(
+        log,
+        &(struct input_record){
+            .kind = INPUT_MEMBER, .member = 1, .subscription = MEMBER_ADDED, .number = now_ms, .topic = TEXT("m1")});
     append_edit(log, 1, (struct run_feed){.id = "p1"}, MEMBER_PROGRAM);
     const struct input_record records[] = {
         {.kind = INPUT_MEMBER, .member = 2, .subscription = MEMBER_ADDED, .number = now_ms, .topic = TEXT("m2")},

@@ -414,6 +414,8 @@ class Campaign:
     @staticmethod
     def check_sharing(group):
         for one, other in itertools.combinations(group.pipelines, 2):
+            if one.feed is other.feed is None and bool(one.feed_id()) != bool(other.feed_id()):
+                continue  # A rule that was deployed alone stays a solo.
             is_shared = one.feed_id() is not None and one.feed_id() == other.feed_id()
             assert is_shared == (one.feed == other.feed), f"{one.name} and {other.name} have wrong feeds: {one.view}"
 

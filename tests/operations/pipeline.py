@@ -75,8 +75,8 @@ class Group:
         return {"pipelines": [pipeline.spec() for pipeline in self.pipelines]}
 
     def sharing(self, feed=None):
-        """Returns the pipelines that must share the feed with this name. A new rule joins the unnamed feed."""
-        return [p for p in self.pipelines if p.rule.may_share and p.is_checked and p.feed == feed]
+        """Returns the members of the feed with this name. A new rule joins the unnamed feed."""
+        return [p for p in self.pipelines if p.rule.may_share and p.is_checked and p.feed == feed and p.feed_id()]
 
     def publish_retained(self):
         """Each rule must process the retained message of each of its topics once, whenever it is added."""

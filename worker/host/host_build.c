@@ -74,7 +74,6 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->history = run_history_copy(from->history, arena);
     to->state_disk = copy_cstr(arena, from->state_disk);
     to->feed = (struct run_feed){.id = copy_cstr(arena, from->feed.id),
-                                 .first_member = copy_cstr(arena, from->feed.first_member),
                                  .publishes_exactly_once = from->feed.publishes_exactly_once};
     to->sessions = copy_cstr(arena, from->sessions);
     to->brokers = copy_cstr(arena, from->brokers);

@@ -8,6 +8,7 @@
 #include "worker/buffer/segment_file.h"
 #include "worker/host/host_internal.h"
 #include "worker/replication/journal_file.h"
+#include "worker/runtime/release_0_3.h"
 #include "worker/runtime/snapshot.h"
 
 static bool is_current(const struct state_job *job)
@@ -187,11 +188,19 @@ static bool must_claim(const struct pipeline_slot *slot)
     return !slot_is_serving(slot) && !run_origin_is_primary(&slot->origin);
 }
 
+/* Returns ERR_OBSOLETE for an intact state that only release 0.3 can continue. */
+static int read_state(struct instance *instance, struct bytes state, struct text_builder *why)
+{
+    if (!instance->handoff.skips_engine_state && !release_0_3_has_same_role(instance, state, why)) return ERR_OBSOLETE;
+    int rc = feed_read_state(instance, state, why);
+    return rc != 0 || release_0_3_is_complete(instance->feed, why) ? rc : ERR_OBSOLETE;
+}
+
 static void load_savepoint(struct state_job *job)
 {
     struct replication *replication = job->instance->replication;
     const struct savepoint_head *head = savepoint_head(job->savepoint);
-    job->rc = feed_read_state(job->instance, savepoint_state(job->savepoint), &job->why);
+    job->rc = read_state(job->instance, savepoint_state(job->savepoint), &job->why);
     if (job->rc != 0) return;
     replication->copy.generation = head->generation;
     replication->copy.version = head->version;
@@ -204,6 +213,12 @@ static void on_loaded(struct state_job *job)
     static const char unreadable[] = "the state cannot be read";
     struct pipeline_slot *slot = job->slot;
     struct stored_copy *own = slot_copy(slot);
+    if (job->rc == ERR_OBSOLETE) {
+        text_append_cstr(&job->why, "; let perun 0.3.0 run all pipelines of the group, and upgrade from a new backup");
+        return_next(job);
+        if (is_current(job)) fail(slot, text_builder_cstr(&job->why));
+        return;
+    }
     if (job->rc == 0 && job->is_claim) stored_copy_set(slot_touch_copy(slot), job->savepoint);
     if (job->rc != 0 && own != NULL && own->savepoint == job->savepoint)
         copy_store_reject(&slot->host->copies, own, unreadable);

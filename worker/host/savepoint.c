@@ -10,6 +10,7 @@
 #include "worker/runtime/copy_program.h"
 #include "worker/replication/journal.h"
 #include "worker/runtime/feed.h"
+#include "worker/runtime/release_0_3.h"
 
 struct savepoint *savepoint_adopt(struct bytes_buffer *bytes)
 {
@@ -178,7 +179,7 @@ static void replay(struct reading *r, struct instance_spec environment, struct b
     if (feed_create_replay(&feed, environment, program, &r->refusal) != 0) return;
     int rc = journal_read(feed_replication(feed), r->state_dir, &r->verdict, &r->refusal);
     r->error = errno;
-    if (rc == 0) r->savepoint = savepoint_take(feed_instance(feed));
+    if (rc == 0 && release_0_3_is_complete(feed, &r->refusal)) r->savepoint = savepoint_take(feed_instance(feed));
     if (rc == ERR_UNSUPPORTED && r->refusal.length == 0) text_append_cstr(&r->refusal, "a record is incomplete");
     feed_discard(feed);
 }

@@ -4,7 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 
-enum { FLAG_RETAINED = 1, FLAG_HEADERS = 2, FLAG_BROADCAST = 4 };
+enum { FLAG_RETAINED = 1, FLAG_HEADERS = 2, FLAG_BROADCAST = 4, FLAG_UNQUEUED = 8 };
 
 /* Followed by the topic, the payload and a checksum of all three. With FLAG_HEADERS, the payload starts with a 4-byte
  * length and the headers. */
@@ -17,16 +17,17 @@ struct head {
 
 size_t input_record_begin(struct bytes_buffer *out, const struct input_record *record)
 {
-    struct head head = {
-        .number = record->number,
-        .topic_bytes = (uint32_t)record->topic.length,
-        .payload_bytes = (uint32_t)record->payload.length,
-        .offset = record->position.offset,
-        .partition = record->kind == INPUT_MESSAGE ? record->position.partition : record->member,
-        .channel = record->channel,
-        .subscription = record->subscription,
-        .kind = (uint8_t)record->kind,
-        .flags = (uint8_t)((record->is_retained ? FLAG_RETAINED : 0) | (record->is_broadcast ? FLAG_BROADCAST : 0))};
+    struct head head = {.number = record->number,
+                        .topic_bytes = (uint32_t)record->topic.length,
+                        .payload_bytes = (uint32_t)record->payload.length,
+                        .offset = record->position.offset,
+                        .partition = record->kind == INPUT_MESSAGE ? record->position.partition : record->member,
+                        .channel = record->channel,
+                        .subscription = record->subscription,
+                        .kind = (uint8_t)record->kind,
+                        .flags = (uint8_t)((record->is_retained ? FLAG_RETAINED : 0) |
+                                           (record->is_broadcast ? FLAG_BROADCAST : 0) |
+                                           (record->is_unqueued ? FLAG_UNQUEUED : 0))};
     uint32_t headers_bytes = (uint32_t)record->headers.length;
     if (headers_bytes > 0) {
         head.flags |= FLAG_HEADERS;
@@ -63,7 +64,7 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
                                                                             : LIMIT_BODY_BATCH_BYTES_MAX;
     bool has_headers = (head.flags & FLAG_HEADERS) != 0;
     if (has_headers) limit += LIMIT_BODY_BATCH_BYTES_MAX + (uint32_t)sizeof(uint32_t);
-    if (head.kind > INPUT_PARTITIONS || head.flags >= FLAG_BROADCAST << 1 || head.topic_bytes > UINT16_MAX ||
+    if (head.kind > INPUT_PARTITIONS || head.flags >= FLAG_UNQUEUED << 1 || head.topic_bytes > UINT16_MAX ||
         head.payload_bytes > limit)
         return INPUT_CORRUPT;
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||
@@ -80,6 +81,7 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
         return INPUT_CORRUPT;
     *out = (struct input_record){.kind = (enum input_kind)head.kind,
                                  .is_broadcast = (head.flags & FLAG_BROADCAST) != 0,
+                                 .is_unqueued = (head.flags & FLAG_UNQUEUED) != 0,
                                  .member = head.kind == INPUT_MESSAGE ? 0 : head.partition,
                                  .channel = head.channel,
                                  .position = {head.offset, head.kind == INPUT_MESSAGE ? head.partition : 0},

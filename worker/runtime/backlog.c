@@ -149,13 +149,13 @@ const struct connection_filter *instance_match(const struct instance *instance, 
     return NULL;
 }
 
-/* ---- Discards ---- */
-
-static bool is_message_for(const struct member *member, const struct input_record *record)
+bool member_reads(const struct member *member, const struct input_record *record)
 {
     if (record->kind != INPUT_MESSAGE) return false;
     return member->number == 0 || member->instance == NULL || instance_match(member->instance, record->topic) != NULL;
 }
+
+/* ---- Discards ---- */
 
 /* An unreadable record counts as a message. */
 void backlog_count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out)
@@ -169,7 +169,7 @@ void backlog_count_losses(struct feed *feed, struct queue_range range, struct by
         is_readable = is_readable && backlog_read(feed, NULL, index, &record, &sequence) == 0;
         EACH_MEMBER (member, feed)
             counts[member->number] += member->cursor.is_behind && member->cursor.index <= index &&
-                                      (!is_readable || is_message_for(member, &record));
+                                      (!is_readable || member_reads(member, &record));
     }
 }
 

@@ -55,22 +55,6 @@ static struct extent waiting_inputs(const struct member *member)
     return (struct extent){count, member->processed, all.bytes / all.count * count, member->cursor.time_ms};
 }
 
-/* The outputs that a carrier delivers for its first member belong to that member's backlog. */
-static bool is_reported_by_member(const struct instance *instance, const struct output_queue *queue)
-{
-    const struct instance *owner = output_queues_owner(instance)->instance;
-    return owner != instance && instance_is_open(owner) && output_queue_find(owner, text_of(queue->connector)) != NULL;
-}
-
-static struct extent waiting_outputs(const struct instance *instance, const struct output_queue *queue)
-{
-    const struct output_queue *earlier = output_queue_earlier(instance, text_of(queue->connector));
-    struct extent own = extent_of(&queue->records);
-    if (earlier == NULL) return own;
-    struct extent first = extent_of(&earlier->records);
-    return (struct extent){first.count + own.count, own.removed, first.bytes + own.bytes, first.oldest_ms};
-}
-
 /* The input backlog follows the output queues. */
 static struct candidate candidate_at(struct instance *instance, uint32_t index)
 {
@@ -80,10 +64,8 @@ static struct candidate candidate_at(struct instance *instance, uint32_t index)
                                   .watch = &instance->member->watch,
                                   .is_stopped = data->is_paused};
     struct output_queue *queue = &data->queues.items[index];
-    if (is_reported_by_member(instance, queue))
-        return (struct candidate){.connector = queue->connector, .watch = &queue->watch};
     struct candidate candidate = {
-        .connector = queue->connector, .queue = waiting_outputs(instance, queue), .watch = &queue->watch};
+        .connector = queue->connector, .queue = extent_of(&queue->records), .watch = &queue->watch};
     const struct channel *channel = output_queue_channel(instance, queue);
     if (channel != NULL && (!channel->is_retired || queue->records.count > 0))
         candidate.error = channel_sink_error(channel, &candidate.fix);

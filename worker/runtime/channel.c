@@ -278,7 +278,6 @@ void channel_subscribe(struct channel *channel)
         return;
     }
     channel_enter(channel, CHANNEL_SUBSCRIBING);
-    channel->data->has_solo_subscribed |= !channel->instance->is_carrier;
     for (uint32_t i = 0; i < channel->data->session.filters_count; i++)
         channel->data->session.filters[i].refusal = NULL;
     channel->class->source->subscribe(

@@ -184,14 +184,25 @@ bool copy_program_read(struct run_assignment *out, struct arena *arena, struct b
     return !codec.has_failed;
 }
 
-/* The list of members is omitted, because the log has its own records for them. */
-static void code_feed(struct codec *c, struct run_feed *feed)
+/* The list of members is omitted, because the log has its own records for them. Only release 0.3 wrote a
+ * `first_member`. */
+static void code_feed(struct codec *c, struct run_feed *feed, const char **first_member)
 {
     uint8_t publishes_exactly_once = feed->publishes_exactly_once;
     code_optional(c, &feed->id);
-    code_optional(c, &feed->first_member);
+    code_optional(c, first_member);
     code_bytes(c, &publishes_exactly_once, sizeof publishes_exactly_once);
     feed->publishes_exactly_once = publishes_exactly_once != 0;
+}
+
+const char *copy_program_first_member(struct bytes program, struct arena *arena)
+{
+    struct codec codec = {.in = program, .arena = arena};
+    struct run_assignment assignment = {0};
+    const char *id = NULL;
+    code_assignment(&codec, &assignment);
+    code_feed(&codec, &assignment.feed, &id);
+    return codec.has_failed ? NULL : id;
 }
 
 /* ---- What the primary has inherited. A standby could not derive it without the secrets and the live sessions. ---- */
@@ -260,12 +271,11 @@ void copy_program_store(const struct instance *instance)
     struct codec codec = {.out = member_program(instance->member), .arena = &arena};
     struct run_feed feed = {.id =
                                 instance->is_carrier || instance->is_member ? instance->replication->pipeline_id : NULL,
-                            .first_member = instance->first_member,
                             .publishes_exactly_once = instance->publishes_exactly_once};
     struct inheritance inheritance = inheritance_of(instance, &arena);
     codec.out->length = 0;
     bytes_buffer_append(codec.out, instance->assignment.data, instance->assignment.length);
-    code_feed(&codec, &feed);
+    code_feed(&codec, &feed, &(const char *){NULL});
     code_inheritance(&codec, &inheritance);
     pipeline_write_routes(instance->pipeline, codec.out);
 }
@@ -311,7 +321,7 @@ int copy_program_build(struct instance **out, struct instance_spec environment, 
     struct codec codec = {.in = program, .arena = &arena};
     code_assignment(&codec, &assignment);
     size_t assignment_bytes = program.length - codec.in.length;
-    if (codec.in.length > 0) code_feed(&codec, &assignment.feed);
+    if (codec.in.length > 0) code_feed(&codec, &assignment.feed, &(const char *){NULL});
     if (!codec.has_failed && assignment.source != NULL) {
         environment.spec = &assignment;
         environment.is_replay = true;

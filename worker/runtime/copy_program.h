@@ -17,3 +17,5 @@ void copy_program_store(const struct instance *instance);
  * everything but the assignment. The errors are those of instance_create, and ERR_PROTOCOL. */
 MUST_CHECK int copy_program_build(struct instance **out, struct instance_spec environment, struct bytes program,
                                   struct text_builder *why);
+/* Returns the member that a carrier of release 0.3 names (release_0_3.h), or NULL. */
+const char *copy_program_first_member(struct bytes program, struct arena *arena);

@@ -15,6 +15,7 @@
 #include "worker/replication/standby_link.h"
 #include "worker/runtime/copy_program.h"
 #include "worker/runtime/feed.h"
+#include "worker/runtime/release_0_3.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/snapshot.h"
 
@@ -148,16 +149,14 @@ static void take_sequences(const struct instance *next, const struct instance *b
     }
 }
 
-/* Call before take_runtime_state, which moves the outputs to the queues of `next`. A carrier passes the state to its
- * first member, whose program decides which alarms continue (see feed_read_state). */
+/* Call before take_runtime_state, which moves the outputs to the queues of `next`. */
 static void end_alarms(const struct instance *next, struct instance *before, enum program_effect effect,
                        uint64_t now_ms)
 {
     bool keeps_state = effect == PROGRAM_KEEPS_STATE;
-    if (now_ms == 0 || !before->program->has_alarms || (keeps_state && next->is_carrier && next->first_member != NULL))
-        return;
+    if (now_ms == 0 || !before->program->has_alarms || (keeps_state && next->is_carrier)) return;
     before->tail = next->tail;
-    instance_end_alarms(before, keeps_state && !next->is_carrier ? next : NULL, now_ms);
+    instance_end_alarms(before, keeps_state ? next : NULL, now_ms);
     deferred_forget(before->member, before);
 }
 
@@ -168,10 +167,6 @@ static void take_runtime_state(struct instance *next, struct instance *before, e
     next->handoff.skips_engine_state = false;
     output_queues_take(next, before);
     take_sequences(next, before);
-    if (!next->is_carrier || before->is_carrier) return;
-    OWNED(bytes_buffer) state = {0};
-    if (effect == PROGRAM_KEEPS_STATE) instance_write_state_without_queues(before, &state);
-    feed_adopt_state(next, bytes_buffer_view(&state));
 }
 
 /* Releases the member's previous instance, if there is one. */
@@ -180,10 +175,6 @@ static void replace_instance(struct instance *next, enum program_effect effect)
     struct member *member = next->member;
     struct instance *before = member->instance;
     member_set_instance(member, next);
-    if (effect == PROGRAM_RESETS_STATE) {
-        saved_alarms_finish(next, saved_alarms_remove(next, bytes_buffer_view(&member->inherited), SAVED_STATE_RESET));
-        bytes_buffer_free(&member->inherited);
-    }
     if (before != NULL && effect == PROGRAM_STARTS_LOG)
         release(before);
     else if (before != NULL)
@@ -214,18 +205,18 @@ static int apply_program(struct member *member, const struct input_record *recor
     if (member->instance != NULL && effect != PROGRAM_STARTS_LOG) {
         end_alarms(next, member->instance, effect, record->number);
         take_runtime_state(next, member->instance, effect);
+        if (next->is_carrier && !member->instance->is_carrier)
+            release_0_3_add_member(next, record->payload, effect == PROGRAM_KEEPS_STATE);
     }
     replace_instance(next, effect);
     return 0;
 }
 
-/* The alarms in the state of a carrier's first member are removed when that member loads it. */
 int feed_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
 {
     OWNED(bytes_buffer) edited = {0};
-    bool is_reset = instance->handoff.skips_engine_state || (instance->is_carrier && instance->first_member == NULL);
+    bool is_reset = instance->handoff.skips_engine_state;
     instance->feed->apply_program = apply_program;
-    if (instance->is_carrier && !is_reset) return feed_read_snapshot(instance, in, reset_streams);
     struct instance *before = saved_alarms_remove(instance, in, is_reset ? SAVED_STATE_RESET : SAVED_STATE_KEPT);
     if (before != NULL) snapshot_replace_engine(in, before, &edited);
     int rc = feed_read_snapshot(instance, before != NULL ? bytes_buffer_view(&edited) : in, reset_streams);
@@ -345,7 +336,7 @@ static bool prepare_member(struct instance *next)
     bool is_thawed = member->is_frozen && next->reshard.phase != RUN_RESHARD_EXPORTING;
     next->data->is_frozen |= member->is_frozen && !is_thawed;
     if (!member->is_frozen || is_thawed) member_fall_behind(member, timekeeping_peek(next));
-    if (member->instance == NULL) return member->inherited.length == 0;
+    if (member->instance == NULL) return true;
     /* An earlier epoch has imported the same state, and may have changed it since. */
     if (member->has_imported && next->handoff.state.length > 0) {
         next->handoff.state.length = 0;
@@ -374,7 +365,7 @@ void instance_open_member(struct instance *next)
     next->handoff.is_state_outdated = next->feed->instance->handoff.is_state_outdated && member->instance != NULL &&
                                       member->instance->data->phase == INSTANCE_BUILT;
     switch_to(next, effect, now_ms);
-    struct bytes state = bytes_buffer_view(imported.length > 0 ? &imported : &member->inherited);
+    struct bytes state = bytes_buffer_view(&imported);
     if (state.length > 0) load_first_state(next, state);
     deferred_continue(next);
     instance_start_member(next, is_new || (effect == PROGRAM_RESETS_STATE && state.length == 0 && !member->is_frozen));
@@ -411,7 +402,7 @@ static bool can_continue(const struct channel *channel, const struct channel *he
     return strcmp(channel->name, heir->name) == 0 &&
            connector_params_equal(&channel->params, &heir->params, no_params) && has_same_targets(channel, heir) &&
            channel->has_exactly_once_sink == heir->has_exactly_once_sink &&
-           (!channel->has_inputs || heir->instance->is_carrier ||
+           (!channel->has_inputs ||
             channel->instance->program->reads_metadata == heir->instance->program->reads_metadata) &&
            can_continue_session(channel, heir);
 }
@@ -464,7 +455,6 @@ static void pass_on(struct channel *channel, struct output_queue *queue)
     SWAP(struct table_load, channel->data->load, heir->data->load);
     SWAP(struct gap_watch, channel->data->sequence, heir->data->sequence);
     SWAP(struct source_session, channel->data->refused, heir->data->refused);
-    channel->data->connection->options.needs_headers |= next->is_carrier;
     take_filters(channel->data, heir->data);
     restart_counters(channel, heir);
     if (next->data->suspended.channel == heir) next->data->suspended.channel = channel;

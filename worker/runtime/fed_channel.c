@@ -106,9 +106,8 @@ void fed_channels_on_connected(const struct channel *source, bool has_session)
 {
     if (!is_shared_source(source)) return;
     bool is_resumed = has_session && source->data->session.is_persistent;
-    /* The pipeline that the carrier replaces may have created the session without subscribing. */
-    bool was_subscribed = source->data->has_session || source->data->has_solo_subscribed;
     EACH_READER (member, source->instance->feed)
-        if (!is_resumed || (member->fetched == NULL && !was_subscribed)) member_set_missed_updates(member, true);
+        if (!is_resumed || (member->fetched == NULL && !source->data->has_session))
+            member_set_missed_updates(member, true);
     replication_end_group(source->instance->replication);
 }

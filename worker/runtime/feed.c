@@ -136,7 +136,6 @@ void feed_remove_member(struct member *member)
     feed->replication.buffer.members--;
     if (member->instance != NULL) feed->free_instance(member->instance);
     bytes_buffer_free(&member->program);
-    bytes_buffer_free(&member->inherited);
     bytes_buffer_free(&member->retained);
     free(member->fetched);
     free(member->id);

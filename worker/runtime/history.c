@@ -31,7 +31,9 @@ struct subscription {
 struct sources { /* What one version of a program reads. */
     const struct sources *next;
     uint64_t program_hash;
-    bool is_carrier, is_own; /* `is_own`: the program is an unshared version of the reader's pipeline. */
+    bool is_carrier;
+    /* The program is an unshared version of the reader's pipeline. In release 0.3, it could precede a carrier. */
+    bool is_own;
     uint32_t fed_channel; /* The source of a member, or PROGRAM_NONE. */
     uint32_t count;
     struct subscription items[];
@@ -65,6 +67,7 @@ struct history_reader {
     uint64_t scouted; /* The number of records that the scout has sent and `main` has not passed yet. */
     bool has_begun, has_earlier_inputs;
     uint64_t begin_ms, last_ms; /* The start of the covered period, and the newest time in the log so far. */
+    bool is_behind; /* At `main`, the pipeline takes its inputs from the input backlog. */
     uint64_t cursor_ms; /* When the pipeline last fell behind. */
     struct bytes_buffer *out;
 };
@@ -331,6 +334,7 @@ static bool read_snapshot(struct history_reader *r, struct log_position *at, boo
         begin(r, start_ms);
         put_tables(r, is_member ? place.snapshot : state.payload);
     }
+    r->is_behind = place.is_behind;
     if (place.is_behind) start_scout(r, READER_SCOUTING);
     return true;
 }
@@ -429,6 +433,7 @@ static void follow_cursor(struct history_reader *r, const struct input_record *r
     if (record->member != at->member) return;
     bool falls_behind = is_added || is_change(record, MEMBER_BEHIND);
     if (falls_behind) r->cursor_ms = record->number;
+    if (falls_behind || record->kind == INPUT_NEXT) r->is_behind = falls_behind || record->subscription == 0;
     if (falls_behind || (record->kind == INPUT_NEXT && record->subscription == 0)) start_scout(r, READER_SCOUTING);
     if (is_change(record, MEMBER_REMOVED)) at->member = NO_MEMBER;
 }
@@ -445,7 +450,7 @@ static void select_record(struct history_reader *r, const struct input_record *r
     const struct log_position *at = &r->main;
     if (skips_backlog(at, record) && r->scouted > 0)
         r->scouted--;
-    else if (at->member == NO_MEMBER || at->sources == NULL)
+    else if (at->member == NO_MEMBER || at->sources == NULL || (record->is_unqueued && r->is_behind))
         return;
     else if (skips_backlog(at, record))
         put_at_cursor(r, at->sources, record);

@@ -277,7 +277,6 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         bool is_same_session = from->data->has_session && from->data->session.broker == channel->data->session.broker;
         if (!before->is_retired) {
             channel->data->has_session |= is_same_session;
-            channel->data->has_solo_subscribed |= from->data->has_solo_subscribed;
             channel->data->may_abandon_session |=
                 from->data->may_abandon_session || (from->data->has_session && !is_same_session);
         }

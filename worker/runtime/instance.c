@@ -4,6 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "worker/replication/journal.h"
+#include "worker/runtime/release_0_3.h"
 #include "worker/runtime/runtime.h"
 
 /* How long a close waits for the standby and for sinks on other connections. Unconfirmed outputs may be duplicated. */
@@ -683,10 +684,9 @@ int instance_discard_queue(struct instance *instance, struct text connector, str
 {
     struct instance *carrier = instance->feed->instance;
     struct output_queue *queue = output_queue_find(instance, connector);
-    struct output_queue *earlier = output_queue_earlier(instance, connector);
-    /* All members show the queues of a removed first member. */
-    if (queue == NULL && output_queues_owner(carrier) == carrier->member)
-        earlier = output_queue_find(carrier, connector);
+    /* All members show the queues of their carrier. */
+    struct output_queue *earlier =
+        queue == NULL ? output_queue_find(carrier, connector) : release_0_3_earlier_queue(instance, connector);
     if (instance_is_closing(instance) || (earlier != NULL && instance_is_closing(carrier))) return ERR_BUSY;
     if (queue == NULL && earlier == NULL) return ERR_NOT_FOUND;
     *out = (struct host_discard){0};

@@ -581,7 +581,6 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->keeps_client_ids = from->keeps_client_ids;
     instance->is_carrier = run_is_carrier(spec);
     instance->is_member = run_is_member(spec);
-    mem_replace(&instance->first_member, spec->feed.first_member);
     instance->publishes_exactly_once = spec->feed.publishes_exactly_once;
     instance->is_load_balanced = spec->replicas > 1 && spec->partition_key == NULL && spec->shard == NULL;
     text_append_format(&label, "%s%s%s", spec->group, spec->group[0] == '\0' ? "" : "/", spec->name);
@@ -666,7 +665,6 @@ void instance_free(struct instance *instance)
     backlog_list_free(&instance->status.backlogs);
     output_queues_free(instance);
     if (!instance->data->borrows_feed) feed_release(instance->feed);
-    free(instance->first_member);
     free(instance->handoff.members);
     bytes_buffer_free(&instance->handoff.state);
     if (instance->dead_letters != NULL)

@@ -161,7 +161,7 @@ void feed_apply_input(struct feed *feed, const struct input_record *record)
         if (!member->cursor.is_behind && !member->is_frozen && member->instance != NULL)
             instance_apply_input(member->instance, record);
     }
-    if (is_needed) backlog_append(feed, record);
+    if (is_needed && !record->is_unqueued) backlog_append(feed, record);
 }
 
 /* The downtime precedes the lookup tables that a starting instance loads. */
@@ -177,10 +177,13 @@ static bool must_wait(const struct instance *instance, enum input_kind kind)
 void feed_broadcast(struct feed *feed, struct input_record record)
 {
     uint64_t time_ms = record.kind == INPUT_CLOCK_STEP ? record.position.offset : record.number;
+    record.is_unqueued = record.kind == INPUT_MESSAGE;
     EACH_READER (member, feed) {
         if (!member->cursor.is_behind && !member->is_frozen && must_wait(member->instance, record.kind))
             member_fall_behind(member, time_ms);
-        member->is_touched |= member->cursor.is_behind && member->cursor.index == feed->backlog.records.count;
+        if (!member->cursor.is_behind) continue;
+        member->is_touched |= member->cursor.index == feed->backlog.records.count;
+        if (record.is_unqueued && member_reads(member, &record)) record.is_unqueued = false;
     }
     record.is_broadcast = true;
     member_log(&feed->own, record);

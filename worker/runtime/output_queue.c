@@ -125,21 +125,6 @@ struct output_queue *output_queue_find(const struct instance *instance, struct t
     return NULL;
 }
 
-struct member *output_queues_owner(const struct instance *instance)
-{
-    struct member *first =
-        instance->first_member == NULL ? NULL : feed_find_member(instance->feed, text_of(instance->first_member));
-    return first != NULL ? first : instance->member;
-}
-
-struct output_queue *output_queue_earlier(const struct instance *instance, struct text connector)
-{
-    const struct instance *carrier = instance->feed->instance;
-    if (!instance->is_member || instance_queued_outputs(carrier) == 0) return NULL;
-    struct output_queue *queue = output_queue_find(carrier, connector);
-    return queue != NULL && queue->records.count > 0 && output_queues_owner(carrier) == instance->member ? queue : NULL;
-}
-
 struct output_queue *output_queue_named(struct instance *instance, struct text connector)
 {
     struct output_queue *queue = output_queue_find(instance, connector);
@@ -216,7 +201,7 @@ bool instance_apply_discard(struct instance *instance, const struct input_record
         return false;
     if (queue != NULL) {
         queue_remove(&queue->records, record->position.offset, record->number);
-        output_queues_owner(instance)->discards.outputs += record->number;
+        instance->member->discards.outputs += record->number;
     } else {
         backlog_remove(instance->feed, (struct queue_range){record->position.offset, record->number});
         count_lost_inputs(instance->feed, record->payload);
@@ -228,7 +213,7 @@ void instance_log_discard(struct instance *instance, const struct input_record *
 {
     instance_log(instance, *record);
     INVARIANT(instance_apply_discard(instance, record));
-    output_queues_owner(instance)->last_discard = instance->replication->records;
+    instance->member->last_discard = instance->replication->records;
 }
 
 void backlog_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix)

@@ -7,7 +7,7 @@
 
 static void note_imported(struct member *member)
 {
-    bytes_buffer_free(&member->inherited);
+    member->lacks_state = false;
     member->has_imported = member->number != 0;
 }
 
@@ -205,7 +205,7 @@ static size_t state_bytes(void *self)
     const struct feed *feed = self;
     size_t bytes = feed->replication.buffer.memory_bytes;
     EACH_MEMBER (member, feed)
-        bytes += member->inherited.length + member_retained(member).length +
+        bytes += member_retained(member).length +
                  (member->instance == NULL ? 0 : pipeline_memory_bytes(member->instance->pipeline));
     return bytes;
 }

@@ -176,26 +176,17 @@ static void on_timer(uv_timer_t *timer)
     if (is_logging) instance_batch_end(instance);
 }
 
-/* True if the pipeline has run in the session that the carrier continues. It can have subscribed there after the
- * coordinators decided to replace it, so their record is not enough. */
-static bool had_own_session(const struct instance *instance)
-{
-    const struct instance *carrier = instance->feed->instance;
-    bool is_first = text_is(text_of(carrier->first_member), instance->pipeline_id);
-    return instance->handoff.has_started || (is_first && instance_source(carrier)->data->has_solo_subscribed);
-}
-
 void retained_start(struct instance *instance, bool is_first)
 {
     struct retained_fetch *fetch = &instance->data->retained;
     struct member *member = instance->member;
     uint32_t count;
     if (fetch->phase != FETCH_DONE || member->is_frozen) return;
-    bool is_inherited = member->fetched == NULL && had_own_session(instance);
-    /* Only the carrier's connection shows whether that session has received them. See fed_channels_on_connected. */
-    if (is_inherited && !instance_source(instance->feed->instance)->data->has_been_up) return;
+    bool has_lost_record = member->fetched == NULL && instance->handoff.has_started;
+    /* Only the carrier's connection shows whether the session still exists. See fed_channels_on_connected. */
+    if (has_lost_record && !instance_source(instance->feed->instance)->data->has_been_up) return;
     free(missing_filters(instance, &count));
-    if (count == 0 || is_inherited) {
+    if (count == 0 || has_lost_record) {
         record_fetched(instance);
         return;
     }

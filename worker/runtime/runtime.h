@@ -121,13 +121,14 @@ struct member {
     char *id;
     uint64_t epoch; /* Of the last instance. */
     struct bytes_buffer program; /* See copy_program.h. */
-    struct bytes_buffer inherited; /* For run_feed.first_member, the snapshot that its first instance loads. */
     char *fetched; /* The filters whose retained messages were received, one per line. NULL if unknown. */
     struct bytes_buffer retained; /* The payloads of MEMBER_RETAINED. */
     size_t retained_from; /* The offset of the first message in `retained` that is not processed yet. */
     bool is_frozen; /* See MEMBER_FROZEN. */
     bool has_imported; /* An INPUT_STATE record has replaced its initial state. */
     bool has_missed_updates; /* See MEMBER_MISSED_UPDATES. */
+
+    bool lacks_state; /* Set only while a state of release 0.3 is read. See release_0_3.h. */
 
     /* These are used only by the primary. */
     bool is_listed; /* See run_feed.members. */
@@ -303,7 +304,6 @@ struct channel_data {
     /* For a retired channel, the loop time at which the session is assumed to have expired. */
     uint64_t retired_until_ms;
     bool has_been_up;
-    bool has_solo_subscribed; /* An instance on this worker that was no carrier has subscribed in this session. */
     uint64_t connections; /* Number of successful connects. */
     bool has_session; /* The broker is expected to have a session from this instance or an earlier one. */
     uint32_t failures; /* Consecutive failed attempts. */
@@ -537,6 +537,8 @@ MUST_CHECK int backlog_read(struct feed *feed, const struct instance *instance, 
                             struct input_record *out, uint64_t *sequence);
 /* Returns the member's filter that matches the topic, or NULL. */
 const struct connection_filter *instance_match(const struct instance *instance, struct text topic);
+/* True for a message that the member subscribes to. A member without an instance reads every message. */
+bool member_reads(const struct member *member, const struct input_record *record);
 /* Writes the payload of the INPUT_DISCARD record for this range to *out, which must be empty. */
 void backlog_count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out);
 void backlog_write(const struct feed *feed, struct bytes_buffer *out); /* Includes the cursor of member 0. */
@@ -611,11 +613,6 @@ uint64_t instance_queued_outputs(const struct instance *instance);
 struct output_queue *output_queue_find(const struct instance *instance, struct text connector); /* Or NULL. */
 /* Like output_queue_find, but adds a missing queue. This invalidates pointers to the other queues. */
 struct output_queue *output_queue_named(struct instance *instance, struct text connector);
-/* A carrier delivers the outputs that its first member queued before the feed was shared. Returns that member for a
- * carrier, unless it was removed, and otherwise the instance's own. */
-struct member *output_queues_owner(const struct instance *instance);
-/* Returns the carrier's queue that precedes the member's own for this connector, or NULL if it has no outputs. */
-struct output_queue *output_queue_earlier(const struct instance *instance, struct text connector);
 struct channel *output_queue_channel(const struct instance *instance, const struct output_queue *queue); /* Or NULL. */
 /* Returns a log record that refers to the queue. */
 struct input_record output_queue_record(const struct instance *instance, const struct output_queue *queue,
@@ -825,9 +822,6 @@ void instance_release(struct instance *instance); /* Ends one of instance_data.h
 
 /* Implements feed_read_state. Requires feed.apply_program. */
 MUST_CHECK int feed_read_snapshot(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
-/* Passes the cursor and the state of the pipeline that a carrier replaces to its first member. `snapshot` is empty if
- * that state is reset. */
-void feed_adopt_state(struct instance *carrier, struct bytes snapshot);
 
 /* ---- saved_alarms.c ---- */
 

@@ -2,6 +2,7 @@
  * queues within the pipeline's buffer. Only this file decides on discards, and the standby follows its records. */
 #include <errno.h>
 
+#include "worker/runtime/release_0_3.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/trace_delivery.h"
 
@@ -31,11 +32,10 @@ static void discard(struct instance *instance, const struct output_queue *queue,
     record.position.offset = range.index;
     record.number = range.count;
     instance_log_discard(instance, &record);
-    struct instance *owner = output_queues_owner(instance)->instance;
-    if (!instance_is_open(owner)) return;
-    owner->member->is_touched = true;
-    owner->data->outputs_discarded += range.count;
-    condition_observe(owner, CONDITION_OUTPUTS_LOST, fix, "connector %s: %s", queue->connector, cause);
+    if (!instance_is_open(instance)) return;
+    instance->member->is_touched = true;
+    instance->data->outputs_discarded += range.count;
+    condition_observe(instance, CONDITION_OUTPUTS_LOST, fix, "connector %s: %s", queue->connector, cause);
 }
 
 static uint64_t committed_count(const struct output_queue *queue)
@@ -220,7 +220,7 @@ void channel_send(struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
     if (queue == NULL || queue->records.count == 0 ||
-        output_queue_earlier(channel->instance, text_of(channel->name)) != NULL)
+        release_0_3_earlier_queue(channel->instance, text_of(channel->name)) != NULL)
         return;
     while (can_send(channel) && send_next(channel)) continue;
     /* A refusal becomes a dead letter before it is settled. */

@@ -437,18 +437,6 @@ bool snapshot_take_members(struct bytes *snapshot, struct bytes *out)
     return true;
 }
 
-void snapshot_copy_rules(struct bytes snapshot, struct bytes_buffer *out)
-{
-    struct section_head head;
-    struct bytes body;
-    size_t begin = out->length;
-    while (bytes_take(&snapshot, &head, sizeof head) && bytes_cut(&snapshot, head.length, &body))
-        if (head.kind == SECTION_ENGINE || head.kind == SECTION_SUSPENDED || head.kind == SECTION_INJECTION_KEYS ||
-            head.kind == SECTION_ALARM_PROGRAM)
-            write_section(out, (enum section_kind)head.kind, body);
-    bytes_buffer_append_crc(out, begin);
-}
-
 /* ---- Alarms ---- */
 
 bool snapshot_alarm_program(struct bytes snapshot, uint64_t *fingerprint, struct bytes *program)

@@ -29,5 +29,3 @@ struct stored_place { /* A member in the snapshot of a carrier. The parts may be
     struct bytes program, snapshot;
 };
 bool feed_find_place(struct bytes snapshot, struct text pipeline_id, struct stored_place *out); /* See feed_state.c. */
-/* Appends a snapshot with only those parts that do not depend on the pipeline id, its sessions or its queues. */
-void snapshot_copy_rules(struct bytes snapshot, struct bytes_buffer *out);

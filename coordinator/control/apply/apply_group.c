@@ -117,32 +117,16 @@ static int check_placements(const struct put *put)
     return rc;
 }
 
-/* Returns the solo that the pipeline's feed id names, which becomes the carrier. Returns NULL if there is none. */
-static struct instance *solo_to_demote(const struct put *put, const struct spec_pipeline *pipeline)
-{
-    struct instance *host = control_instance(put->change->c, pipeline->reads.feed_id);
-    return host != NULL && !instance_is_carrier(host) && instance_index_find(&put->existing, pipeline, 0) == host
-               ? host
-               : NULL;
-}
-
-/* Checks that each feed is new, or has a carrier in this group, or has a solo that can still become one. */
+/* Checks that each feed is new, or has a carrier in this group. */
 static int check_feeds(const struct put *put)
 {
-    OWNED(map) demoted = {0};
-    const struct spec_pipeline *pipelines = put->spec->pipelines.items;
     for (uint32_t i = 0; i < put->spec->pipelines.count; i++) {
-        struct instance *solo = solo_to_demote(put, &pipelines[i]);
-        if (solo != NULL && sharing_may_demote(solo, &pipelines[i])) map_put_cstr(&demoted, solo->pipeline_id, solo);
-    }
-    for (uint32_t i = 0; i < put->spec->pipelines.count; i++) {
-        const struct spec_reads *reads = &pipelines[i].reads;
+        const struct spec_reads *reads = &put->spec->pipelines.items[i].reads;
         const struct instance *host = control_instance(put->change->c, reads->feed_id);
         if (reads->feed_id != NULL && reads->declaration == NULL &&
             !text_list_has(&put->connectors[i], reads->connector))
             return ERR_INVALID;
-        if (host == NULL || map_get_cstr(&demoted, host->pipeline_id) != NULL) continue;
-        if (!instance_is_carrier(host) || host->group != put->group) return ERR_CONFLICT;
+        if (host != NULL && (!instance_is_carrier(host) || host->group != put->group)) return ERR_CONFLICT;
     }
     return 0;
 }
@@ -308,16 +292,6 @@ static void match_instances(struct put *put)
         if (group->instances.items[i]->last_epoch == 0) reshard_add(group->instances.items[i]);
 }
 
-static void demote_solos(struct put *put)
-{
-    for (uint32_t i = 0; i < put->spec->pipelines.count; i++) {
-        struct instance *solo = solo_to_demote(put, &put->spec->pipelines.items[i]);
-        if (solo != NULL) carriers_demote(put->change, solo, &put->spec->pipelines.items[i]);
-    }
-    map_free(&put->existing);
-    instance_index_build(&put->existing, put->group);
-}
-
 static enum history_kind kind_of(const struct put *put, bool is_update)
 {
     if (put->cmd->action == VERSION_ROLLBACK) return HISTORY_GROUP_ROLLED_BACK;
@@ -329,7 +303,6 @@ static void execute(struct put *put)
     bool is_update = put->group != NULL;
     if (is_update) {
         forget_deleted_pauses(put->group);
-        demote_solos(put);
         rollout_pin_changed(put->group, put->spec, put->connectors);
     } else {
         create_group(put);

@@ -3,84 +3,32 @@
  * A carrier's program is derived from its members whenever they change. During a rollout, a changed program is a step
  * of its own. It precedes the steps of the members, so that they find their filters subscribed. */
 #include "common/base/mem.h"
-#include "common/base/rng.h"
 #include "coordinator/control/apply/machine.h"
 #include "coordinator/control/state/sharing.h"
 
 /* ---- Creating ---- */
 
-/* The carrier keeps the program of its instance until carriers_update gives it its own. */
-static void make_carrier(struct change *change, struct instance *instance)
+/* The carrier has the program of this member until carriers_update gives it its own. */
+static struct instance *create(struct change *change, const struct instance *member, const char *id)
 {
-    struct group *group = instance->group;
-    instance->sharing.program = program_copy_of(instance_program(instance));
-    instance->sharing.feed_id = mem_strdup(instance->pipeline_id);
-    instance->sharing.first_epoch = instance->last_epoch + 1;
-    instance->pipeline = UINT32_MAX;
-    group->carriers.items = mem_realloc_array(group->carriers.items, group->carriers.count + 1, sizeof instance);
-    group->carriers.items[group->carriers.count++] = instance;
-    instance_touch_feed(change, instance);
-}
-
-static void make_member(struct instance *instance, struct instance *carrier)
-{
-    instance->sharing.carrier = carrier;
-    instance->sharing.feed_id = mem_strdup(carrier->pipeline_id);
-    instance->is_stateful = true;
+    struct group *group = member->group;
+    struct instance *carrier = instance_new(change, group, member->pipeline, 0, id);
+    carrier->sharing.program = program_copy_of(instance_program(carrier));
+    carrier->sharing.feed_id = mem_strdup(id);
+    carrier->pipeline = UINT32_MAX;
+    group->carriers.items = mem_realloc_array(group->carriers.items, group->carriers.count + 1, sizeof carrier);
+    group->carriers.items[group->carriers.count++] = carrier;
+    return carrier;
 }
 
 void carriers_add_member(struct change *change, struct instance *member)
 {
     const char *id = instance_spec(member)->reads.feed_id;
     struct instance *carrier = control_instance(change->c, id);
-    if (carrier == NULL) {
-        carrier = instance_new(change, member->group, member->pipeline, 0, id);
-        make_carrier(change, carrier);
-    }
-    make_member(member, carrier);
+    member->sharing.carrier = carrier != NULL ? carrier : create(change, member, id);
+    member->sharing.feed_id = mem_strdup(id);
+    member->is_stateful = true;
     instance_touch_feed(change, member);
-}
-
-/* Makes an earlier version of the pipeline a member too, because a rollback cannot undo a demotion. */
-static void move_version(struct spec *spec, const struct spec_pipeline *next)
-{
-    const struct spec_pipeline *found = spec == NULL ? NULL : spec_pipeline_find(spec, text_of(next->name));
-    if (found == NULL) return;
-    struct spec_pipeline *earlier = &spec->pipelines.items[found - spec->pipelines.items];
-    if (strcmp(earlier->source, next->source) == 0) {
-        spec_reads_free(&earlier->reads);
-        fields_copy(spec_reads_fields(), &earlier->reads, &next->reads);
-    }
-    mem_replace(&earlier->reads.feed_id, next->reads.feed_id);
-}
-
-void carriers_demote(struct change *change, struct instance *solo, const struct spec_pipeline *next)
-{
-    struct group *group = solo->group;
-    struct rng ids;
-    char id[RNG_UUID_BYTES];
-    rng_init(&ids, text_hash(change->index, text_of(solo->pipeline_id)));
-    rng_uuid(&ids, id);
-    move_version(group->spec, next);
-    if (group->base != NULL) move_version(group->base->spec, next);
-    struct instance *member = instance_new(change, group, solo->pipeline, 0, id);
-    for (uint32_t i = 0; i < group->instances.count; i++)
-        if (group->instances.items[i] == solo) group->instances.items[i] = member;
-    member->version = solo->version;
-    member->last_epoch = solo->last_epoch;
-    member->has_state = solo->has_state;
-    member->is_paused = solo->is_paused;
-    member->sharing.has_started = solo->has_run || copies_are_needed(solo);
-    member->sharing.has_run_alone = solo->has_run;
-    member->states_lost = solo->states_lost;
-    solo->states_lost = 0;
-    member->conditions = solo->conditions;
-    memset(&solo->conditions, 0, sizeof solo->conditions);
-    solo->sharing.first_member = mem_strdup(id);
-    solo->sharing.publishes_exactly_once = instance_spec(solo)->reads.has_exactly_once_sink;
-    update_pin_current_program(solo);
-    make_carrier(change, solo);
-    make_member(member, solo);
 }
 
 /* ---- Updating ---- */

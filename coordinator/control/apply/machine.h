@@ -282,9 +282,6 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
 /* ---- carriers.c ---- */
 /* Adds a new instance to the feed that its spec names. Creates the carrier if there is none. */
 void carriers_add_member(struct change *change, struct instance *member);
-/* Turns a solo into a carrier, which keeps its id, session, copies and standby. A new member takes its place in the
- * group. `next` is the pipeline in the spec that is about to become active. */
-void carriers_demote(struct change *change, struct instance *solo, const struct spec_pipeline *next);
 void carriers_touch(struct change *change, const struct group *group); /* Call when the desired programs change. */
 /* Gives each touched carrier the program that its members need. */
 void carriers_update(struct change *change, const struct group *group);

@@ -13,14 +13,12 @@ static struct worker *active_worker(const struct instance *carrier)
     const struct assignment *active = instance_is_target_paused(carrier) ? &carrier->current : instance_next(carrier);
     bool is_down = carrier->status == INSTANCE_FAILED || carrier->status == INSTANCE_WAITING_FOR_STATE;
     if (is_down || active->worker == NULL || worker_is_lost(active->worker)) return NULL;
-    return sharing_carries_at(carrier, instance_desired_epoch(carrier, active->worker)) ? active->worker : NULL;
+    return instance_desired_epoch(carrier, active->worker) != 0 ? active->worker : NULL;
 }
 
 static struct worker *next_worker(const struct instance *carrier)
 {
-    const struct standby *standby = &carrier->standby;
-    if (instance_is_target_paused(carrier)) return carrier->target.worker;
-    return sharing_carries_at(carrier, standby->epoch) ? standby->worker : NULL;
+    return instance_is_target_paused(carrier) ? carrier->target.worker : carrier->standby.worker;
 }
 
 static bool should_run(const struct instance *member)

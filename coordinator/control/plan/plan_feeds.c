@@ -6,11 +6,15 @@
 #include "common/catalog/connector_type.h"
 #include "coordinator/control/state/sharing.h"
 
-struct draft { /* A feed, or a solo that could become one. */
-    const struct instance *host; /* The deployed carrier or solo, or NULL. */
+/* Above this number of filters, a feed takes no pipeline without common topics. The rest of its limit is left for
+ * edits, because a member that no longer fits has to move. */
+#define UNRELATED_FILTERS_MAX 128u
+
+struct draft { /* A deployed feed, or a new one. A new one may remain a solo. */
+    const struct instance *carrier; /* NULL for a new feed. */
     const struct spec_pipeline *first; /* Has the settings of all pipelines of the draft. */
     uint32_t pipelines;
-    bool is_closed; /* The solo is too busy to become a carrier. */
+    bool is_shared; /* The draft has a carrier, or will get one. */
     struct text_list filters;
     size_t filter_bytes;
 };
@@ -19,11 +23,13 @@ struct entry { /* A pipeline of the new spec. */
     struct spec_pipeline *pipeline;
     const struct spec_pipeline *before; /* NULL if the pipeline is new. */
     const struct instance *instance; /* NULL unless it is deployed with exactly one instance. */
-    struct draft *draft;
+    struct draft *draft; /* NULL for a solo, and until the entry is assigned. */
+    bool stays_solo; /* The pipeline is deployed without a carrier, and does not move. */
     uint64_t order; /* Entries are assigned in ascending order. */
 };
 
 struct assigner {
+    const struct control *control;
     struct entry *entries;
     uint32_t count;
     struct draft *drafts; /* Those of deployed pipelines come first, and the oldest of them first. */
@@ -71,13 +77,12 @@ static bool fits(const struct draft *draft, const struct spec_pipeline *pipeline
            !is_misfit(draft, pipeline, &ignored);
 }
 
-static bool has_common_topics(const struct draft *draft, const struct spec_pipeline *pipeline)
+static bool has_common_topics(const struct text_list *filters, const struct spec_pipeline *pipeline)
 {
     const struct topic_syntax *syntax = connector_topic_syntax(TEXT("mqtt"));
     for (uint32_t i = 0; i < pipeline->reads.filters.count; i++)
-        for (uint32_t k = 0; k < draft->filters.count; k++)
-            if (syntax->overlaps(text_of(pipeline->reads.filters.items[i]), text_of(draft->filters.items[k])))
-                return true;
+        for (uint32_t k = 0; k < filters->count; k++)
+            if (syntax->overlaps(text_of(pipeline->reads.filters.items[i]), text_of(filters->items[k]))) return true;
     return false;
 }
 
@@ -86,6 +91,7 @@ static void join(struct draft *draft, struct entry *entry)
     const struct text_list *filters = &entry->pipeline->reads.filters;
     entry->draft = draft;
     if (draft->pipelines++ == 0) draft->first = entry->pipeline;
+    draft->is_shared |= draft->pipelines > 1;
     for (uint32_t i = 0; i < filters->count; i++) {
         if (text_list_has(&draft->filters, filters->items[i])) continue;
         text_list_add(&draft->filters, filters->items[i]);
@@ -93,9 +99,9 @@ static void join(struct draft *draft, struct entry *entry)
     }
 }
 
-static struct draft *add_draft(struct assigner *a, const struct instance *host)
+static struct draft *add_draft(struct assigner *a, const struct instance *carrier)
 {
-    a->drafts[a->drafts_count] = (struct draft){.host = host};
+    a->drafts[a->drafts_count] = (struct draft){.carrier = carrier, .is_shared = carrier != NULL};
     return &a->drafts[a->drafts_count++];
 }
 
@@ -121,17 +127,8 @@ static uint32_t change_rank(const struct entry *entry)
 static void keep_member(struct assigner *a, struct entry *entry)
 {
     struct draft *draft = a->drafts, *named = find_named(a, entry->pipeline);
-    while (draft->host != entry->instance->sharing.carrier) draft++;
+    while (draft->carrier != entry->instance->sharing.carrier) draft++;
     if ((named == NULL || named == draft) && fits(draft, entry->pipeline)) join(draft, entry);
-}
-
-static void keep_solo(struct assigner *a, struct entry *entry)
-{
-    if (find_named(a, entry->pipeline) != NULL) return;
-    struct draft *draft = add_draft(a, entry->instance);
-    draft->is_closed = entry->instance == NULL || !fits(draft, entry->pipeline) ||
-                       !sharing_may_demote(entry->instance, entry->pipeline);
-    join(draft, entry);
 }
 
 static void keep_deployed(struct assigner *a, const struct group *group)
@@ -143,7 +140,7 @@ static void keep_deployed(struct assigner *a, const struct group *group)
             if (entry->instance != NULL && instance_is_member(entry->instance))
                 keep_member(a, entry);
             else
-                keep_solo(a, entry);
+                entry->stays_solo = entry->pipeline->feed_name == NULL || has_same_name(entry->before, entry->pipeline);
         }
 }
 
@@ -178,30 +175,78 @@ static int compare_entries(const void *a, const void *b)
     return (left > right) - (left < right);
 }
 
-static int join_named(struct assigner *a, struct entry *entry, struct draft *draft)
+static int join_named(struct assigner *a, struct entry *entry)
 {
     OWNED(text_builder) reason = {0};
-    if (is_misfit(draft, entry->pipeline, &reason))
-        text_append_cstr(&reason, ". Change that, or name another feed");
-    else if (draft->is_closed)
-        text_append_format(&reason, "'%s' is being changed or is not running. Let it run first", draft->first->name);
-    else
-        join(draft, entry);
-    if (reason.length == 0) return 0;
-    text_append_format(a->why, "Pipeline '%s' cannot join the feed '%s', because %s", entry->pipeline->name,
-                       entry->pipeline->feed_name, reason.data);
-    return ERR_INVALID;
+    struct draft *draft = find_named(a, entry->pipeline);
+    if (draft == NULL) draft = add_draft(a, NULL);
+    if (is_misfit(draft, entry->pipeline, &reason)) {
+        text_append_format(a->why,
+                           "Pipeline '%s' cannot join the feed '%s', because %s. Change that, or name another feed",
+                           entry->pipeline->name, entry->pipeline->feed_name, reason.data);
+        return ERR_INVALID;
+    }
+    draft->is_shared = true;
+    join(draft, entry);
+    return 0;
+}
+
+static struct draft *find_with_common_topics(const struct assigner *a, const struct spec_pipeline *pipeline)
+{
+    for (struct draft *draft = a->drafts; draft < a->drafts + a->drafts_count; draft++)
+        if (has_common_topics(&draft->filters, pipeline) && fits(draft, pipeline)) return draft;
+    return NULL;
+}
+
+/* Returns the number of workers over which the feeds of such pipelines can spread. */
+static uint32_t count_workers(const struct control *c, const struct spec_pipeline *pipeline)
+{
+    uint32_t count = 0;
+    if (pipeline->worker_affinity != NULL) return 1;
+    MAP_EACH (entry, &c->workers) {
+        const struct worker *worker = entry->value;
+        count += worker_is_ready(worker) && labels_match(&worker->labels, &pipeline->worker_selector);
+    }
+    return count;
+}
+
+/* Returns the smallest feed that fits, or NULL while there are fewer such feeds than workers. */
+static struct draft *find_smallest(const struct assigner *a, const struct spec_pipeline *pipeline)
+{
+    struct draft *smallest = NULL;
+    uint32_t count = 0;
+    for (struct draft *draft = a->drafts; draft < a->drafts + a->drafts_count; draft++) {
+        if (draft->first == NULL || (!draft->is_shared && draft->first->reads.is_direct)) continue;
+        if (draft->filters.count >= UNRELATED_FILTERS_MAX || !fits(draft, pipeline)) continue;
+        if (smallest == NULL || draft->pipelines < smallest->pipelines) smallest = draft;
+        count++;
+    }
+    return count < count_workers(a->control, pipeline) ? NULL : smallest;
+}
+
+/* True if the pipeline could have shared with a deployed solo. It then starts a feed that later pipelines can join. */
+static bool has_similar_solo(const struct assigner *a, const struct spec_pipeline *pipeline)
+{
+    for (const struct entry *entry = a->entries; entry < a->entries + a->count; entry++) {
+        const struct spec_pipeline *solo = entry->pipeline;
+        if (!entry->stays_solo || !fits(&(struct draft){.first = solo}, pipeline)) continue;
+        if (has_common_topics(&solo->reads.filters, pipeline) || (!solo->reads.is_direct && !pipeline->reads.is_direct))
+            return true;
+    }
+    return false;
 }
 
 static int assign(struct assigner *a, struct entry *entry)
 {
-    struct draft *draft = find_named(a, entry->pipeline), *end = a->drafts + a->drafts_count;
-    if (draft != NULL) return join_named(a, entry, draft);
-    draft = a->drafts;
-    while (draft < end &&
-           (draft->is_closed || !has_common_topics(draft, entry->pipeline) || !fits(draft, entry->pipeline)))
-        draft++;
-    if (draft == end) add_draft(a, NULL)->is_closed = !fits(&(struct draft){0}, entry->pipeline);
+    const struct spec_pipeline *pipeline = entry->pipeline;
+    if (pipeline->feed_name != NULL) return join_named(a, entry);
+    if (!fits(&(struct draft){0}, pipeline)) return 0;
+    struct draft *draft = find_with_common_topics(a, pipeline);
+    if (draft == NULL && !pipeline->reads.is_direct) draft = find_smallest(a, pipeline);
+    if (draft == NULL) {
+        draft = add_draft(a, NULL);
+        draft->is_shared = has_similar_solo(a, pipeline);
+    }
     join(draft, entry);
     return 0;
 }
@@ -213,17 +258,17 @@ static void set_feed_id(const struct entry *entry, uint64_t seed)
     const struct draft *draft = entry->draft;
     struct rng ids;
     char id[RNG_UUID_BYTES];
+    mem_free_at(&entry->pipeline->reads.feed_id);
+    if (draft == NULL || !draft->is_shared) return;
     rng_init(&ids, text_hash(seed, text_of(draft->first->name)));
     rng_uuid(&ids, id);
-    if (draft->pipelines > 1 || (draft->host != NULL && instance_is_carrier(draft->host)))
-        mem_replace(&entry->pipeline->reads.feed_id, draft->host != NULL ? draft->host->pipeline_id : id);
-    else
-        mem_free_at(&entry->pipeline->reads.feed_id);
+    entry->pipeline->reads.feed_id = mem_strdup(draft->carrier != NULL ? draft->carrier->pipeline_id : id);
 }
 
-int plan_feeds(const struct group *group, struct spec *spec, uint64_t seed, struct text_builder *why)
+int plan_feeds(const struct control *c, struct spec *spec, uint64_t seed, struct text_builder *why)
 {
-    struct assigner a = {.count = spec->pipelines.count, .why = why};
+    const struct group *group = control_group(c, spec->name);
+    struct assigner a = {.control = c, .count = spec->pipelines.count, .why = why};
     int rc = 0;
     a.entries = mem_zalloc_array(a.count, sizeof *a.entries);
     a.drafts = mem_zalloc_array(a.count + (group == NULL ? 0 : group->carriers.count), sizeof *a.drafts);
@@ -239,7 +284,7 @@ int plan_feeds(const struct group *group, struct spec *spec, uint64_t seed, stru
     keep_deployed(&a, group);
     qsort(a.entries, a.count, sizeof *a.entries, compare_entries);
     for (uint32_t i = 0; rc == 0 && i < a.count; i++)
-        if (a.entries[i].draft == NULL) rc = assign(&a, &a.entries[i]);
+        if (a.entries[i].draft == NULL && !a.entries[i].stays_solo) rc = assign(&a, &a.entries[i]);
     for (uint32_t i = 0; rc == 0 && i < a.count; i++) set_feed_id(&a.entries[i], seed);
     for (uint32_t i = 0; i < a.drafts_count; i++) text_list_free(&a.drafts[i].filters);
     free(a.drafts);

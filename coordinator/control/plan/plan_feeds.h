@@ -1,8 +1,11 @@
 /* Decides which pipelines of a group share a feed.
  *
- * Feeds never merge or split by themselves. A deployed pipeline stays where it is while it fits, and a feed follows if
- * all its members change together. A new pipeline joins the oldest feed or solo that has the same `feed` setting, fits
- * and reads some of its topics. A named feed needs no common topics. New pipelines join widest filter first. */
+ * Feeds never merge or split by themselves. A member stays while it fits, and a feed follows if all its members change
+ * together. A solo stays a solo unless it gets a new feed name. New pipelines are assigned widest filter first:
+ * 1. A pipeline with a feed name joins or starts the feed with that name.
+ * 2. Any other joins the oldest feed that fits and reads some of its topics.
+ * 3. Unless it is direct, it joins the smallest feed that fits, provided that there are as many of those as workers.
+ * 4. Otherwise it starts a feed. If no other pipeline joins, and the group has no similar solo, it becomes a solo. */
 #pragma once
 
 #include "coordinator/control/state/state.h"
@@ -14,4 +17,4 @@
 
 /* Sets reads.feed_id in the pipelines of `spec`, whose other reads must be set. `seed` determines the ids of new feeds.
  * Returns ERR_INVALID, with the reason and the fix in *why, if a pipeline does not fit the feed that it names. */
-MUST_CHECK int plan_feeds(const struct group *group, struct spec *spec, uint64_t seed, struct text_builder *why);
+MUST_CHECK int plan_feeds(const struct control *c, struct spec *spec, uint64_t seed, struct text_builder *why);

@@ -40,7 +40,6 @@ struct instance *instance_index_find(const struct map *index, const struct spec_
 {
     OWNED(text_builder) key = {0}, name = {0};
     struct instance *replica = map_get(index, make_key(&key, pipeline->name, position, NULL, pipeline->reads.feed_id));
-    if (replica == NULL) replica = map_get(index, make_key(&key, pipeline->name, position, NULL, NULL));
     if (replica != NULL && instance_position(replica, pipeline) == position) return replica;
     const char *shard = instance_shard_name(pipeline, position, &name);
     return shard == NULL ? NULL : map_get(index, make_key(&key, pipeline->name, position, shard, NULL));
@@ -79,10 +78,7 @@ uint32_t instance_index_number(const struct map *index, const struct spec_pipeli
 uint32_t instance_position(const struct instance *instance, const struct spec_pipeline *pipeline)
 {
     OWNED(text_builder) name = {0};
-    struct text feed_id = text_of(pipeline->reads.feed_id);
-    /* A solo whose id names the feed is about to become its carrier and its first member. */
-    if (!text_equal(feed_id, text_of(instance->sharing.feed_id)) && !text_is(feed_id, instance->pipeline_id))
-        return POSITION_NONE;
+    if (!text_equal(text_of(pipeline->reads.feed_id), text_of(instance->sharing.feed_id))) return POSITION_NONE;
     if (pipeline->shards.count == 0) {
         if (instance->replica >= pipeline->replicas) return POSITION_NONE;
         const char *shard = instance_shard_name(pipeline, instance->replica, &name);

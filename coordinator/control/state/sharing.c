@@ -33,13 +33,7 @@ uint32_t sharing_count_pipelines(const struct worker *worker)
 bool sharing_is_listed(const struct instance *member)
 {
     bool has_failed = member->status == INSTANCE_FAILED || member->status == INSTANCE_QUARANTINED;
-    return member->sharing.has_started || (member->last_epoch > 0 && !has_failed) ||
-           text_is(text_of(member->sharing.carrier->sharing.first_member), member->pipeline_id);
-}
-
-bool sharing_carries_at(const struct instance *instance, uint64_t epoch)
-{
-    return instance_is_carrier(instance) && epoch >= instance->sharing.first_epoch;
+    return member->sharing.has_started || (member->last_epoch > 0 && !has_failed);
 }
 
 struct instance *sharing_only_instance(const struct group *group, const char *pipeline)
@@ -84,31 +78,6 @@ bool sharing_overlaps_partly(const char *a, const char *b)
     return connector_topic_syntax(TEXT("mqtt"))->overlaps(text_of(a), text_of(b)) && !covers(a, b) && !covers(b, a);
 }
 
-/* True if an earlier version of a pipeline could run in the feed of `next`. An unchanged program reads the same topics,
- * even if they were not recorded. */
-static bool could_share(const struct spec_pipeline *earlier, const struct spec_pipeline *next)
-{
-    if (earlier == NULL) return true;
-    struct spec_pipeline known = *earlier;
-    if (strcmp(earlier->source, next->source) == 0) known.reads = next->reads;
-    return spec_is_undivided(earlier) && !earlier->declines_feed && earlier->reads.feed_id == NULL &&
-           sharing_difference(&known, next) == NULL;
-}
-
-bool sharing_may_demote(const struct instance *solo, const struct spec_pipeline *next)
-{
-    const struct rollout_base *base = solo->group->base;
-    const struct worker *worker = solo->current.worker;
-    bool is_starting = solo->status == INSTANCE_DEPLOYING && solo->cleared_before == 0;
-    bool is_changing = solo->roll != ROLL_NONE || solo->program != NULL || solo->current.program != NULL ||
-                       solo->previous.count > 0 || solo->reshard != RESHARD_NONE || solo->target.worker != NULL;
-    if (solo->sharing.feed_id != NULL || is_changing || instance_is_quarantined(solo)) return false;
-    if (!(instance_is_processing(solo) || is_starting) || (worker != NULL && worker_is_lost(worker))) return false;
-    return could_share(instance_spec(solo), next) &&
-           (base == NULL || base->spec == NULL ||
-            could_share(spec_pipeline_find(base->spec, text_of(next->name)), next));
-}
-
 static bool is_read_by_feed(const struct control *c, const char *connector)
 {
     MAP_EACH (entry, &c->instances)
@@ -151,11 +120,16 @@ struct filters { /* No filter covers another. The strings are borrowed. */
 /* Skips a filter that needs a second session. This happens only to the earlier version of an edited member. */
 static void add_filter(struct filters *set, const char *filter)
 {
+    const struct topic_syntax *syntax = connector_topic_syntax(TEXT("mqtt"));
     uint32_t kept = 0;
+    bool replaces = false;
+    for (uint32_t i = 0; i < set->count; i++) {
+        if (!syntax->overlaps(text_of(set->items[i]), text_of(filter))) continue;
+        if (!covers(filter, set->items[i]) || covers(set->items[i], filter)) return;
+        replaces = true;
+    }
     for (uint32_t i = 0; i < set->count; i++)
-        if (covers(set->items[i], filter) || sharing_overlaps_partly(set->items[i], filter)) return;
-    for (uint32_t i = 0; i < set->count; i++)
-        if (!covers(filter, set->items[i])) set->items[kept++] = set->items[i];
+        if (!replaces || !covers(filter, set->items[i])) set->items[kept++] = set->items[i];
     set->count = kept;
     if (set->count < ARRAY_COUNT(set->items)) set->items[set->count++] = filter;
 }

@@ -1,8 +1,8 @@
 /* Queries on shared feeds (docs/internals/adr/0019-shared-feeds.md).
  *
  * A carrier is a hidden instance with a generated program. It has the broker session, the state copies, the standby and
- * the placement. Its members are the user's pipelines. They run wherever the carrier runs. A pipeline that shares with
- * no other is a solo, and has no carrier. */
+ * the placement. Its members are the user's pipelines. They run wherever the carrier runs. A pipeline without a
+ * carrier is a solo. An instance never changes between these three roles. */
 #pragma once
 
 #include "coordinator/control/state/state.h"
@@ -13,10 +13,6 @@ struct instance *sharing_next_pipeline(const struct instance *host, uint32_t *at
 uint32_t sharing_count_pipelines(const struct worker *worker); /* Counts the members in place of each carrier. */
 /* True if the feed keeps the member's state and inputs. See run_feed.members. */
 bool sharing_is_listed(const struct instance *member);
-/* True if `instance` is a carrier at this epoch. Before that, it was the pipeline that has become its first member. */
-bool sharing_carries_at(const struct instance *instance, uint64_t epoch);
-/* True if `solo` can become a carrier now, with `next` as the spec of its first member. */
-bool sharing_may_demote(const struct instance *solo, const struct spec_pipeline *next);
 /* Returns the pipeline's instance if it has exactly one that is not being removed, otherwise NULL. */
 struct instance *sharing_only_instance(const struct group *group, const char *pipeline);
 

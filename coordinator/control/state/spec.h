@@ -28,7 +28,7 @@ struct spec_reads {
     char *declaration; /* Its declaration in VPL, which may contain secrets. NULL for a cluster connector. */
     uint32_t qos;
     struct text_list filters;
-    bool has_exactly_once_sink; /* The pipeline publishes with QoS 2 on the connection of its source. */
+    bool is_direct; /* The pipeline needs no input log unless it shares a feed. */
 };
 
 struct spec_pipeline {

@@ -119,7 +119,7 @@ const struct fields *spec_reads_fields(void)
         {"declaration", FIELD_TEXT, offsetof(self, declaration), NULL, NULL},
         {"qos", FIELD_U32, offsetof(self, qos), NULL, NULL},
         {"filters", FIELD_TEXTS, offsetof(self, filters), NULL, NULL},
-        {"has_exactly_once_sink", FIELD_BOOL, offsetof(self, has_exactly_once_sink), NULL, NULL},
+        {"is_direct", FIELD_BOOL, offsetof(self, is_direct), NULL, NULL},
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;

@@ -409,10 +409,7 @@ static bool is_new_error(const struct waiting *waiting, const char *error)
 
 enum instance_status instance_source_status(const struct instance *instance)
 {
-    /* A demoted solo has no previous program, although it still runs its rules. */
-    bool is_demoting = instance_is_carrier(instance) && instance->roll == ROLL_STARTED && instance->program == NULL &&
-                       instance->current.program == NULL;
-    bool is_outdated = is_replacing(instance) || is_demoting || instance->current.epoch < instance->first_epoch;
+    bool is_outdated = is_replacing(instance) || instance->current.epoch < instance->first_epoch;
     return instance->current.is_running && !is_outdated ? INSTANCE_RUNNING : INSTANCE_DEPLOYING;
 }
 
@@ -477,7 +474,7 @@ bool instance_is_sink_down(const struct instance *instance)
 {
     const struct worker *worker = instance->current.worker;
     bool is_unsettled = instance->status == INSTANCE_DEPLOYING || instance->status == INSTANCE_MIGRATING;
-    return is_unsettled && instance->is_sink_down && instance_has_ever_run(instance) && instance->roll == ROLL_NONE &&
+    return is_unsettled && instance->is_sink_down && instance->has_run && instance->roll == ROLL_NONE &&
            worker != NULL && !worker_is_lost(worker) && instance->processing_epoch >= instance->current.epoch;
 }
 

@@ -258,17 +258,14 @@ struct sharing {
     /* ---- Of a member ---- */
     struct instance *carrier;
     bool has_started; /* The feed has the member's state. */
-    bool has_run_alone; /* The pipeline ran before it was demoted. has_run covers only the member's own sessions. */
     uint64_t incarnation; /* The process of current.worker that received the assignment. */
     char *prepared_worker; /* The worker that has a paused assignment at prepared_epoch, or NULL. */
     uint64_t prepared_epoch;
 
     /* ---- Of a carrier ---- */
     struct program_copy *program; /* The generated program. It takes the place of a pipeline in the group's spec. */
-    uint64_t first_epoch; /* Earlier epochs belong to the solo that was demoted to this carrier. */
     uint64_t members_hash; /* Identifies the listed members. */
-    char *first_member; /* See struct run_feed. */
-    bool publishes_exactly_once;
+    bool publishes_exactly_once; /* See struct run_feed. */
 };
 
 /* One replica or shard of one pipeline, or the carrier of a shared feed. */
@@ -346,12 +343,6 @@ struct instance {
     bool has_run; /* The broker sessions of the first record in `sessions` exist. */
     struct list attention; /* Node in control.attention. */
 };
-
-/* True if some version of the pipeline has run in this instance, or in the solo that preceded it. */
-static inline bool instance_has_ever_run(const struct instance *instance)
-{
-    return instance->has_run || instance->sharing.has_run_alone;
-}
 
 static inline bool instance_is_carrier(const struct instance *instance)
 {

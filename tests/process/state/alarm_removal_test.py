@@ -48,8 +48,10 @@ class Site:
         self.expected = {}
 
     def put(self, source, wait=9, **settings):
-        other = NEIGHBOR if self.is_shared else NEIGHBOR.replace("tanks", "silos")
-        pipelines = [{"name": "p", "source": source, **settings}, {"name": "other", "source": other}]
+        other = {"name": "other", "source": NEIGHBOR}
+        if not self.is_shared:
+            other.update(source=NEIGHBOR.replace("tanks", "silos"), feed="other")
+        pipelines = [{"name": "p", "source": source, **settings}, other]
         path = f"pipeline-groups/g?wait={wait}&allow_duplicates=true"
         self.cluster.api().put(path, {"pipelines": pipelines}).require_success()
 
@@ -183,22 +185,6 @@ def test_edits_that_change_the_shards_or_end_the_state(stack, tmp_path, is_share
     wait_total(site.cluster, len(KEYS))
     site.put(STATELESS, replicas=2, partition_key="id")
     site.expect("A", "removed")
-
-
-def test_a_pipeline_that_is_edited_as_it_starts_to_share_its_feed(stack, tmp_path):
-    site = Site(stack, tmp_path, is_shared=False)
-    site.cluster.deploy("g", {"p": alarm("A") + alarm("B")})
-    pair = stateful.pair(site.cluster)
-    site.raise_all("AB")
-    site.is_shared = True
-    site.deploy(alarm("A") + alarm("C"))
-    site.expect("B", "removed")
-    site.raise_all("C")
-    assert stateful.pair(site.cluster) == pair
-    pair[0].kill()
-    stateful.wait_moved(site.cluster, pair[0].id)
-    site.delete_group()
-    site.expect("AC", "removed")
 
 
 def test_deletion_waits_for_a_slow_sink_and_logs_what_a_failed_one_misses(stack, tmp_path):

@@ -10,11 +10,11 @@ import pytest
 from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
-from tests.harness.postgres import Postgres
 from tests.harness.preload import faulty_sin
 from tests.harness.process import free_port, wait_until
 from tests.harness.stateful import with_state_dirs
 from tests.harness.strict_proxy import StrictProxy
+from tests.harness.webhook import Webhook
 
 
 def rule(name, topic="in/x", operators="", source="mq", sink="mq"):
@@ -231,7 +231,7 @@ def test_each_rule_gets_a_retained_message_once(site, version):
     site.cluster.add_mqtt_connector("v", version=version)
     site.publish(1, "in/x", retain=True)
     site.publish(1, "in/y", retain=True)
-    site.deploy(a=rule("a", source="v"))
+    site.deploy(a=rule("a", source="v"), other=rule("other", source="v"))
     site.add("b", rule("b", source="v"))
     site.add("wide", rule("wide", "in/#", source="v"))
     site.fail_over()
@@ -246,7 +246,7 @@ def test_each_rule_gets_a_retained_message_once(site, version):
 def test_paused_rule_gets_retained_messages_in_order_of_arrival(site):
     bridge = indirect(site)
     site.publish(1, retain=True)
-    site.deploy(a=rule("a", source="far"))
+    site.deploy(a=rule("a", source="far"), other=rule("other", source="far"))
     site.check("a")
     site.api.post("pipeline-groups/g/pause?wait=9", {}).require_success()
     site.add("b", rule("b", source="far"))
@@ -317,52 +317,106 @@ def test_each_rule_publishes_its_own_dead_letters(site):
     site.expect("b", [1, 2])
 
 
+# ---- Rules on different topics ----
+
+
+def test_rules_on_different_topics_get_only_their_own_messages_while_filters_change(site):
+    def publish_all(*topics):
+        for topic in topics:
+            sent[topic] += range(site.sent, site.sent + 5)
+            site.publish(5, f"own/{topic}", retain=True)
+
+    sent = collections.defaultdict(list)
+    publish_all("p", "q", "late", "moved")
+    sent = collections.defaultdict(list, {topic: numbers[-1:] for topic, numbers in sent.items()})
+    forward = '\nstream F = E.from(mq, topic: "in/x").to(mq, topic: "mid/a", qos: 2)'
+    own = {name: rule(name, f"own/{name}") for name in ("p", "q", "gone")}
+    site.deploy(a=rule("a") + forward, p=own["p"], next=rule("next", "mid/a"), q=own["q"], gone=own["gone"])
+    placements = site.cluster.placements_of("g")
+    assert len({p["feed_id"] for p in placements.values()} - {None}) == 2
+    assert len({p["worker_id"] for p in placements.values()}) == 2
+    assert placements["a"]["feed_id"] == placements["next"]["feed_id"]
+    site.publish()
+    publish_all("p", "q")
+    site.add("late", rule("late", "own/late"))
+    site.api.delete("pipelines/g/gone?wait=9").require_success()
+    site.expect("q", sums(sent["q"]))
+    site.add("q", rule("q", "own/moved"))
+    site.expect("q", sums(sent["q"] + sent["moved"]))
+    before = sent.pop("q")
+    site.fail_over()
+    site.publish()
+    publish_all("p", "q", "late", "moved", "gone")
+    own_numbers = {n for numbers in sent.values() for n in numbers} | set(before) | set(range(20))
+    for name in ("a", "next"):
+        site.expect(name, sums([n for n in range(site.sent) if n not in own_numbers]))
+    for name in ("p", "late"):
+        site.expect(name, sums(sent[name]))
+    site.expect("q", sums(before + sent["moved"]))
+    assert site.results["gone"] == []
+
+
+def test_paused_rule_queues_no_messages_of_other_topics(site):
+    site.deploy("a", quiet=rule("quiet", "rare"), fields={"buffer": "1MiB", "feed": "all"})
+    site.do("pause", "quiet")
+    site.publish(1, "rare")
+    for step in range(6):
+        site.publish(100, padding="x" * 4000)
+        site.check("a", since=1)
+        if step == 4:
+            site.fail_over()
+    site.restart_workers()
+    site.publish(1, "rare")
+    site.do("resume", "quiet")
+    site.expect("quiet", sums([0, 601]))
+    assert site.lost("quiet") == 0
+
+
 # ---- A single rule gets a neighbor ----
 
 
-def test_database_gets_each_row_once_if_a_rule_with_backlogs_gets_a_neighbor(site):
-    def rows():
-        return [list(row) for row in database.sql("SELECT seq, sum FROM sums ORDER BY seq")]
+def test_second_rule_neither_strands_nor_reorders_the_results_of_the_first(site):
+    def backlog():
+        return sum(entry["records"] for entry in site.api.get("pipelines/g/a").json.get("backlogs", []))
 
-    with Postgres() as database:
-        database.sql("CREATE TABLE sums (seq bigint, sum bigint)")
-        bridge = Bridge(database.port).open()
-        site.cluster.add_connector("db", "postgres", database.params(port=bridge.port))
-        site.deploy(a=rule("a").split(".to(")[0] + '.to(db, table: "sums")')
+    def identity():
+        return [site.placement("a")[field] for field in ("pipeline_id", "epoch", "feed_id")]
+
+    with Webhook() as web:
+        bridge = Bridge(web.port).open()
+        site.cluster.add_connector("web", "http", {"url": f"http://127.0.0.1:{bridge.port}/"})
+        site.deploy(a=rule("a") + "\nstream Copy = S.to(web)")
+        bridge.cut()
+        site.publish(100)
+        wait_until(lambda: backlog() == 100, what="the backlog")
+        before = identity()
         with site.traffic():
-            wait_until(rows, what="the first rows")
-            bridge.cut()
-        site.publish(200)
-        site.do("pause", "a")
+            site.add("b")
+            site.add("c")
+        assert identity() == before
+        assert site.placement("b")["feed_id"] == site.placement("c")["feed_id"] != site.placement("a")["feed_id"]
+        site.api.put(
+            "connectors/web", {"name": "web", "connector_type": "http", "params": {"url": web.url}}
+        ).require_success()
         site.publish()
-        site.add("b", query="wait=0")
-        site.fail_over("b")
-        site.publish()
-        bridge.open()
-        site.do("resume", "a")
-        wait_until(lambda: len(rows()) >= site.sent, what="all rows", every=0.1)
-        assert rows() == sums(range(site.sent))
-        site.assert_shared()
+        site.check("a")
+        wait_until(lambda: len(web.events()) >= site.sent, what="the results at the corrected address")
+        assert [[event["seq"], event["sum"]] for event in web.events()] == sums(range(site.sent))
 
 
-def test_queue_stays_with_a_rule_that_gets_a_neighbor(site):
-    def backlog(name):
-        return sum(entry["records"] for entry in site.api.get(f"pipelines/g/{name}").json.get("backlogs", []))
-
-    bridge = indirect(site)
-    site.deploy(a=rule("a", sink="far"))
-    bridge.cut()
-    site.publish(100)
-    wait_until(lambda: backlog("a") == 100, what="the backlog")
-    site.add("b", query="wait=0")
-    site.publish(10)
-    wait_until(lambda: backlog("a") == 110, what="both parts of the backlog")
-    kinds = {name: {c["type"] for c in site.placement(name)["conditions"]} for name in "ab"}
-    assert "sink_backlog" in kinds["a"] - kinds["b"]
-    assert site.api.delete("pipelines/g/a").json["code"] == "confirmation_required"
-    bridge.open()
+def test_single_rule_that_gets_a_feed_name_moves_with_its_state(site):
+    site.publish(1, retain=True)
+    site.deploy("a")
+    site.publish()
     site.check("a")
-    assert not [line for worker in site.cluster.workers for line in worker.process.lines if " session_lost " in line]
+    assert site.put("a", rule("a"), feed="named").json["code"] == "confirmation_required"
+    site.add("a", query="wait=9&allow_duplicates=true", feed="named")
+    wait_until(lambda: len(site.api.get("pipeline-groups/g").json["placements"]) == 1, what="the move")
+    site.add("b", rule("b", "in/y"), feed="named")
+    site.assert_shared()
+    site.fail_over()
+    site.publish()
+    site.check("a")
 
 
 # ---- Operations on one rule ----

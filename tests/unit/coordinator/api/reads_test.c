@@ -64,8 +64,7 @@ TEST(a_carrier_gets_a_valid_program_whose_secrets_a_backup_masks)
                                 "stream A = E.from(mq, topic: \"t\\\\/1\", qos: 0)",
                                 NULL);
     CHECK_INT(compile_group(&compiled, f.control, spec, &why), 0);
-    CHECK(spec->pipelines.items[0].reads.has_exactly_once_sink &&
-          !spec->pipelines.items[1].reads.has_exactly_once_sink);
+    CHECK(!spec->pipelines.items[0].reads.is_direct && spec->pipelines.items[1].reads.is_direct);
     struct plan_input input = {.control = f.control, .policy = &policy, .wall_ms = f.wall_ms, .node = 1, .ids = &f.ids};
     struct command *put = plan_group_put(&input, spec, compiled.uses, NULL, NULL, VERSION_CREATE, &unplaced);
     CHECK_INT(control_apply(f.control, 1, put), 0);

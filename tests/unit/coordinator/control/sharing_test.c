@@ -10,7 +10,7 @@
 /* ---- Deploying ---- */
 
 /* Appends a pipeline that is written as NAME=FILTER, optionally followed by options after commas: `feed:NAME`, `qos0`,
- * `sync`, or any other word, which only changes the program. */
+ * `sync`, `direct`, or any other word, which only changes the program. */
 static void append_pipeline(struct text_builder *json, struct text word)
 {
     struct text name, rest, option;
@@ -44,11 +44,12 @@ static int put(struct world *w, const char *pipelines)
         struct spec_pipeline *pipeline = &spec->pipelines.items[i];
         char *filter = mem_strndup(pipeline->source, strcspn(pipeline->source, ","));
         pipeline->reads = (struct spec_reads){.connector = mem_strdup("mq"), .qos = !strstr(pipeline->source, "qos0")};
+        pipeline->reads.is_direct = strstr(pipeline->source, "direct") != NULL;
         text_list_add(&pipeline->reads.filters, filter);
         free(filter);
     }
     text_builder_clear(&w->trace);
-    int rc = plan_feeds(control_group(w->control, "g"), spec, w->index, &w->trace);
+    int rc = plan_feeds(w->control, spec, w->index, &w->trace);
     if (rc == 0) return world_put_spec(w, spec, "mq");
     spec_free(spec);
     return rc;
@@ -151,11 +152,16 @@ static void setup(struct world *w, const char *pipelines)
 
 /* ---- Assigning feeds ---- */
 
-TEST(new_pipelines_share_if_they_have_common_topics_and_fit_one_session)
+TEST(new_pipelines_share_if_they_fit_one_session_and_spread_over_the_workers)
 {
     static const char *const cases[][2] = {
         {"a=t/1 b=t/1", "[a b]"},
+        {"a=t/1", ""},
         {"a=t/1 b=t/2", ""},
+        {"a=t/1 b=t/2 c=t/3 d=t/4 e=t/5", "[a c e][b d]"},
+        {"a=t/1 b=t/1 c=t/1 d=t/2 e=t/3 f=t/4", "[a b c][d e f]"},
+        {"a=t/1,direct b=t/2,direct c=t/3,direct d=t/4", ""},
+        {"a=t/1,direct b=t/1,direct", "[a b]"},
         {"a=t/1 b=t/2 c=t/+", "[a b c]"},
         {"a=t/1/x b=t/2/x c=t/+/+ d=t/#", "[a b c d]"},
         {"a=t/+/x b=t/1/+", ""},
@@ -163,7 +169,7 @@ TEST(new_pipelines_share_if_they_have_common_topics_and_fit_one_session)
         {"a=t b=t,qos0 c=t d=t,qos0", "[a c][b d]"},
         {"a=t b=t,sync", ""},
         {"a=t,feed:x b=u,feed:x c=t", "[a b]"},
-        {"a=t,feed:x b=t,feed:y", ""},
+        {"a=t,feed:x b=t,feed:y", "[a][b]"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct world w;
@@ -178,7 +184,13 @@ TEST(deployed_pipelines_keep_their_feed_while_they_fit)
 {
     static const char *const cases[][3] = {
         {"a=t/1 b=t/2", "a=t/1 b=t/1", ""},
-        {"a=t/1 b=t/2", "a=t/1 b=t/2 c=t/#", "[a c]"},
+        {"a=t/1 b=t/2", "a=t/1 b=t/2 c=t/#", "[c]"},
+        {"a=t", "a=t b=t c=t", "[b c]"},
+        {"a=t", "a=t b=u", "[b]"},
+        {"a=t", "a=t b=t,qos0", ""},
+        {"a=t,direct", "a=t,direct b=t,direct c=u,direct", "[b]"},
+        {"a=t", "a=t,feed:x", "[a]"},
+        {"a=t b=t", "a=t b=t c=u d=v e=w", "[a b e][c d]"},
         {"a=t b=t", "a=t b=u", "[a b]"},
         {"a=t b=t", "a=t,qos0 b=t,qos0", "[a b]"},
         {"a=t b=t c=t", "a=t,qos0 b=t c=t", "[b c]"},
@@ -208,13 +220,25 @@ TEST(a_pipeline_that_does_not_fit_its_named_feed_is_refused)
     world_free(&w);
 }
 
-TEST(a_moving_solo_is_not_joined)
+TEST(feeds_of_unrelated_pipelines_run_on_different_workers_and_leave_room_for_edits)
 {
     struct world w;
-    setup(&w, "a=t");
-    CHECK_INT(world_move(&w, world_instance(&w, "a"), "w2"), 0);
-    CHECK_INT(put(&w, "a=t b=t"), 0);
-    CHECK_STR(feeds(&w), "");
+    OWNED(text_builder) before = {0}, after = {0};
+    for (uint32_t i = 0; i < 250; i++) {
+        text_append_format(&before, "%sp%u=t/%u", i == 0 ? "" : " ", i, i);
+        text_append_format(&after, "%sp%u=u/%u", i == 0 ? "" : " ", i, i);
+    }
+    setup(&w, before.data);
+    CHECK_INT(group_of(&w)->carriers.count, 2);
+    CHECK_INT(sharing_count_pipelines(control_worker(w.control, "w1")), 125);
+    text_append_cstr(&after, " a=a b=b c=c d=d e=e f=f g=g h=h i=i j=j");
+    CHECK_INT(put(&w, after.data), 0);
+    CHECK_INT(group_of(&w)->carriers.count, 3);
+    CHECK_INT(group_of(&w)->instances.count, 260);
+    for (uint32_t i = 0; i < 250; i++) {
+        const struct instance *member = group_of(&w)->instances.items[i];
+        CHECK(reads(member->sharing.carrier, instance_spec(member)->reads.filters.items[0]));
+    }
     world_free(&w);
 }
 
@@ -233,20 +257,19 @@ TEST(a_feed_counts_once_and_subscribes_to_its_widest_filters)
     world_free(&w);
 }
 
-TEST(a_demoted_solo_keeps_its_id_and_its_standby)
+TEST(new_pipelines_leave_a_solo_alone)
 {
     struct world w;
     setup(&w, "a=t");
     const struct instance *solo = world_instance(&w, "a");
-    uint64_t link = instance_standby_link(solo);
+    uint64_t epoch = solo->last_epoch;
     CHECK_INT(put(&w, "a=t b=t"), 0);
-    CHECK(carrier_of(&w, "a") == solo && solo->standby.is_in_sync);
-    CHECK_STR(solo->sharing.first_member, world_instance(&w, "a")->pipeline_id);
-    CHECK(world_instance(&w, "a")->sharing.has_started && sharing_is_listed(world_instance(&w, "a")));
-    CHECK(!sharing_is_listed(world_instance(&w, "b")) && !sharing_carries_at(solo, solo->standby.epoch));
     converge(&w);
+    CHECK_INT(put(&w, "a=t b=t c=t"), 0);
+    converge(&w);
+    CHECK_STR(feeds(&w), "[b c]");
     CHECK_INT(group_status(group_of(&w)), GROUP_RUNNING);
-    CHECK(solo->standby.is_in_sync && instance_standby_link(solo) == link);
+    CHECK(world_instance(&w, "a") == solo && solo->last_epoch == epoch && solo->standby.is_in_sync);
     world_free(&w);
 }
 
@@ -279,20 +302,6 @@ TEST(the_carrier_subscribes_before_a_member_changes_and_unsubscribes_afterwards)
     world_free(&w);
 }
 
-TEST(a_failed_first_neighbour_is_rolled_back_and_the_solo_stays_a_member)
-{
-    struct world w;
-    setup(&w, "a=t/1");
-    CHECK_INT(put(&w, "a=t/1 b=t/#"), 0);
-    while (world_instance(&w, "b")->current.worker == NULL) respond(&w, carrier_of(&w, "a"));
-    report(&w, world_instance(&w, "b"), &world_instance(&w, "b")->current, RUN_FAILED);
-    converge(&w);
-    CHECK_STR(group_of(&w)->rollout.failed_pipeline, "b");
-    CHECK_STR(feeds(&w), "[a]");
-    CHECK(reads(carrier_of(&w, "a"), "t/1") && group_status(group_of(&w)) == GROUP_RUNNING);
-    world_free(&w);
-}
-
 TEST(a_connector_change_that_the_carrier_cannot_use_is_rolled_back)
 {
     struct world w;
@@ -318,18 +327,6 @@ TEST(a_rollback_during_a_takeover_does_not_change_the_program_of_an_epoch)
     report(&w, carrier, &carrier->target, RUN_FAILED);
     CHECK_INT(group_of(&w)->rollout.state, ROLLOUT_ROLLED_BACK);
     CHECK(carrier->target.epoch == epoch && reads(carrier, "t/1"));
-    world_free(&w);
-}
-
-TEST(a_demotion_ends_although_a_move_was_aborted_meanwhile)
-{
-    struct world w;
-    setup(&w, "a=t");
-    CHECK_INT(world_join(&w, "w3", 1) + put(&w, "a=t b=t") + world_move(&w, world_instance(&w, "a"), "w3"), 0);
-    CHECK_INT(world_lose(&w, "w3"), 0);
-    CHECK_INT(carrier_of(&w, "a")->status, INSTANCE_DEPLOYING);
-    converge(&w);
-    CHECK_INT(group_of(&w)->rollout.state, ROLLOUT_DONE);
     world_free(&w);
 }
 
@@ -439,7 +436,7 @@ static void observe_assignment(void *arg, const struct instance *instance, uint6
     char key[64];
     (void)snprintf(key, sizeof key, "%s %" PRIu64, instance->pipeline_id, epoch);
     bool is_served = instance_is_served_by(instance, o->worker);
-    uint64_t members = sharing_carries_at(instance, epoch) && !is_served ? instance->sharing.members_hash : 0;
+    uint64_t members = is_served ? 0 : instance->sharing.members_hash;
     o->sum += text_hash(members + (epoch == instance->sharing.prepared_epoch), text_of(key));
     if (is_served || (epoch == instance->standby.epoch && instance_standby_is_outdated(instance))) return;
     uint64_t hash =
