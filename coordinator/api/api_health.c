@@ -5,6 +5,7 @@
 #include "common/base/version.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/cluster_metrics.h"
+#include "coordinator/control/state/dependencies.h"
 #include "coordinator/sessions/ws_hub.h"
 
 #define LOOP_LAG_MS_MAX 2000u
@@ -113,7 +114,9 @@ void api_readyz(struct request *req)
     struct replog_status status = backend_status(req->backend);
     bool checks_standbys;
     if (!api_query_bool(req, "standbys", &checks_standbys)) return;
-    uint32_t pending = checks_standbys ? control_standbys_pending(backend_control(req->backend)) : 0;
+    const struct control *control = backend_control(req->backend);
+    uint32_t pending =
+        checks_standbys ? control_standbys_pending(control) + dependencies_count_new_obstacles(control) : 0;
     char leader[24], applied[32], standbys[32];
     (void)snprintf(standbys, sizeof standbys, "%u not in sync", pending);
     (void)snprintf(leader, sizeof leader, status.leader_id == 0 ? "none known" : "node %u", status.leader_id);

@@ -98,6 +98,7 @@ LAYERS = {
         "worker/connectors/nats",
         "worker/connectors/postgres",
         "worker/connectors/http",
+        "worker/connectors/log",
         "worker/connectors/mqtt",
         "worker/connectors/api",
         "common/catalog",

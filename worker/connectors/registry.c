@@ -5,6 +5,7 @@
 #include "worker/connectors/file/file_sink.h"
 #include "worker/connectors/http/http_sink.h"
 #include "worker/connectors/kafka/kafka.h"
+#include "worker/connectors/log/log_driver.h"
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/nats/nats.h"
 #include "worker/connectors/postgres/postgres.h"
@@ -43,4 +44,32 @@ const struct connection_class *connector_class_find(struct text type, const char
 const struct connection_class *connector_class_default(void)
 {
     return classes[0];
+}
+
+/* ---- Placeholders. They have only the members that determine the channels and session ids of a sink. ---- */
+
+static int load_nothing(struct text_builder *why)
+{
+    text_append_cstr(why, "this worker was built without the connector's type; turn on its PERUN_WITH_* option");
+    return ERR_NOT_FOUND;
+}
+
+static struct loader *query_nothing(const struct load_request *request UNUSED, struct text_builder *why)
+{
+    (void)load_nothing(why);
+    return NULL;
+}
+
+const struct connection_class *connector_class_placeholder(struct text type)
+{
+    static const struct connection_class placeholders[] = {
+        {.type = "http", .client = "", .load_library = load_nothing},
+        {.type = "alertmanager", .client = "", .load_library = load_nothing},
+        {.type = "kafka", .client = "", .load_library = load_nothing, .source = &log_source_ops},
+        {.type = "nats", .client = "", .load_library = load_nothing, .source = &log_source_ops},
+        {.type = "postgres", .client = "", .load_library = load_nothing, .query = query_nothing},
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(placeholders); i++)
+        if (text_is(type, placeholders[i].type)) return &placeholders[i];
+    return NULL;
 }

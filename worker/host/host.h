@@ -141,7 +141,7 @@ void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch
 bool host_has_primary(const struct host *host, const char *pipeline_id);
 /* Applies a change of run_assignment.target. */
 void host_set_target(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *target);
-/* Builds a paused assignment again if a secret was missing in its build. Call before host_confirm resumes it. */
+/* Builds a paused assignment again if its instance has placeholders. Call before host_confirm resumes it. */
 void host_replace_placeholders(struct host *host, const struct run_assignment *spec);
 /* Applies a change to a paused standby assignment. It reports its status again if must_reach_brokers changed. */
 void host_update_standby(struct host *host, const struct run_assignment *spec);

@@ -191,7 +191,7 @@ struct instance {
     uint64_t buffer_bytes; /* The limit for the queues. */
     bool blocks_when_full; /* A full buffer stops the inputs, and nothing is discarded. */
     bool reads_ahead; /* The instance has sources, and none of them is a log. */
-    bool has_placeholders; /* A reference could not be resolved, so a session's address may be wrong. */
+    bool has_placeholders; /* A secret or a connector type is missing, so a session's address may be wrong. */
     bool is_state_dir_missing; /* The pipeline requests a journal, but the worker has no state directory. */
     struct pipeline *pipeline; /* The engine. See pipeline.h for the functions that other threads may call. */
     struct feed *feed; /* See feed.h. A direct pipeline has this struct too, but writes no log. */

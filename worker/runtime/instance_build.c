@@ -160,6 +160,17 @@ static int add_param(const struct build_context *build, struct connector_params 
     connector_params_add_placeholder(params, param->name, param->value);
     return 0;
 }
+/* A replay needs no implementation of a sink. The source of a member is always MQTT, so it uses a log only as a sink.
+ */
+static const struct connection_class *find_class(const struct build_context *build, struct text type,
+                                                 const struct connector_params *params)
+{
+    const struct connection_class *class = connector_class_find(type, connector_param(params, "client", NULL));
+    bool may_be_source = !build->instance->is_member && connector_has_capability(type, NULL, CONNECTOR_LOG);
+    if (class != NULL || !build->spec->is_replay || may_be_source) return class;
+    build->instance->has_placeholders = true;
+    return connector_class_placeholder(type);
+}
 static int make_channel(struct build_context *build, struct text name, struct text type,
                         const struct program_param *params, uint32_t params_count, uint32_t *out)
 {
@@ -167,13 +178,13 @@ static int make_channel(struct build_context *build, struct text name, struct te
     int rc = 0;
     text_append_format(build->why, "connector %.*s: ", TEXT_ARGS(name));
     for (uint32_t i = 0; i < params_count && rc == 0; i++) rc = add_param(build, &resolved, &params[i]);
-    const struct connection_class *class = connector_class_find(type, connector_param(&resolved, "client", NULL));
+    const struct connection_class *class = find_class(build, type, &resolved);
     if (rc == 0 && class == NULL && connector_class_find(type, NULL) != NULL) {
         text_append_cstr(build->why,
                          "this build of perun does not include the selected client; remove the parameter client");
         rc = ERR_UNSUPPORTED;
     }
-    if (rc == 0 && connector_type_find(type) != NULL && connector_class_find(type, NULL) == NULL) {
+    if (rc == 0 && class == NULL && connector_type_find(type) != NULL && connector_class_find(type, NULL) == NULL) {
         text_append_format(build->why, "this worker was built without the type %.*s; turn on its PERUN_WITH_* option",
                            TEXT_ARGS(type));
         rc = ERR_UNSUPPORTED;

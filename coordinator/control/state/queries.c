@@ -4,7 +4,6 @@
 #include "common/catalog/shard.h"
 #include "common/catalog/session_list.h"
 #include "coordinator/control/state/copies.h"
-#include "coordinator/control/state/dependencies.h"
 #include "coordinator/control/state/state_internal.h"
 
 bool is_at_limit(size_t count, uint32_t count_max)
@@ -191,7 +190,7 @@ static bool has_another_worker(const struct control *c, const struct worker *exc
 
 uint32_t control_standbys_pending(const struct control *c)
 {
-    uint32_t count = dependencies_count_new_obstacles(c);
+    uint32_t count = 0;
     LIST_EACH (node, &c->standbys_wanted) {
         const struct instance *instance = container_of(node, struct instance, standby.wanted);
         count += has_another_worker(c, instance->current.worker, &instance_spec(instance)->worker_selector);

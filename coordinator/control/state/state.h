@@ -673,8 +673,7 @@ uint64_t instance_standby_link(const struct instance *instance);
 bool instance_is_stateful(const struct instance *instance);
 /* Returns the reason why a stateful instance has no standby. Returns NULL if it has one or needs none. */
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);
-/* Counts the instances that lack an in-sync standby although another ready worker matches their selector. Includes
- * dependencies_count_new_obstacles. */
+/* Counts the instances that lack an in-sync standby although another ready worker matches their selector. */
 uint32_t control_standbys_pending(const struct control *c);
 /* True if a report contains broker session losses that are not recorded yet. The count restarts at 0 in each epoch. */
 bool instance_session_loss_is_new(const struct instance *instance, uint64_t epoch, uint64_t sessions_lost);
