@@ -4,7 +4,6 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "worker/replication/journal.h"
-#include "worker/runtime/release_0_3.h"
 #include "worker/runtime/runtime.h"
 
 /* How long a close waits for the standby and for sinks on other connections. Unconfirmed outputs may be duplicated. */
@@ -686,7 +685,7 @@ int instance_discard_queue(struct instance *instance, struct text connector, str
     struct output_queue *queue = output_queue_find(instance, connector);
     /* All members show the queues of their carrier. */
     struct output_queue *earlier =
-        queue == NULL ? output_queue_find(carrier, connector) : release_0_3_earlier_queue(instance, connector);
+        queue == NULL ? output_queue_find(carrier, connector) : output_queue_earlier(instance, connector);
     if (instance_is_closing(instance) || (earlier != NULL && instance_is_closing(carrier))) return ERR_BUSY;
     if (queue == NULL && earlier == NULL) return ERR_NOT_FOUND;
     *out = (struct host_discard){0};

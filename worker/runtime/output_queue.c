@@ -4,6 +4,7 @@
  * An output's number is its position in its queue, not counting discarded outputs. Exactly-once delivery relies on
  * it, so the numbers within the send window never change. */
 #include "common/base/mem.h"
+#include "worker/runtime/release_0_3.h"
 #include "worker/runtime/runtime.h"
 
 /* ---- Serialized outputs ---- */
@@ -123,6 +124,14 @@ struct output_queue *output_queue_find(const struct instance *instance, struct t
     for (uint32_t i = 0; i < all->count; i++)
         if (text_is(connector, all->items[i].connector)) return &all->items[i];
     return NULL;
+}
+
+struct output_queue *output_queue_earlier(const struct instance *instance, struct text connector)
+{
+    const struct instance *carrier = instance->feed->instance;
+    if (instance->member->number != RELEASE_0_3_FIRST_MEMBER || instance_queued_outputs(carrier) == 0) return NULL;
+    struct output_queue *queue = output_queue_find(carrier, connector);
+    return queue != NULL && queue->records.count > 0 ? queue : NULL;
 }
 
 struct output_queue *output_queue_named(struct instance *instance, struct text connector)

@@ -6,8 +6,6 @@
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/snapshot.h"
 
-#define FIRST_MEMBER 1u /* The feed had no other member at that time. */
-
 void release_0_3_add_member(struct instance *carrier, struct bytes program, bool keeps_state)
 {
     OWNED(arena) arena = {0};
@@ -25,7 +23,7 @@ void release_0_3_add_member(struct instance *carrier, struct bytes program, bool
 
 bool release_0_3_is_complete(const struct feed *feed, struct text_builder *why)
 {
-    const struct member *first = feed_member(feed, FIRST_MEMBER);
+    const struct member *first = feed_member(feed, RELEASE_0_3_FIRST_MEMBER);
     if (first == NULL || !first->lacks_state) return true;
     text_append_cstr(why, "perun 0.3.0 has not finished moving a pipeline into this shared feed");
     return false;
@@ -37,12 +35,4 @@ bool release_0_3_has_same_role(const struct instance *instance, struct bytes sna
     text_append_cstr(why, "perun 0.3.0 moved a pipeline into a shared feed, and only one of the restored backup and "
                           "the stored state has that change");
     return false;
-}
-
-struct output_queue *release_0_3_earlier_queue(const struct instance *instance, struct text connector)
-{
-    const struct instance *carrier = instance->feed->instance;
-    if (instance->member->number != FIRST_MEMBER || instance_queued_outputs(carrier) == 0) return NULL;
-    struct output_queue *queue = output_queue_find(carrier, connector);
-    return queue != NULL && queue->records.count > 0 ? queue : NULL;
 }

@@ -1,9 +1,11 @@
 /* Reads the shared feeds of release 0.3. That release turned a running pipeline into a carrier when a second pipeline
  * joined it. The rules continued in the feed's first member, which then logged their state. The outputs that were
- * queued at that moment stayed with the carrier. */
+ * queued at that moment stayed with the carrier (see output_queue_earlier). */
 #pragma once
 
 #include "worker/runtime/instance.h"
+
+#define RELEASE_0_3_FIRST_MEMBER 1u /* Its number. The feed had no other member at that time. */
 
 /* Replays the program record that turned a pipeline into `carrier`. If that record kept the state, the first member
  * lacks its state until an INPUT_STATE record follows. */
@@ -14,5 +16,3 @@ MUST_CHECK bool release_0_3_is_complete(const struct feed *feed, struct text_bui
  * carrier. The backup and the snapshot are then from different sides of the change. */
 MUST_CHECK bool release_0_3_has_same_role(const struct instance *instance, struct bytes snapshot,
                                           struct text_builder *why);
-/* Returns the carrier's queue that must be delivered before the instance's own for this connector, or NULL. */
-struct output_queue *release_0_3_earlier_queue(const struct instance *instance, struct text connector);

@@ -2,7 +2,6 @@
  * queues within the pipeline's buffer. Only this file decides on discards, and the standby follows its records. */
 #include <errno.h>
 
-#include "worker/runtime/release_0_3.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/trace_delivery.h"
 
@@ -220,7 +219,7 @@ void channel_send(struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
     if (queue == NULL || queue->records.count == 0 ||
-        release_0_3_earlier_queue(channel->instance, text_of(channel->name)) != NULL)
+        output_queue_earlier(channel->instance, text_of(channel->name)) != NULL)
         return;
     while (can_send(channel) && send_next(channel)) continue;
     /* A refusal becomes a dead letter before it is settled. */
