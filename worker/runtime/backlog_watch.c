@@ -55,6 +55,16 @@ static struct extent waiting_inputs(const struct member *member)
     return (struct extent){count, member->processed, all.bytes / all.count * count, member->cursor.time_ms};
 }
 
+/* A member reports its earlier queue in the carrier as part of its own. See release_0_3.h. */
+static struct extent waiting_outputs(const struct instance *instance, const struct output_queue *queue)
+{
+    const struct output_queue *earlier = output_queue_earlier(instance, text_of(queue->connector));
+    struct extent own = extent_of(&queue->records);
+    if (earlier == NULL) return own;
+    struct extent first = extent_of(&earlier->records);
+    return (struct extent){first.count + own.count, own.removed, first.bytes + own.bytes, first.oldest_ms};
+}
+
 /* The input backlog follows the output queues. */
 static struct candidate candidate_at(struct instance *instance, uint32_t index)
 {
@@ -65,7 +75,7 @@ static struct candidate candidate_at(struct instance *instance, uint32_t index)
                                   .is_stopped = data->is_paused};
     struct output_queue *queue = &data->queues.items[index];
     struct candidate candidate = {
-        .connector = queue->connector, .queue = extent_of(&queue->records), .watch = &queue->watch};
+        .connector = queue->connector, .queue = waiting_outputs(instance, queue), .watch = &queue->watch};
     const struct channel *channel = output_queue_channel(instance, queue);
     if (channel != NULL && (!channel->is_retired || queue->records.count > 0))
         candidate.error = channel_sink_error(channel, &candidate.fix);
