@@ -25,6 +25,7 @@
 #include "coordinator/control/state/sharing.h"
 #include "coordinator/control/state/snapshot.h"
 #include "coordinator/node.h"
+#include "coordinator/upgrade.h"
 #include "raft/replog.h"
 
 #define FILE_BEGIN "{\"t\":\"backup\","
@@ -149,7 +150,7 @@ int backup_create(uv_loop_t *loop, struct control *control, const char *passphra
     struct backup_task *backup_task = mem_zalloc(sizeof *backup_task);
     *backup_task = (struct backup_task){.control = control, .done = done, .arg = arg};
     backup_task->header =
-        (struct header){.format = control->format, .index = control->applied_index, .made_at_ms = clock_wall_ms()};
+        (struct header){.format = CONTROL_FORMAT, .index = control->applied_index, .made_at_ms = clock_wall_ms()};
     mem_replace(&backup_task->passphrase, passphrase);
     if (forked_child_start(&backup_task->copy, write_state, backup_task) != 0) {
         free(backup_task->passphrase);
@@ -221,16 +222,18 @@ static int refuse_obsolete(uint32_t format, struct text_builder *why)
 {
     text_append_format(why,
                        "the backup was written by an older perun (format %u, oldest supported: %u). "
-                       "Restore it with the version that wrote it",
-                       format, CONTROL_FORMAT_MIN);
+                       "Restore it with perun 0.3.0, run the cluster with that version, and save a new backup",
+                       format, UPGRADE_PREVIOUS_FORMAT);
     return ERR_OBSOLETE;
 }
 
-static int read_state(struct control *control, struct bytes state, struct text_builder *why)
+static int read_state(const struct backup *backup, struct bytes state, struct text_builder *why)
 {
-    if (control_restore(control, state) == 0) return 0;
-    return refuse(ERR_CORRUPT, why,
-                  "the checksum is valid, but the state cannot be read. This is a bug. Keep the file for the report");
+    if (control_restore(backup->control, state) != 0)
+        return refuse(
+            ERR_CORRUPT, why,
+            "the checksum is valid, but the state cannot be read. This is a bug. Keep the file for the report");
+    return backup->header.format == CONTROL_FORMAT ? 0 : upgrade_check_backup(backup->control, state, why);
 }
 
 static int read_configuration(struct backup *backup, struct bytes file, const char *passphrase,
@@ -248,7 +251,7 @@ static int read_configuration(struct backup *backup, struct bytes file, const ch
             header->version, version_text());
         return ERR_UNSUPPORTED;
     }
-    if (control_format_is_obsolete(header->format)) return refuse_obsolete(header->format, why);
+    if (header->format < UPGRADE_PREVIOUS_FORMAT) return refuse_obsolete(header->format, why);
     if (header->salt != NULL && passphrase == NULL) return 0;
     if (header->salt != NULL) backup->key = archive_derive_key(passphrase, header->salt);
     bool is_readable =
@@ -257,7 +260,7 @@ static int read_configuration(struct backup *backup, struct bytes file, const ch
     if (!is_readable)
         rc = refuse(ERR_REFUSED, why, "the backup was encrypted with a different passphrase");
     else
-        rc = read_state(backup->control, header->salt == NULL ? body : bytes_buffer_view(&plain), why);
+        rc = read_state(backup, header->salt == NULL ? body : bytes_buffer_view(&plain), why);
     bytes_buffer_free(&plain);
     return rc;
 }
@@ -461,7 +464,7 @@ static int restore_states(struct backup *backup, struct archive archive, off_t o
     return rc;
 }
 
-/* Leaves archive->frames at 0 if the file is only a configuration, as written by GET /backup and by release 0.2. */
+/* Leaves archive->frames at 0 if the file is only a configuration, as written by GET /backup. */
 static int read_start(struct archive *archive, struct bytes_buffer *configuration, struct text_builder *why)
 {
     enum archive_frame kind;

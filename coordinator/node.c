@@ -27,21 +27,19 @@
 #define NICENESS (-10)
 
 /* ---- Raft state machine callbacks ---- */
-/* Exits if a command or snapshot is too new for this version. Skipping it would make this node's state diverge. */
-static void exit_if_incompatible(int rc)
+static void on_fatal(void *self, const char *cause)
 {
-    if (rc != ERR_UNSUPPORTED && rc != ERR_OBSOLETE) return;
-    const char *cause = "the cluster uses a newer format than this coordinator supports. Upgrade this coordinator";
-    if (rc == ERR_OBSOLETE) cause = "the cluster uses an older, unsupported format: use the cluster's perun version";
+    (void)self;
     log_event(EVENT_RAFT_FATAL, "cause=%s", log_quote(cause));
-    _exit(1);
+    _exit(1); /* Raft tolerates a crashed node, but not a node that continues with incorrect state. */
 }
 
 static int on_apply(void *self, uint64_t index, struct bytes command)
 {
     struct node *node = self;
     int result = control_apply_bytes(node->control, index, command);
-    exit_if_incompatible(result);
+    /* Skipping the command would make this node's state diverge. */
+    if (result == ERR_UNSUPPORTED) on_fatal(node, "the log has an unknown command. Run the version that wrote it");
     node_state_check_applied(node, index);
     return result;
 }
@@ -54,16 +52,7 @@ static int on_snapshot(void *self, struct bytes_buffer *out)
 
 static int on_restore(void *self, struct bytes snapshot)
 {
-    int rc = control_restore(((struct node *)self)->control, snapshot);
-    exit_if_incompatible(rc);
-    return rc;
-}
-
-static void on_fatal(void *self, const char *cause)
-{
-    (void)self;
-    log_event(EVENT_RAFT_FATAL, "cause=%s", log_quote(cause));
-    _exit(1); /* Raft tolerates a crashed node, but not a node that continues with incorrect state. */
+    return control_restore(((struct node *)self)->control, snapshot);
 }
 
 /* ---- Reacting to changes ---- */
@@ -579,6 +568,7 @@ int coordinator_main(const struct coordinator_options *options)
     struct node node = {0};
     struct text_builder why = {0};
     int exit_code = 0;
+    if (!options->ephemeral && !coordinator_check_data_dir(options->data_dir, options->is_local)) return 1;
     if (node_config_read(&node.config, options, &why) != 0) return fail_start(&why, EXIT_USAGE_CODE);
     configure_log(&node.config);
     raise_priority();

@@ -15,6 +15,9 @@ struct coordinator_options {
 extern const struct option coordinator_option_table[];
 extern const size_t coordinator_option_count;
 
+/* Returns false if a version with another format wrote the data directory. It then prints an error, with the upgrade
+ * steps for a cluster or for the site of `perun run`. Changes nothing. */
+MUST_CHECK bool coordinator_check_data_dir(const char *data_dir, bool is_site);
 /* Runs a coordinator until a signal stops it. Returns the exit status, which is 0 after a graceful shutdown, 1 if
  * startup or the Raft log failed, and 2 for invalid options. */
 int coordinator_main(const struct coordinator_options *options);

@@ -175,7 +175,6 @@ void node_duties(struct node *node)
         node->has_discarded_backup =
             backup_discard_parts(net_loop_uv(node->loop), node->control, node->backend.data_dir);
     if (status.role == REPLOG_LEADER && node->duties_in_flight == 0) {
-        propose_duty(node, plan_format(node->control, clock_wall_ms(), node->config.id));
         propose_duty(node, cluster_created(node));
         propose_duty(node, leader_changed(node, &status));
         for (uint32_t i = 0; i < node->config.peers_count; i++)

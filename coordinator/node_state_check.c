@@ -72,9 +72,7 @@ static void begin_hash(struct node *node, uint64_t index)
 
 void node_state_check_applied(struct node *node, uint64_t index)
 {
-    /* The leader's hash in a log of an older format covers the snapshot fields of that format. */
-    bool is_comparable = node->control->format == CONTROL_FORMAT;
-    if (is_comparable && node->control->check.index == index && !node->hash.is_in_progress) begin_hash(node, index);
+    if (node->control->check.index == index && !node->hash.is_in_progress) begin_hash(node, index);
     compare(node);
 }
 

@@ -45,7 +45,6 @@ WIRE_TYPES = {
     "WIRE_TRUNCATED": "string",
     "WIRE_U64": "integer",
     "WIRE_U32": "integer",
-    "WIRE_FORMAT": "integer",
     "WIRE_SECONDS": "integer",
     "WIRE_BOOL": "boolean",
     "WIRE_STATE": {"enum": "run_state"},

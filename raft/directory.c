@@ -17,6 +17,7 @@
 #include "common/base/file.h"
 #include "common/base/mem.h"
 #include "common/base/rng.h"
+#include "common/base/version.h"
 #include "raft/log_store.h"
 #include "raft/message_codec.h"
 #include "raft/transport.h"
@@ -116,7 +117,8 @@ static int create_log(const char *to, uint64_t node, struct bytes state, uint64_
 
 /* ---- Data directory ---- */
 
-/* The marker file contains one line, "perun raft node <id> <new|used>". It is replaced atomically by rename. */
+/* The marker file contains one line, "perun raft node <id> <new|used> <CONTROL_FORMAT>". Up to 0.3.0, it had no
+ * format. It is replaced atomically by rename. */
 #define MARKER_PREFIX "perun raft node "
 #define MARKER_BYTES_MAX 64
 
@@ -167,21 +169,22 @@ static int lock(struct directory *d, struct text_builder *why)
 static int write_marker(struct directory *d, const char *state, struct text_builder *why)
 {
     char line[MARKER_BYTES_MAX];
-    int length = snprintf(line, sizeof line, MARKER_PREFIX "%" PRIu64 " %s\n", d->node, state);
+    int length = snprintf(line, sizeof line, MARKER_PREFIX "%" PRIu64 " %s %u\n", d->node, state, CONTROL_FORMAT);
     char *path = path_join(d->path, "node");
     int rc = file_replace(path, text_slice(line, (size_t)length)) == 0 ? 0 : disk_error(why, "write", path, -errno);
     free(path);
     return rc;
 }
 
-static int parse_marker(struct text line, uint64_t *id, bool *is_new)
+static int parse_marker(struct text line, struct directory *d)
 {
-    struct text number, state;
+    struct text number, state, format;
     if (!text_starts_with(line, MARKER_PREFIX) || !text_ends_with(line, "\n")) return ERR_CORRUPT;
     line = text_slice(line.data + strlen(MARKER_PREFIX), line.length - strlen(MARKER_PREFIX) - 1);
-    if (!text_cut(line, ' ', &number, &state) || text_parse_u64(number, UINT64_MAX, id) != 0) return ERR_CORRUPT;
+    if (!text_cut(line, ' ', &number, &line) || text_parse_u64(number, UINT64_MAX, &d->node) != 0) return ERR_CORRUPT;
+    if (text_cut(line, ' ', &state, &format) && text_parse_u64(format, UINT32_MAX, &d->format) != 0) return ERR_CORRUPT;
     if (!text_is(state, "new") && !text_is(state, "used")) return ERR_CORRUPT;
-    *is_new = text_is(state, "new");
+    d->is_new = text_is(state, "new");
     return 0;
 }
 
@@ -192,13 +195,24 @@ static int read_marker(struct directory *d, struct text_builder *why)
     char *path = path_join(d->path, "node");
     int rc = file_read(open(path, O_RDONLY | O_CLOEXEC), MARKER_BYTES_MAX, &line, &cause);
     if (rc == ERR_TOO_BIG) rc = ERR_CORRUPT;
-    if (rc == 0) rc = parse_marker(text_builder_view(&line), &d->node, &d->is_new);
+    if (rc == 0) rc = parse_marker(text_builder_view(&line), d);
     if (rc == ERR_CORRUPT)
         text_append_format(why, "the node marker %s is damaged", path);
     else if (rc != 0 && rc != ERR_NOT_FOUND)
         text_append_format(why, "cannot read %s: %s", path, text_builder_cstr(&cause));
     free(path);
     return rc;
+}
+
+/* Call after read_marker. A log that was never used has no entries, so its format does not matter. */
+static int check_format(const struct directory *d, struct text_builder *why)
+{
+    if (d->is_new || d->format == CONTROL_FORMAT) return 0;
+    bool is_older = d->format < CONTROL_FORMAT;
+    text_append_format(why, "the data directory %s was written by %s version of perun, and was not changed", d->path,
+                       is_older ? "an older" : "a newer");
+    if (!is_older) text_append_cstr(why, ". Run that version");
+    return is_older ? ERR_OBSOLETE : ERR_UNSUPPORTED;
 }
 
 /* Returns a new Raft id for node number `id`. The random part has 44 bits because ids in messages must be below
@@ -226,6 +240,7 @@ static uint64_t owner_of_log(const struct directory *d)
 static int claim(struct directory *d, uint32_t id, struct text_builder *why)
 {
     int rc = read_marker(d, why);
+    if (rc == 0) rc = check_format(d, why);
     uint64_t owner = rc == 0 && !d->is_new ? owner_of_log(d) : 0;
     if (transport_number(owner) == transport_number(d->node) && owner != 0) d->node = owner;
     if (rc == 0 && transport_number(d->node) != id) {
@@ -324,6 +339,7 @@ int replog_recover(const char *path, const char *address, uint64_t *index, uint6
     char *staging_path = path_join(path, "raft.new");
     int rc = read_marker(&d, why);
     if (rc == ERR_NOT_FOUND) text_append_format(why, "%s is not the data directory of a coordinator", path);
+    if (rc == 0) rc = check_format(&d, why);
     if (rc == 0) rc = lock(&d, why);
     if (rc == 0 && address != NULL) rc = archive_log(&d, staging_path, why);
     if (rc == 0)
@@ -358,6 +374,13 @@ uint32_t replog_stored_id(const char *path)
     struct directory d = {.path = (char *)(uintptr_t)path};
     OWNED(text_builder) ignored = {0};
     return read_marker(&d, &ignored) == 0 && !d.is_new ? transport_number(d.node) : 0;
+}
+
+int replog_check_format(const char *path, struct text_builder *why)
+{
+    struct directory d = {.path = (char *)(uintptr_t)path};
+    OWNED(text_builder) ignored = {0};
+    return read_marker(&d, &ignored) == 0 ? check_format(&d, why) : 0;
 }
 
 int directory_mark_used(struct directory *d, struct text_builder *why)

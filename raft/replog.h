@@ -137,6 +137,9 @@ MUST_CHECK int replog_create(const char *directory, uint32_t id, struct bytes st
                              struct text_builder *why);
 /* Returns the number of the node that owns `directory`, or 0 if it is unused or not a data directory. */
 uint32_t replog_stored_id(const char *directory);
+/* Returns ERR_OBSOLETE if `directory` has a log of an older CONTROL_FORMAT, or ERR_UNSUPPORTED for a newer one, and
+ * appends a message to *why. Otherwise returns 0. Such a log cannot be opened or recovered. */
+MUST_CHECK int replog_check_format(const char *directory, struct text_builder *why);
 
 /* Closes and frees the log asynchronously. If `log` is NULL, calls on_closed immediately. */
 void replog_close(struct replog *log, void (*on_closed)(void *arg), void *arg);

@@ -148,22 +148,9 @@ static int configure_log(const struct node *node)
     return 0;
 }
 
-bool worker_check_state_dir(const char *path)
-{
-    OWNED(text_builder) list = {0};
-    if (!is_set(path)) return true;
-    text_append_format(&list, "%s/pipelines.json", path);
-    if (access(text_builder_cstr(&list), F_OK) != 0) return true;
-    fprintf(stderr,
-            "perun: %s has the pipelines and the state of a standalone worker, and was not changed. 'perun run' has "
-            "replaced that mode. To carry them over, see \"Standalone workers\" in docs/operations/upgrade.md\n",
-            path);
-    return false;
-}
-
 static int read_options(struct node *node)
 {
-    int rc = worker_check_state_dir(node->options->state_dir) ? check_options(node->options) : EXIT_CANNOT_START;
+    int rc = check_options(node->options);
     if (rc == 0) rc = read_tls(node);
     if (rc == 0) rc = read_labels(node);
     if (rc != 0) return rc;

@@ -17,9 +17,6 @@ struct worker_options { /* Generated from options.def and filled in by the optio
 extern const struct option worker_option_table[];
 extern const size_t worker_option_count;
 
-/* Prints an error and returns false if a standalone worker of perun 0.2.0 or earlier wrote the directory. Its journals
- * belong to no cluster, so a worker would discard them. `path` may be NULL. */
-MUST_CHECK bool worker_check_state_dir(const char *path);
 /* Runs the worker on the calling thread until SIGTERM, SIGINT or the end of its coordinator session. Returns the exit
  * status:
  * - 0: graceful shutdown

@@ -434,7 +434,9 @@ static void find_state_dir(struct site *site)
 static bool claim(struct site *site)
 {
     const char *state_dir = text_builder_cstr(&site->state_dir);
-    if (!worker_check_state_dir(state_dir)) return false;
+    OWNED(text_builder) data_dir = {0};
+    text_append_format(&data_dir, "%s/coordinator", state_dir);
+    if (!coordinator_check_data_dir(text_builder_cstr(&data_dir), true)) return false;
     if (access(state_dir, F_OK) == 0) return lock_state_dir(state_dir) && check_port(site);
     return check_port(site) && create_state_dir(state_dir) && lock_state_dir(state_dir);
 }

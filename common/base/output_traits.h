@@ -8,5 +8,5 @@ struct output_traits {
     uint16_t key_hash; /* Outputs with the same nonzero hash must be delivered in order. */
     uint8_t format; /* The codec that encoded the payload, or 0 for JSON and plain values. */
     uint8_t has_computed_topic : 1; /* The topic contains event data. */
-    uint8_t has_current_hash : 1; /* Unset if version 0.2.0, which had other rules for keys, has queued the output. */
+    uint8_t has_current_hash : 1; /* Unset in outputs that 0.3.0 has converted, whose key_hash follows other rules. */
 };

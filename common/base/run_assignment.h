@@ -69,7 +69,6 @@ enum run_claim {
     /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
     RUN_CLAIM_NOT_IN_SYNC = 3,
     RUN_CLAIM_NO_COPY = 4, /* The copy is missing or damaged. */
-    /* The value 5 occurs only in logs of release 0.2. */
     RUN_CLAIM_NO_SHARE = 6, /* The state of a predecessor could not be downloaded. */
     RUN_CLAIM_UNREADABLE = 7, /* The copy may be intact, but cannot be read now. The error is run_copy.obstacle. */
     RUN_CLAIM_NO_DEPENDENCY = 8, /* Accompanies RUN_FAILED. This worker lacks a secret or a file. */

@@ -5,8 +5,7 @@
  * are equal. Increment it for any change that a released version would apply or read differently. See
  * docs/internals/saved-state.md. */
 #define CONTROL_FORMAT 10u
-#define VERSION_MISMATCH_ADVICE \
-    "Stop all coordinators and workers, install the same version on each, and start them again"
+#define VERSION_MISMATCH_ADVICE "Run the same version on all coordinators and workers. See docs/operations/upgrade.md"
 
 const char *version_text(void); /* For example "0.3.0". */
 const char *version_commit(void); /* The short Git hash, or "unknown". */

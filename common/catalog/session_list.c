@@ -118,22 +118,6 @@ void session_record_put_connector(struct json_writer *w, const struct connector_
     json_end_object(w);
 }
 
-void session_list_append_program(struct text_builder *list, const struct session_program *program)
-{
-    OWNED(text_builder) description = {0};
-    struct json_writer w = json_writer_of(&description);
-    json_begin_object(&w);
-    json_field_array(&w, "connectors");
-    for (uint32_t i = 0; i < program->connectors_count; i++) session_record_put_connector(&w, &program->connectors[i]);
-    json_end_array(&w);
-    json_field_cstr(&w, "source", program->source);
-    json_field_u64(&w, "replicas", program->replicas);
-    json_field_cstr(&w, "partition_key", program->partition_key);
-    json_end_object(&w);
-    session_list_append(list, (struct session_record){program->is_retired, session_list_first(program->layout).layout,
-                                                      text_builder_view(&description)});
-}
-
 /* A worker refuses a parameter with CONNECTOR_MASK, but needs the rest of a URL to recognize its session. */
 static const char *dummy_value(struct text_builder *out, const char *type, const struct json *param)
 {

@@ -9,7 +9,7 @@
  * - "-" if the record is retired. A later version has run, and may already have deleted these sessions.
  * - The session layout (common/catalog/session_layout.h).
  * - The description, a JSON object (worker/runtime/session_record.c). It identifies the record, and is the same on all
- *   workers. Release 0.2 stored only a layout.
+ *   workers.
  *
  * The functions do no I/O. A NULL list is empty. */
 #pragma once
@@ -20,7 +20,7 @@
 struct session_record { /* Borrows from a list. */
     bool is_retired;
     struct text layout;
-    struct text description; /* Empty if release 0.2 stored the record. */
+    struct text description; /* Empty if the record has only a layout. */
 };
 
 /* Returns the first record of a list, or an empty record. */
@@ -49,19 +49,7 @@ void session_list_remove_unused(char **list);
 /* Writes an element of a description's "connectors" array, whose parameters are not resolved. */
 void session_record_put_connector(struct json_writer *w, const struct connector_def *connector);
 
-/* Appends the list with CONNECTOR_DUMMY in place of each secret. `mask_source` masks the programs of release 0.2. */
+/* Appends the list with CONNECTOR_DUMMY in place of each secret. `mask_source` masks a description that is a program
+ * (worker/runtime/release_0_3_sessions.c). */
 void session_list_append_masked(struct text_builder *out, const char *list,
                                 void (*mask_source)(struct text_builder *out, struct text source));
-
-/* Release 0.2 stored earlier programs instead of their sessions. */
-struct session_program {
-    const char *source;
-    const struct connector_def *connectors;
-    uint32_t connectors_count;
-    uint32_t replicas;
-    const char *partition_key; /* Optional. */
-    const char *layout; /* The layout that the program was planned from. Optional. */
-    bool is_retired;
-};
-/* Appends a record whose description is the program itself. worker/runtime/release_0_2.c reads it. */
-void session_list_append_program(struct text_builder *list, const struct session_program *program);

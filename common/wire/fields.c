@@ -4,8 +4,6 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "common/wire/release_0_2.h"
-
 static void *member(const void *base, size_t offset)
 {
     return (char *)(uintptr_t)base + offset;
@@ -147,10 +145,6 @@ static void read_value(const struct wire_reader *r, const struct wire_field *fie
         return;
     case WIRE_U64: *(uint64_t *)out = read_number(r, field, value, max > 0 ? max : JSON_INTEGER_MAX); return;
     case WIRE_U32: *(uint32_t *)out = (uint32_t)read_number(r, field, value, max > 0 ? max : UINT32_MAX); return;
-    case WIRE_FORMAT:
-        *(uint32_t *)out = wire_0_2_format(value);
-        if (*(uint32_t *)out == 0) *(uint32_t *)out = (uint32_t)read_number(r, field, value, UINT32_MAX);
-        return;
     case WIRE_SECONDS: *(uint64_t *)out = 1000 * read_number(r, field, value, UINT32_MAX / 1000); return;
     case WIRE_BOOL:
         if (json_as_bool(value, out) != 0) wire_fail(r, ERR_TYPE, field->key, "must be true or false");
@@ -213,7 +207,6 @@ static bool is_set(const struct wire_field *field, const void *base)
     case WIRE_TRUNCATED: return *(const char *const *)value != NULL;
     case WIRE_U64:
     case WIRE_SECONDS: return *(const uint64_t *)value != 0;
-    case WIRE_FORMAT:
     case WIRE_U32: return *(const uint32_t *)value > field->fallback;
     case WIRE_BOOL: return *(const bool *)value;
     case WIRE_STATE: return true;
@@ -256,7 +249,6 @@ static void write_value(struct json_writer *w, const struct wire_field *field, c
     case WIRE_NAME:
     case WIRE_TRUNCATED: json_put_text(w, text_of(*(const char *const *)value)); return;
     case WIRE_U64: json_put_u64(w, *(const uint64_t *)value); return;
-    case WIRE_FORMAT:
     case WIRE_U32: json_put_u64(w, *(const uint32_t *)value); return;
     case WIRE_SECONDS:
         json_put_u64(w, *(const uint64_t *)value < 1500 ? 1 : (*(const uint64_t *)value + 500) / 1000);

@@ -16,7 +16,6 @@ enum wire_kind {
     WIRE_TRUNCATED, /* A string that is truncated to WIRE_ERROR_BYTES_MAX when read. */
     WIRE_U64,
     WIRE_U32,
-    WIRE_FORMAT, /* A WIRE_U32 that holds a CONTROL_FORMAT. See also release_0_2.h. */
     WIRE_BOOL,
     WIRE_STATE, /* An enum run_state, encoded by name. */
     /* A uint64_t in milliseconds, encoded as seconds for peers that do not read the millisecond field. */

@@ -3,6 +3,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/base/version.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/sessions/push.h"
 #include "coordinator/sessions/ws_hub.h"

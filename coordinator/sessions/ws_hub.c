@@ -5,6 +5,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "coordinator/control/plan/liveness.h"
+#include "coordinator/control/state/copies.h"
 #include "coordinator/sessions/listings.h"
 #include "coordinator/sessions/push.h"
 #include "coordinator/sessions/telemetry.h"
@@ -262,7 +263,7 @@ const char *ws_hub_refusal(const struct ws_hub *hub, const struct wire_identity 
                                  .wall_ms = clock_wall_ms(),
                                  .now_ms = clock_monotonic_ms()};
     const char *code = join_refusal(identity, &facts, why);
-    if (text_is(text_of(code), "incompatible_version") && control_worker(facts.control, identity->worker_id) != NULL)
+    if (text_is(text_of(code), "incompatible_version") && copies_may_be_on(facts.control, identity->worker_id))
         liveness_of(hub)->incompatible_ms = facts.now_ms;
     return code;
 }

@@ -4,6 +4,8 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "common/base/version.h"
+
 #define HOUR_MS 3600000u
 
 /* Returns true if the worker's incarnation, normally its start time, is too far in the future. The highest incarnation

@@ -131,7 +131,6 @@ static void append_inputs(struct bytes_buffer *log, uint64_t now_ms)
         {.kind = INPUT_CLOCK_STEP, .number = now_ms, .position.offset = now_ms + 9000},
         {.kind = INPUT_HASH},
         {.kind = INPUT_PING},
-        {.kind = INPUT_UNVERIFIED, .number = 2},
     };
     for (size_t i = 0; i < ARRAY_COUNT(records); i++) input_record_write(log, &records[i]);
 }

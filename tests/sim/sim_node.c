@@ -71,6 +71,12 @@ uint32_t replog_stored_id(const char *path)
     return node_at(path)->is_used ? (uint32_t)(node_at(path)->owner & 0xffff) : 0;
 }
 
+int replog_check_format(const char *path, struct text_builder *why)
+{
+    (void)path, (void)why;
+    return 0;
+}
+
 int replog_recover(const char *path, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage,
                    struct text_builder *why)
 {

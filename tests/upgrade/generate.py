@@ -8,17 +8,23 @@ import re
 import sys
 import tarfile
 import tempfile
+import zlib
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 from tests.harness import nats  # noqa: E402
+from tests.harness.broker import Broker  # noqa: E402
 from tests.harness.payloads import sparkplug  # noqa: E402
 from tests.harness.process import wait_until  # noqa: E402
+from tests.harness.site import Site  # noqa: E402
 from tests.upgrade import checkpoints  # noqa: E402
+from tests.upgrade.stopped_cluster import BRIDGE_PORT, BROKER_PORT, CLOSED_PORT  # noqa: E402
 from tests.upgrade.stopped_cluster import Client, FixedCluster, fixed_ports, perun  # noqa: E402
 
 KEYS, FACTOR, INT32 = 6, 7, 3
 BEFORE, QUEUED, AFTER = range(0, 15), range(15, 30), range(30, 48)
+JOINED = 6  # The rules that are deployed later start with this input.
+BULK = [{"n": n, "pad": f"{n:02}" * 30000} for n in range(24)]  # Large enough for segment files.
 
 
 def rule(name, operators, payload, topic="in/+", source="mq", sink="mq", qos=2):
@@ -48,7 +54,20 @@ PIPELINES = {
         '.to(mq, topic: "out/sparkplug", qos: 2, payload: [value, name])\n'
     },
 }
-PAUSED = {"source": rule("paused", TOTAL, "[n, total]")}
+
+
+def totals(*names, **options):
+    return {name: rule(name, TOTAL, "[n, total]", **options) for name in names}
+
+
+GROUPS = {
+    "running": PIPELINES,
+    "paused": {**totals("paused"), "backlog": rule("backlog", "", "[n, pad]", topic="bulk")},
+    "spilled": {"spilled": rule("spilled", "", "[n, pad]", topic="bulk", sink="sink")},
+    "grown": totals("first"),
+    "reverted": totals("reverted"),
+    "outdated": totals("outdated", sink="moved"),
+}
 
 
 def value(n):
@@ -84,44 +103,78 @@ def outputs(numbers):
         out["out/sharded"].append([n, sum(range(n % 2, n + 1, 2))])
         out["out/shared"].append([n])
         out["out/sparkplug"].append([n, "level"])
-        for name in "pending", "redelivered", "log", "paused":
+        for name in "pending", "redelivered", "log", "paused", "first", "reverted", "outdated":
             out[f"out/{name}"].append([n, sum(range(n + 1))])
+        for name in ("second", "current") if n >= JOINED else ():
+            out[f"out/{name}"].append([n, sum(range(JOINED, n + 1))])
     return out
 
 
-def run_and_stop(cluster, backup):
+def change_groups(cluster):
+    """Gives the cluster a history. In 0.3.0, the second rule of a group demotes the first one to a member of a shared
+    feed. Failed updates are rolled back, and a group keeps a connector's old settings if another one has the new."""
+    api = cluster.api()
+
+    def edit(group, sources):
+        pipelines = [{"name": name, "source": source} for name, source in sources.items()]
+        api.put(f"pipeline-groups/{group}", {"name": group, "pipelines": pipelines}).require_success()
+
+    def rollout(group):
+        return api.get(f"pipeline-groups/{group}").json["rollout"]["state"]
+
+    edit("grown", totals("first", "second"))
+    cluster.bridge.cut()
+    closed = f'connector closed = mqtt(host: "127.0.0.1", port: {CLOSED_PORT})\n'
+    edit("reverted", {"reverted": closed + totals("reverted", sink="closed")["reverted"]})
+    moved = {"name": "moved", "connector_type": "mqtt", "params": {"url": f"mqtt://127.0.0.1:{BRIDGE_PORT}"}}
+    api.put("connectors/moved", moved).require_success()
+    current = [{"name": "current", "source": totals("current", sink="moved")["current"]}]
+    api.post("pipeline-groups", {"name": "current", "pipelines": current}).require_success()
+    wait_until(lambda: rollout("reverted") == rollout("outdated") == "rolled_back", 90, "the rollbacks")
+    cluster.bridge.open()
+    cluster.wait_running(timeout=90)
+    assert rollout("grown") == "done" and "uses an earlier value" in api.get("conditions").body.decode()
+
+
+def run_and_stop(cluster):
     """Leaves the cluster stopped with its brokers running. Returns the content of cluster.json."""
     api = cluster.start().api()
-    for name, server in zip(("mq", "sink", "bridge"), [*cluster.brokers, cluster.bridge]):
+    for name, server in zip(("mq", "sink", "bridge", "moved"), [*cluster.brokers, cluster.bridge, cluster.brokers[0]]):
         cluster.add_mqtt_connector(name, url=f"mqtt://127.0.0.1:{server.port}")
     with nats.Client(cluster.nats.port) as log:
         log.api("STREAM.CREATE.log", name="log", subjects=["log.>"])
     params = {"servers": f"nats://127.0.0.1:{cluster.nats.port}"}
     api.post("connectors", {"name": "log", "connector_type": "nats", "params": params}).require_success()
-    for group, pipelines in ("running", PIPELINES), ("paused", {"paused": PAUSED}):
-        spec = {"name": group, "pipelines": [{"name": name, **fields} for name, fields in pipelines.items()]}
-        api.post("pipeline-groups?wait=9", spec).require_success()
+    for group, pipelines in GROUPS.items():
+        cluster.deploy(group, pipelines)
     client = Client(cluster.brokers)
     birth = sparkplug("NBIRTH/node", {"name": "level", "alias": 1, "datatype": INT32, "null": True})
-    client.publish(encode([("factors", {"id": 1, "factor": FACTOR}), birth]) + inputs(BEFORE[:-3]))
+    client.publish(encode([("factors", {"id": 1, "factor": FACTOR}), birth]) + inputs(BEFORE[:JOINED]))
+    client.wait_for(outputs(BEFORE[:JOINED]))
+    change_groups(cluster)
+    client.publish(inputs(BEFORE[JOINED:-3]))
     client.wait_for(outputs(BEFORE[:-3]))
 
     def standbys_are_in_sync():
-        placements = api.get("pipeline-groups/running").json["placements"]
+        placements = [p for group in GROUPS for p in cluster.placements_of(group).values()]
         return all(p["standby"]["in_sync"] for p in placements if p["standby"])
 
     wait_until(standbys_are_in_sync, 60, "the standbys")
     api.post("pipeline-groups/paused/pause").require_success()
-    # The last inputs stay queued for the paused group. Their outputs for the stopped sink stay pending, and the
-    # acks that pass the bridge are lost.
-    cluster.bridge.to_target = lambda _: b""
     client.clients.pop().disconnect()
     cluster.brokers[1].process.terminate()
-    client.publish(inputs(BEFORE[-3:]))
-    late = {topic: outputs(BEFORE[-3:])[topic] for topic in ("out/pending", "out/paused")}
-    client.wait_for({topic: found for topic, found in outputs(BEFORE).items() if topic not in late})
+    client.publish(encode(("bulk", message) for message in BULK))
+    wait_until(lambda: len({p.parent.name for p in cluster.folder.glob("w*/*.queue/*")}) == 2, what="segment files")
     export = cluster.export()
-    perun("backup", "save", backup, "--force", "--server", cluster.peer_urls[0], "--api-key", cluster.key)
+    perun(
+        "backup", "save", cluster.folder / "cluster.backup", "--server", cluster.peer_urls[0], "--api-key", cluster.key
+    )
+    # Only the workers' directories have the last inputs. They stay queued for the paused group. Their outputs for the
+    # stopped sink stay pending, and the acks that pass the bridge are lost.
+    cluster.bridge.to_target = lambda _: b""
+    client.publish(inputs(BEFORE[-3:]))
+    late = {topic: outputs(BEFORE[-3:])[topic] for topic in ("out/pending", "out/paused", "out/current")}
+    client.wait_for({topic: found for topic, found in outputs(BEFORE).items() if topic not in late})
     cluster.shut_down()
     client.close()
     cluster.bridge.to_target = bytes
@@ -130,29 +183,86 @@ def run_and_stop(cluster, backup):
     assert any(pending in journal.read_bytes() for journal in cluster.folder.glob("*/*.journal"))
 
     def expected(end):
-        return {topic: late.get(topic, []) + found for topic, found in outputs(range(QUEUED.start, end)).items()}
+        bulk = [[message["n"], zlib.crc32(message["pad"].encode())] for message in BULK]
+        later = {topic: late.get(topic, []) + found for topic, found in outputs(range(QUEUED.start, end)).items()}
+        return {**later, "out/spilled": bulk, "out/backlog": bulk}
 
     return {
         "export": export,
         "shared_subscriptions": re.findall(r": (\S+) (\d) (\$share/\S+)", "\n".join(cluster.brokers[0].process.lines)),
         "queued": inputs(QUEUED),
-        "expected_while_paused": {t: found for t, found in expected(QUEUED.stop).items() if t != "out/paused"},
+        "expected_while_paused": {
+            t: found for t, found in expected(QUEUED.stop).items() if t[4:] not in GROUPS["paused"]
+        },
         "after": inputs(AFTER),
         "expected": expected(AFTER.stop),
     }
 
 
+def write_files(release, name, folder, paths, scenario):
+    with tarfile.open(release / f"{name}.tar.xz", "w:xz") as archive:
+        for path in paths:
+            archive.add(folder / path, (folder / path).relative_to(folder))
+    lines = [f"{json.dumps(key)}: {json.dumps(part)}" for key, part in scenario.items()]
+    (release / f"{name}.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+
+
 def write_cluster(release):
     with tempfile.TemporaryDirectory() as name, fixed_ports(), FixedCluster(pathlib.Path(name)) as cluster:
-        scenario = run_and_stop(cluster, release / "cluster.backup")
+        scenario = run_and_stop(cluster)
         for server in *cluster.brokers, cluster.nats:
             server.process.terminate()
-        folders = [c.data_dir for c in cluster.coordinators] + [cluster.folder / w.id for w in cluster.workers]
-        with tarfile.open(release / "cluster.tar.xz", "w:xz") as archive:
-            for path in folders + [cluster.folder / "nats-store"] + [broker.saved for broker in cluster.brokers]:
-                archive.add(path, path.relative_to(cluster.folder))
-    lines = [f"{json.dumps(key)}: {json.dumps(part)}" for key, part in scenario.items()]
-    (release / "cluster.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+        folders = [c.data_dir for c in cluster.coordinators] + [w.id for w in cluster.workers]
+        stores = ["nats-store", *(broker.saved for broker in cluster.brokers)]
+        write_files(release, "cluster", cluster.folder, ["cluster.backup", *folders, *stores], scenario)
+
+
+def write_site(release):
+    """The site grows from one rule to two, and is never restarted."""
+
+    def site_inputs(numbers):
+        return encode((f"in/{n % 2}", {"n": n}) for n in numbers)
+
+    def site_outputs(numbers):
+        return {topic: outputs(numbers)[topic] for topic in ("out/first", "out/second")}
+
+    with tempfile.TemporaryDirectory() as name, fixed_ports():
+        folder = pathlib.Path(name)
+        broker = Broker(folder, BROKER_PORT).start()
+        params = {"url": f"mqtt://127.0.0.1:{BROKER_PORT}", "username": "perun", "password": "secret"}
+        connectors = {"connectors": [{"name": "mq", "connector_type": "mqtt", "params": params}]}
+        (folder / "site").mkdir()
+        (folder / "site/connectors.json").write_text(json.dumps(connectors))
+        (folder / "site/first.vpl").write_text(totals("first")["first"])
+        (folder / "passphrase").write_text("the passphrase of the site")
+        client = Client([broker])
+        with Site(folder, "site") as site:
+            client.publish(site_inputs(BEFORE[:JOINED]))
+            client.wait_for(site_outputs(BEFORE[:JOINED]))
+            (folder / "site/second.vpl").write_text(totals("second")["second"])
+            perun("apply", folder / "site", "--server", site.url)
+            client.publish(site_inputs(BEFORE[JOINED:-3]))
+            client.wait_for(site_outputs(BEFORE[:-3]))
+            perun(
+                "backup",
+                "save",
+                folder / "site.backup",
+                "--passphrase-file",
+                folder / "passphrase",
+                "--server",
+                site.url,
+            )
+            client.publish(site_inputs(BEFORE[-3:]))
+            client.wait_for(site_outputs(BEFORE))
+            assert site.terminate() == 0
+        assert client.close() == site_outputs(BEFORE)
+        broker.process.terminate()
+        scenario = {
+            "queued": site_inputs(QUEUED),
+            "after": site_inputs(AFTER),
+            "expected": site_outputs([*QUEUED, *AFTER]),
+        }
+        write_files(release, "site", folder, ["site", "site.backup", "passphrase", broker.saved], scenario)
 
 
 if __name__ == "__main__":
@@ -162,3 +272,4 @@ if __name__ == "__main__":
     release = HERE / perun("--version").split()[1]
     checkpoints.write(release / "checkpoints")
     write_cluster(release)
+    write_site(release)

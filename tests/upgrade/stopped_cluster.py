@@ -7,6 +7,7 @@ import struct
 import subprocess
 import tarfile
 import time
+import zlib
 
 from paho.mqtt.client import MQTTv5
 from paho.mqtt.packettypes import PacketTypes
@@ -19,7 +20,7 @@ from tests.harness.load import new_client
 from tests.harness.process import wait_until
 
 # The data directories contain these ports. They lie between those of free_port() and the ephemeral range.
-BROKER_PORT, SINK_PORT, NATS_PORT, BRIDGE_PORT = 31200, 31201, 31202, 31203
+BROKER_PORT, SINK_PORT, NATS_PORT, BRIDGE_PORT, CLOSED_PORT = 31200, 31201, 31202, 31203, 31204
 COORDINATOR_PORTS, WORKER_PORTS = (31210, 31220, 31230), (31241, 31242, 31243)
 CLIENT_CHUNK = 6  # The type of a session in mosquitto.db.
 
@@ -28,6 +29,18 @@ def perun(*arguments):
     result = subprocess.run([binary(), *map(str, arguments)], capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
     return result.stdout
+
+
+def refusal(folder, *arguments):
+    """Runs a command that must fail, and returns its error."""
+    argv = [binary(), *map(str, arguments)]
+    result = subprocess.run(argv, cwd=folder, capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 1, result
+    return result.stderr
+
+
+def contents(folder):
+    return {path: (path.stat().st_mtime_ns, path.is_file() and path.read_bytes()) for path in folder.rglob("*")}
 
 
 @contextlib.contextmanager
@@ -70,7 +83,7 @@ class FixedCluster(Cluster):
             server.stop()
 
     def shut_down(self):
-        """Stops the nodes as docs/operations/upgrade.md describes."""
+        """Stops the coordinators first, so that no pipeline moves."""
         for nodes in self.coordinators, self.workers:
             for node in nodes:
                 node.process.child.terminate()
@@ -80,6 +93,12 @@ class FixedCluster(Cluster):
         return json.loads(perun("export", "-o", "json", "--server", self.peer_urls[0], "--api-key", self.key))
 
 
+def decode(payload):
+    """Replaces each long string by its checksum, which keeps cluster.json small."""
+    output = json.loads(payload)
+    return [zlib.crc32(item.encode()) if isinstance(item, str) and len(item) > 100 else item for item in output]
+
+
 class Client:
     """Publishes inputs and collects the outputs of all brokers."""
 
@@ -87,7 +106,7 @@ class Client:
         self.outputs, self.clients, subscribed = collections.defaultdict(list), [], []
         for broker in brokers:
             client = new_client("")
-            client.on_message = lambda _client, _data, m: self.outputs[m.topic].append(json.loads(m.payload))
+            client.on_message = lambda _client, _data, m: self.outputs[m.topic].append(decode(m.payload))
             client.on_subscribe = lambda *_: subscribed.append(True)
             client.connect(broker.host, broker.port)
             client.loop_start()
@@ -96,12 +115,12 @@ class Client:
         wait_until(lambda: len(subscribed) == len(brokers), what="the subscriptions")
 
     def publish(self, messages):
-        with nats.Client(NATS_PORT) as log:
-            for topic, payload in messages:
-                if topic.startswith("log."):
+        for topic, payload in messages:
+            if topic.startswith("log."):
+                with nats.Client(NATS_PORT) as log:
                     log.request_all([(topic, bytes.fromhex(payload))])
-                else:
-                    self.clients[0].publish(topic, bytes.fromhex(payload), 2).wait_for_publish()
+            else:
+                self.clients[0].publish(topic, bytes.fromhex(payload), 2).wait_for_publish()
 
     def wait_for(self, expected):
         def missing():
@@ -114,7 +133,7 @@ class Client:
     def close(self):
         """Returns the sorted outputs, including all that the brokers have received so far."""
         for client in self.clients:
-            client.publish("out/end", "0", 2)
+            client.publish("out/end", "[]", 2)
         self.wait_for({"out/end": self.clients})
         for client in self.clients:
             client.disconnect()
@@ -145,24 +164,10 @@ def crc32c(data, crc=0):
     return crc ^ 0xFFFFFFFF
 
 
-def adopt_vote_file(path):
-    """A coordinator rejects a copy of its vote file. Stores the identity of the copy in both struct vote_record."""
-    inode, created = subprocess.check_output(["stat", "--format=%i %.9W", path], text=True).split()
-    with open(path, "r+b") as file:
-        record = bytearray(file.read(64))
-        struct.pack_into("<QQ", record, 24, int(inode), int(created.replace(".", "")))
-        struct.pack_into("<I", record, 60, crc32c(record[:60]))
-        for page in 0, 4096:
-            file.seek(page)
-            file.write(record)
-
-
-def unpack(release, folder):
+def unpack(path, folder):
     """Returns the client ids of the stored broker sessions."""
-    with tarfile.open(release / "cluster.tar.xz") as archive:
+    with tarfile.open(path) as archive:
         archive.extractall(folder)
-    for path in folder.glob("*/raft/vote"):
-        adopt_vote_file(path)
     return set().union(*map(renew_sessions, folder.glob("*/mosquitto.db")))
 
 
@@ -195,7 +200,7 @@ def check_continues(cluster, scenario, sessions):
     assert contains(cluster.export(), scenario["export"])
     wait_until(lambda: cluster.api().get("pipeline-groups/paused").json["status"] == "paused", what="the paused group")
     client.wait_for(scenario["expected_while_paused"])
-    assert not client.outputs["out/paused"]
+    assert not client.outputs["out/paused"] and not client.outputs["out/backlog"]
     cluster.api().post("pipeline-groups/paused/resume").require_success()
     client.publish(scenario["after"])
     client.wait_for(scenario["expected"])

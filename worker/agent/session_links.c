@@ -4,7 +4,6 @@
 #include "worker/agent/session_internal.h"
 
 #include "common/base/mem.h"
-#include "common/wire/release_0_2.h"
 
 #define COUNTERS_EVERY_MS 1000u
 
@@ -255,7 +254,6 @@ void session_links_log_refused(struct session *s, const char *url, const char *c
 {
     /* Use the copy in s->urls, because the link's URL may be freed before the effect is performed. */
     uint32_t next_index = index_after(s, url);
-    cause = wire_0_2_explain(cause);
     if (s->refusal != NULL && strcmp(s->refusal, cause) == 0) return;
     mem_replace(&s->refusal, cause);
     log_text(s, SESSION_EFFECT_LOG_REFUSED, next_index == 0 ? NULL : s->urls[next_index - 1], s->refusal);

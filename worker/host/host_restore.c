@@ -259,18 +259,6 @@ static void load(struct pipeline_slot *slot)
     state_job_start(job);
 }
 
-static void on_claim_granted(struct pipeline_slot *slot)
-{
-    static const char unverified[] = "the copy comes from a standby of perun 0.2.0 and may lack the latest inputs";
-    const struct savepoint *savepoint = slot->restore.savepoint;
-    bool is_reset = savepoint_head(savepoint)->is_reset || (slot_is_serving(slot) && slot->origin.generation == 0);
-    bool is_unverified = !is_reset && snapshot_is_unverified(savepoint_state(savepoint));
-    if (is_unverified)
-        slot_decline(slot, RUN_CLAIM_NOT_IN_SYNC, unverified);
-    else
-        slot->restore.phase = RESTORE_DONE;
-}
-
 /* ---- Importing the keys of a new shard ---- */
 
 static void import_share(struct state_job *job)
@@ -367,7 +355,7 @@ bool slot_awaits_state(struct pipeline_slot *slot)
         case RESTORE_LOADING: load(slot); break;
         case RESTORE_CLAIMING:
             if (must_claim(slot)) return true;
-            on_claim_granted(slot);
+            slot->restore.phase = RESTORE_DONE;
             break;
         case RESTORE_GATHERING: gather(slot); break;
         case RESTORE_DOWNLOADING: download_backup(slot); break;

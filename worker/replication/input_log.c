@@ -70,8 +70,6 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||
         !bytes_cut(&rest, BYTES_CRC_BYTES, &crc))
         return INPUT_INCOMPLETE;
-    if (head.kind == INPUT_STATE && rest.length < head.offset)
-        return head.offset > limit ? INPUT_CORRUPT : INPUT_INCOMPLETE;
     struct bytes whole = bytes_of(in->data, in->length - rest.length);
     if (!bytes_strip_crc(&whole) || (input_kind_has_time(head.kind) && head.number > CLOCK_MS_MAX))
         return INPUT_CORRUPT;

@@ -18,19 +18,15 @@ _Static_assert(CONTROL_FORMAT == 10, "the number in REPLICATION_PROTOCOL is CONT
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "records, snapshots and journals are little-endian");
 
 enum input_kind {
-    /* `payload` is a snapshot that replaces the state. Every log starts with this record. In release 0.2,
-     * `subscription` is 0, and `position.offset` is the size of the INPUT_PENDING records that complete the snapshot.
-     */
+    /* `payload` is a snapshot that replaces the state. Every log starts with this record. `subscription` is 1. */
     INPUT_STATE = 0,
-    /* Written only by release 0.2. `payload` is an output that was undelivered at the snapshot. */
-    INPUT_PENDING = 1,
     INPUT_MESSAGE = 2,
     INPUT_CLOCK = 3, /* Advances the clock without an input. */
     /* An injected event. `topic` is its type, `payload` contains its fields, and `position.offset` is its index in the
      * request. `headers` is empty or identifies the request (worker/runtime/injection_keys.h). */
     INPUT_EVENT = 4,
     /* A stored message for lookup tables. The low byte of `position.offset` is the engine's enum table_scope. The other
-     * bytes are the wall-clock time that identifies the load. In release 0.2 they are 0, and `number` is that time. */
+     * bytes are the wall-clock time that identifies the load. */
     INPUT_ROWS = 5,
     INPUT_TABLE_LOADED = 6, /* `position.offset` is the index of a lookup table that is now complete. */
     /* The channel's outputs up to `number` are delivered. `payload` is connection.recovery_hint or empty, and
@@ -41,11 +37,9 @@ enum input_kind {
     INPUT_PING = 10, /* Requests an acknowledgement. Sent only to standbys. */
     INPUT_VERSION = 11, /* `topic` is the new struct state_version. INPUT_STATE carries the version in the same way. */
     INPUT_SERIES = 12, /* `number` is output_id.series for the outputs of the following records. */
-    INPUT_UNVERIFIED = 13, /* Written only by release 0.2.0. Sets replication.is_unverified to `number` != 0. */
     INPUT_LISTENING = 14, /* `subscription` is the channel's new listening state. */
     INPUT_RESTART = 15, /* The pipeline was down since the previous record. */
     INPUT_CLOCK_STEP = 16, /* The wall clock jumped from `position.offset` to `number`. */
-    INPUT_RETIRED_17 = 17, /* Occurs only in journals of release 0.2, and has no effect. */
     INPUT_ROWS_END = 18, /* Follows the INPUT_ROWS records of a complete load, with the same time and offset. */
     INPUT_TABLES_STALE = 19, /* The channel's lookup tables may have missed updates. */
     /* `payload` becomes the channel's next output. It is the dead letter of a refused output, or an alarm that is

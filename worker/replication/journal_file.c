@@ -17,7 +17,6 @@
 
 #define MAGIC UINT64_C(0x4c4e4a4e55524550) /* "PERUNJNL" */
 #define FORMAT 2u
-#define FORMAT_0_2 1u /* Has no trailers and no padding. Every append rewrote the header. */
 #define SUFFIX ".journal"
 #define TEMP_SUFFIX ".new-"
 #define ASIDE_SUFFIX ".aside-"
@@ -228,7 +227,6 @@ void journal_file_free(struct journal_file *file)
 struct reader {
     FILE *file;
     uint64_t offset, size;
-    bool has_trailers;
     int error; /* The errno of a failed system call, or 0. */
 };
 static void reader_free(struct reader *reader)
@@ -258,7 +256,6 @@ static bool read_block(struct reader *reader, struct bytes_buffer *content)
 static bool skip_trailer(struct reader *reader)
 {
     struct status_block trailer;
-    if (!reader->has_trailers) return true;
     if (!read_exactly(reader, &trailer, sizeof trailer)) return false;
     reader->offset += sizeof trailer;
     return true;
@@ -291,7 +288,6 @@ static enum journal_verdict judge(const struct preamble *preamble, const struct 
     bool is_same_boot = now->boot[0] != '\0' && memcmp(now->boot, preamble->boot, BOOT_BYTES) == 0;
     if (status->verdict != JOURNAL_INTACT) return status->verdict;
     if (!status->is_synced && !is_same_boot) return JOURNAL_UNSYNCED;
-    if (preamble->format == FORMAT_0_2) return size < status->committed_bytes ? JOURNAL_DAMAGED : JOURNAL_INTACT;
     if (size < status->committed_bytes || size < padded_size(status->committed_bytes)) return JOURNAL_DAMAGED;
     return size % EXTENT_BYTES == 0 ? JOURNAL_INTACT : JOURNAL_ABANDONED;
 }
@@ -320,8 +316,7 @@ static int reader_open_path(struct reader *reader, const char *path, struct jour
     reader->size = (uint64_t)file_info.st_size;
     reader->offset = sizeof preamble + sizeof block;
     bool is_journal = read_exactly(reader, &preamble, sizeof preamble) && preamble.magic == MAGIC;
-    reader->has_trailers = is_journal && preamble.format == FORMAT;
-    bool is_known = reader->has_trailers || (is_journal && preamble.format == FORMAT_0_2);
+    bool is_known = is_journal && preamble.format == FORMAT;
     if (is_journal && !is_known) out->status.verdict = JOURNAL_OTHER_FORMAT;
     if (!is_known || !read_exactly(reader, &block, sizeof block) || !read_block(reader, &out->program))
         return reader->error != 0 ? fail_with(reader, reader->error, out) : ERR_CORRUPT;
@@ -332,7 +327,7 @@ static int reader_open_path(struct reader *reader, const char *path, struct jour
         return 0;
     }
     uint32_t salt = head_of(bytes_buffer_view(&out->program)).crc;
-    if (reader->has_trailers && !read_last_trailer(reader, salt, &block.status)) return fail_with(reader, errno, out);
+    if (!read_last_trailer(reader, salt, &block.status)) return fail_with(reader, errno, out);
     out->status = block.status;
     out->status.verdict = judge(&preamble, &now, &block.status, reader->size);
     return 0;
@@ -378,9 +373,9 @@ struct journal_reader *journal_reader_open(const char *path)
 {
     struct journal_reader *reader = mem_zalloc(sizeof *reader);
     int rc = reader_open_path(&reader->in, path, &reader->info);
-    if (rc == 0 && reader->in.has_trailers) return reader;
+    if (rc == 0) return reader;
     journal_reader_free(reader);
-    errno = rc == ERR_NOT_FOUND || rc == 0 ? ENOENT : EIO; /* A journal of release 0.2 counts as missing. */
+    errno = rc == ERR_NOT_FOUND ? ENOENT : EIO;
     return NULL;
 }
 struct bytes journal_reader_program(const struct journal_reader *reader)
@@ -470,7 +465,7 @@ bool journal_abandon(const char *state_dir, const char *pipeline_id)
     file->fd = open(text_builder_cstr(&file->path), O_WRONLY | O_CLOEXEC);
     /* A mark that is already there is written again, because its sync may have failed. */
     file->status.verdict = JOURNAL_ABANDONED;
-    bool is_marked = file->fd >= 0 && (reader.has_trailers ? journal_file_abandon(file) : journal_file_sync(file));
+    bool is_marked = file->fd >= 0 && journal_file_abandon(file);
     journal_file_free(file);
     return is_marked;
 }

@@ -84,9 +84,6 @@ struct replication {
     /* The error of queue_read if a standby or a replay has stopped at an unreadable part of its input backlog. */
     int backlog_error;
     uint64_t outputs_hash; /* Hash of all outputs since the last INPUT_HASH or the snapshot. */
-    /* The state comes from a standby of release 0.2.0 that never ran. A primary of that release could continue without
-     * its standby before the coordinators recorded it, so the state may lack inputs. Included in snapshots. */
-    bool is_unverified;
 };
 
 static inline void replication_write_snapshot(const struct replication *replication, struct bytes_buffer *out)

@@ -59,22 +59,18 @@ static int apply_record(struct replication *replication, const struct input_reco
 static int apply_records(struct replication *replication, struct bytes *in, struct text_builder *why)
 {
     struct standby_state *standby = replication->standby;
-    const uint8_t *snapshot_end = in->data;
     struct input_record record;
     enum input_found found;
     int rc = 0;
     for (struct bytes rest = *in; (found = input_record_read(&rest, &record)) == INPUT_FOUND; *in = rest) {
-        if (record.kind == INPUT_STATE) snapshot_end = rest.data + record.position.offset;
         rc = apply_record(replication, &record, why);
         if (rc != 0) break;
         if (record.kind == INPUT_STATE) buffer_end_receiving(&replication->buffer);
         state_version_apply(&replication->copy.version, &record);
-        standby->applied += record.kind != INPUT_PENDING && (standby->applied > 0 || record.kind == INPUT_STATE);
+        standby->applied += standby->applied > 0 || record.kind == INPUT_STATE;
     }
     if (rc == ERR_BUSY) return 0;
-    bool is_within_snapshot = in->length > 0 && in->data < snapshot_end;
-    if (is_within_snapshot) standby->unusable_reason = "the standby had received an invalid snapshot";
-    return rc == 0 && (found == INPUT_CORRUPT || is_within_snapshot) ? ERR_PROTOCOL : rc;
+    return rc == 0 && found == INPUT_CORRUPT ? ERR_PROTOCOL : rc;
 }
 int standby_apply(struct replication *replication, struct bytes bytes, uint64_t *applied, struct text_builder *why)
 {

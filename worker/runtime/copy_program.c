@@ -117,31 +117,7 @@ static void code_files(struct codec *c, struct file_bundle *files)
     }
 }
 
-/* Converts the earlier programs in a journal of release 0.2 to session records. */
-static void read_release_0_2_programs(struct codec *c, struct run_assignment *a, uint32_t count)
-{
-    OWNED(text_builder) list = {0};
-    a->has_run = false;
-    for (uint32_t i = 0; i < count && !c->has_failed; i++) {
-        struct session_program program = {0};
-        uint8_t has_run = 0;
-        code_string(c, &program.source);
-        code_optional(c, &program.partition_key);
-        code_optional(c, &program.layout);
-        code_bytes(c, &program.replicas, sizeof program.replicas);
-        code_bytes(c, &has_run, sizeof has_run);
-        program.connectors = code_connectors(c, NULL, &program.connectors_count);
-        program.is_retired = program.layout != NULL;
-        if (!program.is_retired) program.layout = a->sessions;
-        if (i == 0 && program.is_retired)
-            session_list_append(&list, (struct session_record){.layout = text_of(a->sessions)});
-        a->has_run |= has_run != 0 && !program.is_retired;
-        session_list_append_program(&list, &program);
-    }
-    a->sessions = arena_text(c->arena, text_builder_view(&list)).data;
-}
-
-/* The unused fields keep the layout of release 0.2. */
+/* The unused fields keep the layout of stored programs. */
 static void code_assignment(struct codec *c, struct run_assignment *a)
 {
     const char *unused_strings[2] = {0};
@@ -158,10 +134,8 @@ static void code_assignment(struct codec *c, struct run_assignment *a)
     code_bytes(c, &(uint64_t){0}, sizeof(uint64_t));
     a->connectors = code_connectors(c, a->connectors, &a->connectors_count);
     code_files(c, &a->files);
-    uint32_t programs_count = 0;
-    code_bytes(c, &programs_count, sizeof programs_count);
+    code_bytes(c, &(uint32_t){0}, sizeof(uint32_t));
     a->has_run = has_run != 0;
-    if (c->out == NULL && programs_count > 0) read_release_0_2_programs(c, a, programs_count);
 }
 
 void copy_program_write(struct bytes_buffer *out, const struct run_assignment *assignment, const char *session_record)

@@ -1,6 +1,6 @@
 /* Encodes the program of a log, from which a standby or a journal replay builds its instance. The encoding consists of
  * the assignment, followed by its part in a shared feed, and by the retired channels and the routes that the primary
- * has inherited from earlier versions. Release 0.2 stored only the assignment. */
+ * has inherited from earlier versions. The program in a snapshot with alarms has only the assignment. */
 #pragma once
 
 #include "common/base/arena.h"

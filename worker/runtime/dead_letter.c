@@ -231,7 +231,7 @@ static void channel_send_dead_letters(struct channel *channel)
     channel->data->dead_letters = (struct bytes_buffer){0};
     struct connection_publication letter;
     struct bytes left = bytes_buffer_view(&letters);
-    for (struct bytes written = left; pending_output_read(&left, NULL, &letter); written = left) {
+    for (struct bytes written = left; pending_output_read(&left, &letter); written = left) {
         written.length -= left.length;
         instance_log(instance,
                      (struct input_record){.kind = INPUT_LETTER, .channel = (uint16_t)to->index, .payload = written});

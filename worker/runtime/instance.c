@@ -528,7 +528,6 @@ static void start_logging(struct instance *instance)
 {
     instance_start_series(instance);
     if (instance->is_member) return;
-    instance->replication->is_unverified = false;
     replication_claim_state(instance->replication);
     if (instance->replication->is_journal_stalled) instance_report_kind(instance, REPORT_STALLED);
     journal_open(instance->replication);

@@ -27,8 +27,7 @@ void instance_start_series(struct instance *instance)
 void instance_publish(struct instance *instance, uint32_t channel_index, struct connection_publication *publication)
 {
     struct instance_data *data = instance->data;
-    bool follows_input = !instance_has_queues(instance) || data->queues.is_replaying_release_0_2;
-    bool is_own = follows_input && data->input != NULL && data->input->first == channel_index;
+    bool is_own = !instance_has_queues(instance) && data->input != NULL && data->input->first == channel_index;
     struct channel *channel = instance->channels[is_own ? data->input->index : channel_index];
     if (!instance->is_stateful) {
         channel_publish(channel, publication);

@@ -9,11 +9,10 @@
 
 /* ---- Serialized outputs ---- */
 
-struct pending_output { /* Followed by the connector's name, the topic, the payload and the headers. */
-    /* With `expires`, the value of expires_at_ms. Otherwise written only by release 0.2, like the name. */
-    uint64_t number;
+struct pending_output { /* Followed by the topic, the payload and the headers. */
+    uint64_t expires_at_ms;
     struct output_id id;
-    uint32_t connector_bytes, topic_bytes, payload_bytes;
+    uint32_t unused, topic_bytes, payload_bytes;
     struct output_traits traits;
     uint8_t delivery, retain, reason, expires;
     uint32_t headers_bytes;
@@ -32,7 +31,7 @@ static uint8_t *put(uint8_t *to, const void *data, size_t length)
 
 static void pending_output_put(uint8_t *to, const struct connection_publication *output)
 {
-    struct pending_output head = {.number = output->expires_at_ms,
+    struct pending_output head = {.expires_at_ms = output->expires_at_ms,
                                   .expires = output->expires_at_ms != 0,
                                   .topic_bytes = (uint32_t)output->topic.length,
                                   .payload_bytes = (uint32_t)output->payload.length,
@@ -54,25 +53,24 @@ void pending_output_write(struct bytes_buffer *out, const struct connection_publ
     out->length += pending_output_bytes(output);
 }
 
-bool pending_output_read(struct bytes *in, struct text *connector, struct connection_publication *out)
+bool pending_output_read(struct bytes *in, struct connection_publication *out)
 {
     struct pending_output head;
-    struct bytes name, topic, payload, headers;
+    struct bytes topic, payload, headers;
     if (!bytes_take(in, &head, sizeof head) || head.delivery > DELIVERY_EXACTLY_ONCE || head.retain > 1) return false;
-    if (!bytes_cut(in, head.connector_bytes, &name) || !bytes_cut(in, head.topic_bytes, &topic) ||
-        !bytes_cut(in, head.payload_bytes, &payload) || !bytes_cut(in, head.headers_bytes, &headers))
+    if (!bytes_cut(in, head.topic_bytes, &topic) || !bytes_cut(in, head.payload_bytes, &payload) ||
+        !bytes_cut(in, head.headers_bytes, &headers))
         return false;
-    if (connector != NULL) *connector = text_slice((const char *)name.data, name.length);
     *out = (struct connection_publication){text_slice((const char *)topic.data, topic.length),
                                            payload,
                                            head.delivery,
                                            head.retain == 1,
-                                           head.expires == 1 ? 0 : head.number,
+                                           0,
                                            head.id,
                                            head.reason,
                                            head.traits,
                                            text_slice((const char *)headers.data, headers.length),
-                                           head.expires == 1 ? head.number : 0};
+                                           head.expires == 1 ? head.expires_at_ms : 0};
     return true;
 }
 
@@ -138,8 +136,7 @@ struct output_queue *output_queue_named(struct instance *instance, struct text c
 {
     struct output_queue *queue = output_queue_find(instance, connector);
     if (queue == NULL) return add_queue(instance, connector);
-    bool has_moved = queue->successor != PROGRAM_NONE && !instance->data->queues.is_replaying_release_0_2;
-    return has_moved ? &instance->data->queues.items[queue->successor] : queue;
+    return queue->successor != PROGRAM_NONE ? &instance->data->queues.items[queue->successor] : queue;
 }
 
 struct channel *output_queue_channel(const struct instance *instance, const struct output_queue *queue)
@@ -173,11 +170,6 @@ uint64_t instance_queued_outputs(const struct instance *instance)
 }
 
 /* ---- Changes ---- */
-
-void output_queue_pad(struct output_queue *queue, uint64_t number)
-{
-    while (output_queue_last_number(queue) < number) (void)queue_append(&queue->records, 0, 0);
-}
 
 void output_queue_append(struct output_queue *queue, const struct connection_publication *output, uint64_t time_ms)
 {

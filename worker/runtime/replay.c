@@ -18,23 +18,19 @@ static int apply_state(struct instance *instance, const struct input_record *rec
         text_append_cstr(why, "the state belongs to a different program");
         return ERR_CONFLICT;
     }
-    instance->data->queues.is_replaying_release_0_2 = record->subscription == 0;
     int rc = instance->feed->read_state(instance, record->payload, &reset_streams);
     note_imported(instance->member);
     if (rc != 0) text_append_cstr(why, "the state cannot be read");
     return rc;
 }
 
-static int apply_output(const struct channel *channel, const struct input_record *record)
+static int apply_letter(const struct channel *channel, const struct input_record *record)
 {
     struct bytes output = record->payload;
     struct connection_publication publication;
-    if (!pending_output_read(&output, NULL, &publication)) return ERR_PROTOCOL;
-    if (record->kind == INPUT_LETTER && record->number != 0) channel->instance->data->logged_ms = record->number;
-    if (record->kind == INPUT_LETTER)
-        instance_publish(channel->instance, channel->index, &publication);
-    else
-        release_0_2_queue_output(channel_queue(channel), &publication);
+    if (channel->is_retired || !pending_output_read(&output, &publication)) return ERR_PROTOCOL;
+    if (record->number != 0) channel->instance->data->logged_ms = record->number;
+    instance_publish(channel->instance, channel->index, &publication);
     return 0;
 }
 
@@ -87,14 +83,11 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     bool has_source =
         record->kind == INPUT_MESSAGE || record->kind == INPUT_ACKS_CONFIRMED || record->kind == INPUT_PROGRESS;
     bool has_sink = record->kind == INPUT_SETTLED || record->kind == INPUT_SINK_POSITIONS;
-    bool has_channel = has_source || (has_sink && record->topic.length == 0) || record->kind == INPUT_PENDING ||
-                       record->kind == INPUT_LETTER || record->kind == INPUT_STAGED;
+    bool has_channel = has_source || (has_sink && record->topic.length == 0) || record->kind == INPUT_LETTER ||
+                       record->kind == INPUT_STAGED;
     if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
     struct channel *channel = has_channel ? instance->channels[record->channel] : NULL;
     if (has_source && channel->class->source == NULL) return ERR_PROTOCOL;
-    if ((record->kind == INPUT_PENDING || record->kind == INPUT_LETTER) && channel->is_retired) return ERR_PROTOCOL;
-    if (UNLIKELY(instance->data->queues.is_replaying_release_0_2) && record->kind != INPUT_PENDING)
-        release_0_2_finish_queues(instance);
     if (input_kind_has_time(record->kind)) instance->data->logged_ms = now_ms;
     switch (record->kind) {
     case INPUT_SETTLED: apply_settled(instance, record); return 0;
@@ -111,12 +104,9 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     case INPUT_CONVERTED:
     case INPUT_VERSION:
     case INPUT_HASH:
-    case INPUT_RETIRED_17:
     case INPUT_PING: return 0;
-    case INPUT_UNVERIFIED: instance->replication->is_unverified = record->number != 0; return 0;
     case INPUT_STATE: return apply_state(instance, record, why);
-    case INPUT_PENDING:
-    case INPUT_LETTER: return apply_output(channel, record);
+    case INPUT_LETTER: return apply_letter(channel, record);
     case INPUT_SERIES: instance->data->last_output_id = (struct output_id){.series = record->number}; return 0;
     case INPUT_RETAINED: return cursor_take_retained(instance, now_ms) ? 0 : ERR_PROTOCOL;
     case INPUT_MESSAGE:
@@ -138,7 +128,7 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     case INPUT_ALARM_REMOVED: instance_apply_alarm_removal(instance, record); return 0;
     case INPUT_CHECKPOINT: return instance_restore_alarms(instance, record, false);
     }
-    UNREACHABLE();
+    return ERR_PROTOCOL; /* Some numbers are no longer used. */
 }
 
 static bool needs_engine(const struct input_record *record)

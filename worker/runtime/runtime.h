@@ -64,7 +64,6 @@ struct output_queue { /* The undelivered outputs of one channel, in the format o
     char *connector;
     struct queue records;
     uint64_t settled_number; /* The number of the last output before the queue. It continues across instances. */
-    uint64_t release_0_2_number; /* See release_0_2_queue_output. */
     /* The index of the queue that takes the outputs of this renamed connector, or PROGRAM_NONE. */
     uint32_t successor;
     /* A standby's last value from the primary. After a takeover, the first connection uses it. */
@@ -85,7 +84,6 @@ struct output_queues {
      * connectors that an update has removed. They differ between workers, so log records identify them by name. */
     struct output_queue *items;
     uint32_t count, channels_count;
-    bool is_replaying_release_0_2; /* Outputs are numbered per source session, and queues are not merged. */
 };
 
 #define BACKLOG_QUEUE UINT16_MAX /* Selects the input backlog in an INPUT_DISCARD record. */
@@ -604,8 +602,8 @@ void channel_drop_acks(struct channel *channel); /* Call after a disconnect. The
 /* ---- output_queue.c ---- */
 
 void pending_output_write(struct bytes_buffer *out, const struct connection_publication *output);
-/* Removes the first output from *in. `connector` may be NULL. Returns false if the output is malformed. */
-bool pending_output_read(struct bytes *in, struct text *connector, struct connection_publication *out);
+/* Removes the first output from *in. Returns false if the output is malformed. */
+bool pending_output_read(struct bytes *in, struct connection_publication *out);
 void output_queues_create(struct instance *instance); /* Call before retired channels are added. */
 void output_queues_clear(struct instance *instance);
 void output_queues_free(struct instance *instance);
@@ -622,8 +620,6 @@ struct input_record output_queue_record(const struct instance *instance, const s
 /* Returns the queue that a result of output_queue_record refers to, or NULL. */
 struct output_queue *output_queue_of_record(const struct instance *instance, const struct input_record *record);
 void output_queue_append(struct output_queue *queue, const struct connection_publication *output, uint64_t time_ms);
-/* Appends empty records, which are never sent, until the last one has the number `number`. */
-void output_queue_pad(struct output_queue *queue, uint64_t number);
 void output_queue_settle(struct output_queue *queue, uint64_t number); /* Removes the outputs up to `number`. */
 /* Applies an INPUT_DISCARD record. Returns false if the records do not exist. */
 bool instance_apply_discard(struct instance *instance, const struct input_record *record);
@@ -864,13 +860,9 @@ void instance_add_input(struct instance *instance, struct text stream, uint32_t 
 /* True if the last version that ran had the same sessions as this one. */
 bool instance_ran_last(const struct instance *instance, const struct run_assignment *spec);
 
-/* ---- session_record.c, release_0_2.c and release_0_2_queues.c ---- */
+/* ---- session_record.c and release_0_3_sessions.c ---- */
 
 /* These return an instance that only instance_inherit may use, or NULL if this worker cannot read the description. */
 struct instance *session_record_read(const struct json *description, const struct instance_spec *from, bool has_run);
-struct instance *release_0_2_read_sessions(const struct json *description, struct text layout,
+struct instance *release_0_3_read_sessions(const struct json *description, struct text layout,
                                            struct instance_spec from, bool has_run);
-/* Adds an undelivered output as release 0.2 stored it. Call after the channels were restored. */
-void release_0_2_queue_output(struct output_queue *queue, const struct connection_publication *output);
-/* Call after the last release_0_2_queue_output of a snapshot, and before the queues change in any other way. */
-void release_0_2_finish_queues(struct instance *instance);

@@ -209,7 +209,8 @@ static bool send_next(struct channel *channel)
         return true;
     }
     queue->sent++;
-    if (!pending_output_read(&record.content, NULL, &output)) return true; /* See output_queue_pad. */
+    /* A queue that 0.3.0 has converted has an empty record for each output that was delivered out of order. */
+    if (!pending_output_read(&record.content, &output)) return true;
     output.number = queue->settled_number + queue->sent;
     channel_publish(channel, &output);
     return true;

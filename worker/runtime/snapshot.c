@@ -8,14 +8,10 @@
 
 enum section_kind {
     SECTION_ENGINE = 0,
-    SECTION_PENDING_OUTPUTS = 1, /* Written only by release 0.2. */
     SECTION_OUTPUT_ID = 2, /* instance_data.last_output_id. */
     SECTION_CHANNEL = 3, /* The session id and address, the last output number and the source's progress. */
-    SECTION_UNVERIFIED = 4, /* Present if replication.is_unverified is set. */
-    SECTION_UNUSED_5 = 5, /* The unused sections are written only by release 0.2.0, and are ignored. */
-    SECTION_UNUSED_6 = 6,
+    SECTION_UNVERIFIED = 4, /* Ignored. 0.3.0 writes it for a converted copy that has not run yet. */
     SECTION_SUSPENDED = 7, /* A struct suspended_head, then the session id, the topic, the headers and the payload. */
-    SECTION_UNUSED_8 = 8,
     SECTION_STAGED = 9, /* A struct staged_head, then the staged result of a query. See tables.c. */
     SECTION_QUEUE = 10, /* One for each output queue that is not empty. They follow the channels. */
     SECTION_BACKLOG = 11, /* The input backlog, unless no pipeline is behind. */
@@ -28,10 +24,9 @@ enum section_kind {
 
 /* Increment a section's version when its layout changes. */
 static const uint32_t versions[] = {
-    [SECTION_ENGINE] = 1,         [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
-    [SECTION_UNVERIFIED] = 1,     [SECTION_UNUSED_5] = 2,        [SECTION_UNUSED_6] = 1,  [SECTION_SUSPENDED] = 2,
-    [SECTION_UNUSED_8] = 1,       [SECTION_STAGED] = 1,          [SECTION_QUEUE] = 1,     [SECTION_SINK_POSITIONS] = 1,
-    [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 2,         [SECTION_DISCARDS] = 1,  [SECTION_MEMBERS] = 1,
+    [SECTION_ENGINE] = 1,         [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,  [SECTION_UNVERIFIED] = 1,
+    [SECTION_SUSPENDED] = 2,      [SECTION_STAGED] = 1,    [SECTION_QUEUE] = 1,    [SECTION_SINK_POSITIONS] = 1,
+    [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 2,   [SECTION_DISCARDS] = 1, [SECTION_MEMBERS] = 1,
     [SECTION_ALARM_PROGRAM] = 1,
 };
 
@@ -79,12 +74,6 @@ static void write_section(struct bytes_buffer *out, enum section_kind kind, stru
     size_t body_at = begin_section(out, kind);
     bytes_buffer_append(out, body.data, body.length);
     end_section(out, body_at);
-}
-
-/* Omits a zero, so that the reader keeps its own value. */
-static void write_number(struct bytes_buffer *out, enum section_kind kind, uint64_t number)
-{
-    if (number != 0) write_section(out, kind, bytes_of(&number, sizeof number));
 }
 
 static void write_channel(struct bytes_buffer *out, const struct channel *channel)
@@ -175,7 +164,6 @@ static void write_runtime(const struct instance *instance, bool has_queues, stru
     for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, instance->channels[i]);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_positions(out, instance->channels[i]);
     write_keys(out, &instance->data->injection_keys);
-    write_number(out, SECTION_UNVERIFIED, instance->replication->is_unverified && !instance->is_member);
     if (instance->is_stateful && instance->data->suspended.channel != NULL)
         write_suspended(out, &instance->data->suspended);
 }
@@ -312,14 +300,10 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);
     case SECTION_SINK_POSITIONS: return instance_add_positions(instance, body);
     case SECTION_INJECTION_KEYS: return injection_keys_read(&instance->data->injection_keys, body);
-    case SECTION_UNVERIFIED: instance->replication->is_unverified = true; return true;
     case SECTION_MEMBERS: return false;
     case SECTION_ENGINE:
     case SECTION_ALARM_PROGRAM:
-    case SECTION_PENDING_OUTPUTS:
-    case SECTION_UNUSED_5:
-    case SECTION_UNUSED_6:
-    case SECTION_UNUSED_8: break;
+    case SECTION_UNVERIFIED: break;
     }
     return true;
 }
@@ -331,7 +315,7 @@ static bool read_sections(struct instance *instance, struct bytes *in)
     struct section_head head;
     struct bytes body;
     if (!bytes_strip_crc(in)) return false;
-    while (bytes_take(in, &head, sizeof head) && head.kind < ARRAY_COUNT(versions) &&
+    while (bytes_take(in, &head, sizeof head) && head.kind < ARRAY_COUNT(versions) && head.version != 0 &&
            head.version == versions[head.kind]) {
         if (head.kind == SECTION_ENGINE) return head.length == in->length;
         if (!bytes_cut(in, head.length, &body)) return false;
@@ -378,16 +362,6 @@ static struct bytes find_section(struct bytes in, enum section_kind kind)
     return (struct bytes){0};
 }
 
-static bool read_release_0_2_outputs(struct instance *instance, struct bytes outputs)
-{
-    struct text connector;
-    struct connection_publication output;
-    while (pending_output_read(&outputs, &connector, &output))
-        release_0_2_queue_output(output_queue_named(instance, connector), &output);
-    release_0_2_finish_queues(instance);
-    return outputs.length == 0;
-}
-
 /* On error, the partially loaded state is discarded. */
 int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
 {
@@ -396,8 +370,7 @@ int instance_read_state(struct instance *instance, struct bytes in, struct text_
         (void)tables_restore_staged(instance->channels[i], STAGED_NONE, 0, (struct bytes){0});
     clear_inheritable(instance);
     activity_begin(&instance->data->owner);
-    struct bytes outputs = find_section(in, SECTION_PENDING_OUTPUTS);
-    bool is_read = read_sections(instance, &in) && read_release_0_2_outputs(instance, outputs);
+    bool is_read = read_sections(instance, &in);
     int rc = !is_read                                 ? ERR_CORRUPT
              : instance->handoff.skips_engine_state   ? 0
              : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
@@ -466,11 +439,5 @@ bool snapshot_engine_state(struct bytes snapshot, struct bytes *out)
 
 bool snapshot_has_queued_records(struct bytes snapshot)
 {
-    return find_section(snapshot, SECTION_QUEUE).length > 0 || find_section(snapshot, SECTION_BACKLOG).length > 0 ||
-           find_section(snapshot, SECTION_PENDING_OUTPUTS).length > 0;
-}
-
-bool snapshot_is_unverified(struct bytes snapshot)
-{
-    return find_section(snapshot, SECTION_UNVERIFIED).length > 0;
+    return find_section(snapshot, SECTION_QUEUE).length > 0 || find_section(snapshot, SECTION_BACKLOG).length > 0;
 }

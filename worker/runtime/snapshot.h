@@ -6,7 +6,6 @@
 /* Finds the bytes for pipeline_import_share. Returns false if the snapshot is malformed. */
 bool snapshot_engine_state(struct bytes snapshot, struct bytes *out);
 bool snapshot_has_queued_records(struct bytes snapshot);
-bool snapshot_is_unverified(struct bytes snapshot); /* See replication.is_unverified. */
 /* Copies everything except the engine's state and the queues from the previous instance of a feed. */
 void snapshot_copy_runtime(struct instance *instance, const struct instance *before);
 /* Adds the state of a replaced shard that belongs to no partition key. Every successor needs the idempotency keys,

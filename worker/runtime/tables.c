@@ -95,8 +95,7 @@ static enum table_scope scope_of(const struct input_record *record)
 
 uint64_t tables_load_ms(const struct input_record *record)
 {
-    uint64_t load_ms = record->position.offset >> SCOPE_BITS;
-    return load_ms != 0 ? load_ms : record->number;
+    return record->position.offset >> SCOPE_BITS;
 }
 
 static uint64_t offset_of(const struct table_load *load)

@@ -442,7 +442,7 @@ static void identify_join(struct builder *b, struct flow *flow)
 static uint64_t hash_time(struct builder *b, const struct stream_decl *stream)
 {
     if (stream->time == NULL) return 0;
-    /* In release 0.2, a source without `time_unit` read milliseconds. Its state must keep that identity. */
+    /* A source without `time_unit` has the identity of one that reads milliseconds. Saved states rely on that. */
     enum program_time_unit unit = program_base_time_unit(&stream->from);
     return lineage_mix(lineage_of(&b->lineage, &(struct lineage_scope){0}, stream->time), unit);
 }

@@ -87,15 +87,6 @@ static int apply_member_promoted(struct change *change, const struct command_mem
     return 0;
 }
 
-static int apply_format_raised(struct change *change, const struct command_format_raised *cmd)
-{
-    if (cmd->format > CONTROL_FORMAT) return ERR_UNSUPPORTED;
-    if (cmd->format <= change->c->format) return ERR_STALE;
-    if (control_format_is_obsolete(cmd->format)) return ERR_OBSOLETE;
-    change->c->format = cmd->format;
-    return 0;
-}
-
 static int apply_state_checked(struct change *change, const struct command_state_checked *cmd)
 {
     struct state_check *check = &change->c->check;

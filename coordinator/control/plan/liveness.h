@@ -57,7 +57,7 @@ struct liveness {
     struct map sessions; /* Maps a session number (8 raw bytes) to its liveness_session. */
     struct liveness_node nodes[LIMIT_RAFT_NODES_MAX + 1]; /* Indexed by node id. */
     uint64_t leader_since_ms;
-    uint64_t incompatible_ms; /* Time at which a known worker was last rejected for its version, or 0. */
+    uint64_t incompatible_ms; /* Time at which a holder of state was last rejected for its version, or 0. */
     uint64_t previous_poll_ms; /* All input that arrived before this time has been read. 0 means up to now. */
     uint64_t current_poll_ms;
 };

@@ -69,5 +69,3 @@ MUST_CHECK int plan_migrate(const struct plan_input *in, const struct instance *
 struct command *plan_rebalance(const struct plan_input *in);
 /* Builds a RETENTION_SET with this version's limits. Returns NULL if they are already in effect. */
 struct command *plan_retention(const struct control *c, uint64_t wall_ms, uint32_t node);
-/* Returns the command that raises the format to CONTROL_FORMAT, or NULL if none is needed. */
-struct command *plan_format(const struct control *c, uint64_t wall_ms, uint32_t node);

@@ -1,4 +1,4 @@
-/* Builds the commands for deployments, manual migrations, and changes to retention and format. */
+/* Builds the commands for deployments, manual migrations, and changes to retention. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -109,14 +109,6 @@ struct command *plan_retention(const struct control *c, uint64_t wall_ms, uint32
     if (is_same) return NULL;
     struct command *cmd = command_new(COMMAND_RETENTION_SET, wall_ms, node);
     cmd->retention_set = ours;
-    return cmd;
-}
-
-struct command *plan_format(const struct control *c, uint64_t wall_ms, uint32_t node)
-{
-    if (c->format >= CONTROL_FORMAT) return NULL;
-    struct command *cmd = command_new(COMMAND_FORMAT_RAISED, wall_ms, node);
-    cmd->format_raised.format = CONTROL_FORMAT;
     return cmd;
 }
 

@@ -27,6 +27,13 @@ const struct worker *copies_reachable_worker(const struct control *c, const stru
     return holder != NULL && holder->obstacle != NULL ? NULL : control_connected_worker(c, id);
 }
 
+bool copies_may_be_on(const struct control *c, const char *worker_id)
+{
+    MAP_EACH (entry, &c->instances)
+        if (copies_holder(entry->value, worker_id) != NULL) return true;
+    return false;
+}
+
 bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker)
 {
     const char *disk = instance_spec_for_move(instance)->state_disk;

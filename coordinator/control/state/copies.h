@@ -8,6 +8,8 @@
 
 bool copy_role_is(const struct copy_role *role, const char *worker_id);
 struct holder *copies_holder(const struct instance *instance, const char *worker_id); /* NULL if it is not a holder. */
+/* True if the worker is a holder of any instance. After a restore, it need not have registered yet. */
+bool copies_may_be_on(const struct control *c, const char *worker_id);
 /* Returns the worker with this id if it is connected, otherwise NULL. Accepts NULL. */
 const struct worker *control_connected_worker(const struct control *c, const char *id);
 /* Like control_connected_worker, but also returns NULL if the worker cannot read its copy of the instance's state. */

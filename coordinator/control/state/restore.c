@@ -21,9 +21,7 @@ static int put_new(struct map *map, const char *key, void *value)
 static int read_control(struct control *c, const struct json *line)
 {
     fields_free(control_fields(), c); /* Avoids a leak if this line appears twice. */
-    int rc = fields_read(line, control_fields(), c, NULL);
-    if (rc == 0 && control_format_is_obsolete(c->format)) return ERR_OBSOLETE;
-    return rc == 0 && c->format > CONTROL_FORMAT ? ERR_UNSUPPORTED : rc;
+    return fields_read(line, control_fields(), c, NULL);
 }
 
 static int read_scaling(struct control *c, const struct json *line)
@@ -301,7 +299,7 @@ static int read_line(struct control *c, struct text source, uint32_t *lines_left
     for (size_t i = 0; i < ARRAY_COUNT(readers); i++)
         if (strcmp(readers[i].type, type) == 0) rc = readers[i].read(c, line);
     json_free(line);
-    return rc == 0 || rc == ERR_UNSUPPORTED || rc == ERR_OBSOLETE ? rc : ERR_CORRUPT;
+    return rc == 0 ? 0 : ERR_CORRUPT;
 }
 
 /* A carrier's line can follow those of its members. */

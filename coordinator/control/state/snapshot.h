@@ -7,6 +7,6 @@
 
 /* Appends a snapshot of `c` to *out. */
 void control_snapshot(const struct control *c, struct bytes_buffer *out);
-/* Replaces the state in `c`, which invalidates all pointers into it. On error the state is unchanged. Returns 0,
- * ERR_CORRUPT, ERR_UNSUPPORTED (format too new) or ERR_OBSOLETE (format too old). */
+/* Replaces the state in `c`, which invalidates all pointers into it. On error the state is unchanged. Unknown
+ * fields are ignored. Returns 0 or ERR_CORRUPT. */
 MUST_CHECK int control_restore(struct control *c, struct bytes snapshot);

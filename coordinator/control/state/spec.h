@@ -21,7 +21,7 @@ struct label_list { /* Sorted by key, without duplicates. */
 };
 
 /* What a pipeline subscribes to. It is derived from the program at deployment, and is not part of the normal form. It
- * is zeroed if the pipeline cannot share a feed, or was last deployed by release 0.2. */
+ * is zeroed if the pipeline cannot share a feed, or was last deployed before shared feeds existed. */
 struct spec_reads {
     char *feed_id; /* The id of the carrier (sharing.h), or NULL if the pipeline shares with no other. */
     char *connector; /* The name of the MQTT connector. */

@@ -34,7 +34,6 @@
 #include "coordinator/control/state/connector_spec.h"
 #include "coordinator/control/state/fields.h"
 #include "coordinator/control/state/program_copy.h"
-#include "coordinator/control/state/format.h"
 #include "coordinator/control/state/spec.h"
 
 /* For each enum in state.def, declares the type, the function TYPE_name() and the table TYPE_names. */
@@ -481,7 +480,6 @@ struct state_check {
 
 struct control {
     char *cluster_id; /* NULL before CLUSTER_CREATED */
-    uint32_t format; /* See format.h. */
     uint64_t applied_index; /* Index of the last command, even if it was rejected. */
     uint64_t applied_at_ms; /* Timestamp of the last command. */
     uint32_t leader_node; /* Set by LEADER_CHANGED. */

@@ -222,11 +222,5 @@ def test_file_sinks_cannot_write_hidden_files(tmp_path):
     assert result.returncode == 1 and "hidden file" in result.stderr and not (tmp_path / ".rc").exists()
 
 
-def test_state_of_a_standalone_worker_is_left_alone(tmp_path):
+def test_a_worker_without_a_coordinator_suggests_perun_run(tmp_path):
     assert "use 'perun run'" in perun(tmp_path, "server").stderr
-    (tmp_path / "old").mkdir()
-    (tmp_path / "old/pipelines.json").write_text('{"pipelines":[]}')
-    before = contents(tmp_path)
-    for argv in ["worker"], ["worker", "--coordinator", "http://127.0.0.1:1"], ["run", "-c", "stream S = timer(1h)"]:
-        result = perun(tmp_path, *argv, "--state-dir", "old")
-        assert result.returncode == 1 and "Standalone workers" in result.stderr and contents(tmp_path) == before

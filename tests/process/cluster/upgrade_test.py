@@ -1,21 +1,20 @@
 """Tests that this version continues from the files of every release. See tests/upgrade/README.md."""
 import collections
-import contextlib
+import hashlib
 import json
 import re
-import shutil
+import subprocess
 
 import pytest
 
-from tests.harness.cluster import Broker
-from tests.harness.http import Api
-from tests.harness.process import ROOT, wait_until
+from tests.harness.cluster import Broker, binary
+from tests.harness.process import ROOT
 from tests.harness.site import Site
 from tests.upgrade import stopped_cluster
 from tests.upgrade.checkpoints import simulate
-from tests.upgrade.stopped_cluster import FixedCluster, fixed_ports, perun, unpack
+from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster, contents, fixed_ports, refusal, unpack
 
-RELEASES = sorted(path.parent for path in ROOT.glob("tests/upgrade/*/cluster.json"))
+PREVIOUS = ROOT / "tests/upgrade/0.3.0"
 CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
 # The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
 UNRELEASED = set()
@@ -41,36 +40,11 @@ def by_stream(lines):
     return streams
 
 
-def resume(program, edited):
-    start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
-    return simulate(edited, events, start, "--state", program.with_suffix(".checkpoint.json"))
-
-
-@pytest.mark.parametrize("program", CHECKPOINTS[2:], ids=lambda path: f"{path.parts[-3]}-{path.stem}")
+@pytest.mark.parametrize("program", CHECKPOINTS, ids=lambda path: f"{path.parts[-3]}-{path.stem}")
 def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
-    assert by_stream(resume(program, program)) == by_stream(program.with_suffix(".out").read_text().splitlines())
-
-
-@pytest.mark.parametrize("is_strict", [False, True], ids=["unchanged", "strict"])
-@pytest.mark.parametrize("program", CHECKPOINTS[:2], ids=lambda path: path.stem)
-def test_a_checkpoint_of_0_2_0_gives_its_results_except_for_two_changes(tmp_path, program, is_strict):
-    """Only a strict `increase` treats each drop as a reset. A held value causes further results without events, in
-    which totals are null."""
-    edited = shutil.copytree(program.parent, tmp_path / "copy") / program.name
-    if is_strict:
-        edited.write_text(program.read_text().replace("increase(v)", "increase(v, strict: true)"))
-    found = by_stream(resume(program, edited))
-    expected = by_stream(program.with_suffix(".out").read_text().splitlines())
-    for stream, outputs in expected.items():
-        if "time_avg" in outputs[0]:
-            assert all(output["n"] == 0 for output in found[stream][len(outputs) :])
-            del found[stream][len(outputs) :]
-        for old, new in zip(outputs, found[stream]):
-            if "time_avg" in old and old["n"] == 0:
-                del old["sum"], old["increase"]
-            elif "increase" in old and not is_strict:
-                del old["increase"], new["increase"]
-    assert found == expected
+    start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
+    found = simulate(program, events, start, "--state", program.with_suffix(".checkpoint.json"))
+    assert by_stream(found) == by_stream(program.with_suffix(".out").read_text().splitlines())
 
 
 def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():
@@ -89,61 +63,88 @@ def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():
     assert {name for name, pattern in (patterns | SPELLINGS).items() if not re.search(pattern, programs)} == UNRELEASED
 
 
-@pytest.mark.parametrize("start_from", ["data directories", "backup"])
-@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_a_stopped_cluster_continues(tmp_path, release, start_from):
-    sessions, scenario = unpack(release, tmp_path), json.loads((release / "cluster.json").read_text())
+def follow_steps(folder, error, programs):
+    """Runs the commands in the error that start with one of `programs`. The fixture has the backup of the first step."""
+    commands = re.findall(rf"^ +((?:{'|'.join(programs)}) .*)$", error, re.MULTILINE)
+    assert len(commands) == len(programs) and "perun backup save upgrade.backup" in error, error
+    for command in commands:
+        subprocess.run(re.sub("^perun", binary(), command).split(), cwd=folder, check=True, capture_output=True)
+
+
+def test_a_cluster_continues_from_its_backup_and_its_workers(tmp_path):
+    sessions = unpack(PREVIOUS / "cluster.tar.xz", tmp_path)
+    (tmp_path / "cluster.backup").rename(tmp_path / "upgrade.backup")
+    (tmp_path / "FILE").write_text("the backup is not encrypted")
+    scenario = json.loads((PREVIOUS / "cluster.json").read_text())
+    assert list(tmp_path.glob("w*/*.queue/*"))
     with fixed_ports(), FixedCluster(tmp_path) as cluster:
-        if start_from == "backup":
-            for coordinator in cluster.coordinators:
-                shutil.rmtree(coordinator.data_dir)
-            perun("backup", "restore", release / "cluster.backup", "--data-dir", cluster.coordinators[0].data_dir)
+        for coordinator in cluster.coordinators:
+            before = contents(coordinator.data_dir)
+            error = refusal(tmp_path, *coordinator.argv()[1:])
+            recovery = refusal(tmp_path, "coordinator", "recover", "--data-dir", coordinator.data_dir)
+            assert "older version" in error and "older version" in recovery and contents(coordinator.data_dir) == before
+            follow_steps(tmp_path, error, ["mv", "perun backup restore"] if coordinator.id == 1 else ["mv"])
         stopped_cluster.restore_shared_subscriptions(scenario["shared_subscriptions"])
         stopped_cluster.check_continues(cluster, scenario, sessions)
 
 
-def test_a_standby_of_0_2_0_waits_for_its_primary(tmp_path):
-    """A primary of 0.2.0 could continue alone before the coordinators recorded it, so its standby may be outdated."""
-    release = ROOT / "tests/upgrade/0.2.0"
-    unpack(release, tmp_path)
-    with fixed_ports(), FixedCluster(tmp_path) as cluster:
-        for coordinator in cluster.coordinators:
-            coordinator.flags = [*coordinator.flags, "--reconnect-grace", "1"]
-            coordinator.start(wait=False)
-        cluster.wait_leader()
-        cluster.workers[0].start()
-
-        def statuses():
-            return {status for _, status in cluster.placements().values()}
-
-        wait_until(
-            lambda: any("standby of perun 0.2.0" in event["why"] for event in cluster.events_of("standby_failed")),
-            30,
-            "the standby to decline",
-        )
-        wait_until(lambda: "WaitingForState" in statuses(), what="the wait for the primary")
-        for worker in cluster.workers[1:]:
-            worker.start()
-        cluster.api().post("pipeline-groups/paused/resume").require_success()
-        wait_until(lambda: statuses() == {"Running"}, 60, "all pipelines")
-        assert cluster.events_of("state_lost") == []
+def test_a_site_continues_from_its_backup_and_its_worker(tmp_path):
+    unpack(PREVIOUS / "site.tar.xz", tmp_path)
+    (tmp_path / "site.backup").rename(tmp_path / "upgrade.backup")
+    (tmp_path / "passphrase").rename(tmp_path / "FILE")
+    scenario, before = json.loads((PREVIOUS / "site.json").read_text()), contents(tmp_path / "site")
+    error = refusal(tmp_path, "run", "site", "--port", 0)
+    assert "Start the site with the previous version" in error and contents(tmp_path / "site") == before
+    follow_steps(tmp_path, error, ["mv", "perun backup restore"])
+    with fixed_ports():
+        broker = Broker(tmp_path, BROKER_PORT).start()
+        try:
+            client = Client([broker])
+            client.publish(scenario["queued"])
+            with Site(tmp_path, "site") as site:
+                client.publish(scenario["after"])
+                client.wait_for(scenario["expected"])
+                assert site.api.get("conditions").json["conditions"] == []
+                assert site.terminate() == 0
+            assert client.close() == scenario["expected"]
+        finally:
+            broker.stop()
 
 
-def test_a_checkpoint_of_a_standalone_worker_continues_in_a_site(tmp_path):
-    """Follows "Standalone workers" in docs/operations/upgrade.md."""
-    program = ROOT / "tests/upgrade/0.2.0/checkpoints/event_time.vpl"
-    checkpoint = json.loads(program.with_suffix(".checkpoint.json").read_text())
-    with contextlib.ExitStack() as stack:
-        broker = Broker(tmp_path).start()
-        stack.callback(broker.stop)
-        (tmp_path / "site").mkdir()
-        shutil.copy(program.parent / "sites.csv", tmp_path / "site")
-        (tmp_path / "site/p.vpl").write_text(re.sub(r"port: \d+", f"port: {broker.port}", program.read_text()))
-        with Site(tmp_path, "site") as site:
-            (placement,) = site.api.get("pipeline-groups/site").json["placements"]
-            worker = Api(placement["worker_address"])
-            route = f"/api/v1/pipelines/{placement['pipeline_id']}/restore"
-            assert worker.post(route, {"checkpoint": {"version": 99}}).json["code"] == "invalid_checkpoint"
-            assert worker.post(route, checkpoint).json["restored"]
-            state = site.api.get("pipelines/site/p/state?stream=Running").json
-            assert {entry["key"] for entry in state["entries"]} >= {"x", "y"}
+def edit_backup(path, edit):
+    """Reduces an unencrypted backup to its configuration, and calls `edit` with the lines of the snapshot."""
+    data = path.read_bytes()
+    header, rest = data[data.index(b'{"t":"backup"') :].split(b"\n", 1)
+    header = json.loads(header)
+    *lines, end = map(json.loads, rest[: header["bytes"]].splitlines())
+    edit(lines)
+
+    def dump(*objects):
+        return "".join(json.dumps(item, separators=(",", ":")) + "\n" for item in objects).encode()
+
+    fnv = 0xCBF29CE484222325
+    for byte in dump(*lines):
+        fnv = (fnv ^ byte) * 0x100000001B3 % 2**64
+    snapshot = dump(*lines, {**end, "hash": f"{fnv:016x}"})
+    data = dump({**header, "bytes": len(snapshot)}) + snapshot
+    path.write_bytes(data + hashlib.sha256(data).hexdigest().encode() + b"\n")
+
+
+def start_rollout(lines):
+    next(line for line in lines if line["t"] == "group" and line["name"] == "grown")["rollout_state"] = "rolling"
+
+
+def start_demotion(lines):
+    (member,) = filter(None, (line.get("sharing.first_member") for line in lines))
+    next(line for line in lines if line.get("pipeline_id") == member)["has_run"] = False
+
+
+@pytest.mark.parametrize(
+    "edit, cause", [(start_rollout, "an update of group grown"), (start_demotion, "grown/first was moving")]
+)
+def test_a_backup_with_an_unfinished_change_is_refused(tmp_path, edit, cause):
+    unpack(PREVIOUS / "cluster.tar.xz", tmp_path)
+    edit_backup(tmp_path / "cluster.backup", edit)
+    for command in ["inspect"], ["restore", "--data-dir", "new"]:
+        error = refusal(tmp_path, "backup", *command, "cluster.backup")
+        assert cause in error and "save a new backup" in error and not (tmp_path / "new").exists()

@@ -196,7 +196,7 @@ TEST(membership_changes_run_one_at_a_time_in_priority_order)
     check_step(views, MEMBER_STEP_TRANSFER, 1);
 }
 
-/* ---- A coordinator of 0.2, whose greeting has no format and which accepts any greeting ---- */
+/* ---- A coordinator whose greeting has no format, and which accepts any greeting ---- */
 struct old_peer {
     unsigned greetings, links;
     bool is_refused, is_closed;

@@ -95,7 +95,7 @@ uint64_t pg_confirmed_reconcile(struct pg_confirmed *confirmed, const struct pg_
         confirmed->items[retained++] = position;
     }
     confirmed->count = retained;
-    /* The list lacks the series of release 0.2, of a lost state, and of a commit whose response did not arrive. */
+    /* The list lacks the series of a lost state, and of a commit whose response did not arrive. */
     for (uint32_t i = 0; i < stored_count && confirmed->count < LIMIT_SINK_POSITIONS_MAX; i++)
         if (stored[i].rows > 0 && !stored[i].is_expired) pg_confirmed_set(confirmed, stored[i].series, stored[i].rows);
     return lost;

@@ -62,56 +62,13 @@ TEST(members_are_sorted_updated_removed_and_limited)
     world_free(&w);
 }
 
-static int raise_format(struct world *w, uint32_t format)
-{
-    struct command *cmd = world_command(w, COMMAND_FORMAT_RAISED);
-    cmd->format_raised.format = format;
-    return world_apply(w, cmd);
-}
-
-TEST(newer_formats_and_unknown_commands_are_unsupported)
+TEST(unknown_commands_are_unsupported)
 {
     struct world w;
-    struct bytes_buffer snapshot = {0};
     static const char unknown[] = "{\"kind\":\"moon_phase_set\",\"data\":{}}";
     world_init(&w);
-    w.control->format = 0;
-    CHECK_INT(raise_format(&w, CONTROL_FORMAT + 1), ERR_UNSUPPORTED);
-    CHECK_INT(raise_format(&w, CONTROL_FORMAT), 0);
-    CHECK_INT(raise_format(&w, CONTROL_FORMAT), ERR_STALE);
     CHECK_INT(control_apply_bytes(w.control, w.control->applied_index + 1, bytes_of(unknown, sizeof unknown - 1)),
               ERR_UNSUPPORTED);
-    w.control->format = CONTROL_FORMAT + 1;
-    control_snapshot(w.control, &snapshot);
-    struct control *other = control_new();
-    CHECK_INT(control_restore(other, bytes_buffer_view(&snapshot)), ERR_UNSUPPORTED);
-    control_free(other);
-    bytes_buffer_free(&snapshot);
-    world_free(&w);
-}
-
-TEST(a_leader_raises_the_format_without_waiting_for_the_other_members)
-{
-    struct world w;
-    world_init(&w);
-    w.control->format = CONTROL_FORMAT_MIN;
-    CHECK_INT(world_apply(&w, plan_format(w.control, w.wall_ms, 1)), 0);
-    CHECK_INT(w.control->format, CONTROL_FORMAT);
-    CHECK(plan_format(w.control, w.wall_ms, 1) == NULL);
-    world_free(&w);
-}
-
-TEST(an_obsolete_format_from_the_leader_is_rejected)
-{
-    struct world w;
-    OWNED(bytes_buffer) snapshot = {0};
-    world_init(&w);
-    w.control->format = CONTROL_FORMAT_MIN - 1;
-    control_snapshot(w.control, &snapshot);
-    w.control->format = 0;
-    CHECK_INT(control_restore(w.control, bytes_buffer_view(&snapshot)), ERR_OBSOLETE);
-    CHECK_INT(raise_format(&w, CONTROL_FORMAT_MIN - 1), ERR_OBSOLETE);
-    CHECK_INT(w.control->format, 0);
     world_free(&w);
 }
 

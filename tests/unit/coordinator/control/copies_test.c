@@ -1,6 +1,5 @@
 /* Tests which copy of a pipeline's state may start, how long it is awaited and when it is released. */
 #include "coordinator/control/state/copies.h"
-#include "coordinator/control/state/format.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 

@@ -1,7 +1,6 @@
 /* Tests rolling updates and automatic rollback. */
 #include <stdio.h>
 
-#include "coordinator/control/state/format.h"
 #include "coordinator/control/state/health.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"

@@ -10,7 +10,6 @@
 void world_init(struct world *w)
 {
     *w = (struct world){.control = control_new(), .policy = PLAN_POLICY_DEFAULT, .wall_ms = 1000000, .now_ms = 5000};
-    w->control->format = CONTROL_FORMAT;
     rng_init(&w->ids, 7);
     liveness_init(
         &w->liveness,

@@ -13,7 +13,7 @@ static bool has_split_state(struct rig *rig, void *cause)
     return false;
 }
 
-/* Version 0.2.0 accepted this pipeline. */
+/* A coordinator of an earlier version may have accepted this pipeline. */
 TEST(a_pipeline_with_the_wrong_key_keeps_running_and_reports_it)
 {
     struct broker broker;

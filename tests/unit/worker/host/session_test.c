@@ -216,7 +216,7 @@ TEST(version_subscribes_only_after_its_sessions_are_recorded)
     }
     scene_close(&scene);
 }
-TEST(backlog_of_a_program_stored_by_release_0_2_is_drained)
+TEST(backlog_of_a_program_that_release_0_3_stored_as_a_record_is_drained)
 {
     struct scene scene;
     struct broker other = {0};
@@ -233,7 +233,15 @@ TEST(backlog_of_a_program_stored_by_release_0_2_is_drained)
     struct named_text params[] = {{"host", "127.0.0.1"}, {"port", port}};
     struct named_text other_params[] = {params[0], {"port", other_port}};
     struct connector_def connectors[] = {{"mq", "mqtt", params, 2}, {"sink", "mqtt", other_params, 2}};
-    session_list_append_program(&list, &(struct session_program){source, connectors, 2, .layout = scene.rig.sessions});
+    text_append(&list, session_list_first(scene.rig.sessions).layout);
+    struct json_writer w = json_writer_of(&list);
+    json_begin_object(&w);
+    json_field_array(&w, "connectors");
+    for (size_t i = 0; i < ARRAY_COUNT(connectors); i++) session_record_put_connector(&w, &connectors[i]);
+    json_end_array(&w);
+    json_field_cstr(&w, "source", source);
+    json_end_object(&w);
+    text_append_char(&list, '\n');
     free(scene.rig.sessions);
     scene.rig.sessions = text_builder_take(&list);
     scene.start.has_run = true;

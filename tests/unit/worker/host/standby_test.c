@@ -64,7 +64,7 @@ static bool read_output(const struct instance *instance, uint64_t index, struct 
     struct queue *records = &channel_queue(instance->channels[0])->records;
     struct queue_record record;
     return index < records->count && queue_read(records, index, &record) == 0 &&
-           pending_output_read(&record.content, NULL, out);
+           pending_output_read(&record.content, out);
 }
 static void check_buffered_outputs(const struct instance *instance, const char *expected)
 {

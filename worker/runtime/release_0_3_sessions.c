@@ -1,5 +1,5 @@
-/* Converts the earlier programs that release 0.2 stored. A session record has one only if that release stopped during
- * an update or a drain. */
+/* Reads a session record whose description is an earlier program. Release 0.3 converted the programs that its
+ * predecessor had stored to such records, and keeps them until their sessions are drained. */
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
 
@@ -14,7 +14,7 @@ static struct connector_def read_connector(const struct json *connector, struct 
                                   count};
 }
 
-struct instance *release_0_2_read_sessions(const struct json *description, struct text layout,
+struct instance *release_0_3_read_sessions(const struct json *description, struct text layout,
                                            struct instance_spec from, bool has_run)
 {
     OWNED(arena) arena = {0};

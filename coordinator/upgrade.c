@@ -1,0 +1,87 @@
+/* Refuses the data that an upgrade cannot continue from, and explains the fix (docs/operations/upgrade.md). */
+#include "coordinator/upgrade.h"
+
+#include <stdio.h>
+
+#include "common/base/mem.h"
+#include "coordinator/node.h"
+#include "raft/replog.h"
+
+#define SAVE_COMMAND "perun backup save upgrade.backup --passphrase-file FILE"
+#define RESTORE_COMMAND "perun backup restore upgrade.backup --passphrase-file FILE --data-dir"
+
+/* ---- Data directories ---- */
+
+static void print_cluster_steps(const char *data_dir)
+{
+    fprintf(stderr,
+            "  1. Run the cluster with the previous version. Write a passphrase to FILE, and save a backup:\n"
+            "       " SAVE_COMMAND "\n"
+            "  2. Stop all coordinators, and move each data directory away:\n"
+            "       mv %s %s.old\n"
+            "  3. With this version, restore the backup on the first coordinator only:\n"
+            "       " RESTORE_COMMAND " %s\n"
+            "  4. Start all coordinators with this version.\n"
+            "  5. Restart all workers with this version. Keep their state directories.\n",
+            data_dir, data_dir, data_dir);
+}
+
+static void print_site_steps(const char *data_dir)
+{
+    fprintf(stderr,
+            "  1. Start the site with the previous version. Write a passphrase to FILE, and save a backup:\n"
+            "       " SAVE_COMMAND "\n"
+            "  2. Stop the site, and move only this directory away:\n"
+            "       mv %s %s.old\n"
+            "  3. With this version, restore the backup:\n"
+            "       " RESTORE_COMMAND " %s\n"
+            "  4. Start the site with this version. Its rules continue with their state.\n",
+            data_dir, data_dir, data_dir);
+}
+
+bool coordinator_check_data_dir(const char *data_dir, bool is_site)
+{
+    OWNED(text_builder) why = {0}, path = {0};
+    int rc = replog_check_format(data_dir, &why);
+    if (rc == 0) return true;
+    fprintf(stderr, "perun: %s.\n", text_builder_cstr(&why));
+    if (rc != ERR_OBSOLETE) return false;
+    text_append_cstr(&path, data_dir);
+    while (text_ends_with(text_builder_view(&path), "/")) path.data[--path.length] = '\0';
+    fputs("To upgrade from 0.3.0:\n", stderr);
+    (is_site ? print_site_steps : print_cluster_steps)(text_builder_cstr(&path));
+    fputs("See docs/operations/upgrade.md for the details.\n", stderr);
+    return false;
+}
+
+/* ---- Backups of 0.3.0 ---- */
+
+/* 0.3.0 moved a running pipeline into a shared feed. Its state is converted when it first runs as a member. */
+static int check_line(const struct control *control, const struct json *line, struct text_builder *why)
+{
+    const struct instance *member = control_instance(control, json_text_or(line, "sharing.first_member", NULL));
+    if (strcmp(json_text_or(line, "rollout_state", ""), "rolling") == 0)
+        text_append_format(why, "the backup was saved during an update of group %s", json_text_or(line, "name", ""));
+    else if (member != NULL && !member->has_run)
+        text_append_format(why, "the backup was saved while pipeline %s/%s was moving into a shared feed",
+                           member->group->name, member->name);
+    else
+        return 0;
+    text_append_cstr(why, ", which this version cannot complete. Run the cluster with perun 0.3.0 until the update has "
+                          "ended and the group is running, and save a new backup");
+    return ERR_BUSY;
+}
+
+/* Reads the snapshot itself, because `control` lacks the fields that this version has deleted. */
+int upgrade_check_backup(const struct control *control, struct bytes snapshot, struct text_builder *why)
+{
+    struct text rest = text_slice((const char *)snapshot.data, snapshot.length), source;
+    int rc = 0;
+    while (rc == 0 && text_cut(rest, '\n', &source, &rest)) {
+        struct json *line;
+        INVARIANT(json_parse_bounded(&line, source, UINT32_MAX, NULL) == 0);
+        rc = check_line(control, line, why);
+        json_free(line);
+    }
+    return rc;
+}
