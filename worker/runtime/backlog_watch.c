@@ -108,6 +108,7 @@ static void measure(const struct candidate *candidate, bool is_buffer_almost_ful
     if (candidate->is_stopped != watch->is_stopped || !watch->is_backlog)
         watch->trend.samples = watch->trend.samples > 0;
     watch->is_stopped = candidate->is_stopped;
+    watch->is_overdue = candidate->is_stopped || wait_checks >= BACKLOG_CHECKS;
     watch->is_backlog =
         queue->count > 0 && (is_urgent || wait_checks >= (watch->is_backlog ? CAUGHT_UP_CHECKS : BACKLOG_CHECKS));
     watch->is_sustained = is_urgent || (watch->is_backlog && (watch->is_sustained || wait_checks >= SUSTAINED_CHECKS));

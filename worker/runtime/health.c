@@ -559,6 +559,8 @@ static void on_check(uv_timer_t *timer)
     count_losses(instance, now);
     health->counters = *now;
     conditions_report(instance, inputs, flow.settled);
+    /* This check may have found a queue overdue. */
+    if (instance_has_queues(instance) && feed_limit_queues(instance->feed)) instance_batch_end(instance);
     schedule(timer);
 }
 

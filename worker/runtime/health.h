@@ -30,6 +30,7 @@ struct backlog_watch { /* Decides whether one queue is a backlog. See backlog_wa
     uint64_t timed_record; /* The timed record has left the queue once queue.removed reaches this value. */
     uint32_t wait_checks, previous_wait_checks; /* Of the timed record and of the one before it. */
     bool is_stopped; /* At the last check, the queue's sink was down or its engine was paused. */
+    bool is_overdue; /* The queue is stopped or its records wait too long, so a full buffer may discard them. */
     bool is_backlog;
     bool is_sustained; /* The backlog or the outage deserves a condition. */
 };

@@ -87,11 +87,12 @@ static bool evict(struct feed *feed)
                         "resume the pipeline, or raise its buffer");
         return true;
     }
-    if (victim.queue != NULL)
-        discard(victim.instance, victim.queue, victim.range,
-                "the buffer is full, so the oldest queued outputs were discarded",
-                "restore the sink, or raise the pipeline's buffer");
-    return victim.queue != NULL;
+    /* A sink that keeps up frees the space of a burst soon. instance_queues_have_capacity limits the excess. */
+    if (victim.queue == NULL || (instance_is_open(victim.instance) && !victim.queue->watch.is_overdue)) return false;
+    discard(victim.instance, victim.queue, victim.range,
+            "the buffer is full, so the oldest queued outputs were discarded",
+            "restore the sink, or raise the pipeline's buffer");
+    return true;
 }
 
 bool feed_limit_queues(struct feed *feed)
@@ -111,7 +112,7 @@ uint64_t output_queue_discard(struct instance *instance, struct output_queue *qu
     return range.count;
 }
 
-/* The send windows can exceed a small buffer. They stop the inputs only when they also exceed the memory limit. */
+/* Send windows and bursts can exceed the buffer. They stop the inputs only when they also exceed the memory limit. */
 bool instance_queues_have_capacity(const struct instance *instance)
 {
     if (LIKELY(!is_buffer_full(instance))) return true;

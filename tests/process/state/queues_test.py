@@ -215,7 +215,7 @@ def test_full_buffer_counts_every_discarded_output_across_a_takeover(scene, kind
     wait_in_sync(scene.cluster)
     slow.fail()
     scene.publish(4000)
-    assert scene.metric("perun_pipeline_lost_total") > 0
+    wait_until(lambda: scene.metric("perun_pipeline_lost_total"), 30, "a discard")
     scene.kill_primary()  # It has not reported its last discards yet.
     scene.publish(2000)
     slow.recover()
@@ -223,6 +223,14 @@ def test_full_buffer_counts_every_discarded_output_across_a_takeover(scene, kind
     wait_until(lambda: len(slow.received()) + scene.lost() == 6000, 30, "delivered + discarded = produced", every=0.1)
     assert slow.received() == sorted(set(slow.received()))
     assert slow.received()[:1024] == list(range(1024))
+
+
+def test_burst_that_exceeds_the_buffer_costs_a_healthy_sink_nothing(scene):
+    burst = f'.select(parts: range(2500)).unnest(parts).emit(seq: value, n: prev(value), padding: "{"x" * 2000}")'
+    scene.deploy(READ + burst + ECHO, buffer="1MiB")
+    scene.source.publish(1).wait_acked()
+    wait_until(lambda: 2499 in scene.echo.seen("out"), 60, "the newest output", every=0.1)
+    assert (scene.echo.distinct(), scene.lost()) == (2500, 0)
 
 
 def test_full_buffer_counts_every_discarded_input_across_a_takeover(scene):
