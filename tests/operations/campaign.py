@@ -5,10 +5,11 @@ import itertools
 import re
 from random import Random
 
+from tests.operations import changes, steps
 from tests.operations.connectors import server_of, servers_of
 from tests.operations.oracle import read_promises
-from tests.operations.pipeline import HOT_KEYS, Group, Pipeline
-from tests.operations.steps import BURST, COORDINATORS, EXCLUSIVE, FAULTS, NODES, WORKERS, eligible_pipelines
+from tests.operations.pipeline import HOT_KEYS, Group, Pipeline, conditions_of
+from tests.operations.steps import BURST, COORDINATORS, FAULTS, NODES, WORKERS, eligible_pipelines
 
 BURST_GROUPS = 2
 RATE_MIN = 20  # Inputs per second. Each input advances event time by 1 ms, and less would raise watermark_stalled.
@@ -20,12 +21,23 @@ UNDISTURBED_S = 12  # Longer than any condition takes to appear.
 RESETS = ("state_lost", "state_changed")
 
 
+def without_passwords(source):
+    return re.sub(r'(password|token): "[^"]*"', "", source)
+
+
 class Campaign:
+    nodes, has_standbys = NODES, True
+    all_actions = steps.STEPS + changes.STEPS
+    exclusive = steps.EXCLUSIVE + changes.EXCLUSIVE  # These never overlap with another action.
+    accompanied, companions = changes.ACCOMPANIED, changes.COMPANIONS  # These usually overlap with one companion.
+
     def __init__(self, cluster, deployment, options):
         self.cluster, self.deployment, self.options = cluster, deployment, options
         cluster.on_output = self.on_output
         self.rate = max(RATE_MIN, options.rate / len(deployment.rules))
-        self.connectors, self.groups = [], []
+        self.connectors = {}  # name -> the last accepted version
+        self.serials = itertools.count(1)
+        self.groups = []
         self.pipeline_named = {}  # Includes the removed pipelines, whose last outputs may still arrive.
         self.servers = {server for rule in deployment.rules for server in servers_of(rule)}
         self.stopped, self.paused, self.stopped_servers = set(), set(), set()
@@ -61,7 +73,7 @@ class Campaign:
                     group.publish_due(self.rate)
                 self.cluster.run(min(left, TICK_S))
                 self.check_stalls()
-            for node in NODES:
+            for node in self.nodes:
                 assert self.cluster.is_alive(node) or node in self.stopped, f"{node} exited unexpectedly"
             try:
                 due[generator] = next(generator) + self.cluster.now()
@@ -141,6 +153,10 @@ class Campaign:
             self.stopped_servers.remove(server)
             self._apply(self.cluster.start_server, [server])
 
+    def set_password(self, server, password):
+        self.note(f"change the password of {server} to {password}")
+        self.cluster.set_password(server, password)
+
     def set_slow(self, server, is_slow):
         self.note(f"{server} is {'slow' if is_slow else 'fast again'}")
         self.cluster.set_slow(server, is_slow)
@@ -180,7 +196,8 @@ class Campaign:
         return {**group, "placements": own} if own else None
 
     def call(self, method, path, body=None, refusals=()):
-        """Repeats a request until the cluster is available, and returns the body of its response."""
+        """Repeats a request until the cluster is available, and returns the body of its response. `refusals` are the
+        acceptable statuses and codes of errors."""
         response = None
 
         def attempt():
@@ -189,7 +206,7 @@ class Campaign:
             problem = f"{method} {path} returned {status} {response}"
             if status in (0, 421, 502, 503, 504) or (status == 409 and response["code"] == "shards_busy"):
                 return problem
-            assert status < 300 or status in refusals, problem
+            assert status < 300 or status in refusals or response["code"] in refusals, problem
             return None
 
         yield from self.wait(attempt)
@@ -209,14 +226,56 @@ class Campaign:
         assert status == 200, f"POST {path} returned {status} {response}"
         return response
 
-    def deploy(self, pipeline, query=""):
+    # Changes. Each records the accepted version. Those with `refusals` return the error of a refusal, or None.
+    def put(self, path, body, refusals=()):
+        response = yield from self.call("PUT", path, body, refusals)
+        if "code" not in response:
+            return None
+        self.note(f"refused: {response['error']}")
+        return response
+
+    def deploy(self, pipeline, query="", refusals=()):
         division = f"{pipeline.instances} {'filters' if pipeline.has_filters else 'replicas'}"
-        self.note(f"deploy {pipeline.name}, revision {pipeline.revision}, {division}")
-        yield from self.call("PUT", f"{pipeline.path}?wait=0{query}", pipeline.spec())
+        spec, query = pipeline.spec(), query + "&allow_duplicates=true" * pipeline.allows_duplicates
+        self.note(
+            f"deploy {pipeline.name}, revision {pipeline.revision}, {division} {query} {pipeline.mistake}".strip()
+        )
+        error = yield from self.put(f"{pipeline.path}?wait=0{query}", spec, refusals)
+        if not error:
+            pipeline.accepted = spec["source"]
+        return error
+
+    def deploy_group(self, group):
+        yield from self.put(f"{group.path}?wait=0", group.spec())
+        for pipeline in group.pipelines:
+            pipeline.accepted = pipeline.source()
+
+    def roll_back(self, group, view):
+        """Returns to the version that an earlier API object of the group shows."""
+        self.note(f"roll {group.name} back to version {view['version']}")
+        yield from self.call("POST", f"{group.path}/rollback?wait=0", {"version": view["version"]})
+        for pipeline in group.pipelines:
+            pipeline.accepted = view["sources"][pipeline.name]
+
+    def numbered(self, connector):
+        """The API masks passwords, so the description identifies each version of a connector."""
+        return {**connector, "description": f"version {next(self.serials)}"}
+
+    def create_connectors(self):
+        for connector in self.connectors.values():
+            yield from self.call("POST", "connectors", connector)
+
+    def update_connector(self, connector, query="", refusals=()):
+        connector = self.numbered(connector)
+        self.note(f"update the connector {connector['name']} to {connector['params']} {query}")
+        error = yield from self.put(f"connectors/{connector['name']}?wait=0{query}", connector, refusals)
+        if not error:
+            self.connectors[connector["name"]] = connector
+        return error
 
     def add_pipeline(self, group, rule):
         """Adds the rule to the model. It is not yet deployed."""
-        promises = read_promises(rule, self.connectors, self.cluster.folder)
+        promises = read_promises(rule, list(self.connectors.values()), self.cluster.folder)
         pipeline = self.pipeline_named[rule.name] = Pipeline(copy.copy(rule), group, promises)
         self.note(f"add {rule}, promised {promises}")
         group.pipelines.append(pipeline)
@@ -242,7 +301,7 @@ class Campaign:
         for group in self.groups:
             random = self.deployment.random("deploy", group.name)
             if random.random() < 0.5:
-                yield from self.call("PUT", f"{group.path}?wait=0", group.spec())
+                yield from self.deploy_group(group)
                 continue
             for pipeline in group.pipelines:
                 yield from self.deploy(pipeline)
@@ -277,7 +336,7 @@ class Campaign:
         group = self.read(pipeline)
         if not group:
             return f"{pipeline.name} cannot be read"
-        counted = [c for placement in group["placements"] for c in placement["conditions"] if c["count"]]
+        counted = [c for c in conditions_of(group) if c["count"]]
         counted = [c for c in counted if not (pipeline.has_alarms and c["type"] == "field_mismatch")]
         resets = sum(c["count"] for c in counted if c["type"] in RESETS)
         assert resets >= pipeline.resets, f"{pipeline.name} has conditions for {resets} of {pipeline.resets} resets"
@@ -320,10 +379,47 @@ class Campaign:
         for placement in group["placements"]:
             if placement["status"] != "Running":
                 return f"{pipeline.name} is not running: {placement}"
+        is_rolling = (group["rollout"] or {}).get("state") == "rolling"
+        return self.standby_problem(pipeline, group) or (is_rolling and f"{pipeline.name}: {group['rollout']}")
+
+    def standby_problem(self, pipeline, group):
+        if not group:
+            return f"{pipeline.name} cannot be read"
+        for placement in group["placements"]:
             needs_standby = pipeline.is_stateful or placement["feed_id"] or placement["standby"]
-            if needs_standby and not (placement["standby"] or {}).get("in_sync"):
+            if needs_standby and self.has_standbys and not (placement["standby"] or {}).get("in_sync"):
                 return f"{pipeline.name} has no standby in sync: {placement}"
-        return (group["rollout"] or {}).get("state") == "rolling" and f"{pipeline.name}: {group['rollout']}"
+        return None
+
+    def program_problem(self, pipeline):
+        """The stored program must be the last accepted one."""
+        stored = (self.read(pipeline) or {"sources": {}})["sources"].get(pipeline.name)
+        if stored is None:
+            return f"{pipeline.name} was accepted, but is not stored"
+        if without_passwords(stored) == without_passwords(pipeline.accepted):
+            return None
+        versions = [re.findall(r"^connector .*|G\d+Revision_\d+", text) for text in (stored, pipeline.accepted)]
+        return f"{pipeline.name} is stored as {versions[0]}, but was last accepted as {versions[1]}"
+
+    def connector_problem(self):
+        """The stored connectors must be the last accepted ones."""
+        listed = (self.get("connectors?consistency=strong") or {"connectors": []})["connectors"]
+        stored = {connector["name"]: connector for connector in listed}
+        for name, accepted in self.connectors.items():
+            masked = {key: "***" if key in ("password", "token") else v for key, v in accepted["params"].items()}
+            if stored.get(name) != {**accepted, "params": masked}:
+                return f"the connector {name} is stored as {stored.get(name)}, but was last accepted as {accepted}"
+        return None
+
+    def version_problem(self):
+        return self.connector_problem() or next(filter(None, map(self.program_problem, self.pipelines)), None)
+
+    def explanation_problem(self, pipeline, connector):
+        """A pipeline that cannot use a connector must have a condition that names it."""
+        conditions = conditions_of(self.read(pipeline) or {"placements": []})
+        if any(c["severity"] != "info" and re.search(rf"\b{connector}\b", c["cause"] or "") for c in conditions):
+            return None
+        return f"no condition of {pipeline.name} reports the connector {connector}: {conditions}"
 
     def pause_problem(self, pipeline):
         group = self.read(pipeline) or {}
@@ -392,8 +488,9 @@ class Campaign:
         return None
 
     def verify(self):
-        """Requires a healthy cluster and all results, including those of inputs published after the recovery."""
-        yield from self.wait(self.cluster_problem)
+        """Requires a healthy cluster that runs the last accepted versions. Requires all results, including those of
+        inputs published after the recovery."""
+        yield from self.wait(lambda: self.version_problem() or self.cluster_problem())
         last_inputs = [pipeline.group.inputs + 20 for pipeline in self.pipelines]
         for group in self.groups:
             group.publish(200)
@@ -402,7 +499,7 @@ class Campaign:
         yield from self.wait(self.cluster_problem)
         for pipeline in self.pipelines:
             assert not pipeline.oracle.error, f"{pipeline.name}: {pipeline.oracle.error}"
-            yield from self.wait(lambda p=pipeline: self.revision_problem(p))
+            yield from self.wait(lambda p=pipeline: self.program_problem(p) or self.revision_problem(p))
             yield from self.wait(lambda p=pipeline: self.condition_problem(p))
             instances = len(pipeline.view["placements"])
             assert instances == pipeline.instances, f"{pipeline.name} has {instances} instances"
@@ -422,19 +519,17 @@ class Campaign:
     @staticmethod
     def revision_problem(pipeline):
         for ledger in pipeline.oracle.ledgers.values():
-            if f"Revision_{ledger.revision} " not in pipeline.view["sources"][pipeline.name]:
+            if f"Revision_{ledger.revision} " not in pipeline.accepted:
                 return f"{pipeline.name} still runs revision {ledger.revision}"
         return None
 
     # Steps
     def set_up(self):
         yield from self.wait(lambda: self.voter_problem() or self.node_problem())
-        self.connectors = [
-            {"name": name, "connector_type": kind, "params": {key: str(value) for key, value in params.items()}}
-            for name, (kind, params) in self.cluster.connectors.items()
-        ]
-        for connector in self.connectors:
-            yield from self.call("POST", "connectors", connector)
+        for name, (kind, params) in self.cluster.connectors.items():
+            strings = {key: str(value) for key, value in params.items()}
+            self.connectors[name] = self.numbered({"name": name, "connector_type": kind, "params": strings})
+        yield from self.create_connectors()
         yield from self.create_groups()
         yield from self.verify()
 
@@ -449,13 +544,22 @@ class Campaign:
         yield random.uniform(0, 0.03)  # Act while inputs and outputs are in flight.
         yield from action(self, random)
 
-    def run_step(self):
-        random = Random(f"{self.deployment.seed}/{self.step}")
+    def draw_actions(self, random):
         choices = [action for action in self.options.only if eligible_pipelines(self, action)]
         assert choices, "none of the steps in --only applies to this deployment"
         choices += [action for action in choices if action in FAULTS]
-        self.actions = random.sample(choices, min(len(choices), 2 if random.random() < self.options.pairs else 1))
-        self.actions = [action for action in self.actions if action in EXCLUSIVE][:1] or self.actions
+        actions = random.sample(choices, min(len(choices), 2 if random.random() < self.options.pairs else 1))
+        companions = [action for action in choices if action in self.companions]
+        for action in actions:
+            if action in self.exclusive:
+                return [action]
+            if action in self.accompanied:
+                return [action, random.choice(companions)] if companions and random.random() < 0.7 else [action]
+        return actions
+
+    def run_step(self):
+        random = Random(f"{self.deployment.seed}/{self.step}")
+        self.actions = self.draw_actions(random)
         names = [action.__name__ for action in self.actions]
         self.counts.update(names)
         pairs = [f"{pipeline.name} {' '.join(map('+'.join, pipeline.workers()))}" for pipeline in self.pipelines]

@@ -27,13 +27,40 @@ SINKS = {
     "postgres": Sink("db", ALWAYS, '.emit(address: "out/{rule}/{sink}", result: {payload}).to(db, table: "results")'),
 }
 
+LOGIN = {"username": "perun", "password": "first-password"}  # The initial login at each broker.
+# The parameters of each connector type. The test runs JetStream without a login.
+PASSWORD_PARAM = {"mqtt": "password", "postgres": "password", "http": "token"}
+TIMEOUT_PARAM = {"mqtt": "response_timeout_ms", "postgres": "timeout_ms", "http": "timeout_ms", "nats": "timeout_ms"}
+# The mistakes that a check must find. It cannot try a token, because that would need a request to the webhook.
+WRONG_PORT, WRONG_PASSWORD = {"port": "1"}, {"password": "mistyped"}
+SINK_MISTAKES = {
+    "mqtt": [WRONG_PORT, WRONG_PASSWORD],
+    "postgres": [WRONG_PORT, WRONG_PASSWORD, {"database": "mistyped"}],
+    "http": [{"url": "http://127.0.0.1:1"}],
+}
+
+
+def with_params(connector, params):
+    return {**connector, "params": {**connector["params"], **params}}
+
+
+def declaration(connector):
+    """Returns VPL that hides the cluster's connector of the same name."""
+    values = {key: value if value.isdigit() else f'"{value}"' for key, value in connector["params"].items()}
+    arguments = ", ".join(f"{key}: {value}" for key, value in values.items())
+    return f"connector {connector['name']} = {connector['connector_type']}({arguments})\n"
+
 
 def server_of(sink):
     return SERVER_OF[SINKS[sink].connector]
 
 
+def connectors_of(rule):
+    return {SOURCES[rule.source].connector, *(SINKS[sink].connector for sink in rule.sinks)}
+
+
 def servers_of(rule):
-    return {SERVER_OF[SOURCES[rule.source].connector], *map(server_of, rule.sinks)}
+    return {SERVER_OF[connector] for connector in connectors_of(rule)}
 
 
 def input_topic(rule, shard):

@@ -20,6 +20,7 @@ DIMENSIONS = {
 }
 # The simulator has neither TLS nor any server besides two model brokers.
 SIMULATED = {"tls": ["off"], "sources": ["mqtt"], "sinks": ["qos1", "qos2", "remote_qos1", "remote_qos2"]}
+SITE = {"shards": [1]}  # A rule file has no settings.
 
 
 @dataclasses.dataclass

@@ -6,7 +6,7 @@ CONNECT, CONNACK, PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP = range(1, 8)
 SUBSCRIBE, SUBACK, UNSUBSCRIBE, UNSUBACK, PINGREQ, PINGRESP, DISCONNECT = range(8, 15)
 SUBSCRIPTION_ID, SESSION_EXPIRY, RECEIVE_MAXIMUM, USER_PROPERTY = 0x0B, 0x11, 0x21, 0x26
 INTEGER_PROPERTY_BYTES = {0x01: 1, 0x02: 4, SESSION_EXPIRY: 4, 0x17: 1, RECEIVE_MAXIMUM: 2, 0x22: 2, 0x27: 4}
-NO_SUBSCRIPTION, SESSION_TAKEN_OVER = 0x11, 0x8E
+NO_SUBSCRIPTION, BAD_PASSWORD, BAD_PASSWORD_V3, SESSION_TAKEN_OVER = 0x11, 0x86, 4, 0x8E
 CLEAN_START, RETAIN, QOS_1, DUPLICATE = 2, 1, 2, 8
 RETAIN_AS_PUBLISHED, SEND_RETAINED, SEND_RETAINED_IF_NEW = 8, 0, 1
 INFLIGHT_MAX = 1000  # As in docker/mosquitto.conf.
@@ -153,8 +153,8 @@ class BrokerSession(Session):
 class Broker:
     """A broker with persistent sessions. The only wildcard is a final `+`. Messages on out/... go to `on_output`."""
 
-    def __init__(self, send, close, on_output):
-        self.send, self.close, self.on_output = send, close, on_output
+    def __init__(self, send, close, on_output, password):
+        self.send, self.close, self.on_output, self.password = send, close, on_output, password
         self.sessions = {}  # client id -> session
         self.connected = {}  # stream -> session
         self.retained = {}  # topic -> message
@@ -206,15 +206,22 @@ class Broker:
             else:
                 session.receive(kind, flags, body)
 
+    def _end_handshake(self, stream, response):
+        self.send(stream, packet(CONNACK, bytes(response)))
+        self.disconnect(stream)
+
     def _connect(self, stream, body):
         _, version, flags, _ = body.string(), body.integer(1), body.integer(1), body.integer(2)
-        if version != 5 and body.string().endswith("-probe"):
+        properties = body.properties() if version == 5 else None
+        client_id, _, password = body.string(), body.string(), body.string()
+        if version != 5:
             # A worker probes both versions if MQTT 5 gets no response, as during a partition.
-            self.send(stream, packet(CONNACK, bytes(2)))
-            self.disconnect(stream)
+            assert "-probe" in client_id, "a worker fell back to MQTT 3.1.1 although the broker supports MQTT 5"
+            self._end_handshake(stream, [0, 0 if password == self.password else BAD_PASSWORD_V3])
             return
-        assert version == 5, "a worker fell back to MQTT 3.1.1 although the broker supports MQTT 5"
-        properties, client_id = body.properties(), body.string()
+        if password != self.password:
+            self._end_handshake(stream, [0, BAD_PASSWORD, 0])
+            return
         for other, session in list(self.connected.items()):
             if session.client_id == client_id:
                 session.output += packet(DISCONNECT, bytes([SESSION_TAKEN_OVER]))

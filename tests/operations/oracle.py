@@ -7,7 +7,7 @@ import subprocess
 from tests.harness.cluster import binary
 from tests.operations.alarms import ALARMS, EXACT, Transitions
 from tests.operations.connectors import ALWAYS, IF_STATEFUL, SINKS, server_of, shard_filters
-from tests.operations.rules import KINDS, program, streams_of
+from tests.operations.rules import KINDS, RETAINED, program, streams_of
 
 EXACTLY_ONCE, AT_LEAST_ONCE = "exactly once", "at least once"
 
@@ -52,6 +52,7 @@ class Ledger:
         self.promise = promise
         self.results = self.duplicates = self.skipped = 0
         self.revision = None
+        self.may_skip = False  # True while a full buffer can discard results of this sink.
         self.pending = {}  # (stream, key) -> [(number of the input that caused the result, result)]
         self.payload_hashes = {}  # identity -> hash of the payload
         self.transitions = Transitions()
@@ -65,7 +66,7 @@ class Ledger:
     def count_pending(self):
         return sum(map(len, self.pending.values()))
 
-    def add(self, payload, identity, paused_after, may_skip):
+    def add(self, payload, identity, paused_after):
         """Returns a violation or None. An output without an identity is identified by its content."""
         name, key, result = json.loads(payload)
         stream, _, revision = name.partition("_")
@@ -85,7 +86,7 @@ class Ledger:
                 return violation
             if expected and expected[0][1] == result[:1]:  # A restore raises with the last stored input.
                 result = result[:1]
-        if expected and may_skip:
+        if expected and self.may_skip:
             skipped = next((at for at, (_, wanted) in enumerate(expected) if wanted == result), 0)
             self.skipped += skipped
             del expected[:skipped]
@@ -110,7 +111,7 @@ class Oracle:
         self.ledgers = {sink: Ledger(promise) for sink, promise in promises.items()}
         self.inputs, self.error = 0, None
         self.paused_after = None  # During a pause, the number of the last input that may have been processed.
-        self.may_discard = False  # True while the buffer can overflow.
+        self.may_repeat_retained = False  # True while the user has confirmed the duplicates of new broker sessions.
         self.models, self.timers = {}, collections.defaultdict(list)
 
     def advance(self, n):
@@ -166,19 +167,31 @@ class Oracle:
     def count_undelivered(self):
         return sum(ledger.skipped + ledger.count_pending() for ledger in self.ledgers.values())
 
+    @property
+    def may_discard(self):
+        return any(ledger.may_skip for ledger in self.ledgers.values())
+
+    def allow_discards(self):
+        """The main broker stays up and keeps up, so its sinks must lose nothing. The others can be slow."""
+        for sink, ledger in self.ledgers.items():
+            ledger.may_skip = server_of(sink) != "broker"
+
     def end_discards(self):
         """Treats the pending results as discarded. All later results must arrive."""
-        self.may_discard = False
         for ledger in self.ledgers.values():
-            ledger.skipped += ledger.count_pending()
-            ledger.pending.clear()
+            if ledger.may_skip:
+                ledger.skipped += ledger.count_pending()
+                ledger.pending.clear()
+            ledger.may_skip = False
 
     def add_output(self, sink, message):
         ledger = self.ledgers[sink]
+        if self.may_repeat_retained and json.loads(message.payload)[::2] == ["Marker", RETAINED]:
+            return
         if self.is_stateful and message.identity is None:
             violation = f"{message.payload} has no identity"
         else:
             # A pause or a neighbour gives a direct MQTT pipeline a feed, so only one copy of a result may have an identity.
             identity = message.identity if self.is_stateful or self.rule.source != "mqtt" else None
-            violation = ledger.add(message.payload, identity, self.paused_after, self.may_discard)
+            violation = ledger.add(message.payload, identity, self.paused_after)
         self.error = self.error or (violation and f"sink {sink} ({ledger.promise}): {violation}")

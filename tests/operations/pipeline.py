@@ -14,6 +14,11 @@ SIDE = 1  # The last level of the side topic.
 EVENT = b'{"n":%d,"k":%d,"v":%d}'
 
 
+def conditions_of(view):
+    """Returns the health conditions in the API object of a group."""
+    return [condition for placement in view["placements"] for condition in placement["conditions"]]
+
+
 class Pipeline:
     def __init__(self, rule, group, promises):
         self.rule, self.group, self.name, self.has_state = rule, group, rule.name, KINDS[rule.kind].has_state
@@ -25,6 +30,9 @@ class Pipeline:
         self.is_needed = False  # True while a step relies on the pipeline, which must then not be removed.
         self.feed = None  # The setting `feed`.
         self.revision, self.generation = 0, 0
+        self.mistake = ""  # The declaration of a mistyped connector, which precedes the program.
+        self.accepted = self.source()  # The program of the last accepted edit or rollback.
+        self.allows_duplicates = False  # True while its edits confirm a change of shards or feeds.
         self.has_filters = rule.shards > 1  # Otherwise the instances are hash shards, or there is only one.
         self.instances = rule.shards
         self.expected_resets = 0
@@ -35,8 +43,11 @@ class Pipeline:
         for key in (0, SIDE)[: rule.may_share + rule.is_wide]:
             self.oracle.expect("Marker", key, RETAINED)
 
+    def source(self):
+        return self.mistake + program(self.rule, self.revision, self.generation)
+
     def spec(self):
-        spec = {"name": self.name, "source": program(self.rule, self.revision, self.generation), **self.group.settings}
+        spec = {"name": self.name, "source": self.source(), **self.group.settings}
         if self.has_filters:
             return {**spec, "shards": shard_filters(self.rule)}
         if self.rule.may_share and self.instances == 1:
@@ -48,7 +59,8 @@ class Pipeline:
 
     def workers(self):
         """Returns the primary of each replica or shard, followed by its standby if the pipeline is stateful."""
-        return [[node["worker_id"] for node in (p, p["standby"]) if node] for p in self.view["placements"]]
+        pairs = [(p["worker_id"], (p["standby"] or {}).get("worker_id")) for p in self.view["placements"]]
+        return [list(filter(None, pair)) for pair in pairs]
 
     def feed_id(self):
         return self.view["placements"][0]["feed_id"]

@@ -1,5 +1,6 @@
-"""The cluster as real processes with default options, and the real servers that a deployment uses."""
+"""The cluster or `perun run` as real processes with default options, and the real servers that a deployment uses."""
 import contextlib
+import os
 import signal
 import time
 
@@ -7,6 +8,7 @@ from tests.harness.certificates import create_ca
 from tests.harness.cluster import Cluster
 from tests.harness.preload import faulty_sin
 from tests.harness.process import fatal_errors
+from tests.harness.site import Site
 from tests.operations.connectors import servers_of
 from tests.operations.servers import SERVERS, MqttServer
 from tests.operations.steps import NODES, WORKERS
@@ -31,7 +33,10 @@ class ProcessCluster(contextlib.ExitStack):
             if any(name in servers_of(rule) for rule in self.deployment.rules):
                 self.servers[name] = self.enter_context(server_type(self.folder))
         self.connectors = {name: spec for server in self.servers.values() for name, spec in server.connectors.items()}
+        self.open_nodes(certificates)
+        self.started = time.monotonic()
 
+    def open_nodes(self, certificates):
         options = {"keep": self.folder, "relaxed_timeouts": False, "certificates": certificates, "env": faulty_sin()}
         cluster = Cluster(3, 3, broker=False, **options)
         self.callback(cluster.check_logs)
@@ -43,7 +48,6 @@ class ProcessCluster(contextlib.ExitStack):
             worker.flags += ["--coordinator", ",".join(urls[i:] + urls[:i]), "--state-dir", self.folder / worker.id]
         self.wall = cluster.add_wall()
         cluster.start()
-        self.started = time.monotonic()
 
     def now(self):
         return time.monotonic() - self.started
@@ -71,32 +75,38 @@ class ProcessCluster(contextlib.ExitStack):
         """True while inputs wait in the test's own connection, which all pipelines share."""
         return len(self.broker.session.queue) > 1000
 
+    def api(self, node):
+        return self.nodes[node].api
+
+    def process(self, node):
+        return self.nodes[node].process
+
     def request(self, node, method, path, body):
         with contextlib.suppress(ConnectionError):
-            response = self.nodes[node].api.request(method, path, body, timeout=60 if node in WORKERS else 2)
+            response = self.api(node).request(method, path, body, timeout=60 if node in WORKERS else 2)
             return response.status, response.json
         return 0, None
 
     def is_alive(self, node):
-        status = self.nodes[node].process.returncode
+        status = self.process(node).returncode
         is_expected = status in (None, 0, -signal.SIGKILL, -signal.SIGTERM) or node == self.crashing
         assert is_expected, f"{node} exited with status {status}"
         return status is None
 
     def start(self, node):
-        self.nodes[node].process.start()
+        self.process(node).start()
 
     def kill(self, node):
-        self.nodes[node].kill()
+        self.process(node).kill()
 
     def terminate(self, node):
-        self.nodes[node].process.signal(signal.SIGTERM)
+        self.process(node).signal(signal.SIGTERM)
 
     def pause(self, node):
-        self.nodes[node].process.signal(signal.SIGSTOP)
+        self.process(node).signal(signal.SIGSTOP)
 
     def resume(self, node):
-        self.nodes[node].process.signal(signal.SIGCONT)
+        self.process(node).signal(signal.SIGCONT)
 
     def set_isolated(self, nodes, links):
         self.wall.isolate_only([self.nodes[n] for n in nodes], [[self.nodes[n] for n in link] for link in links])
@@ -107,5 +117,32 @@ class ProcessCluster(contextlib.ExitStack):
     def start_server(self, server):
         self.servers[server].start()
 
+    def set_password(self, server, password):
+        self.servers[server].set_password(password)
+
     def set_slow(self, server, is_slow):
         self.servers[server].is_slow = is_slow
+
+
+class ProcessSite(ProcessCluster):
+    """`perun run --watch` on a folder that starts empty. Its only node is "run"."""
+
+    def open_nodes(self, _certificates):
+        self.files = self.folder / "site"
+        self.files.mkdir()
+        self.site = Site(self.folder, self.files, "--watch", "--log-level", "info")
+        self.callback(self.site.stop)
+        self.site.start()
+
+    def signal_child(self, name, number):
+        """Does nothing while that child is not running."""
+        with contextlib.suppress(OSError):
+            for command, pid in self.site.children().items():
+                if f"perun-{name}".startswith(command):  # The kernel truncates the command.
+                    os.kill(pid, number)
+
+    def api(self, _node):
+        return self.site.api
+
+    def process(self, _node):
+        return self.site

@@ -1,12 +1,14 @@
 """The real servers behind the connectors. Each can be stopped and started, and reads the outputs that it receives.
 
 `connectors` maps the name of each connector to its type and parameters. poll() returns the new outputs as Messages.
-A server that can be a source also has publish(), which queues inputs while the server is down."""
+A server that can be a source also has publish(), which queues inputs while the server is down.
+set_password() requires a running server, and takes effect at the latest with its next start."""
 import contextlib
 import json
 import select
 import signal
 import socket
+import subprocess
 import time
 
 from tests.harness import nats
@@ -15,26 +17,33 @@ from tests.harness.postgres import Postgres
 from tests.harness.process import free_port, wait_until
 from tests.harness.webhook import Webhook
 from tests.operations import mqtt
+from tests.operations.connectors import LOGIN
 from tests.operations.mqtt import Message
 
 
 class MqttServer(contextlib.ExitStack):
-    """Mosquitto with the shipped configuration. With `certificates`, the workers use a second listener with TLS."""
+    """Mosquitto with the shipped configuration. With `certificates`, the workers use a second listener with TLS.
+    The workers log in, and the test is anonymous."""
 
     def __init__(self, folder, certificates, name="broker", connector="mq"):
         super().__init__()
-        params, listener = {}, ""
+        params, listener = dict(LOGIN), ""
         if certificates:
-            params = {"port": free_port(), "ca_file": str(certificates / "ca.crt")}
+            params |= {"port": free_port(), "ca_file": str(certificates / "ca.crt")}
             listener = f"listener {params['port']} 127.0.0.1\n"
             listener += f"certfile {certificates}/server.crt\nkeyfile {certificates}/server.key"
-        self.broker = Broker(folder, extra=listener, name=name)
+        self.passwords = folder / f"{name}.passwords"
+        self.set_password(LOGIN["password"])
+        self.broker = Broker(folder, extra=f"password_file {self.passwords}\n{listener}", name=name)
         self.callback(self.broker.stop)
         self.connectors = {connector: ("mqtt", {"host": self.broker.host, "port": self.broker.port, **params})}
         self.received = []
         self.session = mqtt.Session(lambda message: self.received.append(message))
         self.publish = self.session.publish
         self.start()
+
+    def set_password(self, password):
+        subprocess.run(["mosquitto_passwd", "-b", "-c", self.passwords, LOGIN["username"], password], check=True)
 
     def start(self):
         self.broker.start()
@@ -147,6 +156,9 @@ class PostgresServer(contextlib.ExitStack):
         self.connectors = {"db": ("postgres", self.db.params())}
         self.start, self.stop = self.db.start, self.db.stop
 
+    def set_password(self, password):
+        self.db.admin(f"ALTER USER perun PASSWORD '{password}'")
+
     def poll(self):
         """Deletes the rows that it reads, because the transactions of different pipelines commit out of id order."""
         if self.db.connection.closed:
@@ -161,12 +173,18 @@ class WebServer(contextlib.ExitStack):
     def __init__(self, _folder):
         super().__init__()
         self.is_up, self.is_slow, self.webhook = True, False, self.enter_context(Webhook(self._respond))
-        url = self.webhook.url
-        self.connectors = {"web": ("http", {"url": url, "parallel": 8}), "bulk": ("http", {"url": url, "batch": 100})}
+        self.token = LOGIN["password"]
+        params = {"url": self.webhook.url, "token": self.token}
+        self.connectors = {"web": ("http", {**params, "parallel": 8}), "bulk": ("http", {**params, "batch": 100})}
 
-    def _respond(self, _request):
+    def set_password(self, password):
+        self.token = password
+
+    def _respond(self, request):
         if not self.is_up:
             raise ConnectionAbortedError
+        if request.headers["Authorization"] != f"Bearer {self.token}":
+            return 401
         if self.is_slow:
             time.sleep(0.2)
         return 200

@@ -9,7 +9,7 @@ import subprocess
 from tests.harness.cluster import binary
 from tests.harness.process import DIES_WITH_PARENT
 from tests.operations import mqtt
-from tests.operations.connectors import SERVER_OF
+from tests.operations.connectors import LOGIN, SERVER_OF
 from tests.operations.steps import NODES, WORKERS
 
 OPERATOR, HOSTS = "w5", {"broker": "w4", "remote": "w6"}
@@ -19,8 +19,8 @@ SLOW_BYTES_S = 50000
 class RemoteBroker(mqtt.Broker):
     """Reads at a limited rate while it is slow."""
 
-    def __init__(self, *callbacks):
-        super().__init__(*callbacks)
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
         self.is_slow, self.busy_until_s = False, 0
         self.unread = collections.deque()
 
@@ -36,7 +36,7 @@ class RemoteBroker(mqtt.Broker):
 
 class SimulatedCluster(contextlib.ExitStack):
     is_simulated = True
-    connectors = {name: ("mqtt", {"host": HOSTS[SERVER_OF[name]], "port": 1883}) for name in ("mq", "far")}
+    connectors = {name: ("mqtt", {"host": HOSTS[SERVER_OF[name]], "port": 1883, **LOGIN}) for name in ("mq", "far")}
 
     def __init__(self, folder, deployment):
         super().__init__()
@@ -47,7 +47,7 @@ class SimulatedCluster(contextlib.ExitStack):
             lambda stream: self._command("close", stream),
             lambda message: self.on_output(message),
         )
-        self.broker, self.remote = mqtt.Broker(*callbacks), RemoteBroker(*callbacks)
+        self.broker, self.remote = (kind(*callbacks, LOGIN["password"]) for kind in (mqtt.Broker, RemoteBroker))
         self.broker_on = {HOSTS["broker"]: self.broker, HOSTS["remote"]: self.remote}
         self.broker_of = {}  # stream -> broker
 
@@ -152,6 +152,9 @@ class SimulatedCluster(contextlib.ExitStack):
 
     def start_server(self, server):
         self._command("start", HOSTS[server])
+
+    def set_password(self, server, password):
+        self.broker_on[HOSTS[server]].password = password
 
     def set_slow(self, _server, is_slow):
         self.remote.is_slow = is_slow

@@ -1,13 +1,13 @@
 """The operations and faults. Each is a generator that yields the seconds to wait, so that two can be interleaved.
 
-Every outage is shorter than the default state wait, and no disk is lost. An in-sync copy therefore always returns. The
-inputs of an outage always fit into the broker's queue."""
+No two workers are down together for as long as the default state wait, and no disk is lost. An in-sync copy therefore
+always returns. The inputs of an outage always fit into the broker's queue."""
 import dataclasses
 import math
 from urllib.parse import quote
 
 from tests.operations.connectors import server_of
-from tests.operations.pipeline import SIDE
+from tests.operations.pipeline import SIDE, conditions_of
 from tests.operations.rules import KINDS, RETAINED, faulty_program
 
 COORDINATORS, WORKERS = ["c1", "c2", "c3"], ["w1", "w2", "w3"]
@@ -149,12 +149,11 @@ def edit(test, random):
 def rollback(test, random):
     """Deploys an edit and reverts it, possibly before its rollout has finished."""
     pipeline = random.choice(test.pipelines)
-    version = pipeline.view["version"]
+    before = pipeline.view
     pipeline.revision += 1
     yield from test.deploy(pipeline)
     yield random.uniform(0, random.choice([0.1, 3]))
-    test.note(f"roll {pipeline.name} back to version {version}")
-    yield from test.call("POST", f"{pipeline.group.path}/rollback?wait=0", {"version": version})
+    yield from test.roll_back(pipeline.group, before)
 
 
 def prepare_reset(test, pipeline):
@@ -178,7 +177,7 @@ def await_reset(test, pipeline, is_disturbed=False):
 def resetting_edit(test, random, disturb=None):
     """Deploys an edit that resets state. A rollback may follow, which must not bring the old state back."""
     pipeline = random.choice(eligible_pipelines(test, resetting_edit))
-    version = pipeline.view["version"]
+    before = pipeline.view
     yield from prepare_reset(test, pipeline)
     pipeline.generation += 1
     yield from test.deploy(pipeline)
@@ -188,9 +187,8 @@ def resetting_edit(test, random, disturb=None):
     if random.random() < 0.5:
         pipeline.group.publish(500)
         yield from prepare_reset(test, pipeline)
-        test.note(f"roll {pipeline.name} back to version {version}")
         pipeline.generation -= 1
-        yield from test.call("POST", f"{pipeline.group.path}/rollback?wait=0", {"version": version})
+        yield from test.roll_back(pipeline.group, before)
         yield from await_reset(test, pipeline)
 
 
@@ -302,21 +300,31 @@ def reshard(test, random, disturb=None):
 
 
 def hand_over(test, random, pipeline, disturb):
-    yield from test.deploy(pipeline, "&allow_duplicates=true")
+    """Repeats the change if a condition reports that it was abandoned."""
+    pipeline.allows_duplicates = True
+    yield from test.deploy(pipeline)
     if disturb:
         yield from disturb(test, random, pipeline)
     yield from test.wait(test.cluster_problem)
-    pipeline.group.is_idle = False
+    if any(found["type"] == "update_blocked" and found["count"] for found in conditions_of(pipeline.view)):
+        test.note(f"repeat the abandoned change of {pipeline.name}")
+        yield from test.call("POST", f"{pipeline.group.path}/acknowledge?type=update_blocked")
+        yield from hand_over(test, random, pipeline, None)
+    pipeline.allows_duplicates = pipeline.group.is_idle = False
 
 
-def disturb_handover(test, random, pipeline):
-    """Injects a fault once the new shards have subscribed. The handover is too short for random timing."""
+def await_handover(test, random, pipeline):
+    """Returns once the new shards have subscribed. The handover is too short for random timing."""
     for _ in range(1000):
         group = test.read(pipeline)
         if group and group["rollout"]["state"] != "rolling":
             break
         yield 0.005
     yield random.uniform(0, random.choice([0.002, 0.02, 0.1]))
+
+
+def disturb_handover(test, random, pipeline):
+    yield from await_handover(test, random, pipeline)
     disturbances = [kill, kill, pause, isolate, kill_machine, restart, restart_broker, drain, edit, pause_group]
     yield from random.choice(disturbances)(test, random)
 
@@ -423,16 +431,20 @@ def draw_neighbour(test, group, servers):
     return test.add_pipeline(group, dataclasses.replace(rule, sinks=sinks, start=group.inputs + DEPLOYMENT_INPUTS_MAX))
 
 
+def skip_to_start(pipeline):
+    """The first input of a rule that is added under load is unknown, so the input numbers skip once it runs."""
+    assert pipeline.group.inputs <= pipeline.rule.start
+    pipeline.group.inputs = pipeline.rule.start
+
+
 @requires(can_add_neighbour)
 def add_neighbour(test, random):
-    """Adds a rule under load. Its first input is unknown, so the input numbers skip to its start once it runs."""
     group = random.choice(eligible_pipelines(test, add_neighbour)).group
     yield from test.wait(test.cluster_problem)
     pipeline = draw_neighbour(test, group, test.servers - test.stopped_servers)
     request = "PUT", f"{pipeline.path}?wait=0", pipeline.spec()
     yield from change_neighbours(test, random, group, request, test.await_start(pipeline))
-    assert group.inputs <= pipeline.rule.start
-    group.inputs = pipeline.rule.start
+    skip_to_start(pipeline)
 
 
 @requires(can_add_neighbour)
@@ -594,7 +606,7 @@ def deploy_settings(test, group, **settings):
     """Changes all rules in one update, so that their feed changes with them."""
     test.note(f"change the settings of {group.name} to {settings}")
     group.settings = settings
-    yield from test.call("PUT", f"{group.path}?wait=0", group.spec())
+    yield from test.deploy_group(group)
     yield from test.wait(test.cluster_problem)
 
 
@@ -607,7 +619,7 @@ def full_buffer(test, random):
     yield from deploy_settings(test, group, buffer="1MiB", on_full=on_full)
     losers = [p for p in group.pipelines if server in p.servers and on_full == "discard" and group.source == "broker"]
     for loser in losers:
-        loser.oracle.may_discard = True
+        loser.oracle.allow_discards()
     test.stop_server(server)
     yield from publish_backlog(test, pipeline)
     yield from disturb_backlog(test, random, test.cluster_problem)
