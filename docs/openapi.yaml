@@ -73,6 +73,9 @@ parameters:
   discard_backlog:
     schema: boolean
     description: Accept that the backlogs of deleted pipelines are lost.
+  skip_check:
+    schema: boolean
+    description: Store the edit without asking the workers to check it.
   dry_run:
     schema: boolean
     description: Report the changes without applying them.
@@ -256,7 +259,7 @@ coordinator:
     headers: [if-match, if-none-match]
     request: SpecUpdate
     responses: {200: [Group, Plan], 201: Group}
-    errors: [superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl]
+    errors: [superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl, check_failed, check_unavailable]
   group_delete:
     summary: Delete a pipeline group
     headers: [if-match]
@@ -271,7 +274,7 @@ coordinator:
     headers: [if-match]
     request: {properties: {version: integer}, additionalProperties: true}
     responses: {200: [Group, Plan]}
-    errors: [group_not_found, version_not_found, superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl]
+    errors: [group_not_found, version_not_found, superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl, check_failed, check_unavailable]
   group_pause:
     summary: Pause a group or one of its pipelines, and keep its state
     responses: {200: Group}
@@ -358,7 +361,7 @@ coordinator:
     headers: [if-match, if-none-match]
     request: SpecPipelineUpdate
     responses: {200: [Group, Plan], 201: Group}
-    errors: [superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl]
+    errors: [superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl, check_failed, check_unavailable]
   pipeline_delete:
     summary: Delete one pipeline of a group
     headers: [if-match]
@@ -435,7 +438,7 @@ coordinator:
     summary: Update a connector and the pipelines that use it
     request: ConnectorSpecUpdate
     responses: {200: ChangedConnector}
-    errors: [connector_validation, connector_not_found, confirmation_required, superseded]
+    errors: [connector_validation, connector_not_found, confirmation_required, superseded, check_failed, check_unavailable]
   connector_test:
     summary: Test a saved or unsaved connector
     request: ConnectorToTest
@@ -654,6 +657,14 @@ worker:
       properties: {connector: object, scratch_topic: string, topic: string, seconds: Count, limit: Count}
       optional: [connector, scratch_topic, topic, seconds, limit]
     responses: {200: [ConnectorTest, ConnectorSample]}
+  worker_api_check:
+    summary: Check edits of pipelines before they are stored
+    request:
+      properties: {cluster_id: string, edits: {items: object}}
+      optional: [cluster_id]
+      additionalProperties: true
+    responses: {200: {properties: {complete: boolean, failures: {items: CheckFailure}}}}
+    errors: [forbidden]
   worker_api_pipeline_inputs:
     summary: Read a page of the past inputs of a pipeline
     request:
@@ -676,12 +687,15 @@ schemas:
       request_id: string
       diagnostics: {items: Diagnostic}
       pipeline: string
+      failures: {items: CheckFailure}
       used_by: {items: string}
       migration_id: [string, "null"]
       current_version: [integer, "null"]
       limit_bytes: integer
       retry_after_seconds: integer
-    optional: [diagnostics, pipeline, used_by, migration_id, current_version, limit_bytes, retry_after_seconds]
+    optional: [diagnostics, pipeline, failures, used_by, migration_id, current_version, limit_bytes, retry_after_seconds]
+  CheckFailure:
+    properties: {pipeline: string, error: string}
   Diagnostic:
     properties:
       code: string

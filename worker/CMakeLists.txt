@@ -42,6 +42,6 @@ perun_library(worker_replication replication HOT LTO worker_buffer worker_connec
 perun_library(worker_runtime runtime HOT LTO worker_replication worker_connectors common_history)
 perun_library(worker_host host worker_runtime)
 perun_library(worker_agent agent common_wire common_net)
-perun_library(worker_api api worker_host common_engine common_net common_json)
+perun_library(worker_api api worker_host common_engine common_wire common_net common_json)
 perun_library(worker_root . worker_api worker_host worker_agent)
 perun_embed_openapi()

@@ -192,6 +192,7 @@ static void on_status(void *self, struct worker_status *out)
     struct session_view session = {0};
     if (node->agent != NULL) session = agent_get_view(node->agent);
     *out = (struct worker_status){.coordinator = session.coordinator,
+                                  .cluster_id = session.cluster_id,
                                   .transport = transports[session.transport],
                                   .is_identified = session.transport != SESSION_TRANSPORT_NONE,
                                   .has_desired = session.has_desired,

@@ -204,6 +204,19 @@ static inline bool run_is_member(const struct run_assignment *assignment)
     return assignment->feed.id != NULL && !run_is_carrier(assignment);
 }
 
+/* An edit that a worker checks before it is stored (docs/internals/adr/0020-check-edits.md). */
+struct run_edit {
+    const char *pipeline; /* The name under which a failure is reported. */
+    struct run_assignment edited;
+    /* The worker probes only what this version lacks. If it is zeroed, all addresses count as new. */
+    struct run_assignment stored;
+};
+struct run_check {
+    const char *cluster_id; /* Optional. */
+    const struct run_edit *edits;
+    uint32_t edits_count;
+};
+
 /* A worker's status report for one instance. */
 struct run_report {
     const char *pipeline_id;

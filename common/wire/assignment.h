@@ -27,3 +27,8 @@ struct wire_desired { /* All assignments of one worker, or one part of them if t
  * range) or ERR_INVALID (invalid content). On error, they append a message that names the field to *why, such as
  * "assignment.epoch must be an integer from 1 to 9007199254740991". They ignore unknown fields and treat null as
  * missing. The write functions append one JSON object. */
+
+/* The body of POST /api/v1/check on a worker. */
+MUST_CHECK int wire_check_read(struct run_check *out, struct arena *arena, const struct json *object,
+                               struct text_builder *why);
+void wire_check_write(struct json_writer *w, const struct run_check *check);

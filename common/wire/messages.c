@@ -193,6 +193,34 @@ static const struct wire_field desired_rows[] = {
 };
 const struct wire_fields wire_desired_fields = WIRE_FIELDS(wire_desired, desired_rows);
 
+/* ---- Checks of edits ---- */
+static const struct wire_field edit_rows[] = {
+    {.key = "pipeline", WIRE_STRING, AT(run_edit, pipeline), WIRE_REQUIRED, .max = 2 * LIMIT_NAME_BYTES_MAX + 1},
+    {.key = "edited", WIRE_OBJECT, AT(run_edit, edited), WIRE_REQUIRED, .inner = &wire_assignment_fields},
+    {.key = "stored", WIRE_OBJECT, AT(run_edit, stored), .inner = &wire_assignment_fields},
+};
+static const struct wire_fields edit_fields = WIRE_FIELDS(run_edit, edit_rows);
+
+static const struct wire_field check_rows[] = {
+    {.key = "cluster_id", WIRE_STRING, AT(run_check, cluster_id), .max = LIMIT_NAME_BYTES_MAX},
+    {.key = "edits",
+     WIRE_LIST,
+     ENTRIES(run_check, edits),
+     WIRE_REQUIRED,
+     .max = LIMIT_JSON_NODES_MAX,
+     .inner = &edit_fields},
+};
+static const struct wire_fields check_fields = WIRE_FIELDS(run_check, check_rows);
+
+int wire_check_read(struct run_check *out, struct arena *arena, const struct json *object, struct text_builder *why)
+{
+    return wire_read(out, &check_fields, arena, object, why);
+}
+void wire_check_write(struct json_writer *w, const struct run_check *check)
+{
+    wire_write_object(w, &check_fields, check);
+}
+
 /* ---- Worker registration ---- */
 static const struct wire_field capacity_rows[] = {
     {.key = "cpu_cores", WIRE_U32, AT(wire_capacity, cpu_cores), WIRE_REQUIRED},

@@ -8,6 +8,7 @@
 #include "common/catalog/connector_params.h"
 #include "common/catalog/connector_type.h"
 #include "coordinator/api/api_common.h"
+#include "coordinator/api/check.h"
 #include "coordinator/api/inspect.h"
 #include "coordinator/api/session_change.h"
 #include "coordinator/control/state/sharing.h"
@@ -348,6 +349,8 @@ static void on_replaced(struct request *req, uint64_t index, int result)
     roll->index = index;
     if (result == 0)
         request_wait(req, clock_monotonic_ms() + roll->wait_ms, poll_updated);
+    else if (result == ERR_STALE)
+        request_start_over(req);
     else if (result == ERR_NOT_FOUND)
         fail_missing(req);
     else
@@ -358,7 +361,8 @@ void api_connector_put(struct request *req)
 {
     OWNED(connector_spec) spec = {0};
     uint64_t wait_ms;
-    if (!api_query_wait(req, &wait_ms)) return;
+    bool skips_check;
+    if (!api_query_wait(req, &wait_ms) || !api_query_bool(req, "skip_check", &skips_check)) return;
     const struct connector *stored = connector_of_path(req);
     if (stored == NULL || !read_connector(req, stored, &spec)) return;
     const char *fixed = sharing_fixed_param(backend_control(req->backend), &spec);
@@ -375,10 +379,15 @@ void api_connector_put(struct request *req)
     roll->wait_ms = wait_ms;
     bool is_stored = connector_spec_equal(&stored->spec, &spec);
     find_affected_pipelines(req, is_stored, roll);
-    if (req->is_dry_run || (is_stored && roll->count == 0))
+    if (req->is_dry_run || (is_stored && roll->count == 0)) {
         respond_updated(req, roll, &spec);
+        return;
+    }
+    struct command *command = put_command(req, &spec, true);
+    if (skips_check || check_connector_edit(req, &spec, command))
+        request_propose(req, command, on_replaced);
     else
-        request_propose(req, put_command(req, &spec, true), on_replaced);
+        command_free(command);
 }
 
 /* ---- Deleting a connector ---- */

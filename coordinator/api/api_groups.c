@@ -1,5 +1,5 @@
 /* Handlers that read and write the specs of groups and of single pipelines. A deployment compiles the programs, plans
- * their placement, commits the group and waits until its pipelines run. */
+ * their placement, has an edit checked by the workers, commits the group and waits until its pipelines run. */
 
 #include <inttypes.h>
 
@@ -10,13 +10,13 @@
 #include "common/wire/program_spec.h"
 #include "common/catalog/shard.h"
 #include "coordinator/api/api_common.h"
+#include "coordinator/api/check.h"
 #include "coordinator/api/cluster_metrics.h"
 #include "coordinator/api/session_change.h"
 #include "coordinator/api/zone_rules.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/sessions/telemetry.h"
 
-#define ATTEMPTS_MAX 50u /* Limit on attempts when concurrent writes invalidate the plan. */
 #define MASK_SLICE_BYTES (256u << 10) /* Source text that a list request masks in one loop iteration. */
 
 /* ---- Reading groups ---- */
@@ -211,14 +211,6 @@ static bool resume_deploy(struct request *req, unsigned status)
     return true;
 }
 
-static void start_over(struct request *req)
-{
-    if (++req->attempts < ATTEMPTS_MAX)
-        request_execute(req);
-    else
-        request_fail(req, 503, "overloaded", "Other requests keep changing the group. Try again");
-}
-
 static void on_put(struct request *req, uint64_t index, int result)
 {
     struct deploy *deploy = req->state;
@@ -232,7 +224,7 @@ static void on_put(struct request *req, uint64_t index, int result)
     case ERR_NOT_FOUND:
     case ERR_STALE:
     case ERR_CONFLICT:
-    case ERR_INVALID: start_over(req); return; /* The replicated state changed after planning, so plan again. */
+    case ERR_INVALID: request_start_over(req); return; /* The replicated state changed after planning, so plan again. */
     default: request_fail_refused(req, result);
     }
 }
@@ -407,7 +399,8 @@ static void propose_put(struct request *req, const struct put *put)
     struct plan_input input = api_plan_input(req, &policy);
     uint64_t wait_ms;
     uint32_t unplaced = 0;
-    if (!api_query_wait(req, &wait_ms)) return;
+    bool skips_check;
+    if (!api_query_wait(req, &wait_ms) || !api_query_bool(req, "skip_check", &skips_check)) return;
     const struct api_compiled *compiled = api_compile(req, put->spec);
     if (compiled == NULL || !check_shard_changes(req, put, compiled->shard_changes)) return;
     if (!check_backlogs(req, put->group, put->spec)) return;
@@ -420,6 +413,11 @@ static void propose_put(struct request *req, const struct put *put)
         command_free(command);
         request_fail(req, 503, "no_workers_available", "No ready worker has capacity for the pipelines of '%s'",
                      put->spec->name);
+        return;
+    }
+    bool is_edit = put->group != NULL && req->method != HTTP_DELETE;
+    if (is_edit && !skips_check && !check_group_edit(req, put->group, put->spec, compiled->uses, command)) {
+        command_free(command);
         return;
     }
     add_outlines(command, compiled->outlines, put->spec->pipelines.count);
@@ -673,7 +671,7 @@ static void on_deleted(struct request *req, uint64_t index, int result)
     (void)index;
     switch (result) {
     case 0: respond_deleted(req); return;
-    case ERR_STALE: start_over(req); return;
+    case ERR_STALE: request_start_over(req); return;
     case ERR_NOT_FOUND:
         request_fail(req, 404, "group_not_found", "There is no pipeline group '%s'", req->args[0]);
         return;

@@ -26,6 +26,7 @@
 #define READ_COUNTED_US_MAX 300000u
 
 #define FORWARDED_DEADLINE_MS_MIN 100u
+#define ATTEMPTS_MAX 50u /* Limit on attempts when concurrent writes invalidate the plan. */
 #define REFUSED_RETRY_MS 20u
 #define CALL_GRACE_MS 1000u /* Extra wait beyond the HTTP client's own timeout when forwarding. */
 
@@ -760,6 +761,14 @@ void request_execute(struct request *req)
     } else if (backend->barrier(backend->self, LIMIT_LEADER_WAIT_MS, on_barrier, req) != 0) {
         request_fail(req, 421, "not_leader", "Not the leader coordinator: the read could not be confirmed");
     }
+}
+
+void request_start_over(struct request *req)
+{
+    if (++req->attempts < ATTEMPTS_MAX)
+        request_execute(req);
+    else
+        request_fail(req, 503, "overloaded", "Other requests keep changing the same pipelines. Try again");
 }
 
 /* Serves an ordinary read from the local state, once this node has caught up after startup. */

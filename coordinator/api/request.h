@@ -117,6 +117,7 @@ struct request {
     struct request_response deferred;
     struct job *job; /* The request's latest job (job.c), or NULL. */
     struct compilation *compilation; /* The compilation result of a deployment (api_compile.c), or NULL. */
+    struct check_call *checks; /* The calls to the workers that check an edit (check.c), newest first. */
     /* In a forked child, receives the response status (an unsigned) followed by the body. NULL in the main process. */
     struct bytes_buffer *sandbox_response;
 };
@@ -184,9 +185,10 @@ void request_claim(const struct request *req, struct command *command, const cha
 /* Like request_claim, for an action that is not a command. Commits the idempotency key to the log and then calls
  * `begin`. Without a key, calls `begin` immediately. */
 void request_begin(struct request *req, const char *subject, request_applied_fn begin);
-/* Runs the handler on this node, which must be the leader. A read first waits for a Raft barrier. A handler may call
- * this to start over after a conflicting write. */
+/* Runs the handler on this node, which must be the leader. A read first waits for a Raft barrier. */
 void request_execute(struct request *req);
+/* Runs the handler again after a conflicting write. Responds with 503 after too many attempts. */
+void request_start_over(struct request *req);
 /* Runs the handler if this node is the leader, and otherwise forwards the request. Responds with 421 if no leader is
  * available within LIMIT_LEADER_WAIT_MS of the request's arrival. */
 void request_to_leader(struct request *req);

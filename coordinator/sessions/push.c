@@ -222,34 +222,18 @@ static struct run_origin origin_of(const struct instance *instance, const struct
                                .cleared_before = instance->cleared_before};
 }
 
-static struct run_assignment assignment_of(const struct control *control, const struct instance *instance,
-                                           const struct role *role, struct arena *arena)
+struct run_assignment push_program(const struct control *control, struct program_view program, struct arena *arena)
 {
-    uint64_t epoch = role->epoch;
-    struct program_view program = instance_program_at(instance, epoch);
     const struct spec_pipeline *pipeline = program.pipeline;
     uint32_t count;
     const struct connector_def *connectors = program_connector_defs(control, program, arena, &count);
-    OWNED(text_builder) brokers = {0};
-    program_list_brokers(control, program, &brokers);
-    struct run_assignment assignment = {
-        .pipeline_id = instance->pipeline_id,
-        .cluster_id = control->cluster_id,
-        .group = instance->group->name,
-        .name = name_of(pipeline, instance->replica, arena),
-        .replica = instance->replica,
+    return (struct run_assignment){
         .replicas = pipeline->replicas,
-        .epoch = epoch,
-        .version = program.version,
         .source = pipeline->source,
         .files = spec_bundle(&pipeline->files, arena),
         .connectors = connectors,
         .connectors_count = count,
-        .brokers = brokers.length == 0 ? NULL : arena_text(arena, text_builder_view(&brokers)).data,
         .partition_key = pipeline->partition_key,
-        .shard = instance->shard,
-        .reshard = reshard_of(control, instance, epoch, arena),
-        .history = history_of(instance, arena),
         .dead_letter = {program.dead_letter_connector, program.dead_letter_topic},
         .state_disk = pipeline->state_disk,
         .state_budget_bytes = pipeline->state_budget == NULL ? 0 : state_budget_parse(pipeline->state_budget),
@@ -258,20 +242,41 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .declines_feed = pipeline->declines_feed,
         .history_ms = spec_history_ms(pipeline),
         .requests_feed = spec_requests_feed(pipeline),
-        .is_paused = role->is_paused,
-        .must_reach_brokers = role->must_reach,
-        .is_draining = role->is_draining,
-        .is_group_paused = role->is_group_paused,
-        .has_run = instance->has_run,
-        .sessions = instance->sessions,
-        .origin = origin_of(instance, role),
-        .backup_parts = instance->copies.backup.is_chosen ? instance->copies.backup.parts : 0,
-        .feed = feed_of(instance, arena),
-        .is_standby = role->is_standby,
-        .may_lack_journal = role->may_lack_journal,
-        .standby = link_to(instance, instance->standby.worker, epoch, role->standby, arena),
-        .target = link_to(instance, instance_next(instance)->worker, epoch, role->target, arena),
     };
+}
+
+static struct run_assignment assignment_of(const struct control *control, const struct instance *instance,
+                                           const struct role *role, struct arena *arena)
+{
+    uint64_t epoch = role->epoch;
+    struct program_view program = instance_program_at(instance, epoch);
+    OWNED(text_builder) brokers = {0};
+    program_list_brokers(control, program, &brokers);
+    struct run_assignment assignment = push_program(control, program, arena);
+    assignment.pipeline_id = instance->pipeline_id;
+    assignment.cluster_id = control->cluster_id;
+    assignment.group = instance->group->name;
+    assignment.name = name_of(program.pipeline, instance->replica, arena);
+    assignment.replica = instance->replica;
+    assignment.epoch = epoch;
+    assignment.version = program.version;
+    assignment.brokers = brokers.length == 0 ? NULL : arena_text(arena, text_builder_view(&brokers)).data;
+    assignment.shard = instance->shard;
+    assignment.reshard = reshard_of(control, instance, epoch, arena);
+    assignment.history = history_of(instance, arena);
+    assignment.is_paused = role->is_paused;
+    assignment.must_reach_brokers = role->must_reach;
+    assignment.is_draining = role->is_draining;
+    assignment.is_group_paused = role->is_group_paused;
+    assignment.has_run = instance->has_run;
+    assignment.sessions = instance->sessions;
+    assignment.origin = origin_of(instance, role);
+    assignment.backup_parts = instance->copies.backup.is_chosen ? instance->copies.backup.parts : 0;
+    assignment.feed = feed_of(instance, arena);
+    assignment.is_standby = role->is_standby;
+    assignment.may_lack_journal = role->may_lack_journal;
+    assignment.standby = link_to(instance, instance->standby.worker, epoch, role->standby, arena);
+    assignment.target = link_to(instance, instance_next(instance)->worker, epoch, role->target, arena);
     assignment.standby.is_renewed = role->is_standby_renewed;
     return assignment;
 }

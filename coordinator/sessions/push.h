@@ -31,3 +31,5 @@ void push_claim(struct push *push, const char *pipeline_id, uint64_t epoch);
  * the worker reported. The result is allocated in `arena` and borrows strings from the arguments. */
 void push_desired(const struct control *control, const struct worker *worker, const struct run_report *running,
                   uint32_t running_count, struct arena *arena, struct wire_desired *out);
+/* Returns an assignment with only the fields that depend on the program. Its memory is like that of push_desired. */
+struct run_assignment push_program(const struct control *control, struct program_view program, struct arena *arena);

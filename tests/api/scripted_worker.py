@@ -1,6 +1,7 @@
 """A fake worker that speaks the control protocol but runs no pipelines.
 
-By default it responds to pings, reports assigned pipelines as `running` and reports revoked pipelines as `stopped`."""
+By default it responds to pings, reports assigned pipelines as `running` and reports revoked pipelines as `stopped`.
+Every edit passes its check."""
 import contextlib
 import http.server
 import json
@@ -34,11 +35,12 @@ class ScriptedWorker(ScriptedPeer):
         self.assigned = {}
         self.closed = None
         self._send_lock = threading.Lock()
+        self.port = None if address else EventPort(worker_id=worker_id, only_checks=True)
         self.identify = {
             "type": "Identify",
             "worker_id": worker_id,
             "api_key": key,
-            "address": address or "http://127.0.0.1:1",
+            "address": address or self.port.url,
         }
         if capacity:
             self.identify["capacity"] = {"cpu_cores": 4, "pipelines_running": 0, "max_pipelines": max_pipelines}
@@ -84,6 +86,8 @@ class ScriptedWorker(ScriptedPeer):
 
     def close(self):
         self.auto, self.is_silent = False, True
+        if self.port:
+            self.port.close()
         try:
             self.socket.close(timeout=0)
         except (OSError, websocket.WebSocketException):
@@ -167,10 +171,13 @@ class ScriptedWorker(ScriptedPeer):
 
 
 class EventPort:
-    """A fake worker HTTP server that accepts injected events. `requests` lists (path, key, body) tuples."""
+    """A fake worker HTTP server that accepts injected events. `requests` lists (path, key, body) tuples.
 
-    def __init__(self, status=200, response=None, worker_id="w-1"):
-        self.requests = []
+    It also checks edits. `checks` lists those requests, and `on_check` returns the failures for one."""
+
+    def __init__(self, status=200, response=None, worker_id="w-1", only_checks=False):
+        self.requests, self.checks = [], []
+        self.on_check = lambda body: []
         port = self
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -178,6 +185,13 @@ class EventPort:
 
             def do_POST(self):
                 body = json.loads(self.rfile.read(int(self.headers["content-length"])))
+                if self.path == "/api/v1/check":
+                    port.checks.append(body)
+                    self.respond(200, {"complete": True, "failures": port.on_check(body)})
+                    return
+                if only_checks:
+                    self.close_connection = True
+                    return
                 port.requests.append((self.path, self.headers.get("x-api-key"), body))
                 if "events" in body:
                     message = {
@@ -187,8 +201,11 @@ class EventPort:
                     }
                 else:
                     message = response or {"accepted": True, "output_events": []}
+                self.respond(status, message)
+
+            def respond(self, code, message):
                 data = json.dumps(message).encode()
-                self.send_response(status)
+                self.send_response(code)
                 self.send_header("content-type", "application/json")
                 self.send_header("x-perun-node", worker_id)
                 self.send_header("content-length", str(len(data)))
@@ -200,7 +217,7 @@ class EventPort:
 
         self.server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server.server_address[1]}"
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+        threading.Thread(target=self.server.serve_forever, args=(0.05,), daemon=True).start()
 
     def close(self):
         self.server.shutdown()

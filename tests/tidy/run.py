@@ -136,6 +136,7 @@ LAYERS = {
     ],
     "worker/api": [
         "worker/host",
+        "common/wire",
         "common/history",
         "common/engine",
         "common/vpl",

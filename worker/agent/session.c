@@ -156,7 +156,8 @@ uint64_t session_wakeup_ms(const struct session *s)
 
 struct session_view session_get_view(const struct session *s)
 {
-    struct session_view view = {.urls = s->urls,
+    struct session_view view = {.cluster_id = s->cluster_id,
+                                .urls = s->urls,
                                 .urls_count = s->urls_count,
                                 .has_desired = s->has_desired,
                                 .is_stopping = s->is_stopping,

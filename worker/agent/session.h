@@ -134,6 +134,7 @@ enum session_transport { SESSION_TRANSPORT_NONE, SESSION_TRANSPORT_WS, SESSION_T
 struct session_view { /* Valid until the next session_step. */
     enum session_transport transport;
     const char *coordinator; /* URL of the current coordinator, or NULL. */
+    const char *cluster_id; /* NULL before the first registration. */
     char *const *urls; /* All known coordinators. */
     uint32_t urls_count;
     bool has_desired; /* A complete set of assignments has been received at least once. */

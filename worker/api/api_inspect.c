@@ -1,7 +1,8 @@
-/* The routes through which coordinators read outputs, state and alarms, and try out connectors. */
+/* The routes through which coordinators read outputs, state and alarms, try out connectors and check edits. */
 #include "common/history/stream.h"
 #include "common/json/known_fields.h"
 #include "common/json/alarm_page.h"
+#include "common/wire/assignment.h"
 #include "worker/api/call.h"
 #include "worker/host/host_inspect.h"
 
@@ -93,4 +94,29 @@ void worker_api_connector_try(struct call *call)
         call_wait(call, NULL, 0);
     else
         call_fail(call, 503, "overloaded", "too many connector tests are in progress; retry in a few seconds");
+}
+
+/* A check sends secrets to servers of the caller's choice. Without an API key, the cluster id shows that the caller has
+ * access to the coordinators, where it could also deploy a program that does so. The worker never reveals that id. */
+static bool may_check(const struct call *call, const struct run_check *request)
+{
+    struct worker_status status;
+    if (call->api->keys_count > 0) return true;
+    call->api->backend.status(call->api->backend.self, &status);
+    return status.cluster_id != NULL && text_is(text_of(request->cluster_id), status.cluster_id);
+}
+
+void worker_api_check(struct call *call)
+{
+    OWNED(arena) arena = {0};
+    OWNED(text_builder) why = {0};
+    struct run_check request;
+    if (wire_check_read(&request, &arena, call->body, &why) != 0)
+        call_fail(call, 400, "invalid_request", "%s", text_builder_cstr(&why));
+    else if (!may_check(call, &request))
+        call_fail(call, 403, "forbidden", "cluster_id is not the id of this worker's cluster");
+    else if (host_check_edits(call->api->backend.host, &request, &arena, on_reply, call) == 0)
+        call_wait(call, NULL, 0);
+    else
+        call_fail(call, 503, "overloaded", "the worker is stopping, or too many checks are in progress");
 }

@@ -6,6 +6,7 @@
 
 struct worker_status {
     const char *coordinator; /* URL of the current coordinator, or NULL. */
+    const char *cluster_id; /* NULL before the first registration. It must not appear in any response. */
     const char *transport; /* "ws", "rest" or "none". */
     bool is_identified; /* A coordinator has accepted this worker. */
     bool has_desired; /* The assignments have been received. */

@@ -117,6 +117,11 @@ struct dependencies *dependencies_check(struct host *host, const struct run_assi
     return all;
 }
 
+const char *dependencies_error(const struct dependencies *all)
+{
+    return all->missing.length == 0 ? NULL : all->missing.data;
+}
+
 void dependencies_free(struct dependencies *all)
 {
     if (all == NULL) return;
@@ -130,8 +135,7 @@ void dependencies_free(struct dependencies *all)
 
 static void store_result(struct pipeline_slot *slot)
 {
-    struct dependencies *all = slot->dependencies;
-    mem_replace(&slot->missing, all == NULL || all->missing.length == 0 ? NULL : text_builder_cstr(&all->missing));
+    mem_replace(&slot->missing, slot->dependencies == NULL ? NULL : dependencies_error(slot->dependencies));
 }
 
 void slot_set_dependencies(struct pipeline_slot *slot, struct dependencies *all)

@@ -1,5 +1,6 @@
-/* Reads the outputs and state of pipelines, and tries out connectors. Control loop only. Requests and replies are the
- * JSON objects of the worker API (docs/reference/api/worker-api.md). Requests are borrowed for the call. */
+/* Reads the outputs and state of pipelines, tries out connectors and checks edits. Control loop only. Requests and
+ * replies are the JSON objects of the worker API (docs/reference/api/worker-api.md). Requests are borrowed for the
+ * call. */
 #pragma once
 
 #include "common/json/value.h"
@@ -39,3 +40,7 @@ MUST_CHECK int host_remove_alarm(struct host *host, const char *pipeline_id, uin
  * `may_use_secrets` is set. Returns ERR_FULL if too many tests are in progress or the worker is shutting down. */
 MUST_CHECK int host_try_connector(struct host *host, const struct json *request, bool may_use_secrets,
                                   host_reply_fn done, void *arg);
+/* Builds edited pipelines and probes what they newly require. `request` points into *arena, which is moved on success.
+ * Returns ERR_FULL if too many checks are in progress or the worker is shutting down. */
+MUST_CHECK int host_check_edits(struct host *host, const struct run_check *request, struct arena *arena,
+                                host_reply_fn done, void *arg);

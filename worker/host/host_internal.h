@@ -76,6 +76,7 @@ struct host {
     uv_timer_t timer; /* Retries the journals that cannot be read, trims the histories and ends idle exports. */
     uint32_t jobs; /* Queued or running asynchronous jobs, which delay host_close. */
     uint32_t connector_attempts; /* Connector tests and samples in progress. */
+    uint32_t checks; /* Checks of edits in progress. */
     uint32_t instances; /* Number of open instances. */
     bool is_closing;
     void (*on_closed)(void *arg);
@@ -276,6 +277,7 @@ void host_builder_close(struct host *host, void (*on_closed)(struct host *host))
 /* Lists and checks the dependencies of a built instance. The caller owns the result. Runs on the thread pool. */
 struct dependencies *dependencies_check(struct host *host, const struct run_assignment *spec,
                                         const struct instance *instance);
+const char *dependencies_error(const struct dependencies *all); /* Names those that are missing, or returns NULL. */
 void dependencies_free(struct dependencies *all); /* Accepts NULL. */
 void slot_set_dependencies(struct pipeline_slot *slot, struct dependencies *all); /* Takes `all`, which may be NULL. */
 void slot_recheck_dependencies(struct pipeline_slot *slot); /* Starts a check if one is due, and reports any change. */

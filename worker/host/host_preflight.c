@@ -22,6 +22,7 @@ struct preflight {
     struct probe *probe; /* The probe in progress, or NULL. */
     uint32_t channel; /* Index of the channel of slot->next that is being checked. */
     uint32_t filter; /* Index of the carrier's filter that is being checked, after the channels. */
+    struct probe_item item; /* That filter. */
     bool is_finished;
     char *why; /* The error of the last probe, or NULL. */
 };
@@ -51,7 +52,7 @@ static void on_probe_result(void *self, const char *error)
 {
     struct preflight *check = self;
     const struct pipeline_slot *slot = check->slot;
-    const char *refusal = check->probe->refusal;
+    const char *refusal = check->item.refusal;
     mem_replace(&check->why, error);
     probe_drop(check->probe);
     check->probe = NULL;
@@ -116,11 +117,13 @@ static bool try_next_filter(struct preflight *check)
     if (!next->is_carrier || running == NULL || running->status.is_draining || !instance_is_working(running))
         return false;
     for (; check->filter < instance_filters_count(next); check->filter++) {
+        check->item = (struct probe_item){.filter = instance_widened_filter(next, running, check->filter)};
         struct probe_request request = {.loop = slot->host->control_loop,
-                                        .filter = instance_widened_filter(next, running, check->filter),
+                                        .items = &check->item,
+                                        .items_count = 1,
                                         .on_result = on_probe_result,
                                         .self = check};
-        if (request.filter == NULL) continue;
+        if (check->item.filter == NULL) continue;
         check->probe = channel_open_probe(next->channels[next->inputs[0].channel], request);
         return check->probe != NULL;
     }

@@ -438,6 +438,10 @@ static void on_probe_result(void *self, const char *error)
     }
     channel_report(channel, error == NULL ? REPORT_TAKEN_OVER : REPORT_UNREACHABLE, CONNECTION_LOST, "");
 }
+const struct source_session *channel_session(const struct channel *channel)
+{
+    return &channel->data->session;
+}
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request)
 {
     request.class = channel->class;

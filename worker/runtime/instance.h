@@ -230,6 +230,8 @@ bool instance_is_recorded(const struct instance *instance, const struct run_assi
 void instance_make_stateful(struct instance *instance);
 /* True if the instance has queues, so that instance_edit can replace it and keep its feed. */
 bool instance_is_editable(const struct instance *instance);
+/* Returns the id and the filters of the channel. Call it only before the instance opens. */
+const struct source_session *channel_session(const struct channel *channel);
 /* Starts a probe of the channel's peer. Fills in the parameters and the session id. Requires class->probe. */
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request);
 /* Returns the number of times that a broker session was missing on connect. Thread-safe. */

@@ -3,6 +3,7 @@
 
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/checkers.h"
 
 static void add_event(struct change *change, enum history_kind kind, const struct connector_spec *spec)
 {
@@ -89,6 +90,7 @@ int apply_connector_put(struct change *change, const struct command_connector_pu
     struct connector *connector = control_connector(change->c, cmd->name);
     if (connector == NULL && cmd->may_exist) return ERR_NOT_FOUND;
     if (connector == NULL && is_at_limit(change->c->connectors.count, cmd->connectors_max)) return ERR_FULL;
+    if (checkers_hash(change->c, &cmd->checked) != cmd->checked_hash) return ERR_STALE;
     struct connector_spec spec;
     copy_spec(&spec, cmd);
     if (connector == NULL) {

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "coordinator/control/state/checkers.h"
 #include "coordinator/control/state/instance_index.h"
 #include "coordinator/control/apply/machine.h"
 #include "coordinator/control/state/snapshot_fields.h"
@@ -138,6 +139,7 @@ static int check(struct put *put)
     if (rc == 0) rc = check_identity(put);
     if (rc == 0) rc = check_connectors(put);
     if (rc != 0) return rc;
+    if (checkers_hash(put->change->c, &put->cmd->checked) != put->cmd->checked_hash) return ERR_STALE;
     if (put->group != NULL && group_reshard_conflict(put->group, put->spec) != NULL) return ERR_CONFLICT;
     instance_index_build(&put->existing, put->group);
     rc = check_feeds(put);

@@ -7,21 +7,31 @@
 #include <uv.h>
 
 #include "common/base/text.h"
+#include "worker/connectors/api/targets.h"
 
 struct connection_class;
 struct connector_params;
-struct targets;
+
+struct probe_item { /* A filter, a table or a query. The peer can refuse it without failing the probe. */
+    const char *filter; /* NULL for a database. */
+    struct targets targets;
+    /* Why the peer refuses the item, or NULL. Set by the probe, and valid in on_result. It is static for MQTT. */
+    const char *refusal;
+};
 
 struct probe { /* The first member of each implementation's struct. */
     void (*drop)(struct probe *probe);
-    const char *refusal; /* Why the peer refuses probe_request.filter, or NULL. Static, and valid in on_result. */
+    /* The failure is not an outage. The peer rejects the login, or a certificate, file or library is unusable. Valid in
+     * on_result. */
+    bool is_rejected;
     const char *capabilities; /* A JSON object if probe_request.scratch_topic was used, or NULL. Valid in on_result. */
 };
 
 struct probe_request {
     const struct connection_class *class;
     uv_loop_t *loop;
-    const char *filter; /* An MQTT probe also subscribes to this. Borrowed for the call, and may be NULL. */
+    struct probe_item *items; /* Tried after the login. Borrowed until probe_drop. */
+    uint32_t items_count;
     /* An MQTT probe also tests the broker's capabilities with messages on this topic, for up to 8.5 s in total.
      * Borrowed for the call, and may be NULL. */
     const char *scratch_topic;

@@ -13,8 +13,11 @@ struct http_probe {
 
 static void on_done(struct transfers *set, struct transfer *transfer, CURLcode result)
 {
-    const struct probe_request *request = &container_of(set, struct http_probe, transfers)->request;
+    struct http_probe *probe = container_of(set, struct http_probe, transfers);
+    const struct probe_request *request = &probe->request;
     OWNED(text_builder) why = {0};
+    probe->base.is_rejected = result == CURLE_PEER_FAILED_VERIFICATION || result == CURLE_SSL_CERTPROBLEM ||
+                              result == CURLE_SSL_CACERT_BADFILE;
     if (result != CURLE_OK) {
         http_append_peer(request->params, &why);
         text_append_format(&why, ": %s", transfer_error(transfer, result));

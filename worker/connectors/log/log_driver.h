@@ -21,6 +21,7 @@ struct log_client {
     char *consumer; /* The name under which offsets are committed. It is the same for every owner of a shard. */
     uint32_t timeout_ms;
     bool needs_headers; /* If false, a reader may omit keys and headers. */
+    bool lacks_topic; /* Set by the driver if it fails with CONNECTION_BUSY because a topic does not exist. */
     void *handle; /* Belongs to the driver. NULL before `connect`. */
     /* The remaining fields are private. */
     const struct log_driver *driver;

@@ -1,6 +1,7 @@
 /* Names and runs the clients of a log, and probes its servers. */
 #include "worker/connectors/log/log_job.h"
 
+#include "common/base/arena.h"
 #include "common/base/mem.h"
 #include "common/catalog/nats_syntax.h"
 
@@ -120,11 +121,40 @@ void log_job_open(struct log_job *job, uv_loop_t *loop, const struct connection_
 struct log_probe {
     struct probe base;
     struct log_job job;
+    struct probe_request request;
+    struct arena arena; /* Owns `items`. */
+    struct probe_item *items; /* The thread's copy of request.items. */
 };
+
+static bool find_topics(struct log_job *job)
+{
+    struct log_probe *probe = container_of(job, struct log_probe, job);
+    struct log_client *client = &job->client;
+    uint32_t partitions;
+    for (uint32_t i = 0; i < probe->request.items_count && !job_thread_is_closing(&job->thread); i++) {
+        if (client->handle == NULL && !client->driver->connect(client)) return false;
+        client->lacks_topic = false;
+        if (client->driver->count_partitions(client, probe->items[i].filter, &partitions)) continue;
+        if (client->end != CONNECTION_REFUSED && !client->lacks_topic) return false;
+        probe->items[i].refusal = arena_text(&probe->arena, text_builder_view(&client->error)).data;
+        log_job_disconnect(job);
+    }
+    return true;
+}
+
+static void on_probed(void *self, const char *error)
+{
+    struct log_probe *probe = self;
+    probe->base.is_rejected = error != NULL && probe->job.client.end == CONNECTION_REFUSED;
+    for (uint32_t i = 0; i < probe->request.items_count; i++) probe->request.items[i].refusal = probe->items[i].refusal;
+    probe->request.on_result(probe->request.self, error);
+}
 
 static void free_probe(struct log_job *job)
 {
-    free(container_of(job, struct log_probe, job));
+    struct log_probe *probe = container_of(job, struct log_probe, job);
+    arena_free(&probe->arena);
+    free(probe);
 }
 
 static void drop_probe(struct probe *probe)
@@ -136,7 +166,11 @@ struct probe *log_probe(const struct probe_request *request)
 {
     struct log_probe *probe = mem_alloc(sizeof *probe);
     *probe = (struct log_probe){.base.drop = drop_probe,
-                                .job = {.on_done = request->on_result, .free = free_probe, .self = request->self}};
+                                .job = {.work = find_topics, .on_done = on_probed, .free = free_probe, .self = probe},
+                                .request = *request};
+    probe->items = arena_zalloc(&probe->arena, (request->items_count + 1) * sizeof *probe->items);
+    for (uint32_t i = 0; i < request->items_count; i++)
+        probe->items[i].filter = arena_text(&probe->arena, text_of(request->items[i].filter)).data;
     log_job_open(&probe->job, request->loop, request->class, request->params, request->session_id);
     if (request->timeout_ms > 0) probe->job.client.timeout_ms = request->timeout_ms;
     job_thread_run(&probe->job.thread);

@@ -43,7 +43,12 @@ struct mqtt_probe {
     bool is_v5; /* The current attempt uses MQTT 5. */
     bool awaits_connack; /* CONNECT was sent. */
     bool must_authenticate;
-    char *filter, *scratch_topic; /* See probe_request. */
+    char *scratch_topic; /* See probe_request, which also describes the next two fields. */
+    struct probe_item *items;
+    uint32_t items_count;
+    uint32_t subacks; /* Received on the current connection. */
+    bool is_subscribing;
+    bool was_dropped; /* The broker has closed a connection while the probe was subscribing. */
     uv_timer_t timer;
     int ticks, ticks_max; /* `ticks` is negative before the first attempt. */
     uint64_t started_ms;
@@ -69,6 +74,11 @@ static void probe_finish(struct mqtt_probe *probe, const char *error)
     text_append_cstr(&why, error == NULL ? "" : error);
     on_result(probe->self, error == NULL ? NULL : text_builder_cstr(&why));
     text_builder_free(&why); /* The callback may have dropped the probe. */
+}
+static void probe_reject(struct mqtt_probe *probe, const char *error)
+{
+    probe->base.is_rejected = true;
+    probe_finish(probe, error);
 }
 static void probe_disconnect(const struct mqtt_probe *probe)
 {
@@ -143,7 +153,8 @@ static void on_open(void *self)
     probe->awaits_connack = true;
     net_stream_flush(probe->link);
 }
-/* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. Retry with 3.1.1 in that case. */
+/* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. Retry with 3.1.1 in that case.
+ * Some brokers also close the socket instead of refusing a filter. A second attempt tells that from a shutdown. */
 static void on_end(void *self, const char *reason)
 {
     struct mqtt_probe *probe = self;
@@ -153,6 +164,13 @@ static void on_end(void *self, const char *reason)
     } else if (probe->phase == PROBE_REACHING && probe->awaits_connack && probe->is_v5) {
         probe->is_v5 = false;
         probe_connect(probe);
+    } else if (probe->is_subscribing && !probe->was_dropped) {
+        probe->was_dropped = true;
+        probe_connect(probe);
+    } else if (probe->is_subscribing) {
+        probe_reject(probe, "the broker closes the connection when a new filter is subscribed");
+    } else if (probe->phase == PROBE_REACHING && net_stream_error(probe->link) == ERR_AUTH) {
+        probe_reject(probe, reason);
     } else {
         probe_finish(probe, probe->phase == PROBE_CLEANING ? NULL : reason);
     }
@@ -160,15 +178,30 @@ static void on_end(void *self, const char *reason)
 static void probe_on_suback(struct mqtt_probe *probe, struct bytes body)
 {
     struct mqtt_suback suback;
-    if (mqtt_suback_read(body, probe->is_v5, &suback) != 0 || suback.codes.length != 1) {
+    if (mqtt_suback_read(body, probe->is_v5, &suback) != 0 || suback.codes.length != 1 ||
+        suback.id > probe->items_count) {
         probe_finish(probe, "protocol error");
         return;
     }
     const char *refusal = suback.codes.data[0] < 0x80 ? NULL : mqtt_reason_text(suback.codes.data[0]);
     bool is_temporary = mqtt_is_overload(suback.codes.data[0]);
-    probe->base.refusal = is_temporary ? NULL : refusal;
+    probe->items[suback.id - 1].refusal = is_temporary ? NULL : refusal;
+    if (!is_temporary && ++probe->subacks < probe->items_count) return;
     probe_disconnect(probe);
     probe_finish(probe, is_temporary ? refusal : NULL);
+}
+/* Each filter has its own packet, because some brokers limit the filters in one. */
+static void probe_subscribe(struct mqtt_probe *probe)
+{
+    for (uint32_t i = 0; i < probe->items_count; i++) {
+        struct mqtt_filter filter = {.filter = probe->items[i].filter, .has_read_retained = true};
+        mqtt_subscribe_write(net_stream_out(probe->link),
+                             &(struct mqtt_subscribe){.id = (uint16_t)(i + 1), .filters = &filter, .count = 1},
+                             probe->is_v5);
+    }
+    net_stream_flush(probe->link);
+    probe->awaits_connack = false;
+    probe->is_subscribing = true;
 }
 /* A refusal also proves that the broker is reachable, unless the broker is busy or shutting down. */
 static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
@@ -178,20 +211,18 @@ static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
         probe_finish(probe, "protocol error");
         return;
     }
-    if (connack.code == 0 && probe->filter != NULL) {
-        struct mqtt_filter filter = {.filter = probe->filter, .has_read_retained = true};
-        mqtt_subscribe_write(net_stream_out(probe->link),
-                             &(struct mqtt_subscribe){.id = 1, .filters = &filter, .count = 1}, probe->is_v5);
-        net_stream_flush(probe->link);
-        probe->awaits_connack = false;
+    if (connack.code == 0 && probe->items_count > 0) {
+        probe_subscribe(probe);
         return;
     }
     if (connack.code == 0) probe_disconnect(probe);
     bool is_ok = connack.code == 0 || (!probe->must_authenticate && mqtt_connack_end(connack.code) != CONNECTION_BUSY);
     if (connack.code == 0 && probe->scratch_topic != NULL)
         start_test(probe);
-    else if (!is_ok && mqtt_is_version_refusal(connack.code))
+    else if (!is_ok && mqtt_is_version_refusal(connack.code) && probe->is_v5)
         on_end(probe, mqtt_reason_text(connack.code));
+    else if (!is_ok && mqtt_connack_end(connack.code) == CONNECTION_REFUSED)
+        probe_reject(probe, mqtt_reason_text(connack.code));
     else
         probe_finish(probe, is_ok ? NULL : mqtt_reason_text(connack.code));
 }
@@ -223,7 +254,7 @@ static bool read_packet(struct mqtt_probe *probe)
         return false;
     }
     if (rc != 0 ||
-        (probe->phase != PROBE_TESTING && mqtt_frame_type(&frame) != MQTT_CONNACK && probe->filter == NULL)) {
+        (probe->phase != PROBE_TESTING && mqtt_frame_type(&frame) != MQTT_CONNACK && !probe->is_subscribing)) {
         probe_finish(probe, "protocol error");
         return false;
     }
@@ -243,7 +274,8 @@ static void probe_connect(struct mqtt_probe *probe)
 {
     static const struct net_stream_events events = {.on_open = on_open, .on_bytes = on_bytes, .on_end = on_end};
     net_stream_drop(probe->link);
-    probe->awaits_connack = false;
+    probe->awaits_connack = probe->is_subscribing = false;
+    probe->subacks = 0;
     probe->rx.length = 0;
     struct net_stream_target target = mqtt_link_target(&probe->mqtt, probe->tls);
     probe->link = net_stream_open(probe->timer.loop, &target, &events, probe);
@@ -287,7 +319,7 @@ static void on_tick(uv_timer_t *timer)
     struct mqtt_probe *probe = container_of(timer, struct mqtt_probe, timer);
     uint32_t tick_ms = (uint32_t)uv_timer_get_repeat(timer);
     if (++probe->ticks == 0 && mqtt_tls_open(&probe->tls, &probe->mqtt) != 0)
-        probe_finish(probe, "cannot load the TLS certificate or key files");
+        probe_reject(probe, "cannot load the TLS certificate or key files");
     else if (probe->ticks == 0)
         probe_connect(probe);
     else if (probe->ticks == probe->ticks_max)
@@ -305,7 +337,6 @@ static void on_timer_closed(uv_handle_t *handle)
     text_builder_free(&probe->report);
     mqtt_options_free(&probe->mqtt);
     tls_context_close(probe->tls);
-    free(probe->filter);
     free(probe->scratch_topic);
     free(probe);
 }
@@ -332,12 +363,13 @@ static struct mqtt_probe *probe_create(const struct probe_request *request)
                                  .params = request->params,
                                  .is_v5 = options.is_v5,
                                  .must_authenticate = request->must_authenticate,
+                                 .items = request->items,
+                                 .items_count = request->items_count < UINT16_MAX ? request->items_count : UINT16_MAX,
                                  .ticks = -1,
                                  .ticks_max = TICKS,
                                  .started_ms = uv_now(request->loop),
                                  .on_result = request->on_result,
                                  .self = request->self};
-    mem_replace(&probe->filter, request->filter);
     mem_replace(&probe->scratch_topic, request->scratch_topic);
     (void)snprintf(probe->client_id, sizeof probe->client_id, "%s-probe", request->session_id);
     (void)uv_timer_init(request->loop, &probe->timer);

@@ -212,6 +212,7 @@ const char *jetstream_stream_of(struct jetstream *js, const char *filter)
         (void)log_fail(js->client, CONNECTION_REFUSED, "subject \"%s\" spans %u streams; use one source per stream",
                        filter, json_count(names));
     } else if (json_as_text(json_first(names), &found) != 0) {
+        js->client->lacks_topic = true;
         (void)log_fail(js->client, CONNECTION_BUSY, "no stream stores subject \"%s\"; create one with: nats stream add",
                        filter);
     } else {

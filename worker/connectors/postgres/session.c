@@ -21,7 +21,7 @@
     X(PQclear) X(PQconnectPoll) X(PQconnectStart) X(PQconsumeInput) X(PQenterPipelineMode) X(PQerrorMessage) \
     X(PQfinish) X(PQflush) X(PQgetResult) X(PQgetvalue) X(PQisBusy) X(PQntuples) X(PQpipelineSync) \
     X(PQresultErrorField) X(PQresultErrorMessage) X(PQresultStatus) X(PQsendPrepare) X(PQsendQueryPrepared) \
-    X(PQsetNoticeProcessor) X(PQsetnonblocking) X(PQsocket) X(PQstatus)
+    X(PQsetErrorVerbosity) X(PQsetNoticeProcessor) X(PQsetnonblocking) X(PQsocket) X(PQstatus)
 /* clang-format on */
 static struct {
     PQ_FUNCTIONS(SHARED_LIBRARY_FIELD)
@@ -178,6 +178,29 @@ static void ignore_notice(void *arg, const char *message)
     (void)message;
 }
 
+/* libpq reveals the SQLSTATE of a failed login only in a verbose message, as in "FATAL:  28P01: password ...". The code
+ * is removed from the message. The errors of libpq itself and of poolers have no specific code. */
+static bool fail_login(struct pg_session *session)
+{
+    static const char *const rejections[] = {"no password supplied", "authentication failed", "certificate",
+                                             "private key", "does not support SSL"};
+    enum { PREFIX_BYTES = 3, CODE_BYTES = 5, SUFFIX_BYTES = 2 };
+    struct text_builder *error = &session->error;
+    (void)lose_connection(session);
+    char *code = error->data == NULL ? NULL : strstr(error->data, ":  ");
+    if (code != NULL) code += PREFIX_BYTES;
+    if (code != NULL && strlen(code) > CODE_BYTES + SUFFIX_BYTES && code[CODE_BYTES] == ':') {
+        /* These classes are an invalid authorization, an unknown database and a missing privilege. */
+        session->was_rejected |=
+            strncmp(code, "28", 2) == 0 || strncmp(code, "3D", 2) == 0 || strncmp(code, "42", 2) == 0;
+        memmove(code, code + CODE_BYTES + SUFFIX_BYTES, strlen(code + CODE_BYTES + SUFFIX_BYTES) + 1);
+        error->length -= CODE_BYTES + SUFFIX_BYTES;
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(rejections); i++)
+        session->was_rejected |= strstr(text_builder_cstr(error), rejections[i]) != NULL;
+    return false;
+}
+
 static bool connect_to(struct pg_session *session, struct text host, bool must_be_writable)
 {
     OWNED(text_builder) name = {0}, text = {0};
@@ -189,13 +212,15 @@ static bool connect_to(struct pg_session *session, struct text host, bool must_b
     PGconn *connection = session->connection = pq.PQconnectStart(text_builder_cstr(&text));
     if (pq.PQstatus(connection) == CONNECTION_BAD) return lose_connection(session);
     (void)pq.PQsetNoticeProcessor(connection, ignore_notice, NULL);
+    (void)pq.PQsetErrorVerbosity(connection, PQERRORS_VERBOSE);
     for (PostgresPollingStatusType status = PGRES_POLLING_WRITING; status != PGRES_POLLING_OK;) {
         session->was_reached |= status == PGRES_POLLING_READING;
         if (!wait_for(session, status == PGRES_POLLING_READING ? POLLIN : POLLOUT, session->connect_timeout_ms))
             return false;
         status = pq.PQconnectPoll(connection);
-        if (status == PGRES_POLLING_FAILED) return lose_connection(session);
+        if (status == PGRES_POLLING_FAILED) return fail_login(session);
     }
+    (void)pq.PQsetErrorVerbosity(connection, PQERRORS_DEFAULT);
     session->is_established = true;
     return (pq.PQsetnonblocking(connection, 1) == 0 && pq.PQenterPipelineMode(connection)) || lose_connection(session);
 }
@@ -230,8 +255,8 @@ bool pg_connect(struct pg_session *session)
 {
     OWNED(text_builder) why = {0};
     session->was_reached = false;
-    if (pg_load_library(&why) != 0 || connector_params_check_files(&session->params, &why) != 0)
-        return pg_fail(session, "", "%s", text_builder_cstr(&why));
+    session->was_rejected = pg_load_library(&why) != 0 || connector_params_check_files(&session->params, &why) != 0;
+    if (session->was_rejected) return pg_fail(session, "", "%s", text_builder_cstr(&why));
     connector_params_reload(&session->params);
     return connect_to_any(session, text_of(connector_param(&session->params, "host", "")));
 }

@@ -26,6 +26,7 @@ struct pg_session {
     char sqlstate[6]; /* Empty unless the server or pg_fail supplied one. */
     char routine[32]; /* The function of the server that reported the error, or empty. */
     bool was_reached;
+    bool was_rejected; /* pg_connect failed because of the settings, and not because of an outage. */
 };
 
 /* Copies its arguments. `targets` may be NULL. */
