@@ -101,6 +101,14 @@ def test_starter_folder_passes_its_test_and_raises_an_alarm(tmp_path, plant):
     assert (plant.site / ".gitignore").read_text() == ".perun/\n"
 
 
+def test_site_runs_more_than_a_hundred_rules_that_share_no_feed(tmp_path, plant):
+    for n in range(101):
+        (plant.site / f"r{n}.vpl").write_text(f'stream S = E.from(plant, topic: "m/{n}").to(plant, topic: "out")')
+    with Site(tmp_path, "site") as site:
+        assert "group site: created, running" in site.lines
+        assert [plant.exchange(f"m/{n}", v=n)["v"] for n in range(101)] == list(range(101))
+
+
 def test_init_never_overwrites(tmp_path):
     (tmp_path / "a").mkdir()
     (tmp_path / "a/too-hot.out").write_text("mine")

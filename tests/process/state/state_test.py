@@ -443,8 +443,9 @@ def test_crash_without_a_standby_reports_one_state_reset():
         cluster.add_mqtt_connector()
         home = cluster.workers[0].id
         cluster.workers[1].kill()
+        unshared = {"p": {}, "silent": {"buffer": "2MiB"}, "stateless": {"feed": "none"}}
         pipelines = [
-            {"name": name, "source": source, "worker_affinity": home, "feed": name}
+            {"name": name, "source": source, "worker_affinity": home, **unshared[name]}
             for name, source in {"p": PROGRAM, "silent": IDLE, "stateless": STATELESS}.items()
         ]
         assert (
