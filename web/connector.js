@@ -108,9 +108,8 @@ function mountForm(form, types, saved) {
     if (!form.isConnected || (affected.length && !(await confirm(`Update ${saved.name}?`, effect, 'Update')))) return;
     report('wait', 'Saving …');
     const result = await send('PUT', may_duplicate ? `${path}?allow_duplicates=true` : path, connector),
-      [failed] = result.not_running,
-      outcome = result.rolled_back ? 'Not saved, because it failed for' : 'Saved, but not applied to';
-    if (failed) throw new Error(`${outcome} ${failed.pipeline}: ${failed.error || failed.status}`);
+      [failed] = result.not_running;
+    if (failed) throw new Error(`Saved, but not applied to ${failed.pipeline}: ${failed.error || failed.status}`);
     await leave(link('connectors', saved.name));
   };
   const remove = async () => {

@@ -171,8 +171,7 @@ export function mount(root, [group]) {
       ${describeLosses(plan?.pipelines || [])}${duplicates}
       <p class="why">${
         plan ? describeUnaffected(plan) : `Could not determine which pipelines will restart or lose state: ${why}.`
-      } The rollback creates a new version, so you can undo it.
-        If a pipeline fails to start, the rollback is reverted automatically.</p>`;
+      } The rollback creates a new version, so you can undo it.</p>`;
     const action = `Roll back to version ${to}`;
     if (await confirm(`${action} of ${group}?`, effects, action)) rollBack(target, Boolean(duplicates));
   };
@@ -187,16 +186,14 @@ export function mount(root, [group]) {
         { version: target },
         { 'if-match': `"${history.current}"` },
       );
-      const isBad = g.rollout?.state === 'rolled_back' || g.status === 'failed',
-        why = g.rollout?.error || g.placements.find(p => p.error)?.error;
+      const isBad = g.status === 'failed',
+        why = g.placements.find(p => p.error)?.error;
       outcome = {
         text: `Version ${target} restored as version ${g.version}, ${g.status.replace('_', ' ')}${
           why ? `: ${why}` : ''
         }`,
         bad: isBad,
       };
-      if (g.rollout?.state === 'rolled_back')
-        outcome.text = `Version ${target} failed to start: ${why}. The rollback was reverted.`;
     } catch (e) {
       outcome = {
         bad: true,

@@ -394,16 +394,21 @@ int client_get_group(struct client *client, const char *name, struct client_resp
     return client_get_object(client, "/pipeline-groups/", name, suffix, version);
 }
 
+void client_print_pipeline_errors(const char *name, const struct client_response *response)
+{
+    for (const struct json *p = json_first(json_get(response->json, "placements")); p != NULL; p = json_next(p)) {
+        const char *state = json_text_or(p, "status", ""), *error = json_text_or(p, "error", NULL);
+        if (strcmp(state, "Running") != 0 || error != NULL)
+            fprintf(stderr, "perun: group %s, pipeline %s: %s: %s\n", name, json_text_or(p, "pipeline_name", "?"),
+                    state, error != NULL ? error : CLIENT_NO_REASON);
+    }
+}
+
 int client_group_exit_code(const char *name, const struct client_response *response)
 {
     const char *status = json_text_or(response->json, "status", "");
     if (strcmp(status, "running") == 0 || strcmp(status, "paused") == 0) return EXIT_OK;
-    for (const struct json *p = json_first(json_get(response->json, "placements")); p != NULL; p = json_next(p)) {
-        const char *state = json_text_or(p, "status", ""), *error = json_text_or(p, "error", CLIENT_NO_REASON);
-        if (strcmp(state, "Running") != 0)
-            fprintf(stderr, "perun: group %s, pipeline %s: %s: %s\n", name, json_text_or(p, "pipeline_name", "?"),
-                    state, error);
-    }
+    client_print_pipeline_errors(name, response);
     return strcmp(status, "deploying") == 0 ? EXIT_TIMEOUT : EXIT_FAILED;
 }
 

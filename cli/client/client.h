@@ -88,6 +88,8 @@ int client_wait_for_group(struct client *client, const char *name, struct client
 #define CLIENT_NO_REASON "no reason reported yet; check 'perun get pipelines'"
 /* Returns EXIT_OK if the group in `response` is running or paused. Otherwise prints the pipelines that are not. */
 int client_group_exit_code(const char *name, const struct client_response *response);
+/* Prints each pipeline of the group that is not running or reports an error. */
+void client_print_pipeline_errors(const char *name, const struct client_response *response);
 /* Polls a draining worker until it has no pipelines or --wait expires. Updates *remaining, the number of pipelines
  * still on the worker. */
 int client_wait_for_worker(struct client *client, const char *name, unsigned *remaining);

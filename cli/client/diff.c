@@ -127,8 +127,7 @@ static int diff_connector(struct client *client, const struct spec_item *item, c
                     json_text_or(wanted, "connector_type", ""), &out);
     }
     const struct json *rolled = json_get(plan.json, "rolled_pipelines");
-    if (out.length == 0 && json_count(rolled) > 0)
-        text_append_cstr(&out, "  a password changed, or a change that was rolled back will be retried\n");
+    if (out.length == 0 && json_count(rolled) > 0) text_append_cstr(&out, "  a password changed\n");
     append_affected_pipelines(&out, rolled);
     if (json_bool_or(plan.json, "may_duplicate", false))
         text_append_cstr(&out, "  a broker session changes, so messages may be processed twice or lost; "

@@ -87,24 +87,6 @@ static int send_item(struct client *client, enum http_method method, const char 
     return send_with_query(client, method, collection, item, "", response);
 }
 
-/* Returns the exit code for a group that was created or updated. Prints the reason if the group is not running or was
- * rolled back. */
-static int group_exit_code(const char *name, const struct client_response *response, bool is_rolled_back)
-{
-    const struct json *rollout = json_get(response->json, "rollout");
-    if (is_rolled_back) {
-        fprintf(stderr, "perun: group %s, pipeline %s: %s; rolled back to the previous version\n", name,
-                json_text_or(rollout, "failed_pipeline", "?"), json_text_or(rollout, "error", "?"));
-        return EXIT_FAILED;
-    }
-    return client_group_exit_code(name, response);
-}
-
-static bool has_rolled_back(const struct client_response *group)
-{
-    return strcmp(json_text_or(json_get(group->json, "rollout"), "state", ""), "rolled_back") == 0;
-}
-
 /* Waits for the group that contains `pipeline` ("GROUP/PIPELINE") to finish deploying, and returns its exit code. */
 static int wait_for_dependent_group(struct client *client, const char *pipeline)
 {
@@ -112,8 +94,7 @@ static int wait_for_dependent_group(struct client *client, const char *pipeline)
     OWNED(client_response) group = {0};
     text_append(&name, text_slice(pipeline, strcspn(pipeline, "/")));
     int exit_code = client_wait_for_group(client, text_builder_cstr(&name), &group);
-    return exit_code != EXIT_OK ? exit_code
-                                : group_exit_code(text_builder_cstr(&name), &group, has_rolled_back(&group));
+    return exit_code != EXIT_OK ? exit_code : client_group_exit_code(text_builder_cstr(&name), &group);
 }
 
 /* Reports the pipelines that are not running after a change to their connector, and returns the exit code. */
@@ -123,15 +104,13 @@ static int connector_exit_code(struct client *client, const struct spec_item *it
     int exit_code = EXIT_OK;
     for (const struct json *p = json_first(json_get(response->json, "not_running")); p != NULL; p = json_next(p)) {
         const char *status = json_text_or(p, "status", "?");
-        bool is_rolled_back = strcmp(status, "rolled_back") == 0,
-             has_failed = is_rolled_back || strcmp(status, "Failed") == 0;
+        bool has_failed = strcmp(status, "Failed") == 0;
         int outcome = has_failed ? EXIT_FAILED : EXIT_TIMEOUT;
         if (!has_failed && client_may_wait(client))
             outcome = wait_for_dependent_group(client, json_text_or(p, "pipeline", "?"));
         else
-            fprintf(stderr, "perun: connector %s, pipeline %s: %s: %s%s\n", item->name,
-                    json_text_or(p, "pipeline", "?"), status, json_text_or(p, "error", CLIENT_NO_REASON),
-                    is_rolled_back ? "; the group was rolled back to the previous connector settings" : "");
+            fprintf(stderr, "perun: connector %s, pipeline %s: %s: %s\n", item->name, json_text_or(p, "pipeline", "?"),
+                    status, json_text_or(p, "error", CLIENT_NO_REASON));
         if (exit_code != EXIT_FAILED && outcome != EXIT_OK) exit_code = outcome;
     }
     return exit_code;
@@ -153,18 +132,14 @@ static int apply_connector(struct client *client, const struct spec_item *item)
     OWNED(client_response) response = {0};
     int exit_code = send_item(client, HTTP_POST, "/connectors", item, &response);
     if (exit_code != EXIT_OK) return exit_code;
-    bool is_same = response.status == 200, is_update = response.status == 409;
-    /* Send a PUT even if the connector is unchanged, so that pipelines that failed with these settings are retried. */
-    if (is_same || is_update) {
+    bool is_update = response.status == 409;
+    if (is_update) {
         client_response_free(&response);
         exit_code = put_connector(client, item, &response);
         if (exit_code != EXIT_OK) return exit_code;
     }
     if (client_exit_code(&response) != EXIT_OK) return report_rejection(client, item, &response);
-    bool is_retried = json_first(json_get(response.json, "rolled_pipelines")) != NULL;
-    const char *outcome = is_update ? "updated" : is_retried ? "retried" : "up to date";
-    if (json_bool_or(response.json, "rolled_back", false)) outcome = "rolled back";
-    report(client, "connector", item->name, outcome, &response);
+    report(client, "connector", item->name, is_update ? "updated" : "up to date", &response);
     spec_item_warn_of_loss(item, response.json);
     return client->options->wait > 0 ? connector_exit_code(client, item, &response) : EXIT_OK;
 }
@@ -182,14 +157,26 @@ static uint64_t states_lost(const struct json *group)
     return summary;
 }
 
+/* Counts the pipelines that run although a sink is down. */
+static uint32_t sinks_down(const struct json *group)
+{
+    uint32_t count = 0;
+    for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p))
+        count += strcmp(json_text_or(p, "status", ""), "Running") == 0 && json_text_or(p, "error", NULL) != NULL;
+    return count;
+}
+
 struct before { /* Values of an existing group before it is updated. */
     uint64_t update; /* Version of the most recent rollout. */
     uint64_t states_lost;
+    uint32_t sinks_down;
 };
 
 static struct before before_of(const struct client_response *group)
 {
-    return (struct before){.update = rollout_version(group), .states_lost = states_lost(group->json)};
+    return (struct before){.update = rollout_version(group),
+                           .states_lost = states_lost(group->json),
+                           .sinks_down = sinks_down(group->json)};
 }
 
 /* Previews the update of an existing group, and returns EXIT_OK if it may proceed. */
@@ -263,13 +250,8 @@ static int finish_group(struct client *client, const struct spec_item *item, str
     if (exit_code != EXIT_OK) return exit_code;
     if (client_exit_code(response) != EXIT_OK) return report_rejection(client, item, response);
     bool is_updated = rollout_version(response) > before.update;
-    bool is_rolled_back = is_updated && has_rolled_back(response);
-    report(client, "group", item->name,
-           is_rolled_back ? "rolled back"
-           : is_updated   ? "updated"
-                          : "up to date",
-           response);
-    if (!is_rolled_back && !client_is_json_output(client)) print_changes(item, plan);
+    report(client, "group", item->name, is_updated ? "updated" : "up to date", response);
+    if (!client_is_json_output(client)) print_changes(item, plan);
     if (response->status == 200 && !is_updated)
         print_current_warnings(client, item, response->json);
     else
@@ -277,8 +259,19 @@ static int finish_group(struct client *client, const struct spec_item *item, str
     if (is_updated && states_lost(response->json) > before.states_lost)
         fprintf(stderr, "perun: group %s: the update reset some operator state; run 'perun events' for details\n",
                 item->name);
-    if (item->rules.count > 0 && !is_rolled_back && runs_own_pipelines(item, response->json)) return EXIT_OK;
-    return client->options->wait > 0 ? group_exit_code(item->name, response, is_rolled_back) : EXIT_OK;
+    bool has_lost_sink = is_updated && sinks_down(response->json) > before.sinks_down;
+    bool is_running = item->rules.count > 0 && runs_own_pipelines(item, response->json);
+    if (client->options->wait == 0 || (is_running && !has_lost_sink)) return EXIT_OK;
+    exit_code = client_group_exit_code(item->name, response);
+    if (exit_code == EXIT_OK && has_lost_sink) {
+        client_print_pipeline_errors(item->name, response);
+        exit_code = EXIT_FAILED;
+    }
+    if (exit_code != EXIT_OK && is_updated)
+        fprintf(stderr,
+                "perun: group %s: the update stays stored. Remove the cause, or undo it with: perun rollback %s\n",
+                item->name, item->name);
+    return exit_code;
 }
 
 static int apply_group(struct client *client, const struct spec_item *item)
@@ -319,23 +312,6 @@ static int put_rules(struct client *client, const struct spec_item *item, const 
     return exit_code;
 }
 
-/* A rollback also reverts the neighbours of the rule that could not start. Leaves that rule out, and returns true if
- * the plan has other changes to apply again. */
-static bool drop_rolled_back_rule(struct spec_item *item, const struct json *group, const struct json *plan)
-{
-    OWNED(text_builder) name = {0};
-    const char *instance = json_text_or(json_get(group, "rollout"), "failed_pipeline", "");
-    text_append(&name, text_slice(instance, strcspn(instance, "#")));
-    struct spec_rule *rule = spec_item_rule(item, text_builder_cstr(&name));
-    if (rule == NULL || rule->program == NULL) return false;
-    spec_rule_fail(rule);
-    item->has_failed_rules = true;
-    for (const struct json *p = json_first(json_get(plan, "pipelines")); p != NULL; p = json_next(p))
-        if (json_text_or(p, "change", NULL) != NULL && strcmp(json_text_or(p, "name", ""), rule->name) != 0)
-            return true;
-    return false;
-}
-
 /* Sets *must_repeat if the rules must be merged and written again. */
 static int try_rules(struct client *client, struct spec_item *item, bool may_conflict, bool *must_repeat)
 {
@@ -353,9 +329,7 @@ static int try_rules(struct client *client, struct spec_item *item, bool may_con
     if (exit_code != EXIT_OK || *must_repeat) return exit_code;
     struct before before = before_of(&merge.group);
     exit_code = finish_group(client, item, &response, before, merge.plan.json);
-    if (rollout_version(&response) > before.update && has_rolled_back(&response))
-        *must_repeat = drop_rolled_back_rule(item, response.json, merge.plan.json);
-    if (!*must_repeat && !prunes) rules_print_orphans(&merge, item);
+    if (!prunes) rules_print_orphans(&merge, item);
     return exit_code;
 }
 

@@ -105,7 +105,7 @@ static const struct sentence {
     {"group_deleted", "Group ", "was deleted"},
     {"group_paused", "Group ", "was paused"},
     {"group_resumed", "Group ", "was resumed"},
-    {"group_rolled_back", "Group ", "was rolled back to its last good version"},
+    {"group_rolled_back", "Group ", "was rolled back to an earlier version"},
     {"connector_created", "Connector ", "was added"},
     {"connector_updated", "Connector ", "was changed"},
     {"connector_rolled_back", "Connector ", "was rolled back to its previous settings"},

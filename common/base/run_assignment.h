@@ -232,7 +232,6 @@ struct run_report {
     bool has_state; /* The operators have held state at some point in this epoch. */
     const char *state_lost; /* Why an update discarded state at the start of this epoch. Optional. */
     uint32_t claim; /* enum run_claim */
-    bool is_previous_running; /* The previous version keeps running on this worker while this version is starting. */
     bool is_paused; /* The instance has applied run_assignment.is_group_paused. */
     bool has_retired_sessions; /* A broker session or a queue of an earlier version has not been drained yet. */
     /* Epoch of the fully synchronized standby, or 0. That standby has the state behind every published output.

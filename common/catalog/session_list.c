@@ -95,15 +95,6 @@ void session_list_set_running(char **list, const char *line, enum session_list_o
     replace(list, &next);
 }
 
-void session_list_remove_unused(char **list)
-{
-    struct text_builder next = {0};
-    struct session_record record;
-    for (struct text rest = text_of(*list); session_list_next(&rest, &record);)
-        if (next.length == 0 || record.is_retired) session_list_append(&next, record);
-    if (*list != NULL) replace(list, &next);
-}
-
 /* ---- Descriptions ---- */
 
 void session_record_put_connector(struct json_writer *w, const struct connector_def *connector)

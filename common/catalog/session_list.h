@@ -41,8 +41,6 @@ bool session_list_add(char **list, const char *line, uint32_t count_max);
 enum session_list_others { SESSION_LIST_KEEP, SESSION_LIST_RETIRE, SESSION_LIST_REMOVE };
 /* Makes a record the first one, because its version is running. `others` applies to the remaining records. */
 void session_list_set_running(char **list, const char *line, enum session_list_others others);
-/* Removes all records except for the first and the retired ones. Their versions must never have subscribed. */
-void session_list_remove_unused(char **list);
 
 /* ---- Descriptions ---- */
 

@@ -25,7 +25,6 @@ static const struct wire_field report_rows[] = {
     {.key = "has_state", WIRE_BOOL, AT(run_report, has_state)},
     {.key = "state_lost", WIRE_TRUNCATED, AT(run_report, state_lost)},
     {.key = "claim", WIRE_U32, AT(run_report, claim), .max = RUN_CLAIM_NO_DEPENDENCY},
-    {.key = "previous_running", WIRE_BOOL, AT(run_report, is_previous_running)},
     {.key = "standby", WIRE_U64, AT(run_report, standby)},
     {.key = "standby_lost", WIRE_U64, AT(run_report, standby_lost)},
     {.key = "paused", WIRE_BOOL, AT(run_report, is_paused)},

@@ -36,10 +36,16 @@ static void hide_contents(const struct connector_list *list)
     for (uint32_t i = 0; i < list->count; i++) hide_params(&list->items[i]);
 }
 
+static void hide_pipeline(struct spec_pipeline *pipeline)
+{
+    hide_source(&pipeline->source);
+    if (pipeline->reads.declaration != NULL) hide_source(&pipeline->reads.declaration);
+}
+
 static void hide_program(struct program_copy *program)
 {
     if (program == NULL) return;
-    hide_source(&program->pipeline.source);
+    hide_pipeline(&program->pipeline);
     hide_contents(&program->contents);
 }
 
@@ -53,11 +59,7 @@ static void hide_sessions(char **list)
 
 static void hide_spec(struct spec *spec)
 {
-    for (uint32_t i = 0; spec != NULL && i < spec->pipelines.count; i++) {
-        struct spec_pipeline *pipeline = &spec->pipelines.items[i];
-        hide_source(&pipeline->source);
-        if (pipeline->reads.declaration != NULL) hide_source(&pipeline->reads.declaration);
-    }
+    for (uint32_t i = 0; i < spec->pipelines.count; i++) hide_pipeline(&spec->pipelines.items[i]);
 }
 
 static void hide_version(struct group_version *version)
@@ -87,15 +89,13 @@ void backup_hide_secrets(struct control *c)
         struct group *group = entry->value;
         hide_spec(group->spec);
         for (uint32_t i = 0; i < group->versions.count; i++) hide_version(&group->versions.items[i]);
-        if (group->base != NULL) hide_spec(group->base->spec);
-        if (group->base != NULL) hide_contents(&group->base->contents);
     }
     MAP_EACH (entry, &c->instances) {
         struct instance *instance = entry->value;
         hide_program(instance->program);
         hide_program(instance->current.program);
         hide_program(instance->sharing.program);
-        for (uint32_t i = 0; i < instance->previous.count; i++) hide_program(&instance->previous.items[i]);
+        hide_program(instance->quarantine.programs.items);
         hide_sessions(&instance->sessions);
     }
 }

@@ -26,7 +26,7 @@ void api_fail_compile(struct request *req, struct compile_failure *why)
 static uint64_t hash_connector(uint64_t hash, const struct control *control, const char *name)
 {
     const struct connector *connector = name == NULL ? NULL : control_connector(control, name);
-    uint64_t revision = connector == NULL ? UINT64_MAX : connector_revision(connector);
+    uint64_t revision = connector == NULL ? UINT64_MAX : connector->changed_index;
     return bytes_hash(hash, &revision, sizeof revision);
 }
 

@@ -235,21 +235,16 @@ struct connector_update {
     const char **names; /* Names of the affected pipelines, as "group/pipeline". */
     const char **ids; /* Ids of the affected pipelines. */
     uint32_t count;
-    bool is_rolled_back; /* The update failed, and the previous settings are stored again. */
 };
 
-/* Collects the pipelines that the PUT will update. New settings affect every pipeline that uses the connector. If the
- * settings equal the stored ones (is_stored), only pipelines that were rolled back to earlier settings are affected. */
-static void find_affected_pipelines(struct request *req, bool is_stored, struct connector_update *roll)
+static void find_affected_pipelines(struct request *req, struct connector_update *roll)
 {
     const struct control *control = backend_control(req->backend);
     roll->names = arena_alloc(&req->arena, (control->instances.count + 1) * sizeof *roll->names);
     roll->ids = arena_alloc(&req->arena, (control->instances.count + 1) * sizeof *roll->ids);
     MAP_EACH (entry, &control->instances) {
         const struct instance *instance = entry->value;
-        if (instance_is_carrier(instance)) continue;
-        if (!(is_stored ? instance_has_old_connector(instance, roll->name) : instance_uses(instance, roll->name)))
-            continue;
+        if (instance_is_carrier(instance) || !instance_uses(instance, roll->name)) continue;
         OWNED(text_builder) name = {0};
         text_append_format(&name, "%s/%s", instance->group->name, instance->name);
         roll->names[roll->count] = request_copy(req, text_builder_cstr(&name));
@@ -257,20 +252,16 @@ static void find_affected_pipelines(struct request *req, bool is_stored, struct 
     }
 }
 
-/* Writes a "not_running" entry unless the pipeline runs with the new settings. A pipeline that caused a rollback is
- * listed too, because it runs with the old settings. */
+/* Writes a "not_running" entry unless the pipeline runs with the new settings. */
 static void put_if_not_running(struct json_writer *w, const char *name, const struct instance *instance)
 {
     if (instance == NULL) return;
-    const struct rollout *rollout = &instance->group->rollout;
-    bool is_rolled_back =
-        rollout->state == ROLLOUT_ROLLED_BACK && strcmp(rollout->failed_pipeline, instance->name) == 0;
     enum instance_status status = instance_is_quarantined(instance) ? INSTANCE_QUARANTINED : instance->status;
-    if (!is_rolled_back && status == INSTANCE_RUNNING) return;
+    if (status == INSTANCE_RUNNING) return;
     json_begin_object(w);
     json_field_cstr(w, "pipeline", name);
-    json_field_cstr(w, "status", is_rolled_back ? rollout_state_name(rollout->state) : instance_status_name(status));
-    json_field_cstr(w, "error", is_rolled_back ? rollout->error : view_reason(instance));
+    json_field_cstr(w, "status", instance_status_name(status));
+    json_field_cstr(w, "error", view_reason(instance));
     json_end_object(w);
 }
 
@@ -302,7 +293,6 @@ static void respond_updated(struct request *req, const struct connector_update *
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     connector_spec_write_fields(w, spec, false);
-    json_field_bool(w, "rolled_back", roll->is_rolled_back);
     if (req->is_dry_run)
         json_field_bool(w, "may_duplicate", find_session_change(backend_control(req->backend), spec) != NULL);
     json_field_array(w, "rolled_pipelines");
@@ -338,7 +328,6 @@ static bool poll_updated(struct request *req, bool is_late)
             instance->status == INSTANCE_MIGRATING)
             return false;
     }
-    roll->is_rolled_back = connector->restored_index > roll->index;
     respond_updated(req, roll, &connector->spec);
     return true;
 }
@@ -378,8 +367,8 @@ void api_connector_put(struct request *req)
     roll->name = request_copy(req, spec.name);
     roll->wait_ms = wait_ms;
     bool is_stored = connector_spec_equal(&stored->spec, &spec);
-    find_affected_pipelines(req, is_stored, roll);
-    if (req->is_dry_run || (is_stored && roll->count == 0)) {
+    if (!is_stored) find_affected_pipelines(req, roll);
+    if (req->is_dry_run || is_stored) {
         respond_updated(req, roll, &spec);
         return;
     }
@@ -523,7 +512,7 @@ static void try_on_worker(struct request *req, const struct connector_spec *spec
     attempt->worker_id = request_copy(req, worker->id);
     if (stored != NULL && connector_spec_has_same_peer(spec, &stored->spec)) {
         attempt->connector = request_copy(req, spec->name);
-        attempt->revision = connector_revision(stored);
+        attempt->revision = stored->changed_index;
     }
     json_begin_object(&w);
     json_put_key(&w, "connector");

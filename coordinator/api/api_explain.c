@@ -115,7 +115,7 @@ struct update {
 };
 
 struct effect { /* The effect of an update on the replicas of one pipeline. */
-    bool restarts, has_state, has_old_connector;
+    bool restarts, has_state;
 };
 
 /* Predicts the effect with instance_must_update, which the rollout also uses. The stored connector list can be reused
@@ -135,7 +135,6 @@ static struct effect effect_of(const struct update *u, const struct map *existin
         effect.restarts |= instance_must_update(instance, next);
         effect.restarts |= u->compiled->shard_changes[at] != SHARDS_KEPT;
         effect.has_state |= instance->has_state;
-        effect.has_old_connector |= instance->program != NULL && instance->program->contents.count > 0;
     }
     return effect;
 }
@@ -149,8 +148,7 @@ static bool has_same_shards(const struct spec_pipeline *a, const struct spec_pip
 }
 
 /* Returns the value of the "change" field, or NULL if the pipeline is unchanged. */
-static const char *change_of(const struct update *u, uint32_t at, const struct spec_pipeline *before,
-                             struct effect effect)
+static const char *change_of(const struct update *u, uint32_t at, const struct spec_pipeline *before)
 {
     static const struct text_list none;
     if (before == NULL) return "new";
@@ -162,7 +160,7 @@ static const char *change_of(const struct update *u, uint32_t at, const struct s
     struct program_view a = {before, &none, old->dead_letter_connector, old->dead_letter_topic, NULL, 0, false};
     struct program_view b = {
         &new->pipelines.items[at], &none, new->dead_letter_connector, new->dead_letter_topic, NULL, 0, false};
-    return !program_views_equal(a, b) ? "settings" : effect.has_old_connector ? "connector" : NULL;
+    return !program_views_equal(a, b) ? "settings" : NULL;
 }
 
 static void put_change(struct json_writer *w, const struct update *u, const struct explain_context *e, uint32_t at)
@@ -170,7 +168,7 @@ static void put_change(struct json_writer *w, const struct update *u, const stru
     const struct spec_pipeline *before =
         u->group == NULL ? NULL : spec_pipeline_find(u->group->spec, text_of(e->pipeline->name));
     struct effect effect = before == NULL || u->is_same ? (struct effect){0} : effect_of(u, &e->existing, at, before);
-    const char *change = change_of(u, at, before, effect);
+    const char *change = change_of(u, at, before);
     json_begin_object(w);
     json_field_cstr(w, "name", e->pipeline->name);
     json_field_cstr(w, "change", change);

@@ -251,8 +251,6 @@ static void put_rollout(struct json_writer *w, const struct rollout *rollout)
     json_field_cstr(w, "state", rollout_state_name(rollout->state));
     json_field_u64(w, "done", rollout->done);
     json_field_u64(w, "total", rollout->total);
-    json_field_cstr(w, "failed_pipeline", rollout->failed_pipeline);
-    json_field_cstr(w, "error", rollout->error);
     json_end_object(w);
 }
 

@@ -36,7 +36,7 @@ struct pending {
     bool is_stateful, has_state;
     char *state_lost;
     uint32_t claim;
-    bool is_previous_running, is_paused, has_retired_sessions;
+    bool is_paused, has_retired_sessions;
     uint64_t standby, standby_lost;
     bool is_early; /* The report is counted in counts.pending_early. */
     uint64_t since_ms;
@@ -146,7 +146,6 @@ void reports_add(struct reports *reports, const char *worker_id, uint64_t sessio
     pending->is_stateful = report->is_stateful;
     pending->has_state = report->has_state;
     pending->claim = report->claim;
-    pending->is_previous_running = report->is_previous_running;
     pending->standby = report->standby;
     pending->standby_lost = report->standby_lost;
     pending->is_paused = report->is_paused;
@@ -179,11 +178,8 @@ void reports_discard_worker(struct reports *reports, const char *worker_id)
 /* ---- Evaluating reports ---- */
 static struct report_view view_of(const struct pending *pending)
 {
-    return (struct report_view){.epoch = pending->epoch,
-                                .state = pending->state,
-                                .error = pending->error,
-                                .seq = pending->seq,
-                                .is_previous_running = pending->is_previous_running};
+    return (struct report_view){
+        .epoch = pending->epoch, .state = pending->state, .error = pending->error, .seq = pending->seq};
 }
 
 /* Returns true if the report must still be committed. This includes a report that only raises the sequence number.
@@ -303,7 +299,6 @@ static void fill(struct command *command, struct command_report *item, const str
     item->is_stateful = pending->is_stateful;
     item->has_state = pending->has_state;
     item->claim = pending->claim;
-    item->is_previous_running = pending->is_previous_running;
     item->standby = pending->standby;
     item->standby_lost = pending->standby_lost;
     item->is_paused = pending->is_paused;

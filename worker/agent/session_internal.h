@@ -65,7 +65,6 @@ struct instance {
     bool is_stop_requested; /* The coordinators have ended this epoch. */
     char *state_lost;
     enum run_claim claim;
-    bool is_previous_running;
     bool is_paused, has_retired_sessions;
     char *brokers;
     uint64_t standby, standby_lost;

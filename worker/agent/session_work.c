@@ -84,7 +84,6 @@ static struct run_report report_of(const struct instance *instance)
                                .has_state = instance->has_state,
                                .state_lost = instance->state_lost,
                                .claim = instance->claim,
-                               .is_previous_running = instance->is_previous_running,
                                .is_paused = instance->is_paused,
                                .has_retired_sessions = instance->has_retired_sessions,
                                .standby = instance->standby,
@@ -173,7 +172,7 @@ static void start_instance(struct session *s, struct instance *instance, const s
     mem_free_at(&instance->connector);
     mem_free_at(&instance->sessions);
     mem_free_at(&instance->brokers);
-    instance->is_stateful = instance->has_state = instance->is_previous_running = instance->is_paused = false;
+    instance->is_stateful = instance->has_state = instance->is_paused = false;
     instance->is_stop_requested = false;
     instance->standby = instance->standby_lost = 0;
     instance->claim = RUN_CLAIM_NONE;
@@ -327,7 +326,6 @@ void session_work_instance(struct session *s, const struct run_report *report, b
     instance->has_state |= report->has_state;
     instance->needs_handover =
         is_live(instance) && (instance->needs_handover || report->is_stateful || report->has_state);
-    instance->is_previous_running = report->is_previous_running;
     instance->is_paused = report->is_paused;
     instance->has_retired_sessions = report->has_retired_sessions;
     instance->standby = report->standby;

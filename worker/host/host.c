@@ -491,11 +491,6 @@ void slot_on_instance_closed(struct pipeline_slot *slot)
     host_finish_if_closed(host);
 }
 
-/* True if the open instance should keep running although its update could not be built. */
-static bool slot_awaits_rollback(const struct pipeline_slot *slot)
-{
-    return slot->phase == SLOT_ACTIVE && !slot->was_failed && instance_is_working(slot->instance);
-}
 void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
 {
     slot->job = NULL;
@@ -507,7 +502,7 @@ void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
         slot->next->status.owner = slot;
     }
     slot_inherit(slot);
-    if (slot->instance != NULL && (slot->next != NULL || !slot_awaits_rollback(slot)))
+    if (slot->instance != NULL)
         slot_replace(slot);
     else if (slot->next != NULL)
         slot_next_is_ready(slot);
@@ -652,12 +647,11 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot_set_coverage(slot, spec->history);
     mem_replace(&slot->brokers, spec->brokers);
     slot->sessions_lost = 0;
-    slot->has_state = slot->needs_report = slot->is_previous_running = false;
+    slot->has_state = slot->needs_report = false;
     mem_free_at(&slot->state_lost);
     slot->origin = spec->origin;
     slot_reset_restore(slot);
     slot->restore.backup_parts = spec->backup_parts;
-    slot->was_failed = slot->state == RUN_FAILED;
     slot->state = RUN_STARTING;
     slot->started_wall_ms = clock_wall_ms();
     mem_replace(&slot->error, NULL);

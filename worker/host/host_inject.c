@@ -71,7 +71,7 @@ int host_find_running(const struct host *host, const char *pipeline_id, struct i
 {
     const struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
-    bool is_processing = slot->state == RUN_RUNNING || slot->is_previous_running || slot_is_sink_down(slot);
+    bool is_processing = slot->state == RUN_RUNNING || slot_is_sink_down(slot);
     if (!is_processing || slot->instance == NULL || slot->is_instance_closing) return ERR_BUSY;
     if (slot->instance->reshard.phase == RUN_RESHARD_WAITING || slot->instance->status.is_converting) return ERR_BUSY;
     *out = slot->instance;

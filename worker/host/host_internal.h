@@ -150,7 +150,6 @@ struct pipeline_slot {
     struct history_limits history; /* Zero before the first assignment. */
     enum run_state state;
     char *error;
-    bool is_previous_running; /* The last reported value. */
     bool needs_confirm;
     uint64_t sessions_lost; /* The last reported value. */
     bool has_state; /* The current epoch has had state at some point. */
@@ -168,7 +167,6 @@ struct pipeline_slot {
     /* Epoch of a standby that has the program from before an update, or 0. The coordinators must renew or remove it. */
     uint64_t previous_standby;
     bool keeps_previous_standby; /* The update is an edit, and the worker has asked for the renewal. */
-    bool was_failed; /* The previous assignment had failed. */
     uint64_t standby, standby_lost; /* See struct run_report. */
     struct {
         uint64_t epoch; /* 0 if there is none. */
@@ -289,7 +287,6 @@ void slot_replace(
 void slot_prepare(struct pipeline_slot *slot);
 /* Continues a start that was waiting in slot_request_permission. */
 void slot_on_permission(struct pipeline_slot *slot);
-bool instance_is_working(const struct instance *instance); /* True if it processes its inputs. */
 void slot_stop_preflight(struct pipeline_slot *slot); /* Call before dropping `next` or closing `instance`. */
 /* Reports why the preflight check is waiting and whether `instance` needs confirmation to reconnect. */
 void slot_report_waiting(struct pipeline_slot *slot);

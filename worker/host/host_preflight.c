@@ -1,10 +1,10 @@
-/* Checks that a new instance can reach its brokers and servers before it replaces a running one.
+/* The last steps before an instance is prepared or replaces a running one: probes, and the coordinators' permission.
  *
- * A migration target reports RUN_PREPARED only after the check, if the assignment requests this. An update checks the
- * brokers that it adds. The old instance keeps running in the meantime, so a mistyped address or an unavailable broker
- * causes no outage. The reason for the wait is reported, and the coordinator may roll back.
+ * A migration target reports RUN_PREPARED only after it has reached its brokers and servers, if the assignment requests
+ * this. An update does not wait for its connections, because the coordinators have stored it.
  *
- * A carrier also checks each filter that replaces narrower ones, because a refusal would end their subscriptions.
+ * A carrier checks each filter that replaces narrower ones, because a refusal would end their subscriptions. If that
+ * check fails, the members with this filter fail and are retried.
  *
  * The check uses a probe with its own session id (worker/connectors/api/probe.h). The new address may lead to the
  * same broker, where the pipeline's own id would disconnect the running instance. */
@@ -52,12 +52,13 @@ static void on_probe_result(void *self, const char *error)
 {
     struct preflight *check = self;
     const struct pipeline_slot *slot = check->slot;
-    const char *refusal = check->item.refusal;
-    mem_replace(&check->why, error);
+    bool is_filter = check->channel == slot->next->channels_count;
+    const char *refusal = error == NULL ? check->item.refusal : "a second connection to check it failed";
+    mem_replace(&check->why, is_filter ? NULL : error);
     probe_drop(check->probe);
     check->probe = NULL;
-    if (error == NULL) {
-        if (check->channel < slot->next->channels_count)
+    if (is_filter || check->why == NULL) {
+        if (!is_filter)
             check->channel++;
         else if (refusal != NULL)
             instance_refuse_filter(slot->next, slot->instance, check->filter, refusal);
@@ -88,15 +89,6 @@ static bool channel_server(struct text_builder *out, const struct channel *chann
     return !channel->is_retired && !channel->is_fed && channel->class->probe != NULL &&
            channel->class->probe->address(&channel->params, out);
 }
-static bool is_connected_to(const struct instance *instance, const char *address)
-{
-    bool is_found = false;
-    for (uint32_t i = 0; instance != NULL && i < instance->channels_count && !is_found; i++) {
-        OWNED(text_builder) other = {0};
-        is_found = channel_server(&other, instance->channels[i]) && strcmp(text_builder_cstr(&other), address) == 0;
-    }
-    return is_found;
-}
 static void finish_preflight(struct pipeline_slot *slot)
 {
     if (slot_request_permission(slot)) {
@@ -109,12 +101,16 @@ static void finish_preflight(struct pipeline_slot *slot)
     else
         slot->host->callbacks->replace(slot);
 }
+static bool is_source_connected(const struct instance *carrier)
+{
+    return carrier->channels[carrier->inputs[0].channel]->status.is_connected;
+}
 /* Returns false if no filter is left to check. */
 static bool try_next_filter(struct preflight *check)
 {
     const struct pipeline_slot *slot = check->slot;
     const struct instance *next = slot->next, *running = slot->instance;
-    if (!next->is_carrier || running == NULL || running->status.is_draining || !instance_is_working(running))
+    if (!next->is_carrier || running == NULL || running->status.is_draining || !is_source_connected(running))
         return false;
     for (; check->filter < instance_filters_count(next); check->filter++) {
         check->item = (struct probe_item){.filter = instance_widened_filter(next, running, check->filter)};
@@ -135,13 +131,11 @@ static void try_next(struct preflight *check)
     for (; check->channel < slot->next->channels_count; check->channel++) {
         const struct channel *channel = slot->next->channels[check->channel];
         OWNED(text_builder) address = {0};
-        if (!channel_server(&address, channel) || is_connected_to(slot->instance, text_builder_cstr(&address)))
-            continue;
-        check->probe = channel_open_probe(
-            channel, (struct probe_request){.loop = slot->host->control_loop,
-                                            .timeout_ms = slot->phase == SLOT_PAUSED ? MIGRATION_TIMEOUT_MS : 0,
-                                            .on_result = on_probe_result,
-                                            .self = check});
+        if (!channel_server(&address, channel)) continue;
+        check->probe = channel_open_probe(channel, (struct probe_request){.loop = slot->host->control_loop,
+                                                                          .timeout_ms = MIGRATION_TIMEOUT_MS,
+                                                                          .on_result = on_probe_result,
+                                                                          .self = check});
         return;
     }
     check->is_finished = !try_next_filter(check);
@@ -173,17 +167,10 @@ void slot_prepare(struct pipeline_slot *slot)
         finish_preflight(slot);
 }
 
-bool instance_is_working(const struct instance *instance)
-{
-    if (instance->status.is_sink_down) return true;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (!instance->channels[i]->status.is_connected && !instance->channels[i]->is_retired) return false;
-    return true;
-}
 void slot_replace(struct pipeline_slot *slot)
 {
     if (slot->next == NULL || slot->is_instance_closing || slot->phase == SLOT_PAUSED)
         slot->host->callbacks->replace(slot);
-    else /* An instance that is not working needs no protection, so the check is skipped. */
-        begin(slot, instance_is_working(slot->instance) ? 0 : slot->next->channels_count);
+    else
+        begin(slot, slot->next->channels_count);
 }

@@ -376,7 +376,7 @@ void slot_finish_restore(struct pipeline_slot *slot)
     }
     savepoint_release(&slot->restore.savepoint);
     slot->claim = RUN_CLAIM_NONE;
-    /* A stateless version leaves the copy for a rollback, until the coordinators release it. */
+    /* A stateless version leaves the copy until the coordinators release it. */
     if (!next->is_stateful) return;
     /* The instance supersedes the stored copy. A journal that it does not replace would later pass for current. */
     if (next->replication->state_dir == NULL) copy_store_delete(store, slot_copy(slot));

@@ -65,18 +65,15 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                     bool needs_confirm)
 {
     struct host *host = slot->host;
-    bool is_new_request = needs_confirm && !slot->needs_confirm,
-         is_previous_running = slot->preflight != NULL && slot->instance != NULL;
+    bool is_new_request = needs_confirm && !slot->needs_confirm;
     uint64_t sessions_lost = slot_sessions_lost(slot);
     slot->needs_confirm = needs_confirm;
     bool is_logged = slot->state == state && is_same_text(slot->error, error);
-    bool is_reported =
-        is_logged && slot->sessions_lost == sessions_lost && slot->is_previous_running == is_previous_running;
+    bool is_reported = is_logged && slot->sessions_lost == sessions_lost;
     if (is_reported && !is_new_request && !slot->needs_report) return;
     slot->needs_report = false;
     slot->state = state;
     slot->sessions_lost = sessions_lost;
-    slot->is_previous_running = is_previous_running;
     mem_replace(&slot->error, error);
     if (!is_logged) log_state(slot);
     if (host->is_closing || host->events.on_state == NULL) return;
@@ -95,7 +92,6 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .claim = reported_claim(slot),
                                 .has_state = slot->has_state,
                                 .state_lost = slot->state_lost,
-                                .is_previous_running = is_previous_running,
                                 .is_paused = slot->instance != NULL && slot->instance->status.is_paused,
                                 .has_retired_sessions = has_retired_sessions(slot->instance),
                                 .standby = slot->target.is_in_sync ? slot->target.epoch : standby,

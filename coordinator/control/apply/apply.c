@@ -174,7 +174,7 @@ int control_apply(struct control *c, uint64_t index, const struct command *cmd)
     struct change change = {.c = c, .index = index, .cmd = cmd};
     int rc = idempotency_check(c, cmd);
     if (rc == 0) rc = dispatch(&change);
-    members_settle(&change);
+    change_settle(&change);
     if (rc == 0) idempotency_claim(c, cmd);
     c->applied_index = index;
     c->applied_at_ms = cmd->at_ms;

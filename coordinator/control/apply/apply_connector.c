@@ -58,17 +58,12 @@ static void set_probe(struct change *change, struct connector *connector, uint32
     mem_replace(&connector->probed_topic, topic);
 }
 
-void connector_expire_probe(struct change *change, struct connector *connector, const struct connector_spec *spec)
-{
-    if (!connector_spec_has_same_peer(&connector->spec, spec)) set_probe(change, connector, 0, NULL);
-}
-
 /* Updates a connector. Changing only the description does not restart any pipeline. */
 static void update(struct change *change, struct connector *connector, struct connector_spec spec)
 {
     bool is_same_content = connector_spec_difference(&connector->spec, &spec) == NULL;
     struct connector_spec old = connector->spec;
-    connector_expire_probe(change, connector, &spec);
+    if (!connector_spec_has_same_peer(&old, &spec)) set_probe(change, connector, 0, NULL);
     connector->spec = spec;
     connector->updated_at_ms = change->cmd->at_ms;
     add_event(change, HISTORY_CONNECTOR_UPDATED, &connector->spec);
@@ -77,11 +72,6 @@ static void update(struct change *change, struct connector *connector, struct co
         MAP_EACH (entry, &change->c->groups) rollout_connector(change, entry->value, &old);
     }
     connector_spec_free(&old);
-}
-
-static void retry(struct change *change, const char *name)
-{
-    MAP_EACH (entry, &change->c->groups) rollout_retry_connector(change, entry->value, name);
 }
 
 int apply_connector_put(struct change *change, const struct command_connector_put *cmd)
@@ -100,7 +90,6 @@ int apply_connector_put(struct change *change, const struct command_connector_pu
     bool is_same = connector_spec_equal(&connector->spec, &spec);
     if (is_same || !cmd->may_exist) {
         connector_spec_free(&spec);
-        if (is_same && cmd->may_exist) retry(change, cmd->name);
         return is_same ? 0 : ERR_EXISTS;
     }
     update(change, connector, spec);
@@ -110,7 +99,7 @@ int apply_connector_put(struct change *change, const struct command_connector_pu
 int apply_connector_probed(struct change *change, const struct command_connector_probed *cmd)
 {
     struct connector *connector = control_connector(change->c, cmd->name);
-    if (connector == NULL || connector_revision(connector) != cmd->revision) return ERR_STALE;
+    if (connector == NULL || connector->changed_index != cmd->revision) return ERR_STALE;
     set_probe(change, connector, cmd->traits, cmd->topic);
     return 0;
 }

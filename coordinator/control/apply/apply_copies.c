@@ -18,7 +18,7 @@ void copies_reported(struct change *change, struct instance *instance, const str
         instance->copies.lacks_share = false;
         if (is_processing) instance->processing_epoch = report->epoch;
         instance->is_sink_down = is_processing;
-        instance_touch_feed(change, instance);
+        instance_touch(change, instance);
         return;
     }
     if (is_stateful && copies_may_claim(instance, worker, report->epoch)) {
@@ -46,7 +46,6 @@ void copies_reported(struct change *change, struct instance *instance, const str
 
 static void fail_unplaced(struct change *change, struct instance *instance, const char *why)
 {
-    rollout_postpone(change, instance);
     instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
     instance_set_status(change, instance, INSTANCE_FAILED, why);
 }
@@ -191,7 +190,6 @@ void copies_end_wait(struct change *change, struct instance *instance)
     else if (wait.is_needed)
         abandon_shares(change, instance);
     instance->retry_at_ms = 0;
-    rollout_postpone(change, instance);
     instance_unplace(change, instance, INSTANCE_DEPLOYING, "the wait for the pipeline's state ended");
     restored_finish(change, instance);
 }

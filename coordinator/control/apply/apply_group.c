@@ -4,6 +4,7 @@
 
 #include "common/base/mem.h"
 #include "coordinator/control/state/checkers.h"
+#include "coordinator/control/state/health.h"
 #include "coordinator/control/state/instance_index.h"
 #include "coordinator/control/apply/machine.h"
 #include "coordinator/control/state/snapshot_fields.h"
@@ -160,23 +161,17 @@ static void create_group(struct put *put)
     put->group = group;
 }
 
-/* Evicts the oldest version other than the rollback target. */
 static void evict_version(struct group *group)
 {
-    bool is_base = group->base != NULL && group->versions.items[0].version == group->base->version;
-    struct group_version *oldest = &group->versions.items[is_base];
+    struct group_version *oldest = group->versions.items;
     fields_free(group_version_fields(), oldest);
-    memmove(oldest, oldest + 1, (size_t)(--group->versions.count - is_base) * sizeof *oldest);
+    memmove(oldest, oldest + 1, (size_t)--group->versions.count * sizeof *oldest);
 }
 
-/* Stores the outlines of the new version, and frees those of versions that a failed rollout cannot return to. */
+/* Only the active version keeps its outlines. */
 static void store_outlines(struct group *group, struct text_list *to, const struct text_list *from)
 {
-    for (uint32_t i = 0; i < group->versions.count; i++) {
-        struct group_version *old = &group->versions.items[i];
-        bool is_base = group->base != NULL && old->version == group->base->version;
-        if (!is_base && old->version != group->version) text_list_free(&old->outlines);
-    }
+    for (uint32_t i = 0; i < group->versions.count; i++) text_list_free(&group->versions.items[i].outlines);
     to->items = mem_zalloc_array(from->count, sizeof *to->items);
     for (uint32_t i = 0; i < from->count; i++) to->items[to->count++] = mem_strdup(from->items[i]);
 }
@@ -223,7 +218,8 @@ static void forget_deleted_pauses(struct group *group)
 static void take_spec(struct put *put)
 {
     struct group *group = put->group;
-    if (group->spec != NULL) rollout_take_base(group);
+    if (group->spec != NULL) uses_free(group->connectors, group->spec->pipelines.count);
+    spec_free(group->spec);
     group->spec = put->spec;
     group->connectors = put->connectors;
     put->spec = NULL;
@@ -300,11 +296,30 @@ static enum history_kind kind_of(const struct put *put, bool is_update)
     return is_update ? HISTORY_GROUP_UPDATED : HISTORY_GROUP_CREATED;
 }
 
+/* Raises a condition on the pipeline that the leader has restored. A later change of its shards or feed clears it. */
+static void note_abandoned_change(const struct put *put)
+{
+    const struct command_group_put *cmd = put->cmd;
+    bool is_raised = cmd->restored_pipeline == NULL;
+    for (uint32_t i = 0; i < put->group->instances.count; i++) {
+        struct instance *instance = put->group->instances.items[i];
+        struct condition_record *record = health_record(instance, CONDITION_RESHARD_ABANDONED);
+        const struct spec_pipeline *next = spec_pipeline_find(put->spec, text_of(instance_spec(instance)->name));
+        if (record != NULL && next != NULL && !spec_has_same_division(instance_spec(instance), next)) record->count = 0;
+        if (is_raised || !belongs_to(instance, cmd->restored_pipeline) || instance->roll != ROLL_LEAVING ||
+            instance->reshard != RESHARD_NONE)
+            continue;
+        health_count(instance, CONDITION_RESHARD_ABANDONED, 1, cmd->restore_cause, put->change->cmd->at_ms);
+        is_raised = true;
+    }
+}
+
 static void execute(struct put *put)
 {
     bool is_update = put->group != NULL;
     if (is_update) {
         forget_deleted_pauses(put->group);
+        note_abandoned_change(put);
         rollout_pin_changed(put->group, put->spec, put->connectors);
     } else {
         create_group(put);

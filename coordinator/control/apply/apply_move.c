@@ -60,7 +60,6 @@ static bool move_apply(struct change *change, struct instance *instance, const s
     if (move->reason == MOVE_FAILOVER && standby_take_over(change, instance, move->migration_id)) return true;
     if (standby_switch(change, instance, target, move->reason, move->migration_id)) return true;
     if (!target_fits(instance, target) || is_unnecessary(instance, target)) return false;
-    if (move->with_previous) rollout_postpone(change, instance);
     instance_assign(change, instance, target, move->reason, move->migration_id);
     return true;
 }
@@ -95,25 +94,12 @@ int apply_migration_finished(struct change *change, const struct command_migrati
 
 /* ---- Reports ---- */
 
-/* Records that the instance runs its desired program. Its broker session no longer has old subscriptions, and its
- * rollout step is complete. */
+/* Records that the instance runs its desired program. Its broker session no longer has old subscriptions. */
 static void mark_subscribed(struct change *change, struct instance *instance)
 {
-    instance->was_down = instance->was_buffering = false;
     if (instance_standby_is_outdated(instance)) standby_end(change, instance, NULL, false);
-    program_list_free(&instance->previous);
     instance->has_run = true;
     rollout_running(change, instance);
-}
-
-/* Records that the source of a move runs an older program. The broker sessions now hold only that program's
- * subscriptions. */
-static void mark_source_subscribed(struct instance *instance)
-{
-    program_list_free(&instance->previous);
-    program_list_add(&instance->previous, program_copy_of(program_view_of(instance->current.program)), UINT32_MAX);
-    instance->has_run = true;
-    instance->was_down = instance->was_buffering = false;
 }
 
 static void mark_running(struct change *change, struct instance *instance)
@@ -149,16 +135,8 @@ static const char *report_text(const struct command_report *report)
     return report->state == RUN_STOPPED ? "stopped by the worker" : "failed on the worker";
 }
 
-/* Handles a failure report. A failure during the instance's rollout step triggers a rollback. Other failures are
- * retried. */
 static void handle_failure(struct change *change, struct instance *instance, const struct command_report *report)
 {
-    if (report->state == RUN_FAILED && update_is_postponed(instance) && !instance->current.is_running) {
-        /* The failure belongs to the previous program, and the update may fix it. */
-        update_assign(change, instance);
-        return;
-    }
-    if (report->state == RUN_FAILED && rollout_failed(change, instance, report_text(report))) return;
     if (draining_failed(change, instance, report_text(report))) return;
     instance_abort(change, instance, report_text(report), true);
 }
@@ -215,10 +193,7 @@ static void target_reported(struct change *change, struct instance *instance, co
 static void handle_current_waiting(struct change *change, struct instance *instance,
                                    const struct command_report *report)
 {
-    bool has_ended = instance->current.is_running && !report->is_previous_running;
-    /* The previous program has stopped, so the outage starts now. */
-    if (has_ended) waiting_end(&instance->current.waiting);
-    instance->current.is_running = report->is_previous_running;
+    instance->current.is_running = false;
     waiting_begin(change, instance, &instance->current.waiting, report);
 }
 
@@ -226,7 +201,7 @@ static void owner_reported(struct change *change, struct instance *instance, con
 {
     /* The history shows a takeover once for the whole feed. */
     bool is_following = instance_is_member(instance) && instance->has_run && instance->failures == 0 &&
-                        instance->previous.count == 0 && instance->logged_error == NULL;
+                        instance->roll == ROLL_NONE && instance->logged_error == NULL;
     if (instance_is_member(instance) && report->state == RUN_STOPPED) { /* Its carrier has closed. */
         instance_unplace(change, instance, INSTANCE_DEPLOYING, NULL);
         return;
@@ -256,10 +231,7 @@ static void source_reported(struct change *change, struct instance *instance, co
 {
     bool is_probe = migration_is_probe(instance->migration) && instance->handover == HANDOVER_PREPARING;
     if (report->state == RUN_STOPPED) standby_replace_with_target(change, instance);
-    if (report->state == RUN_RUNNING) {
-        instance->current.is_running = true;
-        if (instance->current.program != NULL) mark_source_subscribed(instance);
-    }
+    if (report->state == RUN_RUNNING) instance->current.is_running = instance->has_run = true;
     if (report->state == RUN_RUNNING && is_probe) {
         instance_abort(change, instance, "the connector is reachable again from the current worker", false);
         if (instance->current.epoch == report->epoch && instance->current.program == NULL)
@@ -407,10 +379,7 @@ static void report_apply(struct change *change, const struct command_report *rep
     brokers_reported(instance, worker, report);
     pause_reported(instance, worker, report);
     state_reported(change, instance, worker, report);
-    struct report_view view = {.epoch = report->epoch,
-                               .state = report->state,
-                               .error = report->error,
-                               .is_previous_running = report->is_previous_running};
+    struct report_view view = {.epoch = report->epoch, .state = report->state, .error = report->error};
     bool is_target_processing = worker == instance->target.worker && report->epoch == instance->target.epoch &&
                                 report->claim == RUN_CLAIM_PROCESSING && report->error != NULL;
     if (!is_target_processing && !instance_report_changes_state(instance, worker, view)) return;
@@ -438,7 +407,6 @@ int apply_reported(struct change *change, const struct command_reported *cmd)
         bool may_reshard = instance->reshard != RESHARD_NONE || instance->roll != ROLL_NONE;
         report_apply(change, &cmd->reports.items[i]);
         instance = control_instance(change->c, cmd->reports.items[i].pipeline_id);
-        if (instance != NULL) rollout_resume(change, instance);
         if (instance != NULL) quarantine_end_if_replaced(change, instance);
         if (may_reshard) reshard_advance(change, group);
     }

@@ -126,7 +126,7 @@ static void restart_instances(struct change *change, struct worker *worker)
 {
     LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
-        const struct label_list *selector = &instance_spec_for_move(instance)->worker_selector;
+        const struct label_list *selector = &instance_spec(instance)->worker_selector;
         const struct worker *holder = copies_source(change->c, instance);
         bool has_usable_target = instance_has_usable_target(instance) && !move_needs_state_of(instance, worker);
         /* The standby may be down too, so the worker's own disk goes first. A standby on disk remains the fallback. */
@@ -135,8 +135,6 @@ static void restart_instances(struct change *change, struct worker *worker)
         bool has_state = !copies_are_needed(instance) || holder == worker;
         if (!prefers_standby && !has_usable_target && has_state && may_restart_on(worker, instance, holder) &&
             labels_match(&worker->labels, selector)) {
-            rollout_postpone(change, instance);
-            instance->current.is_running = false;
             instance_assign(change, instance, worker, MOVE_RETRY, NULL);
             continue;
         }
@@ -431,7 +429,7 @@ int apply_worker_removed(struct change *change, const struct command_worker_remo
     /* The automatic removal of a long-lost worker does not end the wait for its copies. */
     bool is_requested = !cmd->must_be_empty || worker->drain == WORKER_REASON_DELETE;
     if (is_requested) holders_lose_worker(change, worker, false);
-    members_settle(change);
+    change_settle(change);
     history_add_worker(change, HISTORY_WORKER_REMOVED, worker, "");
     add_tombstone(change->c, worker);
     map_remove_cstr(&change->c->workers, worker->id);

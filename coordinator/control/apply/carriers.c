@@ -28,7 +28,7 @@ void carriers_add_member(struct change *change, struct instance *member)
     member->sharing.carrier = carrier != NULL ? carrier : create(change, member, id);
     member->sharing.feed_id = mem_strdup(id);
     member->is_stateful = true;
-    instance_touch_feed(change, member);
+    instance_touch(change, member);
 }
 
 /* ---- Updating ---- */
@@ -52,15 +52,24 @@ static void replace_program(struct change *change, struct instance *carrier, str
         update_assign(change, carrier);
 }
 
+static bool has_switching_member(const struct instance *carrier)
+{
+    const struct instance *member;
+    for (uint32_t at = 0; (member = sharing_next_pipeline(carrier, &at)) != NULL;)
+        if (member->roll == ROLL_STARTED) return true;
+    return false;
+}
+
 static void update(struct change *change, struct instance *carrier)
 {
     bool is_first = carrier->sharing.program->pipeline.reads.connector != NULL; /* It is still that of a pipeline. */
     bool is_rolling = carrier->group->rollout.state == ROLLOUT_ROLLING;
     /* Narrower filters can wait until a takeover or a move has ended. */
     if (!is_first && !is_rolling && carrier->target.worker != NULL && carrier->current.program == NULL) return;
+    /* The previous version of a member needs its filters until the member has switched. */
+    if (!is_first && has_switching_member(carrier)) return;
     struct program_copy *next = sharing_carrier_program(change->c, carrier);
-    bool was_postponed = carrier->program != NULL && carrier->roll == ROLL_NONE;
-    if (next != NULL && (is_first || was_postponed || !is_same_program(carrier->sharing.program, next)))
+    if (next != NULL && (is_first || !is_same_program(carrier->sharing.program, next)))
         replace_program(change, carrier, next, is_first);
     else
         program_copy_free(next);
@@ -76,19 +85,12 @@ void carriers_update(struct change *change, const struct group *group)
 
 void carriers_touch(struct change *change, const struct group *group)
 {
-    for (uint32_t i = 0; i < group->carriers.count; i++) instance_touch_feed(change, group->carriers.items[i]);
+    for (uint32_t i = 0; i < group->carriers.count; i++) instance_touch(change, group->carriers.items[i]);
 }
 
 static bool has_members(const struct instance *carrier)
 {
     return sharing_next_pipeline(carrier, &(uint32_t){0}) != NULL;
-}
-
-bool carriers_are_rolling(const struct group *group)
-{
-    for (uint32_t i = 0; i < group->carriers.count; i++)
-        if (group->carriers.items[i]->roll == ROLL_STARTED && has_members(group->carriers.items[i])) return true;
-    return false;
 }
 
 /* ---- Removing ---- */

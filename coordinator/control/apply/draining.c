@@ -3,8 +3,7 @@
  * It is deleted when its worker reports that it has drained. Until then it can move and fail over, and it counts
  * against the worker's capacity.
  *
- * A replica that drains during a rollout stays in its group, stopped and unassigned, because a rollback would need
- * it. So does a predecessor, whose state its successors need (reshard.c). */
+ * A predecessor then stays in its group, stopped and unassigned, because its successors need its state (reshard.c). */
 #include "coordinator/control/apply/machine.h"
 
 #define FAILURES_MAX 5u /* The broker session is abandoned after this many consecutive failures. */
@@ -29,12 +28,6 @@ static void retire(struct change *change, struct instance *instance, const char 
         /* The state no longer changes, so the standby's copy stays in sync even if it is only in memory. */
         if (instance->standby.worker != NULL) standby_release(change, instance);
         instance_unplace(change, instance, INSTANCE_STOPPED, why);
-        return;
-    }
-    if (group->rollout.state == ROLLOUT_ROLLING) {
-        instance_unplace(change, instance, INSTANCE_STOPPED, why);
-        instance->has_run = false; /* The replica's broker sessions no longer exist. */
-        holders_release_all(change, instance, instance->last_epoch + 1);
         return;
     }
     for (uint32_t i = 0; i < group->instances.count; i++)
@@ -79,7 +72,7 @@ void draining_quarantined(struct change *change, struct instance *instance)
 bool draining_ended(struct change *change, struct instance *instance)
 {
     /* The report that would have completed this rollout step was missed. */
-    if (instance->is_unsubscribed && instance->roll == ROLL_STARTED) rollout_running(change, instance);
+    if (instance->is_unsubscribed && instance->roll == ROLL_STARTED) instance->roll = ROLL_DRAINING;
     if (instance->roll != ROLL_DRAINING) return false;
     if (instance_is_member(instance) && instance->reshard == RESHARD_PREDECESSOR) {
         /* The worker has exported the state, which the successors download from its memory. */

@@ -20,7 +20,7 @@ void handover_step(struct change *change, struct instance *instance, enum handov
     enum handover phase = next_phases[instance->handover][event];
     if (phase == instance->handover) return;
     instance->handover = phase;
-    instance_touch_feed(change, instance);
+    instance_touch(change, instance);
     instance->handover_at_ms = phase == HANDOVER_NONE || phase == HANDOVER_GONE ? 0 : change->cmd->at_ms;
     if (phase == HANDOVER_RELEASED && instance->target_was_standby) holders_promote_standby(instance);
     if (event >= HANDOVER_ABORTED) return; /* For these events, the caller notifies the workers. */

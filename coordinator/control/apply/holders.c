@@ -105,7 +105,7 @@ void holders_confirm_standby(struct change *change, struct instance *instance, c
 void holders_release_spares(struct change *change, struct instance *instance, uint64_t epoch)
 {
     struct copies *copies = &instance->copies;
-    bool wants_no_disk = text_is(text_of(instance_spec_for_move(instance)->state_disk), "off");
+    bool wants_no_disk = text_is(text_of(instance_spec(instance)->state_disk), "off");
     bool releases_disks = copies_holder(instance, copies->standby.worker)->is_on_disk || wants_no_disk;
     copies->released_in_memory = epoch;
     if (releases_disks) copies->released_on_disk = epoch;

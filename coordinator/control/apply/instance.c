@@ -9,9 +9,11 @@
 #define BACKOFF_MS_MIN 1000u
 #define BACKOFF_MS_MAX 30000u
 
-void instance_touch_feed(struct change *change, const struct instance *instance)
+void instance_touch(struct change *change, const struct instance *instance)
 {
     if (instance->sharing.feed_id != NULL) (void)map_put_cstr(&change->feeds, instance->sharing.feed_id, change);
+    if (instance->sharing.feed_id != NULL || instance->group->rollout.state == ROLLOUT_ROLLING)
+        (void)map_put_cstr(&change->groups, instance->group->id, change);
 }
 
 void instance_drop_prepared(struct change *change, struct instance *instance)
@@ -69,7 +71,7 @@ void instance_set_status(struct change *change, struct instance *instance, enum 
                          const char *error)
 {
     mem_replace(&instance->error, error);
-    instance_touch_feed(change, instance);
+    instance_touch(change, instance);
     if (status == INSTANCE_RUNNING || status == INSTANCE_FAILED || status == INSTANCE_QUARANTINED)
         waiting_end(&instance->current.waiting);
     if (status == INSTANCE_QUARANTINED || status == INSTANCE_STOPPED) quarantine_clear(&instance->quarantine);
@@ -109,7 +111,7 @@ void instance_place(struct change *change, struct instance *instance, struct wor
 {
     struct worker *old = instance->current.worker;
     if (worker != NULL) worker_mark_desired_changed(change, worker);
-    instance_touch_feed(change, instance);
+    instance_touch(change, instance);
     if (old == worker) return;
     if (instance_is_member(instance)) {
         if (old != NULL) worker_mark_desired_changed(change, old);
@@ -142,7 +144,7 @@ void instance_set_target(struct change *change, struct instance *instance, struc
         if (instance->standby.is_in_sync && instance->copies.standby.worker != NULL)
             holders_release_spares(change, instance, instance->target.epoch + 1);
     }
-    instance_touch_feed(change, instance);
+    instance_touch(change, instance);
     instance->target_was_standby = false;
     instance->target_sync = TARGET_SYNC_NONE;
     instance->target.epoch = epoch;
@@ -186,10 +188,7 @@ void instance_end_move(struct change *change, struct instance *instance, const c
 
 static void assign_directly(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
 {
-    bool keeps_running =
-        instance->current.is_running && instance->current.worker == target && !instance_is_source_gone(instance);
-    /* In place, the previous program keeps running until the worker replaces it. */
-    instance->current.is_running = keeps_running;
+    instance->current.is_running = false;
     instance_end_move(change, instance, "replaced by a new assignment");
     instance->current.epoch = epoch;
     instance->current.seq = 0;
@@ -296,7 +295,7 @@ uint64_t instance_backoff_ms(uint32_t failures)
 bool instance_has_usable_target(const struct instance *instance)
 {
     bool lacks_state = instance->target_sync != TARGET_SYNC_NONE && !instance->target_was_standby;
-    return instance->target.worker != NULL && !instance_is_update_preparing(instance) && !lacks_state;
+    return instance->target.worker != NULL && !lacks_state;
 }
 
 void instance_take_over(struct change *change, struct instance *instance, const char *error)

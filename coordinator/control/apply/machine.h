@@ -9,7 +9,8 @@ struct change { /* Context for applying one command. */
     struct control *c;
     uint64_t index;
     const struct command *cmd;
-    struct map feeds; /* The ids of the carriers that members_settle must look at. */
+    struct map feeds; /* The ids of the carriers that change_settle must process. */
+    struct map groups; /* The ids of their groups, and of the groups whose rollout may advance. */
 };
 
 /* ---- history.c ---- */
@@ -32,7 +33,8 @@ void migration_end(struct change *change, struct instance *instance, const char 
 void migration_prune(struct control *c, uint64_t finished_before_ms);
 
 /* ---- instance.c ---- */
-void instance_touch_feed(struct change *change, const struct instance *instance); /* Does nothing for a solo. */
+/* Schedules the instance's feed and rollout for change_settle. */
+void instance_touch(struct change *change, const struct instance *instance);
 void instance_drop_prepared(struct change *change, struct instance *instance); /* See sharing.prepared_worker. */
 void instance_clear_source_program(struct instance *instance);
 void worker_mark_desired_changed(struct change *change, struct worker *worker);
@@ -56,8 +58,8 @@ void instance_assign(struct change *change, struct instance *instance, struct wo
 /* Makes the target's epoch current and ends the migration with `error` (NULL for success). The caller must then call
  * instance_place. */
 void instance_take_over(struct change *change, struct instance *instance, const char *error);
-/* True if the instance has a move target that can start once the current worker stops. The target of an update does not
- * qualify until it has reached its brokers, nor does a target that has yet to become the confirmed standby. */
+/* True if the instance has a move target that can start once the current worker stops. A target that has yet to become
+ * the confirmed standby does not qualify. */
 bool instance_has_usable_target(const struct instance *instance);
 /* Ends the migration and clears the target. */
 void instance_end_move(struct change *change, struct instance *instance, const char *why);
@@ -157,8 +159,6 @@ void standby_exclude_worker(struct change *change, struct worker *worker, uint64
 void instance_abort(struct change *change, struct instance *instance, const char *error, bool is_failure);
 /* Handles an instance that is no longer running on its current worker. */
 void instance_lose_source(struct change *change, struct instance *instance, const char *why);
-/* Cancels the move for a postponed update. A worker that still runs the previous program continues with it. */
-void instance_drop_update(struct change *change, struct instance *instance);
 /* Assigns a new epoch after a change of program, settings or connectors. Uses the move target, the current worker or
  * `preferred`. */
 void instance_reassign(struct change *change, struct instance *instance, struct worker *preferred);
@@ -166,22 +166,15 @@ void instance_reassign(struct change *change, struct instance *instance, struct 
 /* ---- update.c ---- */
 /* Copies the instance's program so that changes to the group's spec do not affect it. */
 void update_pin_program(struct instance *instance);
-/* Records the program that is being replaced. Its subscriptions may remain in the broker session until the new program
- * subscribes. */
-void update_add_previous(const struct control *c, struct instance *instance);
+
 /* Saves the current assignment's program before the desired program changes. An assignment must not change within its
  * epoch. */
 void update_pin_current_program(struct instance *instance);
 void update_unpin_program(struct instance *instance);
 void update_assign(struct change *change, struct instance *instance);
 void update_start(struct change *change, struct instance *instance);
-/* True if the instance's rollout step has started but is waiting for the previous program to run. */
-bool update_is_postponed(const struct instance *instance);
-/* Reverts an instance to its previous program because a failover, restart or move interrupted its pending update. Does
- * nothing if there is no previous program. */
-void rollout_postpone(struct change *change, struct instance *instance);
-/* Resumes a postponed update once the previous program is running or cannot connect. Call after each report. */
-void rollout_resume(struct change *change, struct instance *instance);
+/* Assigns a postponed update, unless it must still wait. */
+void update_resume(struct change *change, struct instance *instance);
 
 /* ---- holders.c ---- */
 struct holder *holders_add(struct instance *instance, const struct worker *worker); /* Adds or refreshes a holder. */
@@ -265,19 +258,13 @@ void quarantine_end_if_replaced(struct change *change, struct instance *instance
 /* ---- rollout.c ---- */
 /* Pins the current program of each instance that the new spec changes. Call before replacing the group's spec. */
 void rollout_pin_changed(struct group *group, const struct spec *spec, const struct text_list *connectors);
-/* Saves the group's spec as the rollback target, or frees it if there already is one. */
-void rollout_take_base(struct group *group);
 /* Starts a rollout. The instances must be in the order of the new spec. */
 void rollout_begin(struct change *change, struct group *group);
-void rollout_continue(struct change *change, struct group *group); /* Starts the next step, if it is due. */
+void rollout_continue(struct change *change, struct group *group); /* Ends and starts the steps that are due. */
 /* Rolls out a connector change. `old` holds the previous settings. */
 void rollout_connector(struct change *change, struct group *group, const struct connector_spec *old);
-/* Retries a connector change that was rolled back. Called when the stored settings are submitted again. */
-void rollout_retry_connector(struct change *change, struct group *group, const char *connector);
-void rollout_running(struct change *change, struct instance *instance);
-/* Rolls the group back if the instance failed during its rollout step. Returns true after a rollback, which may have
- * freed the instance. */
-bool rollout_failed(struct change *change, struct instance *instance, const char *error);
+/* Call when the instance runs its desired program. The replicas that it replaces may then drain. */
+void rollout_running(struct change *change, const struct instance *instance);
 
 /* ---- carriers.c ---- */
 /* Adds a new instance to the feed that its spec names. Creates the carrier if there is none. */
@@ -285,12 +272,12 @@ void carriers_add_member(struct change *change, struct instance *member);
 void carriers_touch(struct change *change, const struct group *group); /* Call when the desired programs change. */
 /* Gives each touched carrier the program that its members need. */
 void carriers_update(struct change *change, const struct group *group);
-bool carriers_are_rolling(const struct group *group); /* True during the rollout step of a carrier. */
 void carriers_remove_unused(struct change *change, struct group *group); /* Removes touched carriers without members. */
 
 /* ---- members.c ---- */
-/* Updates the touched feeds. Call it at the end of a command, and before a worker is freed. It can free instances. */
-void members_settle(struct change *change);
+/* Advances the touched rollouts and feeds. Call it at the end of a command, and before a worker is freed. It can free
+ * instances. */
+void change_settle(struct change *change);
 
 /* ---- reshard.c ---- */
 void reshard_add(struct instance *instance); /* Call for a new instance, once the removed ones are in its group. */
@@ -307,7 +294,7 @@ void session_records_running(struct change *change, struct instance *instance, c
 void draining_begin(struct change *change, struct instance *instance); /* Requires instance->program to be set. */
 /* Stops a quarantined predecessor, because its successors would otherwise wait forever. Ignores other instances. */
 void draining_quarantined(struct change *change, struct instance *instance);
-/* Removes a drained instance, or only stops it if a rollout or its successors may need it. Returns false if the
+/* Removes a drained instance, or only stops it if its successors need it. Returns false if the
  * instance was not draining. */
 bool draining_ended(struct change *change, struct instance *instance);
 /* Removes a draining instance that has failed too often, as draining_ended does. Returns false if the failure should be
@@ -327,8 +314,6 @@ int apply_worker_undrained(struct change *change, const struct command_worker_un
 int apply_worker_removed(struct change *change, const struct command_worker_removed *cmd);
 int apply_connector_put(struct change *change, const struct command_connector_put *cmd);
 int apply_connector_probed(struct change *change, const struct command_connector_probed *cmd);
-/* Call before `spec` replaces the connector's settings. Discards the result of a probe if the broker changes. */
-void connector_expire_probe(struct change *change, struct connector *connector, const struct connector_spec *spec);
 int apply_connector_deleted(struct change *change, const struct command_connector_deleted *cmd);
 int apply_group_put(struct change *change, const struct command_group_put *cmd);
 int apply_group_deleted(struct change *change, const struct command_group_deleted *cmd);
@@ -338,7 +323,7 @@ int apply_assigned(struct change *change, const struct command_assigned *cmd);
 int apply_reported(struct change *change, const struct command_reported *cmd);
 int apply_copies_listed(struct change *change, const struct command_copies_listed *cmd);
 int apply_state_awaited(struct change *change, const struct command_state_awaited *cmd);
-int apply_rollout_failed(struct change *change, const struct command_rollout_failed *cmd);
+int apply_step_expired(struct change *change, const struct command_step_expired *cmd);
 int apply_migration_finished(struct change *change, const struct command_migration_finished *cmd);
 
 /* ---- apply_health.c ---- */

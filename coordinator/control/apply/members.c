@@ -99,7 +99,11 @@ static void follow_carrier(struct change *change, struct instance *carrier)
 
 static void settle_group(struct change *change, struct group *group)
 {
-    if (group->rollout.state == ROLLOUT_ROLLING) rollout_continue(change, group);
+    if (group->rollout.state == ROLLOUT_ROLLING) {
+        carriers_remove_unused(change, group); /* The rollout must not wait for their steps. */
+        rollout_continue(change, group);
+        reshard_advance(change, group);
+    }
     carriers_remove_unused(change, group);
     carriers_update(change, group);
     for (uint32_t i = 0; i < group->carriers.count; i++)
@@ -107,13 +111,15 @@ static void settle_group(struct change *change, struct group *group)
             follow_carrier(change, group->carriers.items[i]);
 }
 
-void members_settle(struct change *change)
+void change_settle(struct change *change)
 {
-    OWNED(map) groups = {0};
-    MAP_EACH (entry, &change->feeds) {
-        const struct instance *carrier = control_instance(change->c, entry->key);
-        if (carrier != NULL) (void)map_put_cstr(&groups, carrier->group->id, carrier->group);
+    struct map groups = change->groups;
+    change->groups = (struct map){0};
+    MAP_EACH (entry, &groups) {
+        struct group *group = map_get_cstr(&change->c->groups, entry->key);
+        if (group != NULL) settle_group(change, group);
     }
-    MAP_EACH (entry, &groups) settle_group(change, entry->value);
+    map_free(&groups);
+    map_free(&change->groups);
     map_free(&change->feeds);
 }

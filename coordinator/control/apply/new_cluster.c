@@ -23,11 +23,12 @@ static void clear_workers(struct control *c)
     map_free(&c->removed_workers);
 }
 
-/* Unassigns an instance. As in a failover, a pending update is postponed until the previous program runs again. */
 static void unplace(struct change *change, struct instance *instance)
 {
     bool stays = instance->status == INSTANCE_STOPPED || instance->status == INSTANCE_QUARANTINED;
-    rollout_postpone(change, instance);
+    /* Release 0.3 kept the earlier settings of a connector after an automatic rollback. */
+    if (instance->roll == ROLL_NONE) update_unpin_program(instance);
+    if (instance->group->rollout.state == ROLLOUT_ROLLED_BACK) instance->group->rollout.state = ROLLOUT_DONE;
     instance_drop_prepared(change, instance);
     instance_unplace(change, instance, stays ? instance->status : INSTANCE_DEPLOYING,
                      "the cluster was restored from a backup");
@@ -54,6 +55,7 @@ void control_move_to_new_cluster(struct control *c, const char *cluster_id, uint
     struct change change = {.c = c, .index = c->applied_index + 1, .cmd = &now};
     MAP_EACH (entry, &c->instances) unplace(&change, entry->value);
     map_free(&change.feeds);
+    map_free(&change.groups);
     clear_workers(c);
     clear_members(c);
     mem_replace(&c->cluster_id, cluster_id);

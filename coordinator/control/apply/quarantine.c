@@ -69,7 +69,7 @@ static void pause_engine(struct change *change, struct instance *instance, uint6
     const struct assignment *next = instance_next(instance);
     quarantine->reason = mem_strdup(why);
     quarantine->since_ms = change->cmd->at_ms;
-    program_list_add(&quarantine->programs, program_copy_of(instance_program_at(instance, crashed_epoch)), 1);
+    quarantine->programs = (struct program_list){program_copy_of(instance_program_at(instance, crashed_epoch)), 1};
     history_add_instance(change, HISTORY_PLACEMENT_QUARANTINED, instance, why);
     instance_notify_workers(change, instance);
     /* The report may be later than the failover. The next assignment can then crash before it receives the pause. */
@@ -93,12 +93,10 @@ static void resume_engine(struct change *change, struct instance *instance)
 static void isolate(struct change *change, struct instance *instance, uint64_t crashed_epoch, const char *why)
 {
     struct group *group = instance->group;
-    if (!rollout_failed(change, instance, why)) {
-        if (crashed_epoch != 0 && may_pause(instance))
-            pause_engine(change, instance, crashed_epoch, why);
-        else
-            stop(change, instance, why);
-    }
+    if (crashed_epoch != 0 && may_pause(instance))
+        pause_engine(change, instance, crashed_epoch, why);
+    else
+        stop(change, instance, why);
     reshard_advance(change, group);
 }
 

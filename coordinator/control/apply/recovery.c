@@ -1,6 +1,5 @@
 /* Decides how an instance continues after a failed move, the loss of its worker or a change of its program. */
 #include "common/base/mem.h"
-#include "common/catalog/session_list.h"
 #include "coordinator/control/apply/machine.h"
 
 static bool fits_its_worker(const struct instance *instance)
@@ -41,7 +40,6 @@ void instance_abort(struct change *change, struct instance *instance, const char
     instance->retry_at_ms = is_failure ? change->cmd->at_ms + instance_backoff_ms(instance->failures) : 0;
     handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, error);
-    if (can_reverse) rollout_postpone(change, instance);
     if (instance->current.program != NULL && (can_reverse || can_return)) {
         return_from_update(change, instance, can_reverse);
         return;
@@ -56,11 +54,9 @@ void instance_abort(struct change *change, struct instance *instance, const char
     }
     if (can_return) {
         instance_set_status(change, instance, instance_source_status(instance), NULL);
-        rollout_resume(change, instance);
         return;
     }
-    /* Keep the flag set if the retry must start with the previous program. */
-    instance->current.is_running = instance_previous_program(instance) != NULL;
+    instance->current.is_running = false;
     instance_set_status(change, instance, INSTANCE_FAILED, error);
     history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, error);
 }
@@ -71,51 +67,6 @@ void instance_lose_source(struct change *change, struct instance *instance, cons
     bool has_usable_target = instance_has_usable_target(instance);
     handover_step(change, instance, HANDOVER_SOURCE_GONE);
     if (!has_usable_target) instance_abort(change, instance, why, false);
-}
-
-/* True if the older program assigned to the current worker has become the desired program again. */
-static bool has_desired_program(const struct instance *instance)
-{
-    return instance->current.program != NULL && !worker_is_lost(instance->current.worker) &&
-           program_views_same(program_view_of(instance->current.program), instance_program(instance));
-}
-
-/* True if a rollback restored the program that the source of a move is still running or starting, so no restart is
- * needed. */
-static bool can_keep_assignment(const struct instance *instance)
-{
-    bool is_active = instance->current.is_running || instance->current.waiting.error != NULL;
-    return is_active && instance->roll == ROLL_NONE && !instance_is_source_gone(instance) &&
-           !handover_is_stop_requested(instance) && has_desired_program(instance);
-}
-
-static void keep_assignment(struct change *change, struct instance *instance)
-{
-    instance->version = instance->current.program->version;
-    instance_clear_source_program(instance);
-    handover_step(change, instance, HANDOVER_ABORTED);
-    instance_end_move(change, instance, "the group was rolled back to the running version");
-    /* No other program has subscribed in the meantime. */
-    if (instance->current.is_running) {
-        program_list_free(&instance->previous);
-        session_list_remove_unused(&instance->sessions);
-    }
-    instance_set_status(change, instance, instance_source_status(instance), NULL);
-}
-
-void instance_drop_update(struct change *change, struct instance *instance)
-{
-    bool is_at_worker = instance->current.worker != NULL && !worker_is_lost(instance->current.worker) &&
-                        !instance_is_source_gone(instance);
-    waiting_end(&instance->current.waiting);
-    if (has_desired_program(instance)) instance_clear_source_program(instance);
-    if (handover_is_stop_requested(instance)) return;
-    handover_step(change, instance, HANDOVER_ABORTED);
-    instance_end_move(change, instance, "the update is waiting for a connector; the previous version keeps running");
-    if (!is_at_worker) return;
-    instance_set_status(change, instance,
-                        instance->current.program == NULL ? instance_source_status(instance) : INSTANCE_DEPLOYING,
-                        NULL);
 }
 
 /* Handles an update for which no worker is available. A live worker keeps running the previous program. A lost worker
@@ -176,13 +127,9 @@ void instance_reassign(struct change *change, struct instance *instance, struct 
         worker != NULL && !worker_is_lost(worker) && !instance_is_source_gone(instance) && fits_its_worker(instance);
     bool may_move =
         preferred != NULL && worker_is_ready(preferred) && (preferred == worker || worker_has_capacity(preferred));
-    if (can_keep_assignment(instance)) {
-        keep_assignment(change, instance);
-        return;
-    }
-    /* A probe for a sink that is down is cancelled, so that the update keeps the backlog's two copies in place. */
+    /* A probe is cancelled, so that the update keeps both copies of the state in place. */
     bool is_probing = migration_is_probe(instance->migration) && instance->handover == HANDOVER_PREPARING;
-    if (may_stay && is_probing && instance_is_buffering(instance)) {
+    if (may_stay && is_probing) {
         handover_step(change, instance, HANDOVER_ABORTED);
         instance_end_move(change, instance, "replaced by an update");
     }

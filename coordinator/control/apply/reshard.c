@@ -1,6 +1,6 @@
 /* Changes the shards of a pipeline (docs/internals/adr/0014-changing-shards.md).
  *
- * 1. The rollout starts the successors, which subscribe and wait. A rollback only has to remove them.
+ * 1. The rollout starts the successors, which subscribe and wait. If they cannot, see plan/plan_reshard.c.
  * 2. When all of them run, the predecessors drain (draining.c). Each then stops, and keeps its copies.
  * 3. The successors get new epochs and import their keys. When all of them run again, the predecessors are removed. */
 #include "coordinator/control/apply/machine.h"

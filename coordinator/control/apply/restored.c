@@ -99,7 +99,7 @@ static bool is_settled(const struct group *group)
 {
     for (uint32_t i = 0; i < group->instances.count; i++)
         if (group->instances.items[i]->program != NULL) return false;
-    return group->base == NULL;
+    return group->rollout.state != ROLLOUT_ROLLING;
 }
 
 void restored_finish(struct change *change, struct instance *instance)

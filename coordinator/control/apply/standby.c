@@ -27,7 +27,7 @@ static bool may_get_standby(const struct instance *instance)
     bool is_settled =
         instance->target.worker == NULL && !instance->is_unsubscribed && instance->current.program == NULL;
     return is_settled && instance->standby.worker == NULL && instance->copies.standby.worker == NULL &&
-           !list_is_empty(&instance->standby.wanted);
+           instance_wants_standby(instance);
 }
 
 static void standby_place(struct change *change, struct instance *instance, struct worker *worker)
@@ -35,7 +35,7 @@ static void standby_place(struct change *change, struct instance *instance, stru
     instance->standby.worker = worker;
     list_append(&worker->standbys, &instance->standby.node);
     worker->standbys_count++;
-    instance_touch_feed(change, instance);
+    instance_touch(change, instance);
     instance_notify_workers(change, instance);
     standby_update_wanted(change->c, instance);
 }
@@ -57,7 +57,7 @@ void standby_release(struct change *change, struct instance *instance)
 {
     struct standby *standby = &instance->standby;
     instance_notify_workers(change, instance);
-    instance_touch_feed(change, instance);
+    instance_touch(change, instance);
     list_remove(&standby->node);
     standby->worker->standbys_count--;
     standby->worker = NULL;
@@ -216,7 +216,7 @@ void standby_renew(struct change *change, struct instance *instance)
 {
     instance->standby.epoch = ++instance->last_epoch;
     instance->standby.seq = 0;
-    instance_touch_feed(change, instance);
+    instance_touch(change, instance);
     instance_notify_workers(change, instance);
 }
 

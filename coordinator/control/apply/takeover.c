@@ -10,7 +10,6 @@ void standby_force_takeover(struct change *change, struct instance *instance, co
     uint64_t epoch = instance->standby.epoch;
     bool is_outdated = instance_standby_is_outdated(instance);
     standby_release(change, instance);
-    if (is_outdated) rollout_postpone(change, instance);
     /* The worker builds the program that is now desired, and continues from the standby's state. */
     if (is_outdated) epoch = ++instance->last_epoch;
     holders_promote_standby(instance);

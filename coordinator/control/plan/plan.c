@@ -53,7 +53,7 @@ static void add_failover_moves(struct planner *p, struct command *cmd, const str
 {
     LIST_EACH (node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
-        if (instance->target.worker == NULL || instance_is_update_preparing(instance)) add_failover(p, cmd, instance);
+        if (instance->target.worker == NULL) add_failover(p, cmd, instance);
     }
     LIST_EACH (node, &worker->incoming) {
         const struct instance *instance = container_of(node, struct instance, target.node);
@@ -239,46 +239,17 @@ static void plan_waiting(struct planner *p, const struct instance *instance)
                  instance->migration != NULL ? instance->migration->reason : MOVE_RETRY);
 }
 
-/* A pipeline's previous program stores only the settings that have changed, but a carrier's programs always do. */
-static bool has_same_settings(const struct instance *instance, const struct program_copy *previous, const char *name)
-{
-    const struct connector_spec *before = connector_list_find(&previous->contents, name);
-    if (before == NULL || !instance_is_carrier(instance)) return before == NULL;
-    const struct connector_spec *now = connector_list_find(&instance->sharing.program->contents, name);
-    return now != NULL && connector_spec_difference(before, now) == NULL;
-}
-
-/* True if an update has caused an outage that a rollback would fix. The previous program has stopped, the new one
- * cannot connect, and the failing connector is new or has changed settings. */
-static bool is_outage(const struct planner *p, const struct instance *instance)
-{
-    const struct waiting *waiting = &instance_next(instance)->waiting;
-    const struct program_copy *previous = instance->previous.count == 0 ? NULL : &instance->previous.items[0];
-    if (previous == NULL || !instance->has_run || instance_was_as_down(instance) || waiting->error == NULL ||
-        instance_is_running(instance))
-        return false;
-    bool is_same_connector = waiting->connector != NULL &&
-                             program_view_uses(program_view_of(previous), waiting->connector) &&
-                             has_same_settings(instance, previous, waiting->connector);
-    return !is_same_connector && is_due(p, waiting->since_ms, p->in->policy->outage_ms);
-}
-
-/* Fails a rollout step that has timed out. Returns true if no other rule should handle the instance. */
+/* Lets a rollout continue past an instance that is slow to start. Returns true if no other rule should handle the
+ * instance. */
 static bool plan_rollout(struct planner *p, const struct instance *instance)
 {
     /* The rollout has not reached this new instance yet. */
     if (instance->roll == ROLL_WAITING && instance->program == NULL) return true;
-    if (instance->roll != ROLL_STARTED) return false;
-    const char *error = instance_error(instance);
-    /* The instance was already down before the update, so the rollout need not wait for it. */
-    bool is_still_down = instance_was_as_down(instance) && instance->current.waiting.error != NULL;
-    if (!is_still_down && !is_outage(p, instance) && !is_due(p, instance->rolled_at_ms, start_timeout_ms(p, instance)))
-        return false;
-    struct command *cmd = planner_command(p, COMMAND_ROLLOUT_FAILED);
-    cmd->rollout_failed.pipeline_id = command_text(cmd, text_of(instance->pipeline_id));
-    cmd->rollout_failed.rolled_at_ms = instance->rolled_at_ms;
-    cmd->rollout_failed.error =
-        command_text(cmd, text_of(error != NULL ? error : "the pipeline did not start in time"));
+    uint64_t timeout_ms = update_is_postponed(instance) ? start_timeout_ms(p, instance) : p->in->policy->stuck_ms;
+    if (instance->roll != ROLL_STARTED || !is_due(p, instance->rolled_at_ms, timeout_ms)) return false;
+    struct command *cmd = planner_command(p, COMMAND_STEP_EXPIRED);
+    cmd->step_expired.pipeline_id = command_text(cmd, text_of(instance->pipeline_id));
+    cmd->step_expired.rolled_at_ms = instance->rolled_at_ms;
     return true;
 }
 
@@ -336,7 +307,7 @@ static void plan_drain_moves(struct planner *p, const struct worker *worker)
         const struct instance *instance = container_of(node, struct instance, current.node);
         /* Backoff from attempts made before the drain, such as failed probes, must not delay the drain. */
         bool is_first_move = instance->assigned_at_ms < worker->status_since_ms;
-        bool is_moving = instance->target.worker != NULL && !instance_is_update_preparing(instance);
+        bool is_moving = instance->target.worker != NULL;
         if (is_moving || instance->status == INSTANCE_FAILED || (!is_first_move && !may_retry(p, instance))) continue;
         if (instance_defers_move(instance) || must_keep_standby(instance)) continue;
         struct placement_candidate *standby = drain_standby(p, instance);
@@ -421,6 +392,7 @@ void control_plan(const struct plan_input *in, struct command_list *out)
     struct planner p = {.in = in, .out = out};
     plan_losses(&p);
     plan_attention(&p);
+    plan_reshards(&p);
     MAP_EACH (entry, &in->control->workers) plan_worker(&p, entry->value);
     plan_standbys(&p);
     plan_dependencies(&p);

@@ -15,8 +15,7 @@ struct plan_policy {
     uint64_t forget_after_ms; /* A worker is marked dead this long after its loss. */
     uint64_t remove_after_ms; /* A worker is deleted this long after its loss. 0 disables deletion. */
     uint64_t stuck_ms; /* An assignment that makes no progress for this long is aborted. */
-    /* An update is rolled back if it has stopped the previous program and cannot connect for this long. */
-    uint64_t outage_ms;
+    uint64_t outage_ms; /* A connection failure that lasts this long is more than a restart of the server. */
     /* Time allowed for the source of a move to stop. Must exceed the worker's own limit of 3 s. */
     uint64_t handover_ms;
     uint64_t waiting_ms; /* A pipeline that cannot reach a connector for this long is tried on another worker. */

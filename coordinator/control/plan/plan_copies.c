@@ -61,7 +61,7 @@ static bool is_expired(const struct planner *p, const struct instance *instance,
     const struct spec_pipeline *fallback = instance_fallback_spec(instance);
     MAP_EACH (entry, &p->in->control->workers) {
         const struct worker *worker = entry->value;
-        bool is_selected = labels_match(&worker->labels, &instance_spec_for_move(instance)->worker_selector) ||
+        bool is_selected = labels_match(&worker->labels, &instance_spec(instance)->worker_selector) ||
                            (fallback != NULL && labels_match(&worker->labels, &fallback->worker_selector));
         bool could_run = is_selected && worker_is_ready(worker) && worker_has_capacity(worker);
         if (could_run && has_lasted(p, worker->joined_at_ms, limit_ms)) return true;

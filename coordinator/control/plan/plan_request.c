@@ -119,14 +119,14 @@ int plan_migrate(const struct plan_input *in, const struct instance *instance, c
 {
     *obstacle = PLACEMENT_FREE;
     instance = instance_host(instance);
-    if (instance->target.worker != NULL && !instance_is_update_preparing(instance)) return ERR_BUSY;
+    if (instance->target.worker != NULL) return ERR_BUSY;
     if (instance->current.worker == NULL) return ERR_NOT_FOUND;
     if (instance->current.worker == target) return ERR_EXISTS;
     struct placement_candidate candidate = {.worker = target,
                                             .load = worker_load(target),
                                             .standbys = target->standbys_count,
                                             .is_held_back = worker_is_flapping(target)};
-    *obstacle = placement_obstacle(&candidate, instance_spec_for_move(instance));
+    *obstacle = placement_obstacle(&candidate, instance_spec(instance));
     if (*obstacle != PLACEMENT_FREE) return ERR_REFUSED;
     struct command_list list = {0};
     struct planner p = {.in = in, .out = &list};

@@ -49,6 +49,7 @@ void plan_standbys(struct planner *p)
     planner_placement(p);
     LIST_EACH (node, &c->standbys_wanted) {
         const struct instance *instance = container_of(node, struct instance, standby.wanted);
+        if (!instance_wants_standby(instance)) continue;
         if (instance->standby.worker != NULL)
             check_sync(p, instance);
         else

@@ -181,15 +181,11 @@ static bool has_earlier_move(const struct search *s)
     return worker_unreachable_at_ms(s->here, s->instance, s->waiting->connector) >= s->waiting->since_ms;
 }
 
-/* During an update, a probe drops the previous program's standby, and the broker is usually down for all workers
- * anyway. In that case, probe only in the last third of the rollout step's timeout. */
-static bool may_probe(const struct search *s)
+/* A probe would cancel the initial sync of a standby, and would drop a standby that awaits its renewal. */
+static bool may_probe(const struct instance *instance)
 {
-    uint64_t stuck_ms = s->planner->in->policy->stuck_ms;
-    const struct standby *standby = &s->instance->standby;
-    if (standby->worker != NULL && !standby->is_in_sync) return false; /* A probe would cancel the initial sync. */
-    return !instance_standby_is_outdated(s->instance) ||
-           planner_is_past(s->planner, s->instance->rolled_at_ms + stuck_ms * 2 / 3, 2 * stuck_ms);
+    const struct standby *standby = &instance->standby;
+    return standby->worker == NULL || (standby->is_in_sync && !instance_standby_is_outdated(instance));
 }
 
 static void move(const struct search *s, bool is_due)
@@ -201,7 +197,7 @@ static void move(const struct search *s, bool is_due)
         is_due |= has_earlier_move(s);
     } else {
         (void)mark_candidates(s, allowed, is_probe_candidate);
-        is_due = is_due && may_probe(s) && is_probe_instance(p, s->instance, s->here, s->waiting->connector);
+        is_due = is_due && may_probe(s->instance) && is_probe_instance(p, s->instance, s->here, s->waiting->connector);
     }
     if (is_due) planner_move_among(p, planner_moves(p), s->instance, allowed, s->waiting->connector);
     free(allowed);

@@ -85,14 +85,6 @@ bool planner_can_add_move(const struct planner *p, const struct command *cmd)
     return moves_count(cmd) < p->in->policy->moves_max;
 }
 
-/* Returns the previous program if the move interrupts a pending update, otherwise NULL. Deploy moves and probes are
- * part of the update, so they use the new program. */
-static const struct program_copy *previous_program_for_move(const struct instance *instance, enum move_reason reason)
-{
-    bool is_part_of_update = reason == MOVE_DEPLOY || reason == MOVE_CONNECTOR_FAILURE;
-    return is_part_of_update ? NULL : instance_previous_program(instance);
-}
-
 void planner_move_to(struct planner *p, struct command *cmd, const struct instance *instance,
                      const struct worker *target, enum move_reason reason)
 {
@@ -104,7 +96,6 @@ void planner_move_to(struct planner *p, struct command *cmd, const struct instan
         .worker_id = command_text(cmd, text_of(target->id)),
         .reason = reason,
         .migration_id = command_text(cmd, text_of(id)),
-        .with_previous = previous_program_for_move(instance, reason) != NULL,
     };
 }
 
@@ -122,28 +113,20 @@ static void find_siblings(struct placement_request *request, const struct instan
     request->siblings_count = count;
 }
 
-/* Chooses a worker and adds the move. If no worker can run the previous program in a failover or retry, falls back to
- * the new program. */
+/* Chooses a worker and adds the move. Returns false if no worker is eligible. */
 static bool place_and_move(struct planner *p, struct command *cmd, const struct instance *instance,
                            struct placement_request request, enum move_reason reason)
 {
     if (!planner_can_add_move(p, cmd)) return false; /* The next plan handles the remaining moves. */
-    const struct program_copy *previous = previous_program_for_move(instance, reason);
-    request.pipeline = previous == NULL ? instance_spec(instance) : &previous->pipeline;
-    if (previous == NULL)
-        request.instance = instance;
-    else
-        request.use = (struct plan_use){(const char *const *)previous->connectors.items, previous->connectors.count};
+    request.pipeline = instance_spec(instance);
+    request.instance = instance;
     request.is_suspect = p->pending_ooms > 0 || instance_is_suspect(instance, p->in->wall_ms);
     request.is_prime_suspect = instance_is_prime_suspect(instance, p->pending_ooms, p->in->wall_ms);
     if (spec_pipeline_instances(request.pipeline) > 1) find_siblings(&request, instance);
     int at = placement_choose(&p->placement, &request);
     request.pipeline = instance_fallback_spec(instance);
     if (at < 0 && request.pipeline != NULL) at = placement_choose(&p->placement, &request);
-    if (at >= 0)
-        planner_move_to(p, cmd, instance, p->placement.candidates[at].worker, reason);
-    else if (previous != NULL && (reason == MOVE_FAILOVER || reason == MOVE_RETRY))
-        return place_and_move(p, cmd, instance, request, MOVE_DEPLOY);
+    if (at >= 0) planner_move_to(p, cmd, instance, p->placement.candidates[at].worker, reason);
     return at >= 0;
 }
 

@@ -63,6 +63,7 @@ bool plan_dependencies_have_new_worker(const struct planner *p, const struct ins
 
 /* ---- plan_standby.c ---- */
 /* Assigns standbys to stateful instances that lack one. */
+void plan_reshards(struct planner *p); /* plan_reshard.c */
 void plan_standbys(struct planner *p);
 
 /* ---- plan_unreachable.c ---- */

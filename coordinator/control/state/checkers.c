@@ -35,7 +35,7 @@ uint64_t checkers_hash(const struct control *c, const struct text_list *pipeline
 {
     uint64_t hash = BYTES_HASH_SEED;
     if (pipeline_ids->count == 0) return 0;
-    MAP_EACH (entry, &c->connectors) hash = hash_number(hash, connector_revision(entry->value));
+    MAP_EACH (entry, &c->connectors) hash = hash_number(hash, ((const struct connector *)entry->value)->changed_index);
     for (uint32_t i = 0; i < pipeline_ids->count; i++) {
         const struct instance *instance = control_instance(c, pipeline_ids->items[i]);
         if (instance == NULL) continue;

@@ -36,7 +36,7 @@ bool copies_may_be_on(const struct control *c, const char *worker_id)
 
 bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker)
 {
-    const char *disk = instance_spec_for_move(instance)->state_disk;
+    const char *disk = instance_spec(instance)->state_disk;
     return worker->keeps_state && (disk == NULL || strcmp(disk, "off") != 0);
 }
 

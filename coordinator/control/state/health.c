@@ -206,23 +206,6 @@ static void add_standby(struct instance_health *health, const struct control *c,
     }
 }
 
-/* Only the name of the differing parameter is reported, because its value may be a secret. */
-static void add_outdated_connector(struct instance_health *health, const struct control *c,
-                                   const struct instance *instance)
-{
-    if (instance->roll != ROLL_NONE || instance->program == NULL) return;
-    for (uint32_t i = 0; i < instance->program->contents.count; i++) {
-        const struct connector_spec *in_use = &instance->program->contents.items[i];
-        const struct connector *stored = control_connector(c, in_use->name);
-        const char *parameter = stored == NULL ? NULL : connector_spec_difference(in_use, &stored->spec);
-        if (parameter == NULL) continue;
-        snprintf(health->difference, sizeof health->difference,
-                 "connector \"%s\": the pipeline uses an earlier value of \"%s\"", in_use->name, parameter);
-        add(health, CONDITION_CONNECTOR_OUTDATED, instance->group->updated_at_ms, health->difference);
-        return;
-    }
-}
-
 /* A worker cannot distinguish a wrong event type from a rare one. The type is rare if it arrived in an earlier epoch.
  */
 static void excuse_rare_type(struct instance_health *health, const struct instance *instance)
@@ -335,7 +318,6 @@ void health_of_instance(const struct control *c, const struct instance *instance
     else
         add_standby(out, c, instance, wall_ms);
     add_blocked_standby(out, instance);
-    add_outdated_connector(out, c, instance);
     for (size_t i = 0; i < ARRAY_COUNT(broker_types); i++)
         if (belongs_to_connector(c, instance, broker_types[i], wall_ms))
             out->conditions[broker_types[i]].is_present = false;

@@ -15,7 +15,6 @@ struct health_condition { /* The strings are valid until the next apply. */
 struct instance_health {
     enum severity worst;
     struct health_condition conditions[CONDITION_TYPES];
-    char difference[256]; /* Storage for the cause of CONDITION_CONNECTOR_OUTDATED. */
     char ignored[256]; /* Storage for the cause of CONDITION_INPUTS_IGNORED. */
 };
 

@@ -60,20 +60,10 @@ void uses_free(struct text_list *connectors, uint32_t count)
     free(connectors);
 }
 
-void rollout_base_free(struct rollout_base *base)
-{
-    if (base == NULL) return;
-    if (base->spec != NULL) uses_free(base->connectors, base->spec->pipelines.count);
-    spec_free(base->spec);
-    fields_free(rollout_base_fields(), base);
-    free(base);
-}
-
 void group_free(struct group *group)
 {
     if (group->spec != NULL) uses_free(group->connectors, group->spec->pipelines.count);
     spec_free(group->spec);
-    rollout_base_free(group->base);
     free(group->instances.items);
     free(group->carriers.items);
     fields_free(group_fields(), group);
@@ -115,6 +105,7 @@ void standby_update_wanted(struct control *c, struct instance *instance)
     struct standby *standby = &instance->standby;
     list_remove(&standby->wanted);
     if (instance_is_member(instance)) return;
-    if (!instance_is_stateful(instance) || !instance_is_processing(instance) || standby->is_in_sync) return;
+    bool may_be_open = instance->status == INSTANCE_RUNNING || instance->status == INSTANCE_DEPLOYING;
+    if (!instance_is_stateful(instance) || !may_be_open || standby->is_in_sync) return;
     list_insert_before(standby->worker != NULL ? c->standbys_wanted.next : &c->standbys_wanted, &standby->wanted);
 }

@@ -114,6 +114,10 @@ const struct fields *program_copy_fields(void)
         {"history", FIELD_TEXT, offsetof(self, pipeline.history), NULL, NULL},
         {"declines_feed", FIELD_BOOL, offsetof(self, pipeline.declines_feed), NULL, NULL},
         {"feed_name", FIELD_TEXT, offsetof(self, pipeline.feed_name), NULL, NULL},
+        {"partition_shards", FIELD_U32, offsetof(self, pipeline.partition_shards), NULL, NULL},
+        {"reads_feed_id", FIELD_TEXT, offsetof(self, pipeline.reads.feed_id), NULL, NULL},
+        {"reads_declaration", FIELD_TEXT, offsetof(self, pipeline.reads.declaration), NULL, NULL},
+        {"reads_qos", FIELD_U32, offsetof(self, pipeline.reads.qos), NULL, NULL},
         {"reads_connector", FIELD_TEXT, offsetof(self, pipeline.reads.connector), NULL, NULL},
         {"reads_filters", FIELD_TEXTS, offsetof(self, pipeline.reads.filters), NULL, NULL},
         {"connectors", FIELD_TEXTS, offsetof(self, connectors), NULL, NULL},
@@ -140,38 +144,6 @@ struct program_copy *program_copy_of(struct program_view view)
     struct program_copy *copy = mem_zalloc(sizeof *copy);
     fields_copy(program_copy_fields(), copy, &shallow);
     return copy;
-}
-
-bool program_views_same(struct program_view a, struct program_view b)
-{
-    static const struct connector_list as_stored;
-    const struct connector_list *left = a.contents == NULL ? &as_stored : a.contents,
-                                *right = b.contents == NULL ? &as_stored : b.contents;
-    if (!program_views_equal(a, b) || a.is_draining != b.is_draining || left->count != right->count) return false;
-    for (uint32_t i = 0; i < left->count; i++)
-        if (!connector_spec_equal(&left->items[i], &right->items[i])) return false;
-    return true;
-}
-
-/* ---- Previous programs whose subscriptions may remain in the broker session ---- */
-
-void program_list_add(struct program_list *list, struct program_copy *program, uint32_t count_max)
-{
-    bool is_known = false;
-    for (uint32_t i = 0; i < list->count && !is_known; i++)
-        is_known = program_views_same(program_view_of(&list->items[i]), program_view_of(program));
-    if (is_known) {
-        program_copy_free(program);
-        return;
-    }
-    while (list->count >= count_max) {
-        fields_free(program_copy_fields(), &list->items[1]);
-        memmove(&list->items[1], &list->items[2], (list->count - 2) * sizeof list->items[0]);
-        list->count--;
-    }
-    list->items = mem_realloc_array(list->items, list->count + 1, sizeof *list->items);
-    list->items[list->count++] = *program;
-    free(program); /* The list now owns the fields. */
 }
 
 void program_list_free(struct program_list *list)

@@ -42,14 +42,9 @@ struct program_view program_view_in(const struct spec *spec, const struct text_l
 /* Compares pipeline definitions and connector names, but not connector settings. */
 bool program_views_equal(struct program_view a, struct program_view b);
 bool program_view_uses(struct program_view view, const char *connector);
-/* Like program_views_equal, but also compares connector settings and `is_draining`. */
-bool program_views_same(struct program_view a, struct program_view b);
 struct program_copy *program_copy_of(struct program_view view);
 void program_copy_free(struct program_copy *program); /* Accepts NULL. */
 
-/* Takes ownership of `program` and appends it unless it is a duplicate. `count_max` must be at least 2. A full list
- * evicts its second entry, because the first is the last program known to have run. */
-void program_list_add(struct program_list *list, struct program_copy *program, uint32_t count_max);
 void program_list_free(struct program_list *list);
 
 /* Returns NULL if not found. */

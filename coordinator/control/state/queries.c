@@ -43,9 +43,9 @@ bool instance_must_update(const struct instance *instance, struct program_view n
            !program_views_equal(instance_program(instance), next);
 }
 
-bool instance_has_old_connector(const struct instance *instance, const char *connector)
+bool update_is_postponed(const struct instance *instance)
 {
-    return instance->program != NULL && connector_list_find(&instance->program->contents, connector) != NULL;
+    return instance->roll == ROLL_STARTED && instance->program != NULL && !instance->is_unsubscribed;
 }
 
 /* ---- Standbys ---- */
@@ -69,13 +69,25 @@ bool instance_runs_undisturbed(const struct instance *instance)
     return instance_is_processing(instance) && instance->target.worker == NULL && instance_is_in_place(instance);
 }
 
-bool instance_can_replicate(const struct instance *instance)
+/* True if the primary has its state open, whether or not its connectors are reachable. */
+static bool is_open(const struct instance *instance)
 {
     bool is_disconnected = instance->status == INSTANCE_DEPLOYING && instance->current.waiting.error != NULL &&
-                           instance->previous.count == 0;
-    return instance_is_stateful(instance) && (instance_is_processing(instance) || is_disconnected) &&
-           instance->target.worker == NULL && instance_is_in_place(instance) &&
-           copy_role_is(&instance->copies.primary, instance->current.worker->id);
+                           instance->current.worker != NULL &&
+                           copy_role_is(&instance->copies.primary, instance->current.worker->id);
+    return instance_is_processing(instance) || is_disconnected;
+}
+
+bool instance_wants_standby(const struct instance *instance)
+{
+    return instance_is_stateful(instance) && !instance_is_member(instance) && !instance->standby.is_in_sync &&
+           is_open(instance);
+}
+
+bool instance_can_replicate(const struct instance *instance)
+{
+    return instance_is_stateful(instance) && is_open(instance) && instance->target.worker == NULL &&
+           instance_is_in_place(instance) && copy_role_is(&instance->copies.primary, instance->current.worker->id);
 }
 
 bool instance_is_target_copying(const struct instance *instance)
@@ -193,7 +205,8 @@ uint32_t control_standbys_pending(const struct control *c)
     uint32_t count = 0;
     LIST_EACH (node, &c->standbys_wanted) {
         const struct instance *instance = container_of(node, struct instance, standby.wanted);
-        count += has_another_worker(c, instance->current.worker, &instance_spec(instance)->worker_selector);
+        count += instance_wants_standby(instance) &&
+                 has_another_worker(c, instance->current.worker, &instance_spec(instance)->worker_selector);
     }
     return count;
 }
@@ -201,7 +214,7 @@ uint32_t control_standbys_pending(const struct control *c)
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance)
 {
     if (!instance_is_stateful(instance) || instance->standby.worker != NULL) return NULL;
-    if (!instance_is_processing(instance))
+    if (!is_open(instance))
         return instance->current.is_running ? "an update is pending" : "the pipeline is not running";
     if (!has_another_worker(c, instance->current.worker, &(struct label_list){0})) return "only one worker";
     return instance->standby.error != NULL ? instance->standby.error

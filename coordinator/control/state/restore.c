@@ -118,21 +118,11 @@ static int read_spec(struct spec **spec, struct text_list **connectors, const st
     return read_connector_names(*connectors, (*spec)->pipelines.count, json_get(object, "connectors"));
 }
 
-static int read_base(struct group *group, const struct json *base)
-{
-    if (base == NULL) return 0;
-    group->base = mem_zalloc(sizeof *group->base);
-    int rc = fields_read(base, rollout_base_fields(), group->base, NULL);
-    if (rc == 0 && json_get(base, "spec") != NULL) rc = read_spec(&group->base->spec, &group->base->connectors, base);
-    return rc;
-}
-
 /* Each instance has its own line, so `lines_left` bounds the instance count that a corrupt group can claim. */
 static int read_group_body(struct group *group, const struct json *line, uint32_t *lines_left)
 {
     int rc = fields_read(line, group_fields(), group, NULL);
     if (rc == 0) rc = read_spec(&group->spec, &group->connectors, line);
-    if (rc == 0) rc = read_base(group, json_get(line, "base"));
     if (rc != 0) return rc;
     if (group->last_version == 0) group->last_version = group->version;
     uint32_t wanted = spec_instances(group->spec);
@@ -211,7 +201,6 @@ static int read_instance(struct control *c, const struct json *line)
     list_init(&instance->missing_node);
     list_init(&instance->attention);
     int rc = fields_read(line, instance_fields(), instance, NULL);
-    for (uint32_t i = 0; rc == 0 && i < instance->previous.count; i++) rc = check_program(&instance->previous.items[i]);
     const struct program_list *crashed = &instance->quarantine.programs;
     for (uint32_t i = 0; rc == 0 && i < crashed->count; i++) rc = check_program(&crashed->items[i]);
     if (rc == 0) rc = read_program(&instance->program, json_get(line, "program"));

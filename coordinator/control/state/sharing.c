@@ -178,7 +178,6 @@ static void collect_filters(struct filters *set, const struct instance *carrier)
     for (uint32_t at = 0; (member = sharing_next_pipeline(carrier, &at)) != NULL;) {
         if (member->status == INSTANCE_STOPPED) continue;
         if (member->program != NULL) add_accepted(set, member, &member->program->pipeline);
-        if (member->previous.count > 0) add_accepted(set, member, &member->previous.items[0].pipeline);
     }
     for (uint32_t at = 0; (member = sharing_next_pipeline(carrier, &at)) != NULL;) {
         const struct text_list *own = &instance_spec(member)->reads.filters;
@@ -201,21 +200,12 @@ static void append_source(struct text_builder *out, const struct instance *carri
     }
 }
 
-/* Returns the stored settings, unless a rollback has left the member with earlier ones. */
-static const struct connector_spec *settings_for(const struct control *c, const struct instance *member,
-                                                 const char *connector)
-{
-    const struct connector_spec *earlier = member->roll == ROLL_NONE && member->program != NULL
-                                               ? connector_list_find(&member->program->contents, connector)
-                                               : NULL;
-    return earlier != NULL ? earlier : &control_connector(c, connector)->spec;
-}
-
 struct program_copy *sharing_carrier_program(const struct control *c, const struct instance *carrier)
 {
     const struct instance *first = sharing_next_pipeline(carrier, &(uint32_t){0});
-    const struct spec_pipeline *model = first == NULL ? NULL : desired_spec(first); /* Removed members come last. */
-    if (model == NULL) return NULL;
+    if (first == NULL || first->status == INSTANCE_STOPPED) return NULL;
+    /* Removed members come last. A feed that has no others still follows its connector, so that they can drain. */
+    const struct spec_pipeline *model = desired_spec(first) != NULL ? desired_spec(first) : instance_spec(first);
     OWNED(text_builder) name = {0}, source = {0};
     if (model->feed_name != NULL)
         text_append_format(&name, "feed:%.*s", NAME_BYTES_MAX, model->feed_name);
@@ -235,7 +225,7 @@ struct program_copy *sharing_carrier_program(const struct control *c, const stru
         program_copy_of((struct program_view){.pipeline = &pipeline, .connectors = &(struct text_list){0}});
     if (model->reads.declaration == NULL) {
         text_list_add(&program->connectors, model->reads.connector);
-        connector_list_add(&program->contents, settings_for(c, first, model->reads.connector));
+        connector_list_add(&program->contents, &control_connector(c, model->reads.connector)->spec);
     }
     return program;
 }

@@ -67,13 +67,6 @@ static void write_group(struct writer *writer, const struct group *group)
     json_field_u64(&writer->w, "instances", group->instances.count);
     if (group->carriers.count > 0) json_field_u64(&writer->w, "carriers", group->carriers.count);
     write_spec(&writer->w, group->spec, group->connectors);
-    if (group->base != NULL) {
-        json_put_key(&writer->w, "base");
-        json_begin_object(&writer->w);
-        fields_write(&writer->w, rollout_base_fields(), group->base);
-        if (group->base->spec != NULL) write_spec(&writer->w, group->base->spec, group->base->connectors);
-        json_end_object(&writer->w);
-    }
     end(writer);
 }
 

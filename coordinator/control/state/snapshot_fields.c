@@ -150,7 +150,6 @@ const struct fields *connector_fields(void)
         U64_FIELD(created_at_ms),
         U64_FIELD(updated_at_ms),
         U64_FIELD(changed_index),
-        U64_FIELD(restored_index),
         U32_FIELD(probed_traits),
         TEXT_FIELD(probed_topic),
     };
@@ -189,24 +188,11 @@ const struct fields *group_fields(void)
         {"rollout_state", FIELD_ENUM, offsetof(self, rollout.state), &rollout_state_names, NULL},
         {"rollout_done", FIELD_U32, offsetof(self, rollout.done), NULL, NULL},
         {"rollout_total", FIELD_U32, offsetof(self, rollout.total), NULL, NULL},
-        {"rollout_failed_pipeline", FIELD_TEXT, offsetof(self, rollout.failed_pipeline), NULL, NULL},
-        {"rollout_error", FIELD_TEXT, offsetof(self, rollout.error), NULL, NULL},
         JSON_FIELD(diagnostics),
         U64_FIELD(paused_at_ms),
         {"paused_pipelines", FIELD_TEXTS, offsetof(self, paused_pipelines), NULL, NULL},
         U64_FIELD(created_at_ms),
         U64_FIELD(updated_at_ms),
-    };
-    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
-    return &table;
-}
-
-const struct fields *rollout_base_fields(void)
-{
-    typedef struct rollout_base self;
-    static const struct field list[] = {
-        U32_FIELD(version),
-        LIST_FIELD(connector_spec_fields, contents),
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
@@ -355,11 +341,8 @@ const struct fields *instance_fields(void)
         BOOL_FIELD(is_sink_down),
         U64_FIELD(cleared_before),
         BOOL_FIELD(is_paused),
-        BOOL_FIELD(was_down),
-        BOOL_FIELD(was_buffering),
         U64_FIELD(rolled_at_ms),
         TEXT_FIELD(preferred_worker),
-        {"previous", FIELD_LIST, offsetof(self, previous), NULL, program_copy_fields},
         BOOL_FIELD(has_run),
         {"standby_epoch", FIELD_U64, offsetof(self, standby.epoch), NULL, NULL},
         {"standby_seq", FIELD_U64, offsetof(self, standby.seq), NULL, NULL},

@@ -13,7 +13,6 @@ const struct fields *removed_worker_fields(void);
 const struct fields *connector_fields(void);
 const struct fields *group_version_fields(void);
 const struct fields *group_fields(void);
-const struct fields *rollout_base_fields(void);
 const struct fields *instance_fields(void);
 const struct fields *migration_fields(void);
 const struct fields *history_event_fields(void);

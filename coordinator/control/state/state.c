@@ -214,46 +214,15 @@ struct program_view instance_program_at(const struct instance *instance, uint64_
     return is_previous ? program_view_of(instance->current.program) : instance_program(instance);
 }
 
-const struct program_copy *instance_previous_program(const struct instance *instance)
-{
-    bool is_rolling =
-        instance->roll == ROLL_STARTED || instance->roll == ROLL_WAITING || instance->roll == ROLL_LEAVING;
-    if (!is_rolling || instance->is_unsubscribed || !instance->current.is_running || !instance->has_run ||
-        instance->previous.count == 0)
-        return NULL;
-    const struct program_copy *previous = &instance->previous.items[0]; /* The last program that ran. */
-    return previous->is_draining || program_views_same(program_view_of(previous), instance_program(instance))
-               ? NULL
-               : previous;
-}
-
-bool instance_is_update_preparing(const struct instance *instance)
-{
-    return instance->handover == HANDOVER_PREPARING && instance_previous_program(instance) != NULL;
-}
-
-const struct spec_pipeline *instance_spec_for_move(const struct instance *instance)
-{
-    const struct program_copy *previous = instance_previous_program(instance);
-    return previous != NULL ? &previous->pipeline : instance_spec(instance);
-}
-
 const struct spec_pipeline *instance_fallback_spec(const struct instance *instance)
 {
     if (!instance_is_draining(instance)) return NULL;
     return spec_pipeline_find(instance->group->spec, text_of(instance_spec(instance)->name));
 }
 
-/* True if the current worker was assigned a new program but has not reported it as running yet. */
-static bool is_replacing(const struct instance *instance)
-{
-    return instance->current.program == NULL && instance->previous.count > 0;
-}
-
 struct program_view instance_running_program(const struct instance *instance)
 {
-    const struct program_copy *previous = is_replacing(instance) ? instance_previous_program(instance) : NULL;
-    return previous != NULL ? program_view_of(previous) : instance_program_at(instance, instance->current.epoch);
+    return instance_program_at(instance, instance->current.epoch);
 }
 
 uint32_t instance_running_version(const struct instance *instance)
@@ -301,7 +270,7 @@ uint32_t program_connectors(const struct control *c, struct program_view program
     return count;
 }
 
-/* After an update or a rollback, a program can have other settings than the stored connector. */
+/* During an update, a program can have other settings than the stored connector. */
 static bool program_has_stored_broker(struct program_view program, const struct connector *connector)
 {
     const struct connector_spec *own =
@@ -353,11 +322,9 @@ bool instance_must_reach(const struct instance *instance)
 {
     bool is_optional = migration_is_probe(instance->migration) ||
                        (instance->migration != NULL && instance->migration->reason == MOVE_REBALANCE);
-    /* The previous program keeps running while the target prepares. */
-    bool is_update = instance->current.program != NULL && instance->current.is_running;
     bool is_state_move = instance->target_sync != TARGET_SYNC_NONE && instance->current.is_running &&
                          instance->current.worker != NULL && !instance->current.worker->is_leaving;
-    return (is_optional || is_update || is_state_move) && instance_is_target_paused(instance);
+    return (is_optional || is_state_move) && instance_is_target_paused(instance);
 }
 
 bool migration_is_probe(const struct migration *migration)
@@ -409,7 +376,7 @@ static bool is_new_error(const struct waiting *waiting, const char *error)
 
 enum instance_status instance_source_status(const struct instance *instance)
 {
-    bool is_outdated = is_replacing(instance) || instance->current.epoch < instance->first_epoch;
+    bool is_outdated = instance->current.epoch < instance->first_epoch;
     return instance->current.is_running && !is_outdated ? INSTANCE_RUNNING : INSTANCE_DEPLOYING;
 }
 
@@ -420,7 +387,7 @@ static bool source_report_changes_state(const struct instance *instance, struct 
     enum instance_status status = is_source ? instance_source_status(instance) : instance->status;
     if (report.state == RUN_RUNNING) return status == INSTANCE_DEPLOYING || status == INSTANCE_FAILED;
     bool has_changed = is_new_error(&instance->current.waiting, report.error) ||
-                       (report.error != NULL && report.is_previous_running != instance->current.is_running);
+                       (report.error != NULL && instance->current.is_running);
     if (report.state == RUN_STARTING) return status != INSTANCE_FAILED && has_changed;
     return is_source || status != INSTANCE_FAILED;
 }
@@ -483,11 +450,6 @@ bool instance_is_buffering(const struct instance *instance)
     return instance->status == INSTANCE_DEPLOYING && instance->is_sink_down && instance_is_processing(instance);
 }
 
-bool instance_was_as_down(const struct instance *instance)
-{
-    return instance->was_down && (!instance->was_buffering || instance_is_buffering(instance));
-}
-
 enum instance_status instance_shown_status(const struct instance *instance)
 {
     const struct instance *host = instance_host(instance);
@@ -534,22 +496,15 @@ static bool spec_uses(const struct spec *spec, const struct text_list *connector
 
 static bool instance_references(const struct instance *instance, const char *connector)
 {
-    if (instance_uses(instance, connector)) return true;
-    if (instance->current.program != NULL && program_view_uses(program_view_of(instance->current.program), connector))
-        return true;
-    for (uint32_t i = 0; i < instance->previous.count; i++)
-        if (program_view_uses(program_view_of(&instance->previous.items[i]), connector)) return true;
-    return false;
+    const struct program_copy *assigned = instance->current.program;
+    return instance_uses(instance, connector) ||
+           (assigned != NULL && program_view_uses(program_view_of(assigned), connector));
 }
 
-/* True if the connector is used by the active spec, the rollback target, or any program that may still be running or
- * subscribed. */
+/* True if the connector is used by the active spec, or by a program that may still be running. */
 static bool group_uses(const struct group *group, const char *connector)
 {
     if (spec_uses(group->spec, group->connectors, connector)) return true;
-    if (group->base != NULL && group->base->spec != NULL &&
-        spec_uses(group->base->spec, group->base->connectors, connector))
-        return true;
     for (uint32_t i = 0; i < group->instances.count; i++)
         if (instance_references(group->instances.items[i], connector)) return true;
     for (uint32_t i = 0; i < group->carriers.count; i++)
@@ -586,7 +541,8 @@ void control_count(const struct control *c, struct control_counts *out)
         for (uint32_t i = 0; i < group->instances.count; i++)
             out->placements[instance_shown_status(group->instances.items[i])]++;
     }
-    LIST_EACH (node, &c->standbys_wanted) out->standbys_wanted++;
+    LIST_EACH (node, &c->standbys_wanted)
+        out->standbys_wanted += instance_wants_standby(container_of(node, struct instance, standby.wanted));
 }
 
 static struct connector_def connector_of(const struct connector_spec *connector, struct arena *arena)

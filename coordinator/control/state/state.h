@@ -7,8 +7,6 @@
  *   the source is asked to stop, or is lost, restarted or fenced. A returning worker thus never resumes an instance
  *   that is starting elsewhere.
  * - The desired set also lists the stopped copies that the worker serves. They are derived from the other assignments.
- * - Until an update has run, the last working program is the first entry of instance.previous. Unrelated moves use that
- *   program, and the update is retried afterwards.
  * - worker.drain stores the request separately from the displayed status, so a drain survives a reconnect of the same
  *   process.
  * - When a worker restarts, its instances get new epochs. Two processes never share an epoch.
@@ -122,15 +120,9 @@ struct connector {
     uint64_t created_at_ms;
     uint64_t updated_at_ms;
     uint64_t changed_index; /* Raft index of the last request that changed the type or parameters. */
-    uint64_t restored_index; /* Raft index of the last rollback that restored earlier settings, or 0. */
     uint32_t probed_traits; /* The result of the last probe of this broker (common/catalog/broker_traits.h), or 0. */
     char *probed_topic; /* The topic of that probe, or NULL. */
 };
-/* Changes whenever the type or a parameter changes. */
-static inline uint64_t connector_revision(const struct connector *connector)
-{
-    return connector->changed_index > connector->restored_index ? connector->changed_index : connector->restored_index;
-}
 
 /* Returns the time of the last recorded failure of `worker` to reach this connector of `instance`, or 0. */
 uint64_t worker_unreachable_at_ms(const struct worker *worker, const struct instance *instance, const char *connector);
@@ -149,9 +141,7 @@ struct assignment {
     struct worker *worker; /* NULL if unassigned. */
     uint64_t epoch;
     uint64_t seq; /* Sequence number of the latest report, or 0. */
-    /* Used only in instance.current. The worker last reported that it runs this program, or the previous one while an
-     * update is pending. */
-    bool is_running;
+    bool is_running; /* Used only in instance.current. The worker last reported that it runs this program. */
     struct waiting waiting; /* Set while the worker cannot connect. */
     struct program_copy *program; /* The assigned program if it differs from the desired one, otherwise NULL. */
     struct list node; /* Node in worker.assigned or worker.incoming. */
@@ -216,7 +206,7 @@ struct copies {
     struct copy_role standby; /* The confirmed standby, which may have stopped since. */
     struct copy_role previous; /* The primary before the latest promotion of a standby. */
     uint64_t promoted_epoch; /* The assignment for which a stopped standby was last promoted. */
-    uint64_t stateless_epoch; /* An assignment that needs nothing from the copy, which stays for a rollback. */
+    uint64_t stateless_epoch; /* An assignment that needs nothing from the copy, which stays until it runs. */
     struct {
         struct holder *items;
         uint32_t count;
@@ -331,14 +321,10 @@ struct instance {
     bool is_unsubscribed; /* The replica was asked to unsubscribe and has not been reactivated. */
     uint64_t processing_epoch; /* The last assignment that reported RUN_CLAIM_PROCESSING, or 0. */
     bool is_sink_down; /* The latest report of that assignment had this claim. */
-    bool was_down; /* The instance was already failing before its last update and has not run since. */
-    bool was_buffering; /* Only a sink was failing, so the previous program still processed its inputs. */
     uint64_t rolled_at_ms; /* Start of the instance's rollout step. */
     char *preferred_worker; /* The worker planned for a pending update, or NULL. */
     /* The desired program if it differs from the group's active version, otherwise NULL. */
     struct program_copy *program;
-    /* The last program that ran, until the desired one runs. */
-    struct program_list previous;
     bool has_run; /* The broker sessions of the first record in `sessions` exist. */
     struct list attention; /* Node in control.attention. */
 };
@@ -375,15 +361,6 @@ struct rollout {
     enum rollout_state state; /* ROLLOUT_NONE until the first update. */
     uint32_t done;
     uint32_t total;
-    char *failed_pipeline;
-    char *error;
-};
-
-struct rollout_base { /* The version that a failed rollout restores. */
-    uint32_t version;
-    struct spec *spec; /* NULL if only connectors changed. */
-    struct text_list *connectors; /* Connector names for each pipeline of `spec`. */
-    struct connector_list contents; /* Original settings of the connectors that have changed. */
 };
 
 struct group {
@@ -392,13 +369,12 @@ struct group {
     struct spec *spec; /* Spec of the active version. */
     struct text_list *connectors; /* Names of the cluster connectors used by each pipeline of `spec`. */
     uint32_t version; /* The active version. */
-    uint32_t last_version; /* Highest version so far. Numbers are not reused after a rollback. */
+    uint32_t last_version; /* Highest version so far. It exceeds `version` only after a rollback by release 0.3. */
     struct {
         struct group_version *items;
         uint32_t count;
     } versions; /* oldest first, at most retention.versions */
     struct rollout rollout;
-    struct rollout_base *base; /* NULL unless a rollout is in progress. */
     char *diagnostics; /* Serialized JSON array, or NULL. */
     uint64_t paused_at_ms; /* 0 unless the group is paused. */
     struct text_list paused_pipelines; /* The names of the pipelines that are paused on their own. */
@@ -506,7 +482,7 @@ struct control {
     struct list requests_with_body;
     uint64_t requests_bytes; /* Total size of the stored response bodies. */
     struct list attention; /* Deploying, migrating and failed instances, which the planner must check. */
-    /* Running stateful instances without an in-sync standby. Those with a sync in progress come first. */
+    /* The candidates for instance_wants_standby. Those with a sync in progress come first. */
     struct list standbys_wanted;
     struct list missing_dependencies; /* The instances whose list `missing` is not empty. */
     uint32_t suspects; /* Number of instances with a nonzero out-of-memory count. */
@@ -570,20 +546,13 @@ bool instance_is_prime_suspect(const struct instance *instance, uint32_t pending
 const struct assignment *instance_next(const struct instance *instance);
 /* Returns the program that the instance should run. */
 struct program_view instance_program(const struct instance *instance);
-/* Returns the program that keeps running while an update is pending, or NULL. Moves that are unrelated to the update
- * use this program. */
-const struct program_copy *instance_previous_program(const struct instance *instance);
-/* These return the program that is running on the current worker, and its group version. If none is running, they use
- * the assigned program. */
+/* These return the program that is assigned to the current worker, and its group version. */
 struct program_view instance_running_program(const struct instance *instance);
 uint32_t instance_running_version(const struct instance *instance);
 /* True if the instance must be restarted for a new group version in which its program is `next`. */
 bool instance_must_update(const struct instance *instance, struct program_view next);
-/* True if the target of an update has not reached its brokers yet, so the previous program is still in effect. */
-bool instance_is_update_preparing(const struct instance *instance);
-/* Returns the spec to use for a move that is unrelated to an update. This is the previous spec while an update is
- * pending. */
-const struct spec_pipeline *instance_spec_for_move(const struct instance *instance);
+/* True if the instance's rollout step has started, but waits for a restart or a move to finish. */
+bool update_is_postponed(const struct instance *instance);
 /* Returns the active version of a draining instance's pipeline, or NULL. Its selector applies if no worker is available
  * under the instance's own selector, which no update can correct. */
 const struct spec_pipeline *instance_fallback_spec(const struct instance *instance);
@@ -612,7 +581,7 @@ bool instance_awaits_predecessors(const struct instance *instance, uint64_t epoc
  * the end. */
 struct instance *instance_next_predecessor(const struct instance *successor, uint32_t *at);
 bool group_is_resharding(const struct group *group); /* True while an instance has a reshard role. */
-/* Returns a pipeline whose instances `next` changes although the previous change is past its rollback, or NULL. */
+/* Returns a pipeline whose instances `next` changes although the predecessors are already draining, or NULL. */
 const struct spec_pipeline *group_reshard_conflict(const struct group *group, const struct spec *next);
 /* True if the replica was asked to unsubscribe and process the rest of its broker session. */
 bool instance_is_draining(const struct instance *instance);
@@ -630,7 +599,7 @@ const struct connector_def *program_connector_defs(const struct control *c, stru
 /* True if the target of a move should prepare but not connect yet. */
 bool instance_is_target_paused(const struct instance *instance);
 /* True if the target must reach its connectors before it reports as prepared. This applies to probes, to
- * rebalancing, to updates of a running instance, and to moves of its state unless its worker is shutting down. */
+ * rebalancing, and to moves of its state unless its worker is shutting down. */
 bool instance_must_reach(const struct instance *instance);
 /* True for a probe, a migration that completes only if the target can reach a connector that the source cannot. Accepts
  * NULL. */
@@ -641,7 +610,6 @@ struct report_view {
     enum run_state state;
     const char *error; /* May be NULL. */
     uint64_t seq; /* 0 if not reported. */
-    bool is_previous_running;
 };
 /* True if applying the report would change the state. Senders repeat a report until this returns false. */
 bool instance_report_changes_state(const struct instance *instance, const struct worker *worker,
@@ -659,9 +627,8 @@ bool instance_standby_report_is_new(const struct instance *instance, const struc
 /* True if COMMAND_WORKER_SILENT would have an effect. This requires the worker to host a standby, or a primary with an
  * in-sync standby, for an instance that is not being moved or updated. */
 bool worker_is_in_standby_pair(const struct worker *worker);
-/* True if a drain or migration must wait, because it would drop the in-sync standby during an update. An update that
- * waits for a connector can take long, so it defers a move only during a shutdown. The standby takes over if the worker
- * stops the instance first. */
+/* True if a drain or migration must wait, because it would drop the in-sync standby during an update. The standby
+ * takes over if the worker stops the instance first. */
 bool instance_defers_move(const struct instance *instance);
 /* True if an update is pending, and the standby's epoch still has the previous program. */
 bool instance_standby_is_outdated(const struct instance *instance);
@@ -669,6 +636,8 @@ bool instance_standby_is_outdated(const struct instance *instance);
 uint64_t instance_standby_link(const struct instance *instance);
 /* True if the instance is stateful and therefore needs a standby. */
 bool instance_is_stateful(const struct instance *instance);
+/* True if a stateful instance lacks an in-sync standby and could replicate to one, even while it is disconnected. */
+bool instance_wants_standby(const struct instance *instance);
 /* Returns the reason why a stateful instance has no standby. Returns NULL if it has one or needs none. */
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);
 /* Counts the instances that lack an in-sync standby although another ready worker matches their selector. */
@@ -697,12 +666,10 @@ bool instance_is_running(const struct instance *instance);
 /* True if the instance is running, or is stateful and consumes inputs while a sink fails. */
 bool instance_is_processing(const struct instance *instance);
 /* True if the instance would be running, except that a sink is not connected and its outputs are queued. False during
- * the first deployment and during a rollout, where such a sink is probably misconfigured. */
+ * the first deployment, where such a sink is probably misconfigured, and during a rollout. */
 bool instance_is_sink_down(const struct instance *instance);
 /* True if the current assignment processes its inputs while a sink is down, even during a rollout. */
 bool instance_is_buffering(const struct instance *instance);
-/* True if a rollback would not help, because the instance worked no better before its last update. */
-bool instance_was_as_down(const struct instance *instance);
 /* True if the instance can be traced and takes injections. */
 static inline bool instance_accepts_requests(const struct instance *instance)
 {
@@ -716,8 +683,6 @@ bool instance_runs_undisturbed(const struct instance *instance);
 /* Lists the groups that use a connector and returns their number. The caller frees the array *out, but not the
  * groups. */
 uint32_t control_connector_users(const struct control *c, const char *name, const struct group ***out);
-/* True if the instance uses older settings of the connector than the stored ones, for example after a rollback. */
-bool instance_has_old_connector(const struct instance *instance, const char *connector);
 /* True if the instance's program or dead letter output uses the cluster connector. */
 bool instance_uses(const struct instance *instance, const char *connector);
 

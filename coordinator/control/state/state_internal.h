@@ -13,7 +13,6 @@ void removed_worker_free(struct removed_worker *removed);
 void connector_free(struct connector *connector);
 /* Frees per-pipeline connector lists. */
 void uses_free(struct text_list *connectors, uint32_t count);
-void rollout_base_free(struct rollout_base *base);
 void group_free(struct group *group);
 void instance_rename(struct instance *instance); /* Recomputes the name after a spec change. */
 /* Updates the instance's membership in control.standbys_wanted. Call after a change to its status, statefulness or

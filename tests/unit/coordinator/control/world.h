@@ -56,9 +56,6 @@ int world_report(struct world *w, const char *worker, const char *group, const c
  * number. */
 int world_report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
                          const char *error, uint64_t seq);
-/* Reports that an update is waiting for the connector `mq` while the previous program keeps running. */
-int world_report_update_waiting(struct world *w, const char *worker, const char *group, const char *instance,
-                                uint64_t epoch, const char *error);
 /* Starts a manual migration of the instance to the worker `target`. */
 int world_move(struct world *w, const struct instance *instance, const char *target);
 /* Reports for the worker that serves its stopped copy. RUN_STALE means that it has none. `standby` and `standby_lost`
