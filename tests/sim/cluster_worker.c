@@ -1,8 +1,7 @@
 /* A simulated worker that combines the real agent (worker/agent) with model pipelines.
  *
  * An instance takes a random time to start and to stop. The broker allows one connection per pipeline, so a new
- * connection closes the previous one. The disconnected worker then asks its coordinator to confirm ownership. If an
- * update cannot reach its second broker, the previous program keeps running.
+ * connection closes the previous one. The disconnected worker then asks its coordinator to confirm ownership.
  *
  * A pipeline's state is the number of the last input that it read. With an in-sync standby, an input is acknowledged
  * only after it has been replicated. A stopped instance leaves a savepoint for the next owner. */
@@ -75,11 +74,6 @@ static void release(const struct run *run)
 {
     if (is_holder(run)) cluster_pipeline(run->model->cluster, run->pipeline_id)->holder[0] = '\0';
 }
-/* Returns true if the previous program is still running and holds the broker session under the update's epoch. */
-static bool is_replacing(const struct run *run)
-{
-    return is_holder(run) && cluster_pipeline(run->model->cluster, run->pipeline_id)->program != run->program;
-}
 static uint64_t epoch_in_phase(const struct run *run, enum link_phase phase)
 {
     if (run->target.phase == phase) return run->target.epoch;
@@ -91,7 +85,6 @@ static void report(struct run *run, enum run_state state, bool needs_confirm)
         .pipeline_id = run->pipeline_id,
         .epoch = run->epoch,
         .state = state,
-        .is_previous_running = is_replacing(run),
         .error = state == RUN_FAILED                                                                        ? "broken"
                  : state == RUN_STARTING && run->standby.phase != LINK_LOST && run->claim == RUN_CLAIM_NONE ? "away"
                                                                                                             : NULL,

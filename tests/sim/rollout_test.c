@@ -65,13 +65,13 @@ static bool is_finished(void *cluster)
            cluster_is_converged(cluster);
 }
 
-/* Checks that every instance runs the group's active version. */
+/* Checks that every instance runs the new version. */
 static void check_active_version(const struct cluster *cluster)
 {
-    const char *wanted = group(cluster)->version == 2 ? "new" : group(cluster)->spec->pipelines.items[0].source;
+    CHECK_INT(group(cluster)->version, 2);
     CHECK_INT(group(cluster)->instances.count, PIPELINES);
     for (uint32_t i = 0; i < PIPELINES; i++) {
-        CHECK_STR(instance_spec(group(cluster)->instances.items[i])->source, wanted);
+        CHECK_STR(instance_spec(group(cluster)->instances.items[i])->source, "new");
         CHECK(group(cluster)->instances.items[i]->roll == ROLL_NONE);
     }
 }
@@ -117,14 +117,6 @@ TEST(rollout_completes_after_a_crash_at_any_point)
 }
 
 /* ---- Updates that wait for a broker ---- */
-#define IDLE_MS_MAX 3000u /* Longest allowed pipeline downtime, well below the update timeout. */
-
-static const char *idle_pipeline(struct cluster *cluster)
-{
-    for (uint32_t i = 0; i < cluster->pipelines_count; i++)
-        if (cluster->pipelines[i].holder[0] == '\0') return cluster->pipelines[i].pipeline_id;
-    return NULL;
-}
 static void random_fault(struct cluster *cluster)
 {
     struct sim *sim = cluster->sim;
@@ -149,46 +141,30 @@ static void random_fault(struct cluster *cluster)
         return;
     }
 }
-/* With even seeds the broker becomes reachable and the update completes. With odd seeds the update is rolled back. */
-TEST(previous_program_survives_faults_while_an_update_waits)
+TEST(update_stays_through_faults_and_an_outage_longer_than_every_timeout)
 {
-    uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", 60), longest_ms = 0;
+    uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", 30);
     for (uint64_t seed = first; seed < first + count; seed++) {
         struct cluster *cluster = start_cluster(seed, 0);
         cluster->unreachable_source = "new";
         update(cluster);
-        sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 2000));
+        sim_run_ms(cluster->sim, 100 + rng_below(sim_rng(cluster->sim), 2000));
         random_fault(cluster);
-        for (uint64_t idle_ms = 0; sim_now_ms(cluster->sim) < 60000 && !is_finished(cluster);
-             sim_run_ms(cluster->sim, 20)) {
-            idle_ms = idle_pipeline(cluster) == NULL ? 0 : idle_ms + 20;
-            if (idle_ms > longest_ms) longest_ms = idle_ms;
-            if (idle_ms > IDLE_MS_MAX) {
-                test_fail(__FILE__, __LINE__, "%.*s\nseed %u: pipeline %s was down for too long",
-                          TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed, idle_pipeline(cluster));
-                break;
-            }
-            if (seed % 2 == 0 && sim_now_ms(cluster->sim) > 20000) cluster->unreachable_source = NULL;
-        }
+        sim_run_ms(cluster->sim, 45000);
+        cluster->unreachable_source = NULL;
         CHECK(sim_run_until(cluster->sim, is_finished, cluster, 60000));
-        CHECK_STR(rollout_state_name(group(cluster)->rollout.state), seed % 2 == 0 ? "done" : "rolled_back");
         check_active_version(cluster);
         cluster_free(cluster);
     }
-    printf("%u waiting updates, longest pipeline downtime %u ms\n", (unsigned)count, (unsigned)longest_ms);
 }
 
-TEST(failed_start_rolls_back_the_whole_group)
+TEST(failed_start_is_retried_with_the_new_version)
 {
-    uint32_t rolled_back = 0;
     for (uint64_t seed = 1; seed <= TEST_MANY(40, 12); seed++) {
         struct cluster *cluster = start_cluster(seed, 10);
         update(cluster);
         CHECK(sim_run_until(cluster->sim, is_finished, cluster, 200000));
-        rolled_back += group(cluster)->rollout.state == ROLLOUT_ROLLED_BACK;
         check_active_version(cluster);
         cluster_free(cluster);
     }
-    /* The seeds must cover both completed and rolled-back updates. */
-    CHECK(rolled_back > 2 && rolled_back < TEST_MANY(40, 12) - 2);
 }

@@ -2,7 +2,6 @@
  * and reports may be late or wrong. The tests check these properties:
  * - The program assigned at an epoch never changes, because a worker would not be notified of the change.
  * - An instance with status Running runs its desired program.
- * - The previous program keeps running until the update has reached its brokers, even across a failover.
  * - A standby takes over only if it was in sync. An in-sync standby takes over when its primary is lost.
  * - The state passes only to a worker that was reported as in sync, whether its source was running or had stopped.
  * - A worker is notified of every change to its desired set.
@@ -27,15 +26,6 @@
 struct step { /* The action of a step is determined by its seed and the current state. */
     uint64_t seed;
 };
-struct last_run { /* The program that a pipeline last ran and is expected to keep running. */
-    uint64_t program; /* Hash of the program, or 0 if there is none. */
-    char zone; /* Zone that the program requires, or '\0' for any zone. */
-    const char *worker; /* Worker that ran the program. */
-    uint64_t incarnation; /* Incarnation of the worker when it ran the program. */
-    const char *prepared_on; /* Worker on which a new program was prepared and reached its brokers. */
-    uint64_t prepared; /* Hash of the prepared program. */
-    bool is_unplaceable; /* True if no other worker could run the program when the last plan started. */
-};
 struct standby_model { /* The most recent standby of a pipeline. */
     uint64_t epoch, link; /* See instance_standby_link. */
     const char *worker, *source; /* Worker ids of the standby and the primary. */
@@ -50,7 +40,6 @@ struct history {
     struct world world;
     struct map standbys; /* Maps a pipeline id to its struct standby_model. */
     struct map copies; /* Maps a pipeline id to its struct copy_model. */
-    struct map last_run; /* Maps a pipeline id to its struct last_run. */
     /* Maps a pipeline id and epoch to the hash of the assigned program (a heap-allocated uint64_t). */
     struct map assigned;
     struct {
@@ -82,13 +71,11 @@ static void history_begin(struct history *h)
 static void history_end(struct history *h)
 {
     MAP_EACH (entry, &h->assigned) free(entry->value);
-    MAP_EACH (entry, &h->last_run) free(entry->value);
     MAP_EACH (entry, &h->standbys) free(entry->value);
     MAP_EACH (entry, &h->copies) free(entry->value);
     map_free(&h->copies);
     map_free(&h->standbys);
     map_free(&h->assigned);
-    map_free(&h->last_run);
     text_builder_free(&h->trace);
     world_free(&h->world);
 }
@@ -139,107 +126,9 @@ static void show(struct history *h, const struct instance *instance)
                        instance->group->rollout.state == ROLLOUT_ROLLING ? ", rollout in progress" : "");
 }
 
-/* ---- The previous program keeps running during an update ---- */
-static struct last_run *last_run_of(struct history *h, const struct instance *instance)
-{
-    struct last_run *last_run = map_get_cstr(&h->last_run, instance->pipeline_id);
-    if (last_run != NULL) return last_run;
-    last_run = mem_zalloc(sizeof *last_run);
-    (void)map_put_cstr(&h->last_run, instance->pipeline_id, last_run);
-    return last_run;
-}
 static const char *id_of(const struct worker *worker)
 {
     return worker_ids[worker->id[1] - '1'];
-}
-static void note_running(struct history *h, const struct instance *instance, const struct worker *worker,
-                         uint64_t epoch)
-{
-    struct last_run *last_run = last_run_of(h, instance);
-    struct program_view program = instance_program_at(instance, epoch);
-    const char *zone = label_get(&program.pipeline->worker_selector, "zone");
-    last_run->program = program.is_draining ? 0 : hash_of(h, program);
-    last_run->zone = zone == NULL ? '\0' : zone[0];
-    last_run->worker = id_of(worker);
-    last_run->incarnation = worker->incarnation;
-}
-static void note_prepared(struct history *h, const struct instance *instance, const struct worker *worker,
-                          uint64_t epoch)
-{
-    struct last_run *last_run = last_run_of(h, instance);
-    last_run->prepared = hash_of(h, instance_program_at(instance, epoch));
-    last_run->prepared_on = id_of(worker);
-}
-static bool is_process_of(const struct last_run *last_run, const struct worker *worker)
-{
-    return strcmp(worker->id, last_run->worker) == 0 && worker->incarnation == last_run->incarnation;
-}
-/* Returns true if the worker can run the program, no matter which other instances are placed at the same time. */
-static bool is_eligible(const struct history *h, const struct worker *worker, const struct last_run *last_run)
-{
-    bool is_available = worker_is_ready(worker) &&
-                        liveness_loss_cause(&h->world.liveness, worker, h->world.now_ms) == WORKER_REASON_NONE;
-    bool matches_zone = last_run->zone == '\0' || last_run->zone == label_get(&worker->labels, "zone")[0];
-    return is_available && matches_zone && worker->max_pipelines > h->world.control->instances.count &&
-           !worker_is_flapping(worker);
-}
-/* Returns true if a worker other than `excluded` can run the program. `excluded` may be NULL. */
-static bool has_eligible_worker(const struct history *h, const struct last_run *last_run, const char *excluded)
-{
-    bool has = false;
-    MAP_EACH (entry, &h->world.control->workers)
-        has |= is_eligible(h, entry->value, last_run) && (excluded == NULL || strcmp(entry->key, excluded) != 0);
-    return has;
-}
-static bool is_rolling(const struct instance *instance)
-{
-    return instance->roll == ROLL_STARTED || instance->roll == ROLL_WAITING;
-}
-/* Returns true if the last program is no longer expected to run, for example after a failure or a rollback. */
-static bool has_ended(const struct history *h, const struct instance *instance, const struct last_run *last_run)
-{
-    switch (instance->status) {
-    case INSTANCE_QUARANTINED: return true;
-    case INSTANCE_WAITING_FOR_STATE:
-    case INSTANCE_FAILED: return instance->failures > 0 || instance->roll != ROLL_STARTED;
-    case INSTANCE_DEPLOYING:
-        if (instance->current.waiting.error != NULL && !instance->current.is_running) return true;
-        break;
-    case INSTANCE_RUNNING:
-    case INSTANCE_MIGRATING:
-    case INSTANCE_STOPPED: break;
-    }
-    return instance_is_draining(instance) ||
-           (!is_rolling(instance) && hash_of(h, instance_program(instance)) != last_run->program);
-}
-/* Returns the assignment that is connected or connecting to the broker, or NULL. */
-static const struct assignment *connecting(const struct instance *instance)
-{
-    if (instance->target.worker != NULL) return instance_is_target_paused(instance) ? NULL : &instance->target;
-    bool is_available = instance->current.worker != NULL && !instance_is_source_gone(instance) &&
-                        !worker_is_lost(instance->current.worker);
-    return is_available ? &instance->current : NULL;
-}
-static void check_previous_keeps_running(struct history *h, const struct instance *instance)
-{
-    struct last_run *last_run = last_run_of(h, instance);
-    const struct assignment *now = connecting(instance);
-    if (has_ended(h, instance, last_run)) last_run->program = 0;
-    if (last_run->program == 0 || now == NULL || !is_rolling(instance) || is_process_of(last_run, now->worker) ||
-        h->has_failed)
-        return;
-    uint64_t program = hash_of(h, instance_program_at(instance, now->epoch));
-    bool is_reached = program == last_run->prepared && strcmp(now->worker->id, last_run->prepared_on) == 0;
-    if (program == last_run->program || is_reached) return;
-    if (last_run->is_unplaceable || !has_eligible_worker(h, last_run, NULL)) {
-        last_run->program = 0; /* No worker can run the previous program, so starting the update is allowed. */
-        return;
-    }
-    h->has_failed = true;
-    text_append_format(&h->trace,
-                       "!! %s/%s at epoch %u replaced the previous program before the update reached its brokers\n",
-                       instance->group->name, instance->name, (unsigned)now->epoch);
-    show(h, instance);
 }
 
 /* ---- Moves ---- */
@@ -392,7 +281,6 @@ static void check(struct history *h)
     const struct control *c = h->world.control;
     MAP_EACH (entry, &c->workers)
         if (!worker_is_lost(entry->value)) control_desired(c, entry->value, check_assignment, h);
-    MAP_EACH (entry, &c->instances) check_previous_keeps_running(h, entry->value);
     MAP_EACH (entry, &c->instances) check_standby(h, entry->value);
     MAP_EACH (entry, &c->instances) check_primary(h, entry->value);
     MAP_EACH (entry, &c->workers)
@@ -432,8 +320,6 @@ static void report_running(struct history *h, const struct instance *instance, c
         if (worker == instance_next(instance)->worker) advance_move(h, instance, worker, epoch);
         return;
     }
-    if (instance_report_changes_state(instance, worker, (struct report_view){.epoch = epoch, .state = RUN_RUNNING}))
-        note_running(h, instance, worker, epoch);
     bool has_state = strcmp(instance_program_at(instance, epoch).pipeline->source, "s0") != 0;
     if (has_state && worker == instance->current.worker && instance_standby_is_outdated(instance) && epoch % 4 != 0)
         (void)!world_report_edit(&h->world, instance);
@@ -444,22 +330,6 @@ static void report_running(struct history *h, const struct instance *instance, c
                                      instance->standby.worker == NULL ? instance->copies.standby.epoch : 0);
     MAP_EACH (entry, &h->world.control->instances)
         check_primary(h, entry->value); /* The state may have been released. */
-}
-static void report_waiting(struct history *h, const struct instance *instance, const struct worker *worker,
-                           uint64_t epoch)
-{
-    struct last_run *last_run = last_run_of(h, instance);
-    uint64_t program = hash_of(h, instance_program_at(instance, epoch));
-    /* The last program has either lost its broker or been replaced by the prepared program. */
-    if (program == last_run->program || program == last_run->prepared) last_run->program = 0;
-    /* A worker replaces the previous program only after that program's standby was removed. */
-    bool has_standby = instance_standby_is_outdated(instance) && worker == instance->current.worker;
-    if (has_standby || (last_run->program != 0 && is_process_of(last_run, worker)))
-        (void)!world_report_update_waiting(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch,
-                                           "away");
-    else
-        (void)!world_report_waiting(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, "away",
-                                    0);
 }
 static void report_all_running(struct history *h)
 {
@@ -476,18 +346,8 @@ static void report_all_running(struct history *h)
 }
 
 /* ---- Random steps ---- */
-/* Clears the expected program of failed and unplaced instances. If a program was not running before an update, it may
- * stay down while the update is in progress. */
-static void clear_failed_programs(struct history *h)
-{
-    MAP_EACH (entry, &h->world.control->instances) {
-        const struct instance *instance = entry->value;
-        if (instance_needs_worker(instance)) last_run_of(h, instance)->program = 0;
-    }
-}
 static void put_group(struct history *h, struct rng *r)
 {
-    clear_failed_programs(h);
     struct text_builder spec = {0};
     static const char *const zones[] = {"a", "b", "c"}; /* No worker is in zone c. */
     bool uses_mq = rng_below(r, 2) == 0;
@@ -535,17 +395,10 @@ static void report(struct history *h, struct rng *r)
     }
     text_append_format(&h->trace, "%s reports %s/%s at epoch %u: %s\n", worker->id, instance->group->name,
                        instance->name, (unsigned)epoch, run_state_name(state));
-    struct last_run *last_run = last_run_of(h, instance);
-    if (state == RUN_PREPARED && is_target) note_prepared(h, instance, worker, epoch);
-    bool has_ended = state == RUN_FAILED || state == RUN_STOPPED || state == RUN_FENCED || state == RUN_STALE;
-    if (has_ended && last_run->program != 0 && is_process_of(last_run, worker)) last_run->program = 0;
-    bool has_failed_to_restart = state == RUN_FAILED && !instance->current.is_running &&
-                                 hash_of(h, instance_program_at(instance, epoch)) == last_run->program;
-    if (has_failed_to_restart) last_run->program = 0;
     if (state == RUN_RUNNING)
         report_running(h, instance, worker, epoch);
     else if (state == RUN_STARTING)
-        report_waiting(h, instance, worker, epoch);
+        (void)!world_report_waiting(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, "away", 0);
     else
         (void)!world_report(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, state);
 }
@@ -560,7 +413,6 @@ static void report_standby(struct history *h, struct rng *r)
     if (instance_standby_is_outdated(instance) && !worker_is_lost(instance->current.worker) && rng_below(r, 2) == 0) {
         text_append_format(&h->trace, "%s edits %s/%s\n", instance->current.worker->id, instance->group->name,
                            instance->name);
-        last_run_of(h, instance)->program = 0;
         (void)!world_report_edit(&h->world, instance);
         return;
     }
@@ -574,10 +426,6 @@ static void report_standby(struct history *h, struct rng *r)
 }
 static void plan(struct history *h)
 {
-    MAP_EACH (entry, &h->last_run) {
-        struct last_run *last_run = entry->value;
-        last_run->is_unplaceable = last_run->program != 0 && !has_eligible_worker(h, last_run, last_run->worker);
-    }
     text_append_format(&h->trace, "plan at %u: %s\n", (unsigned)h->world.wall_ms, world_plan(&h->world));
     (void)world_run(&h->world);
 }
@@ -606,7 +454,6 @@ static void mark_silent(struct history *h, const char *worker_id)
 static void change_connector(struct history *h, struct rng *r)
 {
     const char *host = rng_below(r, 2) == 0 ? "b1" : "b2";
-    clear_failed_programs(h);
     text_append_format(&h->trace, "mq is at %s\n", host);
     (void)!world_connector(&h->world, "mq", host);
 }
@@ -727,7 +574,6 @@ static void restore_elsewhere(struct history *h)
     text_append_cstr(&h->trace, "a backup is restored into a new cluster\n");
     control_move_to_new_cluster(c, "another", h->world.wall_ms);
     h->world.index = c->applied_index;
-    MAP_EACH (entry, &h->last_run) *(struct last_run *)entry->value = (struct last_run){0};
     MAP_EACH (entry, &h->standbys) *(struct standby_model *)entry->value = (struct standby_model){0};
     MAP_EACH (entry, &h->copies) *(struct copy_model *)entry->value = (struct copy_model){0};
     control_snapshot(c, &snapshot);

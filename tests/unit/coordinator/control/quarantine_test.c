@@ -348,7 +348,7 @@ TEST(a_quarantine_ends_only_when_the_new_program_runs)
     struct world w;
     const struct instance *p0 = start_quarantined(&w);
     CHECK_INT(world_put(&w, FIXED, NULL), 0);
-    CHECK_INT(world_report_update_waiting(&w, "w1", "g", "p0", p0->current.epoch, "refused"), 0);
+    CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", p0->current.epoch, "refused", 0), 0);
     CHECK(is_paused_in_quarantine(p0));
     restart_worker(&w, "w1"); /* The previous program runs first. */
     CHECK(is_paused_in_quarantine(p0));

@@ -302,7 +302,7 @@ TEST(the_carrier_subscribes_before_a_member_changes_and_unsubscribes_afterwards)
     world_free(&w);
 }
 
-TEST(a_connector_change_that_the_carrier_cannot_use_is_rolled_back)
+TEST(a_connector_change_stays_although_the_carrier_fails)
 {
     struct world w;
     setup(&w, "a=t b=t");
@@ -311,22 +311,9 @@ TEST(a_connector_change_that_the_carrier_cannot_use_is_rolled_back)
     CHECK_STR(label_get(&instance_program(carrier).contents->items[0].params, "host"), "wrong");
     report(&w, carrier, &carrier->current, RUN_FAILED);
     converge(&w);
-    CHECK_STR(group_of(&w)->rollout.failed_pipeline, "a");
-    CHECK_STR(label_get(&instance_program(carrier).contents->items[0].params, "host"), "b1");
-    CHECK_STR(label_get(&control_connector(w.control, "mq")->spec.params, "host"), "b1");
-    world_free(&w);
-}
-
-TEST(a_rollback_during_a_takeover_does_not_change_the_program_of_an_epoch)
-{
-    struct world w;
-    setup(&w, "a=t/1 b=t/1");
-    const struct instance *carrier = carrier_of(&w, "a");
-    CHECK_INT(world_lose(&w, "w1") + world_connector(&w, "mq", "b2") + put(&w, "a=t/1 b=t/#"), 0);
-    uint64_t epoch = carrier->target.epoch;
-    report(&w, carrier, &carrier->target, RUN_FAILED);
-    CHECK_INT(group_of(&w)->rollout.state, ROLLOUT_ROLLED_BACK);
-    CHECK(carrier->target.epoch == epoch && reads(carrier, "t/1"));
+    CHECK_INT(group_of(&w)->rollout.state, ROLLOUT_DONE);
+    CHECK_STR(label_get(&instance_program(carrier).contents->items[0].params, "host"), "wrong");
+    CHECK_STR(label_get(&control_connector(w.control, "mq")->spec.params, "host"), "wrong");
     world_free(&w);
 }
 

@@ -302,7 +302,7 @@ static void setup_updating(struct world *w)
 {
     setup_in_sync(w);
     CHECK_INT(world_put(w, "{'name':'g','pipelines':[{'name':'p0','source':'t'}]}", NULL), 0);
-    CHECK_INT(world_report_update_waiting(w, "w1", "g", "p0", 3, "away"), 0);
+    CHECK_INT(world_report_waiting(w, "w1", "g", "p0", 3, "away", 0), 0);
     CHECK_STR(world_show(w, "p0"), "p0 Deploying w1@3+w2@2");
 }
 

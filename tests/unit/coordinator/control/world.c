@@ -232,8 +232,8 @@ int world_report(struct world *w, const char *worker, const char *group, const c
     return world_apply(w, cmd);
 }
 
-static int report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
-                          const char *error, uint64_t seq, bool is_previous_running)
+int world_report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
+                          const char *error, uint64_t seq)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     const char *pipeline_id = id_of(w, group, instance);
@@ -241,20 +241,7 @@ static int report_waiting(struct world *w, const char *worker, const char *group
     report->error = command_text(cmd, text_of(error));
     report->connector = command_text(cmd, TEXT("mq"));
     report->seq = seq;
-    report->is_previous_running = is_previous_running;
     return world_apply(w, cmd);
-}
-
-int world_report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
-                         const char *error, uint64_t seq)
-{
-    return report_waiting(w, worker, group, instance, epoch, error, seq, false);
-}
-
-int world_report_update_waiting(struct world *w, const char *worker, const char *group, const char *instance,
-                                uint64_t epoch, const char *error)
-{
-    return report_waiting(w, worker, group, instance, epoch, error, 0, true);
 }
 
 int world_report_sink_down(struct world *w, const struct instance *instance)
@@ -330,7 +317,6 @@ int world_report_edit(struct world *w, const struct instance *instance)
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     struct command_report *report =
         one_report(cmd, instance->current.worker->id, instance->pipeline_id, instance->current.epoch, RUN_STARTING);
-    report->is_previous_running = true;
     report->standby = instance_standby_link(instance);
     return world_apply(w, cmd);
 }

@@ -524,13 +524,7 @@ static bool is_forwarded(struct peer *in, struct peer *out, const char *payload)
         is_ok = peer_receive(out, &message, TEST_TIMEOUT_MS);
     return is_ok;
 }
-static bool has_reconnected(struct rig *rig, void *arg)
-{
-    (void)arg;
-    return rig_metric(rig, "perun_pipeline_mqtt_connected{group=\"grp\",pipeline=\"px\",connector=\"mq\"} ") > 0 &&
-           rig_metric(rig, "perun_pipeline_mqtt_reconnects_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"} ") > 0;
-}
-TEST_EACH_CLIENT(old_version_runs_until_the_new_broker_is_reachable)
+TEST_EACH_CLIENT(update_does_not_wait_for_its_new_broker)
 {
     struct broker broker, sink;
     struct rig rig;
@@ -545,26 +539,15 @@ TEST_EACH_CLIENT(old_version_runs_until_the_new_broker_is_reachable)
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 2, .source = TWO_BROKERS, .broker = &broker, .sink = &sink}),
               0);
     CHECK(rig_until_state(&rig, RUN_STARTING) && rig.epoch == 2);
-    CHECK(strstr(rig.error, "connection refused") != NULL && rig.is_previous_running);
-    CHECK(is_forwarded(&in, &out, "{\"n\":50}"));
-    broker_stop(&broker); /* The old version must also reconnect after its own broker restarts. */
-    broker_restart(&broker);
-    peer_close(&in);
-    peer_close(&out);
-    CHECK(peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "out"));
-    CHECK(rig_until(&rig, has_reconnected, NULL));
-    CHECK(is_forwarded(&in, &out, "{\"n\":54}"));
-    CHECK(rig_inject(&rig, "p1", "Reading", "{\"n\":55}"));
-    /* Roll back the update. */
+    CHECK(strstr(rig.error, "connection refused") != NULL);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 3, .source = ONE_BROKER, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 3);
     CHECK(is_forwarded(&in, &out, "{\"n\":51}"));
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 4, .source = TWO_BROKERS, .broker = &broker, .sink = &sink}),
               0);
     CHECK(rig_until_state(&rig, RUN_STARTING));
-    CHECK(is_forwarded(&in, &out, "{\"n\":52}"));
     broker_restart(&sink);
-    CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 4 && !rig.is_previous_running);
+    CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 4);
     peer_close(&out);
     CHECK(peer_connect(&out, &sink, "t-out") && peer_subscribe(&out, "out"));
     CHECK(is_forwarded(&in, &out, "{\"n\":53}"));

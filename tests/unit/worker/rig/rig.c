@@ -27,7 +27,6 @@ static void on_state(void *self, const struct run_report *report, bool needs_con
     rig->reports++;
     rig->state = report->state;
     rig->epoch = report->epoch;
-    rig->is_previous_running = report->is_previous_running;
     rig->sessions_lost = report->sessions_lost;
     (void)snprintf(rig->error, sizeof rig->error, "%s", report->error == NULL ? "" : report->error);
     if (report->state_lost != NULL) (void)snprintf(rig->state_lost, sizeof rig->state_lost, "%s", report->state_lost);

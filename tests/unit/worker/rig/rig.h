@@ -48,7 +48,6 @@ struct rig {
     uint32_t confirm_requests; /* Number of reports with needs_confirm set. */
     enum run_state state; /* Run state in the last report. */
     uint64_t epoch;
-    bool is_previous_running; /* True if the last report showed that the previous version is still running. */
     char error[512];
     char *sessions; /* The session list of pipeline p1, as the coordinators would store it. */
     char state_lost[128]; /* The most recently reported reason for a state loss. */
