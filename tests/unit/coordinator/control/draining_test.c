@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "coordinator/control/state/health.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -43,7 +44,7 @@ static void start_draining(struct world *w)
     world_settle(w);
     CHECK_STR(world_show(w, "p#2"), "p#2 Running w3@1");
     CHECK_INT(world_put(w, REPLICAS(2), NULL), 0);
-    CHECK(!instance_is_draining(world_instance(w, "p#2"))); /* A rollback could still need this replica. */
+    CHECK(!instance_is_draining(world_instance(w, "p#2"))); /* The remaining replicas subscribe first. */
     for (uint32_t step = 0; step < 2; step++) world_settle(w);
     CHECK(instance_is_draining(world_instance(w, "p#2")));
     CHECK_STR(rollout_state_name(control_group(w->control, "g")->rollout.state), "done");
@@ -129,27 +130,11 @@ TEST(draining_continues_during_another_update)
     start_draining(&w);
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b','replicas':2}]}", NULL), 0);
     CHECK(instance_is_draining(world_instance(&w, "p#2")));
-    /* The failure triggers a rollback. */
     report(&w, world_instance(&w, "p#0"), RUN_FAILED);
     CHECK(instance_is_draining(world_instance(&w, "p#2")));
     check_snapshot(&w);
     world_settle(&w);
     CHECK(instance_is_draining(world_instance(&w, "p#2")));
-    world_free(&w);
-}
-
-TEST(rollback_drains_a_new_replica_that_had_started)
-{
-    struct world w;
-    start(&w, REPLICAS(2));
-    CHECK_INT(world_put(&w, REPLICAS(4), NULL), 0);
-    for (uint32_t step = 0; step < 3; step++) world_settle(&w);
-    report(&w, world_instance(&w, "p#3"), RUN_FAILED);
-    CHECK_STR(rollout_state_name(control_group(w.control, "g")->rollout.state), "rolled_back");
-    CHECK(world_instance(&w, "p#3") == NULL);
-    for (uint32_t step = 0; step < 2; step++) world_settle(&w);
-    CHECK(instance_is_draining(world_instance(&w, "p#2")));
-    check_snapshot(&w);
     world_free(&w);
 }
 
@@ -169,7 +154,7 @@ TEST(last_unkeyed_replica_resubscribes_after_the_others_unsubscribe)
                                i == 0 ? RUN_RUNNING : RUN_DRAINED),
                   0);
     }
-    CHECK_STR(world_show(&w, "p#1"), "p#1 Stopped -@2"); /* The replica is kept in case the update is rolled back. */
+    CHECK(world_instance(&w, "p#1") == NULL);
     CHECK(instance_is_draining(world_instance(&w, "p#2")));
     CHECK_STR(world_show(&w, "p"), "p Deploying w1@2");
     check_snapshot(&w);
@@ -188,54 +173,6 @@ TEST(scale_down_does_not_wait_for_a_replica_that_is_not_running)
     CHECK_INT(world_put(&w, REPLICAS(1), NULL), 0);
     CHECK_STR(world_show(&w, "p"), "p Deploying w1@2");
     world_free(&w);
-}
-
-TEST(rollback_restores_a_replica_that_left_the_shared_subscription)
-{
-    struct world w;
-    start(&w, REPLICAS(2));
-    CHECK_INT(world_put(&w, REPLICAS(1), NULL), 0);
-    CHECK_INT(world_report(&w, "w2", "g", "p#1", 2, RUN_RUNNING), 0);
-    CHECK_INT(world_report(&w, "w1", "g", "p", 2, RUN_FAILED), 0);
-    CHECK(!instance_is_draining(world_instance(&w, "p#1")));
-    CHECK_STR(world_show(&w, "p#1"), "p#1 Deploying w2@3");
-    world_free(&w);
-}
-
-TEST(rollback_restores_a_drained_replica)
-{
-    struct world w;
-    start(&w, REPLICAS(3));
-    CHECK_INT(world_put(&w, REPLICAS(1), NULL), 0);
-    CHECK_INT(world_report(&w, world_instance(&w, "p#2")->current.worker->id, "g", "p#2", 2, RUN_RUNNING), 0);
-    CHECK_INT(world_report(&w, world_instance(&w, "p#1")->current.worker->id, "g", "p#1", 2, RUN_DRAINED), 0);
-    CHECK_INT(world_report(&w, "w1", "g", "p", 2, RUN_FAILED), 0);
-    check_snapshot(&w);
-    (void)world_run(&w);
-    world_settle(&w);
-    CHECK_INT(control_group(w.control, "g")->instances.count, 3);
-    CHECK_STR(group_status_name(group_status(control_group(w.control, "g"))), "running");
-    CHECK(!instance_is_draining(world_instance(&w, "p#1")) && !instance_is_draining(world_instance(&w, "p#2")));
-    check_snapshot(&w);
-    world_free(&w);
-}
-
-/* An earlier, completed update removed the replica, so rolling back the next update must not restore it. */
-TEST(drained_replica_is_deleted_when_the_next_update_ends)
-{
-    for (unsigned fails = 0; fails < 2; fails++) {
-        struct world w;
-        start_draining(&w);
-        CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b','replicas':2}]}", NULL), 0);
-        CHECK_INT(world_report(&w, "w3", "g", "p#2", 1, RUN_DRAINED), 0);
-        CHECK_STR(world_show(&w, "p#2"), "p#2 Stopped -@1");
-        report(&w, world_instance(&w, "p#0"), fails ? RUN_FAILED : RUN_RUNNING);
-        world_settle(&w);
-        CHECK(world_instance(&w, "p#2") == NULL);
-        CHECK_INT(control_group(w.control, "g")->instances.count, 2);
-        check_snapshot(&w);
-        world_free(&w);
-    }
 }
 
 /* ---- Changing shards ---- */
@@ -263,17 +200,55 @@ TEST(new_shards_start_after_the_old_instance_drains_and_then_remove_it)
     world_free(&w);
 }
 
-TEST(failure_of_a_waiting_shard_leaves_the_old_instance_untouched)
+static bool is_abandoned(struct world *w, const char *name)
+{
+    struct instance_health health;
+    health_of_instance(w->control, world_instance(w, name), w->wall_ms, &health);
+    return health.conditions[CONDITION_RESHARD_ABANDONED].is_present;
+}
+
+TEST(shards_that_do_not_start_restore_only_their_pipeline)
+{
+    static const char changed[] = "{'name':'g','pipelines':[{'name':'p','source':'a2','partition_key':'k','replicas':2},"
+                                  "{'name':'q','source':'b2'}]}";
+    struct world w;
+    start(&w, "{'name':'g','pipelines':[{'name':'p','source':'a'},{'name':'q','source':'b'}]}");
+    CHECK_INT(world_put(&w, changed, NULL), 0);
+    const struct group *group = control_group(w.control, "g");
+    const struct instance *second = world_instance(&w, "p#1");
+    report(&w, world_instance(&w, "p#0"), RUN_RUNNING);
+    CHECK_INT(world_report_waiting(&w, second->current.worker->id, "g", "p#1", 1, "refused", 0), 0);
+    report(&w, world_instance(&w, "q"), RUN_RUNNING);
+    world_advance(&w, w.policy.stuck_ms - 1);
+    CHECK(strstr(world_plan(&w), "GROUP_PUT") == NULL);
+    world_advance(&w, 1);
+    (void)world_run(&w);
+    CHECK_INT(group->version, 3);
+    CHECK_INT(group->instances.count, 2);
+    CHECK_STR(world_show(&w, "p"), "p Running w1@1");
+    CHECK_STR(group->spec->pipelines.items[0].source, "a");
+    CHECK_STR(group->spec->pipelines.items[1].source, "b2");
+    CHECK(is_abandoned(&w, "p") && !is_abandoned(&w, "q"));
+    check_snapshot(&w);
+    CHECK_INT(world_put(&w, changed, NULL), 0);
+    CHECK(!is_abandoned(&w, "p"));
+    world_free(&w);
+}
+
+TEST(change_of_shards_outlasts_an_outage_of_the_source)
 {
     struct world w;
     start(&w, KEYED(1));
     CHECK_INT(world_put(&w, KEYED(2), NULL), 0);
-    report(&w, world_instance(&w, "p#0"), RUN_RUNNING);
-    report(&w, world_instance(&w, "p#1"), RUN_FAILED);
-    CHECK_STR(rollout_state_name(control_group(w.control, "g")->rollout.state), "rolled_back");
-    CHECK_INT(control_group(w.control, "g")->instances.count, 1);
-    CHECK_STR(world_show(&w, "p"), "p Running w1@1");
-    check_snapshot(&w);
+    const struct instance *all[] = {world_instance(&w, "p"), world_instance(&w, "p#0"), world_instance(&w, "p#1")};
+    for (size_t i = 0; i < ARRAY_COUNT(all); i++)
+        CHECK_INT(world_report_waiting(&w, all[i]->current.worker->id, "g", all[i]->name, 1, "refused", 0), 0);
+    world_advance(&w, 3600000);
+    report(&w, all[0], RUN_RUNNING);
+    CHECK(strstr(world_plan(&w), "GROUP_PUT") == NULL);
+    report(&w, all[1], RUN_RUNNING);
+    report(&w, all[2], RUN_RUNNING);
+    CHECK(instance_is_draining(all[0]));
     world_free(&w);
 }
 

@@ -131,6 +131,15 @@ static const char *id_of(const struct worker *worker)
     return worker_ids[worker->id[1] - '1'];
 }
 
+/* Returns the assignment that is connected or connecting to the broker, or NULL. */
+static const struct assignment *connecting(const struct instance *instance)
+{
+    if (instance->target.worker != NULL) return instance_is_target_paused(instance) ? NULL : &instance->target;
+    bool is_available = instance->current.worker != NULL && !instance_is_source_gone(instance) &&
+                        !worker_is_lost(instance->current.worker);
+    return is_available ? &instance->current : NULL;
+}
+
 /* ---- Moves ---- */
 static struct copy_model *copy_model_of(struct history *h, const struct instance *instance)
 {
@@ -307,7 +316,6 @@ static void advance_move(struct history *h, const struct instance *instance, con
         (void)!world_report(&h->world, source->id, instance->group->name, instance->pipeline_id,
                             instance->current.epoch, RUN_STOPPED);
     } else if (instance->handover == HANDOVER_PREPARING && !instance_is_target_copying(instance)) {
-        note_prepared(h, instance, worker, epoch);
         (void)!world_report(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, RUN_PREPARED);
     } else {
         report_target_status(h, instance, false);
