@@ -195,6 +195,7 @@ def test_backup_without_secrets_lists_them_and_works_once_they_are_supplied():
         own = f'connector own = mqtt(host: "127.0.0.1", port: {old.broker.port}, username: "u", password: "{SECRET}")\n'
         program = filter_program("in/0", "out/0")
         sources = {"shared": program, "alone": own + program.replace("(mq,", "(own,")}
+        sources |= {f"waiting{n}": filter_program(f"in/{n}", f"out/{n}") for n in (1, 2)}
         spec = {"name": "filters", "pipelines": [{"name": name, "source": source} for name, source in sources.items()]}
         assert old.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
         perun("backup", "save", path, "--server", old.coordinators[0].url)
@@ -202,8 +203,10 @@ def test_backup_without_secrets_lists_them_and_works_once_they_are_supplied():
             "connector_type": "mqtt",
             "params": {"host": "127.0.0.1", "port": str(free_port()), "username": "u", "password": SECRET},
         }
-        # During an update, the cluster state also holds the previous connector settings.
-        assert old.api().put("connectors/mq?wait=0", unreachable).status == 200
+        # During an update, the pipelines that wait for their turn hold the previous connector settings.
+        for worker in old.workers:
+            worker.process.freeze()
+        assert old.api().put("connectors/mq?wait=0&skip_check=true", unreachable).status == 200
         perun("backup", "save", old.folder / "updating", "--server", old.coordinators[0].url)
         updating = (old.folder / "updating").read_bytes()
         assert (
