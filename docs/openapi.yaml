@@ -72,7 +72,7 @@ parameters:
     description: Accept that a change of shards or of a broker session may process messages twice.
   discard_backlog:
     schema: boolean
-    description: Accept that the backlogs of deleted pipelines are lost.
+    description: Accept that the backlogs of deleted pipelines are lost, and that their alarms may stay raised.
   skip_check:
     schema: boolean
     description: Store the edit without asking the workers to check it.
@@ -251,7 +251,7 @@ coordinator:
     summary: Create a pipeline group
     request: Spec
     responses: {200: Group, 201: Group}
-    errors: [group_exists, superseded, invalid_spec, invalid_vpl, no_workers_available]
+    errors: [group_exists, deletion_pending, superseded, invalid_spec, invalid_vpl, no_workers_available]
   groups_list: {summary: List pipeline groups, responses: {200: {page: pipeline_groups, of: Group}}}
   group_get: {summary: Get a pipeline group, responses: {200: Group}, errors: [group_not_found]}
   group_put:
@@ -259,11 +259,13 @@ coordinator:
     headers: [if-match, if-none-match]
     request: SpecUpdate
     responses: {200: [Group, Plan], 201: Group}
-    errors: [superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl, check_failed, check_unavailable]
+    errors: [superseded, confirmation_required, deletion_pending, shards_busy, version_mismatch, invalid_spec, invalid_vpl, check_failed, check_unavailable]
   group_delete:
     summary: Delete a pipeline group
     headers: [if-match]
-    responses: {200: {properties: {torn_down: {const: true}, warning: string}, optional: [warning]}}
+    responses:
+      200: {properties: {torn_down: {const: true}, warning: string}, optional: [warning]}
+      202: {properties: {torn_down: {const: false}, warning: string}}
     errors: [group_not_found, confirmation_required, version_mismatch]
   group_history:
     summary: List the versions of a pipeline group
@@ -274,7 +276,7 @@ coordinator:
     headers: [if-match]
     request: {properties: {version: integer}, additionalProperties: true}
     responses: {200: [Group, Plan]}
-    errors: [group_not_found, version_not_found, superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl, check_failed, check_unavailable]
+    errors: [group_not_found, version_not_found, superseded, confirmation_required, deletion_pending, shards_busy, version_mismatch, invalid_spec, invalid_vpl, check_failed, check_unavailable]
   group_pause:
     summary: Pause a group or one of its pipelines, and keep its state
     responses: {200: Group}
@@ -361,12 +363,12 @@ coordinator:
     headers: [if-match, if-none-match]
     request: SpecPipelineUpdate
     responses: {200: [Group, Plan], 201: Group}
-    errors: [superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl, check_failed, check_unavailable]
+    errors: [superseded, confirmation_required, deletion_pending, shards_busy, version_mismatch, invalid_spec, invalid_vpl, check_failed, check_unavailable]
   pipeline_delete:
     summary: Delete one pipeline of a group
     headers: [if-match]
     responses: {200: [Group, Plan]}
-    errors: [group_not_found, pipeline_not_found, superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl]
+    errors: [group_not_found, pipeline_not_found, superseded, confirmation_required, deletion_pending, shards_busy, version_mismatch, invalid_spec, invalid_vpl]
   pipeline_trace:
     summary: Stream the inputs of a pipeline and their outcomes
     responses: {200: text/event-stream}

@@ -48,7 +48,7 @@ export async function attempt(description, work) {
 const pipelinesOf = group => state.pipelines.filter(p => p.group === group);
 const countPipelines = group => new Set(pipelinesOf(group).map(p => p.base)).size;
 
-// Sends a DELETE, and asks again if it would discard a backlog. Leaves the screen unless the user cancels.
+// Sends a DELETE, and asks again if it would discard a backlog or the end of an alarm. Leaves the screen unless the user cancels.
 async function remove(path, name, destination) {
   const screen = location.hash;
   try {

@@ -15,6 +15,23 @@ static const struct option option_rows[] = {
                "delete a worker without draining it; its pipelines are reassigned afterwards")
         OPTION_ROW(struct delete_options, discards_backlog, "discard-backlog", BOOL, "false", CONFIRM_BACKLOG_HELP)};
 
+#define AWAITS_SINKS "will be deleted when its sinks have received the end of its alarms"
+
+static bool is_rolling(const struct json *group)
+{
+    return strcmp(json_text_or(json_get(group, "rollout"), "state", ""), "rolling") == 0;
+}
+
+static bool has_placement(const struct json *group, const char *pipeline)
+{
+    for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p)) {
+        struct text name, replica;
+        (void)text_cut(text_of(json_text_or(p, "pipeline_name", "")), '#', &name, &replica);
+        if (text_is(name, pipeline)) return true;
+    }
+    return false;
+}
+
 static int delete_pipeline(struct client *client, const char *argument, bool discards_backlog)
 {
     OWNED(text_builder) path = {0};
@@ -27,11 +44,11 @@ static int delete_pipeline(struct client *client, const char *argument, bool dis
     client_append_pipeline(&path, name.group, name.pipeline);
     text_append_format(&path, "?wait=%g%s", client_begin_wait(client), discards_backlog ? "&discard_backlog=true" : "");
     int exit_code = client_call_checked(client, HTTP_DELETE, text_builder_cstr(&path), NULL, &response);
-    if (exit_code == EXIT_OK) exit_code = client_wait_for_group(client, name.group, &response);
+    if (exit_code == EXIT_OK && is_rolling(response.json))
+        exit_code = client_wait_for_group(client, name.group, &response);
     if (exit_code != EXIT_OK) return exit_code;
     /* A pipeline stops at the end of the rollout, which may include an earlier update of another pipeline. */
-    const char *state = json_text_or(json_get(response.json, "rollout"), "state", "");
-    bool is_pending = strcmp(state, "rolling") == 0,
+    bool is_pending = is_rolling(response.json),
          is_kept = json_get(json_get(response.json, "sources"), name.pipeline) != NULL;
     if (client_is_json_output(client))
         client_print_body(&response);
@@ -39,7 +56,8 @@ static int delete_pipeline(struct client *client, const char *argument, bool dis
         printf("pipeline %s/%s: %s\n", name.group, name.pipeline,
                is_kept      ? "not deleted, because another change restored it; run the command again"
                : is_pending ? "will be deleted when the update of its group has finished"
-                            : "deleted");
+               : has_placement(response.json, name.pipeline) ? AWAITS_SINKS
+                                                             : "deleted");
     return is_kept ? EXIT_FAILED : is_pending && client->options->wait > 0 ? EXIT_TIMEOUT : EXIT_OK;
 }
 
@@ -63,10 +81,13 @@ static int delete_object(struct client *client, char *const *arguments)
     client_append_segment(&path, name);
     if (strcmp(kind, "worker") == 0)
         text_append_format(&path, "?wait=%g%s", client_begin_wait(client), options->force ? "&force=true" : "");
-    if (strcmp(kind, "group") == 0 && options->discards_backlog) text_append_cstr(&path, "?discard_backlog=true");
+    if (strcmp(kind, "group") == 0)
+        text_append_format(&path, "?wait=%g%s", client_begin_wait(client),
+                           options->discards_backlog ? "&discard_backlog=true" : "");
     int exit_code = client_call_checked(client, HTTP_DELETE, text_builder_cstr(&path), NULL, &response);
     unsigned remaining = (unsigned)json_u64_or(response.json, "pipelines_left", 0);
-    bool is_pending = response.status == 202 && !client_may_wait(client);
+    bool awaits_sinks = !json_bool_or(response.json, "torn_down", true);
+    bool is_pending = response.status == 202 && !awaits_sinks && !client_may_wait(client);
     if (exit_code == EXIT_OK) exit_code = client_wait_for_worker(client, name, &remaining);
     if (exit_code != EXIT_OK) return exit_code;
     if (client_is_json_output(client))
@@ -74,7 +95,7 @@ static int delete_object(struct client *client, char *const *arguments)
     else if (is_pending || remaining > 0)
         printf("%s %s: draining, %u pipelines left\n", kind, name, remaining);
     else
-        printf("%s %s: deleted\n", kind, name);
+        printf("%s %s: %s\n", kind, name, awaits_sinks ? AWAITS_SINKS : "deleted");
     return is_pending || remaining > 0 ? EXIT_TIMEOUT : EXIT_OK;
 }
 

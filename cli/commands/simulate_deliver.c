@@ -22,6 +22,8 @@
 
 #define REJECTIONS_SHOWN 5u
 #define REJECTED_BYTES_SHOWN 200u
+#define REPORT_WAIT_MS 15000u /* For the first heartbeat with a pipeline. */
+#define REPORT_POLL_MS 250u
 #define UPDATE_MS 60000 /* The time that an update may take to subscribe. */
 
 struct delivery {
@@ -312,17 +314,51 @@ static bool check_lateness(const struct delivery *d)
     return true;
 }
 
+static bool has_row(const struct json *metrics, const char *group, const char *name)
+{
+    for (const struct json *p = json_first(json_get(metrics, "pipelines")); p != NULL; p = json_next(p))
+        if (strcmp(json_text_or(p, "group", ""), group) == 0 && strcmp(json_text_or(p, "pipeline_name", ""), name) == 0)
+            return true;
+    return false;
+}
+
+static bool is_delivered_pipeline(const struct delivery *d, const char *name)
+{
+    const char *pipeline = d->options.history->pipeline;
+    return strcmp(name, pipeline) == 0 || text_is(without_replica(name), pipeline);
+}
+
+/* Gets the metrics once all replicas have reported them, because a missing row would hide a backlog. */
+static bool get_complete_metrics(const struct delivery *d, struct client_response *metrics)
+{
+    OWNED(client_response) group = {0};
+    OWNED(text_builder) why = {0};
+    const char *missing = NULL;
+    if (get_group(d, "", &group) != EXIT_OK) return false;
+    for (unsigned waited_ms = 0; waited_ms < REPORT_WAIT_MS; waited_ms += REPORT_POLL_MS) {
+        client_response_free(metrics);
+        if (client_call_checked(d->options.client, HTTP_GET, "/metrics", NULL, metrics) != EXIT_OK) return false;
+        missing = NULL;
+        for (const struct json *p = json_first(json_get(group.json, "placements")); p != NULL; p = json_next(p)) {
+            const char *name = json_text_or(p, "pipeline_name", "");
+            if (is_delivered_pipeline(d, name) && !has_row(metrics->json, d->options.history->group, name))
+                missing = name;
+        }
+        if (missing == NULL) return true;
+        client_pause(d->options.client, REPORT_POLL_MS);
+    }
+    text_append_format(&why, "%s has not reported whether it has a backlog; wait until it runs", missing);
+    return refuse(&d->options, &why);
+}
+
 static bool check_backlogs(const struct delivery *d)
 {
     OWNED(client_response) metrics = {0};
-    const struct input_history_query *history = d->options.history;
-    if (client_call_checked(d->options.client, HTTP_GET, "/metrics", NULL, &metrics) != EXIT_OK) return false;
-    for (const struct json *p = json_first(json_get(metrics.json, "pipelines")); p != NULL; p = json_next(p)) {
-        const char *name = json_text_or(p, "pipeline_name", "");
-        if (strcmp(json_text_or(p, "group", ""), history->group) != 0) continue;
-        if (strcmp(name, history->pipeline) != 0 && !text_is(without_replica(name), history->pipeline)) continue;
-        if (!check_backlog(d, p)) return false;
-    }
+    if (!get_complete_metrics(d, &metrics)) return false;
+    for (const struct json *p = json_first(json_get(metrics.json, "pipelines")); p != NULL; p = json_next(p))
+        if (strcmp(json_text_or(p, "group", ""), d->options.history->group) == 0 &&
+            is_delivered_pipeline(d, json_text_or(p, "pipeline_name", "")) && !check_backlog(d, p))
+            return false;
     return true;
 }
 

@@ -182,6 +182,7 @@ struct run_assignment {
     bool is_draining;
     /* Connect and replicate as usual, but process no input and fire no timer. A quarantine also sets this. */
     bool is_group_paused;
+    bool is_deleted; /* Remove all alarms, and report when the outputs are delivered. Comes with is_group_paused. */
     bool has_run; /* A version has run, so the sessions of the first record in `sessions` exist. */
     /* The session list (common/catalog/session_list.h). A version that is not listed must report its record and wait
      * for it to be listed before it subscribes. Optional. */
@@ -234,6 +235,8 @@ struct run_report {
     uint32_t claim; /* enum run_claim */
     bool is_paused; /* The instance has applied run_assignment.is_group_paused. */
     bool has_retired_sessions; /* A broker session or a queue of an earlier version has not been drained yet. */
+    bool has_volatile_inputs; /* A source has a clean session, or has received an input that it would not redeliver. */
+    bool has_removed_alarms; /* The sinks have received all outputs since run_assignment.is_deleted was set. */
     /* Epoch of the fully synchronized standby, or 0. That standby has the state behind every published output.
      * This field and the next one refer to run_assignment.target if it has the epoch that they contain. */
     uint64_t standby;

@@ -29,6 +29,8 @@ static const struct wire_field report_rows[] = {
     {.key = "standby_lost", WIRE_U64, AT(run_report, standby_lost)},
     {.key = "paused", WIRE_BOOL, AT(run_report, is_paused)},
     {.key = "retired_sessions", WIRE_BOOL, AT(run_report, has_retired_sessions)},
+    {.key = "volatile_inputs", WIRE_BOOL, AT(run_report, has_volatile_inputs)},
+    {.key = "removed_alarms", WIRE_BOOL, AT(run_report, has_removed_alarms)},
 };
 const struct wire_fields wire_report_fields = WIRE_FIELDS(run_report, report_rows);
 
@@ -169,6 +171,7 @@ static const struct wire_field assignment_rows[] = {
     {.key = "must_reach", WIRE_BOOL, AT(run_assignment, must_reach_brokers)},
     {.key = "drain", WIRE_BOOL, AT(run_assignment, is_draining)},
     {.key = "paused", WIRE_BOOL, AT(run_assignment, is_group_paused)},
+    {.key = "deleted", WIRE_BOOL, AT(run_assignment, is_deleted)},
     {.key = "has_run", WIRE_BOOL, AT(run_assignment, has_run)},
     {.key = "sessions", WIRE_STRING, AT(run_assignment, sessions), .max = LIMIT_WS_MESSAGE_BYTES_MAX},
     {.key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields},

@@ -1,9 +1,11 @@
 /* Lists and removes active alarms. Only the workers have them, so each request queries, in parallel, every worker that
  * runs a pipeline with an alarm. */
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/json/alarm_page.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inspect.h"
+#include "coordinator/control/state/health.h"
 #include "coordinator/control/state/sharing.h"
 
 #define WORKER_TIMEOUT_MS 3000u
@@ -75,20 +77,6 @@ static void start_query(struct request *req, const struct worker *worker, struct
     (void)inject_call_within(req, worker, NULL, "alarms", text_builder_view(&body), WORKER_TIMEOUT_MS, on_page, query);
 }
 
-/* During a rollout, an instance may still run the previous version. */
-static bool has_alarms(const struct instance *instance)
-{
-    const struct group *group = instance->group;
-    for (uint32_t i = 0; i < group->versions.count; i++) {
-        const struct group_version *version = &group->versions.items[i];
-        if ((version->version == group->version || version->version == instance_running_version(instance)) &&
-            text_list_has(&version->alarm_pipelines, instance_spec(instance)->name))
-            return true;
-    }
-    return false;
-}
-
-/* `first` is one of the `count` instances that cannot remove their alarms. */
 static void warn(struct request *req, const struct instance *first, uint32_t count)
 {
     OWNED(text_builder) warning = {0};
@@ -96,23 +84,8 @@ static void warn(struct request *req, const struct instance *first, uint32_t cou
     if (count == 0) return;
     text_append_format(&warning, "Pipeline '%s'", first->name);
     if (count > 1) text_append_format(&warning, " and %u more", count - 1);
-    text_append_format(&warning, " %s not running and cannot send `removed`. End any active alarms at their sinks",
-                       count > 1 ? "are" : "is");
+    text_append_cstr(&warning, " cannot deliver `removed`. End any active alarms at their sinks");
     req->warning = request_copy(req, warning.data);
-}
-
-void api_warn_of_alarms(struct request *req, const struct group *group, const struct spec *next)
-{
-    const struct instance *first = NULL;
-    uint32_t count = 0;
-    for (uint32_t i = 0; group != NULL && i < group->instances.count; i++) {
-        const struct instance *instance = group->instances.items[i];
-        if (next != NULL && spec_pipeline_find(next, text_of(instance_spec(instance)->name)) != NULL) continue;
-        bool is_running = instance->status == INSTANCE_RUNNING && inspect_is_reachable(instance->current.worker);
-        if (is_running || !instance->has_run || !has_alarms(instance)) continue;
-        if (count++ == 0) first = instance;
-    }
-    warn(req, first, count);
 }
 
 /* A shared feed keeps waiting unless all of its members are reset. */
@@ -130,7 +103,7 @@ void api_warn_of_abandoned_alarms(struct request *req, const struct group *group
     uint32_t count = 0;
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        if (is_abandoned(instance, pipeline) && has_alarms(instance) && count++ == 0) first = instance;
+        if (is_abandoned(instance, pipeline) && instance_has_alarms(instance) && count++ == 0) first = instance;
     }
     warn(req, first, count);
 }
@@ -169,7 +142,7 @@ static bool select_instances(struct request *req)
         if ((only != NULL && instance->group != only) || (pipeline != NULL && !health_selects(instance, pipeline)))
             continue;
         is_found = true;
-        if (has_alarms(instance)) add_instance(req, instance);
+        if (instance_has_alarms(instance)) add_instance(req, instance);
     }
     if (!is_found) request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%s'", pipeline);
     return is_found;
@@ -184,13 +157,74 @@ static struct listing *listing_new(struct request *req, void (*done)(struct requ
     return list;
 }
 
-static void listing_start(struct request *req)
+static void start_queries(struct request *req)
 {
     const struct listing *list = req->state;
-    if (!select_instances(req)) return;
     MAP_EACH (entry, &list->queries)
         start_query(req, control_worker(backend_control(req->backend), entry->key), entry->value);
     end_query(req);
+}
+
+static void listing_start(struct request *req)
+{
+    if (select_instances(req)) start_queries(req);
+}
+
+/* ---- Deleting pipelines ---- */
+
+static bool can_deliver(const struct control *control, const struct instance *instance)
+{
+    static const enum condition_type obstacles[] = {CONDITION_NOT_RUNNING, CONDITION_CONNECTOR_DOWN,
+                                                    CONDITION_SINK_BACKLOG, CONDITION_SINK_FAILING};
+    struct instance_health health;
+    health_of_instance(control, instance, clock_wall_ms(), &health);
+    for (size_t i = 0; i < ARRAY_COUNT(obstacles); i++)
+        if (health.conditions[obstacles[i]].is_present) return false;
+    return inspect_is_reachable(instance->current.worker) && instance->reshard == RESHARD_NONE;
+}
+
+static void on_deleted_alarms_listed(struct request *req, struct text json)
+{
+    struct json *page = NULL;
+    INVARIANT(json_parse_trusted(&page, json) == 0);
+    const struct json *active = json_first(json_get(page, "alarms")),
+                      *found = active != NULL ? active : json_first(json_get(page, "unavailable"));
+    if (found != NULL) {
+        request_fail(req, 409, "confirmation_required",
+                     "Pipeline '%s' %s active alarms that would stay raised at its sinks, because it is not running or "
+                     "a connector is failing. Repair it first" DISCARD_FIX,
+                     json_text_or(found, "pipeline", ""), active != NULL ? "has" : "may have");
+    } else {
+        listing_free(req->state);
+        req->free_state = NULL;
+        req->has_checked_alarms = true;
+        request_to_leader(req);
+    }
+    json_free(page);
+}
+
+bool api_check_alarms(struct request *req, const struct group *group, const struct spec *next, bool may_discard)
+{
+    const struct instance *first = NULL;
+    uint32_t count = 0;
+    for (uint32_t i = 0; !req->has_checked_alarms && i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (next != NULL && spec_pipeline_find(next, text_of(instance_spec(instance)->name)) != NULL) continue;
+        if (!instance->has_run || !instance_has_alarms(instance) ||
+            (!may_discard && instance->deletion != DELETION_NONE) ||
+            can_deliver(backend_control(req->backend), instance))
+            continue;
+        if (count++ == 0) first = instance;
+        if (may_discard) continue;
+        if (count == 1) listing_new(req, on_deleted_alarms_listed)->page.limit = 1;
+        add_instance(req, instance);
+    }
+    if (may_discard || count == 0) {
+        warn(req, first, count);
+        return true;
+    }
+    start_queries(req);
+    return false;
 }
 
 /* ---- The list ---- */

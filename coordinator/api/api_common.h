@@ -44,9 +44,11 @@ struct group *api_unpaused_group(struct request *req); /* Also responds with 409
 const struct instance *api_find_instance(struct request *req);
 struct worker *api_worker(struct request *req);
 void api_respond_group(struct request *req, unsigned status, const struct group *group);
-/* Sets req->warning if a pipeline that `next` does not have cannot remove its alarms. `next` is NULL if the group is
- * deleted, and `group` is NULL if it is created. */
-void api_warn_of_alarms(struct request *req, const struct group *group, const struct spec *next);
+#define DISCARD_FIX ", or accept the loss with discard_backlog=true (--discard-backlog in the CLI)"
+/* Checks that the pipelines that `next` does not have can deliver `removed` for their active alarms. `next` is NULL if
+ * the group is deleted. With `may_discard`, only sets req->warning. On false the handler must return without touching
+ * req. The request then either fails, or its handler runs again. */
+bool api_check_alarms(struct request *req, const struct group *group, const struct spec *next, bool may_discard);
 /* Sets req->warning if a reset abandons a state with alarms. `pipeline` is NULL if the whole group is reset. */
 void api_warn_of_abandoned_alarms(struct request *req, const struct group *group, const char *pipeline);
 /* Checks the if-match header against the group's version. `group` is NULL if the group does not exist. On failure,

@@ -17,6 +17,7 @@
 #include "coordinator/control/state/health.h"
 #include "coordinator/sessions/telemetry.h"
 
+#define PENDING_DELETION "Pipeline '%s' is deleted, but stays until its sinks have received `removed` for its alarms"
 #define MASK_SLICE_BYTES (256u << 10) /* Source text that a list request masks in one loop iteration. */
 
 /* ---- Reading groups ---- */
@@ -166,6 +167,22 @@ static bool follow_version(struct deploy *deploy, const struct group *group)
     return true;
 }
 
+static void warn_of_pending_deletion(struct request *req, const struct instance *pending)
+{
+    OWNED(text_builder) warning = {0};
+    text_append_format(&warning, PENDING_DELETION, pending->name);
+    req->warning = request_copy(req, warning.data);
+}
+
+/* Returns a pipeline that the deployment has deleted and that still waits for its sinks, or NULL. */
+static const struct instance *find_pending_deletion(const struct deploy *deploy, const struct group *group)
+{
+    const struct instance *pending = NULL;
+    for (uint32_t i = 0; pending == NULL && i < deploy->changes_count; i++)
+        if (deploy->changes[i].hash == 0) pending = group_pending_deletion(group, deploy->changes[i].pipeline);
+    return pending;
+}
+
 static bool poll_deployed(struct request *req, bool is_late)
 {
     struct deploy *deploy = req->state;
@@ -180,7 +197,9 @@ static bool poll_deployed(struct request *req, bool is_late)
                      deploy->version, group->name, group->last_version);
         return true;
     }
-    if (!is_late && !is_settled(group)) return false;
+    const struct instance *pending = find_pending_deletion(deploy, group);
+    if (!is_late && (pending != NULL || !is_settled(group))) return false;
+    if (pending != NULL) warn_of_pending_deletion(req, pending);
     if (is_settled(group))
         cluster_metrics_deployed(req->api, (double)(clock_monotonic_ms() - deploy->committed_ms) / 1000,
                                  group->status_counts[INSTANCE_RUNNING] ==
@@ -367,14 +386,13 @@ static bool check_shard_changes(struct request *req, const struct put *put, cons
     return true;
 }
 
-/* Responds with an error and returns false if a pipeline that `next` does not have would lose its backlog without the
- * client's consent. `next` is NULL if the group is deleted. */
+/* Responds with an error and returns false if a pipeline that `next` does not have would lose its backlog. `next` is
+ * NULL if the group is deleted. */
 static bool check_backlogs(struct request *req, const struct group *group, const struct spec *next)
 {
-    bool may_discard = false;
-    if (!api_query_bool(req, "discard_backlog", &may_discard)) return false;
-    for (uint32_t i = 0; group != NULL && !may_discard && i < group->instances.count; i++) {
+    for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
+        if (instance_is_being_deleted(instance)) continue;
         if (next != NULL && spec_pipeline_find(next, text_of(instance_spec(instance)->name)) != NULL) continue;
         uint64_t records = telemetry_backlog_records(req->backend->telemetry, instance, NULL);
         /* A quarantined instance may have no worker that reports its backlog. */
@@ -385,12 +403,43 @@ static bool check_backlogs(struct request *req, const struct group *group, const
         else
             text_append_cstr(&backlog, "is quarantined and may have a backlog");
         request_fail(req, 409, "confirmation_required",
-                     "Pipeline '%s' %s, which would be lost. Let it catch up, or accept the loss with "
-                     "discard_backlog=true (--discard-backlog in the CLI)",
-                     instance->name, text_builder_cstr(&backlog));
+                     "Pipeline '%s' %s, which would be lost. Let it catch up" DISCARD_FIX, instance->name,
+                     text_builder_cstr(&backlog));
         return false;
     }
     return true;
+}
+
+/* Checks that the deletion of the pipelines that `next` does not have loses nothing without the client's consent.
+ * Returns as api_check_alarms does. `group` may be NULL. */
+static bool check_deletions(struct request *req, const struct group *group, const struct spec *next, bool *may_discard)
+{
+    if (!api_query_bool(req, "discard_backlog", may_discard)) return false;
+    return group == NULL ||
+           ((*may_discard || check_backlogs(req, group, next)) && api_check_alarms(req, group, next, *may_discard));
+}
+
+/* Responds with an error and returns false if `next` needs a name that a deletion still uses. `group` may be NULL. */
+static bool check_names_are_free(struct request *req, const struct group *group, const struct spec *next)
+{
+    const struct instance *pending = group == NULL ? NULL : group_deletion_conflict(group, next);
+    if (pending != NULL)
+        request_fail(req, 409, "deletion_pending",
+                     PENDING_DELETION ". Wait for that, or repeat the deletion with discard_backlog=true "
+                                      "(--discard-backlog in the CLI)",
+                     pending->name);
+    return pending == NULL;
+}
+
+/* Responds with an error and returns false if a repeated deletion does not discard what the first one waits for. */
+static bool check_repeated_deletion(struct request *req, const struct group *group, const char *pipeline)
+{
+    bool may_discard = false;
+    if (!api_query_bool(req, "discard_backlog", &may_discard)) return false;
+    if (!may_discard)
+        request_fail(req, 409, "confirmation_required", PENDING_DELETION ". Wait for that" DISCARD_FIX,
+                     group_pending_deletion(group, pipeline)->name);
+    return may_discard;
 }
 
 static void propose_put(struct request *req, const struct put *put)
@@ -403,8 +452,8 @@ static void propose_put(struct request *req, const struct put *put)
     if (!api_query_wait(req, &wait_ms) || !api_query_bool(req, "skip_check", &skips_check)) return;
     const struct api_compiled *compiled = api_compile(req, put->spec);
     if (compiled == NULL || !check_shard_changes(req, put, compiled->shard_changes)) return;
-    if (!check_backlogs(req, put->group, put->spec)) return;
-    api_warn_of_alarms(req, put->group, put->spec);
+    bool may_discard = false;
+    if (!check_deletions(req, put->group, put->spec, &may_discard)) return;
     for (uint32_t i = 0; i < put->spec->pipelines.count; i++)
         zone_rules_attach(&put->spec->pipelines.items[i], compiled->zones[i]);
     struct command *command =
@@ -422,6 +471,7 @@ static void propose_put(struct request *req, const struct put *put)
     }
     add_outlines(command, compiled->outlines, put->spec->pipelines.count);
     add_alarm_pipelines(command, put->spec, compiled->has_alarms);
+    command->group_put.discards_backlog = may_discard;
     request_claim(req, command, command->group_put.id);
     begin_deploy(req, command->group_put.id, command->group_put.version, wait_ms, put->status);
     record_changes(req, put->group, put->spec);
@@ -432,8 +482,8 @@ void api_group_create(struct request *req)
 {
     if (resume_deploy(req, 201)) return;
     struct spec *spec = api_read_spec(req, req->body, NULL);
-    if (spec != NULL) {
-        const struct group *group = control_group(backend_control(req->backend), spec->name);
+    const struct group *group = spec == NULL ? NULL : control_group(backend_control(req->backend), spec->name);
+    if (spec != NULL && check_names_are_free(req, group, spec)) {
         complete_spec(spec, group);
         if (group == NULL)
             propose_put(req,
@@ -456,7 +506,7 @@ static const char *group_name(const struct request *req, const struct group *gro
 static void put_spec(struct request *req, const struct group *group, const struct json *body)
 {
     struct spec *spec = api_read_spec(req, body, group_name(req, group));
-    if (spec != NULL && api_check_if_match(req, group)) {
+    if (spec != NULL && api_check_if_match(req, group) && check_names_are_free(req, group, spec)) {
         struct put put = {.spec = spec,
                           .group = group,
                           .action = group == NULL ? VERSION_CREATE : VERSION_UPDATE,
@@ -581,12 +631,25 @@ void api_pipeline_put(struct request *req)
     run_put(req, put_pipeline);
 }
 
+/* Ends a deletion that waits for its sinks. The spec is stored again, with the consent to discard. */
+static void repeat_deletion(struct request *req, const struct group *group, const char *name)
+{
+    struct spec *spec = spec_of_normal_form(text_of(find_version(group, group->version)->spec));
+    if (req->is_dry_run)
+        api_respond_dry_run(req, spec, group);
+    else if (check_names_are_free(req, group, spec) && check_repeated_deletion(req, group, name))
+        propose_put(req, &(struct put){.spec = spec, .group = group, .action = VERSION_UPDATE, .status = 200});
+    spec_free(spec);
+}
+
 static void delete_pipeline(struct request *req)
 {
     const struct group *group = api_group(req);
     const char *name = req->args[1];
     if (group == NULL) return;
-    if (!has_pipeline(group, name)) {
+    if (group_pending_deletion(group, name) != NULL) {
+        repeat_deletion(req, group, name);
+    } else if (!has_pipeline(group, name)) {
         request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%s' in '%s'", name, group->name);
     } else if (group->spec->pipelines.count == 1) {
         request_fail(req, 422, "invalid_spec", "'%s' is the only pipeline of '%s'. Delete the group instead", name,
@@ -641,6 +704,10 @@ static void roll_back(struct request *req)
         return;
     }
     struct spec *spec = spec_of_normal_form(text_of(version->spec));
+    if (!check_names_are_free(req, group, spec)) {
+        spec_free(spec);
+        return;
+    }
     if (req->is_dry_run)
         api_respond_dry_run(req, spec, group);
     else if (spec_equal(group->spec, spec))
@@ -656,21 +723,32 @@ void api_group_rollback(struct request *req)
 }
 
 /* ---- Deleting a group ---- */
-static void respond_deleted(struct request *req)
+struct group_deletion {
+    const char *id;
+    uint64_t wait_ms;
+};
+
+static bool poll_deleted(struct request *req, bool is_late)
 {
+    const struct group_deletion *deletion = req->state;
+    const struct group *group = control_group(backend_control(req->backend), deletion->id);
+    if (group != NULL && !is_late) return false;
+    if (group != NULL) warn_of_pending_deletion(req, group_pending_deletion(group, NULL));
     struct json_writer *w = request_json(req);
     json_begin_object(w);
-    json_field_bool(w, "torn_down", true);
+    json_field_bool(w, "torn_down", group == NULL);
     if (req->warning != NULL) json_field_cstr(w, "warning", req->warning);
     json_end_object(w);
-    request_respond_json(req, 200);
+    request_respond_json(req, group == NULL ? 200 : 202);
+    return true;
 }
 
 static void on_deleted(struct request *req, uint64_t index, int result)
 {
+    const struct group_deletion *deletion = req->state;
     (void)index;
     switch (result) {
-    case 0: respond_deleted(req); return;
+    case 0: request_wait(req, clock_monotonic_ms() + deletion->wait_ms, poll_deleted); return;
     case ERR_STALE: request_start_over(req); return;
     case ERR_NOT_FOUND:
         request_fail(req, 404, "group_not_found", "There is no pipeline group '%s'", req->args[0]);
@@ -683,11 +761,17 @@ void api_group_delete(struct request *req)
 {
     struct text ignored;
     const struct group *group = api_group(req);
-    if (group == NULL || !api_check_if_match(req, group) || !check_backlogs(req, group, NULL)) return;
-    api_warn_of_alarms(req, group, NULL);
+    bool may_discard = false;
+    uint64_t wait_ms;
+    if (group == NULL || !api_check_if_match(req, group) || !api_query_wait(req, &wait_ms)) return;
+    if (group_is_being_deleted(group) && !check_repeated_deletion(req, group, NULL)) return;
+    if (!check_deletions(req, group, NULL, &may_discard)) return;
+    struct group_deletion *deletion = request_state(req, sizeof *deletion);
+    *deletion = (struct group_deletion){request_copy(req, group->id), wait_ms};
     bool has_match = http_request_header(req->received, "if-match", &ignored) && !text_is(ignored, "*");
     struct command *command = request_command(req, COMMAND_GROUP_DELETED);
     command->group_deleted.id = command_text(command, text_of(group->id));
     command->group_deleted.version = has_match ? group->version : 0;
+    command->group_deleted.discards_backlog = may_discard;
     request_propose(req, command, on_deleted);
 }

@@ -20,7 +20,7 @@ struct role {
     uint64_t coverage_version; /* The version of the group that run_assignment.history describes, or 0. */
     uint64_t sessions_hash, members_hash, brokers_hash;
     bool has_standby_url, is_local, is_primary, is_standby, is_paused, is_draining, is_group_paused, must_reach;
-    bool may_lack_journal, is_standby_renewed, is_confirmed_standby;
+    bool may_lack_journal, is_standby_renewed, is_confirmed_standby, is_deleted;
 };
 
 /* The first filter shard of the current spec checks the coverage. Returns its pipeline, or NULL for other instances. */
@@ -90,6 +90,7 @@ static struct role role_of(const struct control *control, const struct instance 
 {
     OWNED(text_builder) brokers = {0};
     struct role role = placement_role(instance, worker, epoch);
+    role.is_deleted = instance->deletion == DELETION_STARTED;
     program_list_brokers(control, instance_program_at(instance, epoch), &brokers);
     role.brokers_hash = text_hash(0, text_builder_view(&brokers));
     return role;
@@ -100,10 +101,11 @@ static bool is_same(const struct role *a, const struct role *b)
     return a->epoch == b->epoch && a->standby == b->standby && a->target == b->target &&
            a->coverage_version == b->coverage_version && a->has_standby_url == b->has_standby_url &&
            a->is_primary == b->is_primary && a->is_standby == b->is_standby && a->is_paused == b->is_paused &&
-           a->is_draining == b->is_draining && a->is_group_paused == b->is_group_paused &&
-           a->must_reach == b->must_reach && a->may_lack_journal == b->may_lack_journal &&
-           a->sessions_hash == b->sessions_hash && a->members_hash == b->members_hash &&
-           a->is_standby_renewed == b->is_standby_renewed && a->brokers_hash == b->brokers_hash;
+           a->is_draining == b->is_draining && a->is_deleted == b->is_deleted &&
+           a->is_group_paused == b->is_group_paused && a->must_reach == b->must_reach &&
+           a->may_lack_journal == b->may_lack_journal && a->sessions_hash == b->sessions_hash &&
+           a->members_hash == b->members_hash && a->is_standby_renewed == b->is_standby_renewed &&
+           a->brokers_hash == b->brokers_hash;
 }
 
 /* Appends the URL on `worker` for transferring the pipeline's state from epoch `from` to epoch `to`. */
@@ -268,6 +270,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
     assignment.must_reach_brokers = role->must_reach;
     assignment.is_draining = role->is_draining;
     assignment.is_group_paused = role->is_group_paused;
+    assignment.is_deleted = role->is_deleted;
     assignment.has_run = instance->has_run;
     assignment.sessions = instance->sessions;
     assignment.origin = origin_of(instance, role);

@@ -37,6 +37,7 @@ struct pending {
     char *state_lost;
     uint32_t claim;
     bool is_paused, has_retired_sessions;
+    bool has_volatile_inputs, has_removed_alarms;
     uint64_t standby, standby_lost;
     bool is_early; /* The report is counted in counts.pending_early. */
     uint64_t since_ms;
@@ -150,6 +151,8 @@ void reports_add(struct reports *reports, const char *worker_id, uint64_t sessio
     pending->standby_lost = report->standby_lost;
     pending->is_paused = report->is_paused;
     pending->has_retired_sessions = report->has_retired_sessions;
+    pending->has_volatile_inputs = report->has_volatile_inputs;
+    pending->has_removed_alarms = report->has_removed_alarms;
     mem_replace(&pending->state_lost, report->state_lost);
     mem_replace(&pending->error, report->error);
     mem_replace(&pending->connector, report->connector);
@@ -303,6 +306,8 @@ static void fill(struct command *command, struct command_report *item, const str
     item->standby_lost = pending->standby_lost;
     item->is_paused = pending->is_paused;
     item->has_retired_sessions = pending->has_retired_sessions;
+    item->has_volatile_inputs = pending->has_volatile_inputs;
+    item->has_removed_alarms = pending->has_removed_alarms;
     item->state_lost = command_text(command, text_of(pending->state_lost));
 }
 

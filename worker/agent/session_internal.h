@@ -66,6 +66,7 @@ struct instance {
     char *state_lost;
     enum run_claim claim;
     bool is_paused, has_retired_sessions;
+    bool has_volatile_inputs, has_removed_alarms;
     char *brokers;
     uint64_t standby, standby_lost;
     bool has_target; /* The latest assignment has run_assignment.target. */

@@ -86,6 +86,8 @@ static struct run_report report_of(const struct instance *instance)
                                .claim = instance->claim,
                                .is_paused = instance->is_paused,
                                .has_retired_sessions = instance->has_retired_sessions,
+                               .has_volatile_inputs = instance->has_volatile_inputs,
+                               .has_removed_alarms = instance->has_removed_alarms,
                                .standby = instance->standby,
                                .standby_lost = instance->standby_lost};
 }
@@ -328,6 +330,8 @@ void session_work_instance(struct session *s, const struct run_report *report, b
         is_live(instance) && (instance->needs_handover || report->is_stateful || report->has_state);
     instance->is_paused = report->is_paused;
     instance->has_retired_sessions = report->has_retired_sessions;
+    instance->has_volatile_inputs = report->has_volatile_inputs;
+    instance->has_removed_alarms = report->has_removed_alarms;
     instance->standby = report->standby;
     instance->claim = (enum run_claim)report->claim;
     instance->standby_lost = report->standby_lost;

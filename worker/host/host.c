@@ -285,6 +285,7 @@ static void slot_configure_instance(struct pipeline_slot *slot)
     slot_configure_replication(slot);
     slot_configure_members(slot);
     if (slot->is_draining && slot->instance->epoch == slot->epoch) slot_post_drain(slot);
+    if (slot->is_deleted) instance_post(slot->instance, instance_remove_alarms);
 }
 /* A member runs on the thread of its carrier. */
 static void slot_open_member(struct pipeline_slot *slot)
@@ -544,6 +545,9 @@ void host_set_members(struct host *host, const struct run_assignment *spec)
 static void slot_set_paused(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
     bool is_changed = slot->is_group_paused != spec->is_group_paused && !run_is_carrier(spec);
+    if (spec->is_deleted && slot->instance != NULL && !slot->is_instance_closing)
+        instance_post(slot->instance, instance_remove_alarms);
+    slot->is_deleted = spec->is_deleted;
     if (is_changed && slot->instance != NULL && !slot->is_instance_closing)
         instance_post(slot->instance, spec->is_group_paused ? instance_pause : instance_resume);
     slot->is_group_paused = spec->is_group_paused && !run_is_carrier(spec);

@@ -143,6 +143,8 @@ struct pipeline_slot {
     bool must_reach; /* Report RUN_PREPARED only after the brokers prove reachable. */
     bool is_draining; /* The pipeline is draining its broker sessions. */
     bool is_group_paused; /* See run_assignment. */
+    bool is_deleted; /* See run_assignment. */
+    bool has_volatile_inputs; /* See run_report. */
     enum run_reshard_phase reshard_phase;
     struct run_history coverage; /* Its strings are in coverage_arena. */
     struct arena coverage_arena;

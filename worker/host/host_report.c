@@ -161,6 +161,16 @@ static void on_pause_changed(struct pipeline_slot *slot, const struct instance_r
     slot->needs_report = true;
     slot_refresh_state(slot);
 }
+static void on_volatile_inputs(struct pipeline_slot *slot)
+{
+    slot->has_volatile_inputs = slot->needs_report = true;
+    slot_refresh_state(slot);
+}
+static void on_alarms_removed(struct pipeline_slot *slot, struct instance *instance)
+{
+    instance->status.has_removed_alarms = slot->needs_report = true;
+    slot_refresh_state(slot);
+}
 static void on_retired_finished(struct pipeline_slot *slot, const struct instance_report *report)
 {
     report->channel->status.is_finished = true;
@@ -206,6 +216,8 @@ void host_on_report(struct thread_task *task)
     case REPORT_TRACED_DELIVERY:
     case REPORT_TRACED: slot_on_traced(slot, report); break;
     case REPORT_HAS_STATE: on_has_state(slot, report->instance); break;
+    case REPORT_VOLATILE_INPUTS: on_volatile_inputs(slot); break;
+    case REPORT_ALARMS_REMOVED: on_alarms_removed(slot, report->instance); break;
     case REPORT_STANDBY_IN_SYNC:
     case REPORT_STANDBY_LOST: slot_on_standby(slot, report); break;
     case REPORT_INPUT_WAITING: on_input_waiting(slot, report->instance); break;

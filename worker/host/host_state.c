@@ -94,6 +94,9 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .state_lost = slot->state_lost,
                                 .is_paused = slot->instance != NULL && slot->instance->status.is_paused,
                                 .has_retired_sessions = has_retired_sessions(slot->instance),
+                                .has_volatile_inputs = slot->has_volatile_inputs,
+                                .has_removed_alarms =
+                                    has_current_instance(slot) && slot->instance->status.has_removed_alarms,
                                 .standby = slot->target.is_in_sync ? slot->target.epoch : standby,
                                 .standby_lost = slot->target.is_lost ? slot->target.epoch : slot->standby_lost};
     host->events.on_state(host->events.self, &report, needs_confirm);

@@ -5,6 +5,8 @@
 #include "common/base/topic.h"
 #include "worker/runtime/runtime.h"
 
+#define COUNTED_RECORDS_MAX 16384u /* Per health check. */
+
 /* Precedes each input record. An update can renumber the channels, so the session identifies the source. */
 struct backlog_head {
     uint64_t sequence;
@@ -26,8 +28,9 @@ static bool has_channel(const struct input_record *record)
 void cursor_start(struct member *member, uint64_t time_ms)
 {
     const struct input_backlog *backlog = &member->feed->backlog;
-    if (!member->cursor.is_behind)
-        member->cursor = (struct cursor){true, backlog->records.count, backlog->last, time_ms};
+    if (member->cursor.is_behind) return;
+    member->cursor = (struct cursor){true, backlog->records.count, backlog->last, time_ms};
+    member->waiting.is_valid = false;
 }
 
 void cursor_take(struct member *member, uint64_t time_ms)
@@ -153,6 +156,26 @@ bool member_reads(const struct member *member, const struct input_record *record
 {
     if (record->kind != INPUT_MESSAGE) return false;
     return member->number == 0 || member->instance == NULL || instance_match(member->instance, record->topic) != NULL;
+}
+
+uint64_t backlog_count_messages(struct member *member)
+{
+    struct message_count *count = &member->waiting;
+    struct input_record record;
+    uint64_t sequence;
+    if (!member->cursor.is_behind) return 0;
+    if (!count->is_valid || count->processed != member->processed || count->filters_hash != member->filters_hash) {
+        *count = (struct message_count){.is_valid = true,
+                                        .processed = member->processed,
+                                        .filters_hash = member->filters_hash,
+                                        .end = member->feed->backlog.records.count - member->cursor.index};
+        if (!member->instance->data->is_paused) return count->end; /* The cursor is probably still moving. */
+    }
+    for (uint32_t i = 0; i < COUNTED_RECORDS_MAX && count->next < count->end; i++, count->next++) {
+        if (backlog_read(member->feed, NULL, member->cursor.index + count->next, &record, &sequence) != 0) break;
+        count->messages += member_reads(member, &record);
+    }
+    return count->messages + count->end - count->next;
 }
 
 /* ---- Discards ---- */

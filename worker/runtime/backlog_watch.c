@@ -183,9 +183,11 @@ static bool is_worse(const struct candidate *a, const struct candidate *b)
 
 /* ---- The check ---- */
 
-static void add_to_report(struct backlog_list *list, struct backlog backlog)
+/* Clock readings and the messages of other members occupy the buffer, but are not this pipeline's backlog. */
+static void add_to_report(struct backlog_list *list, const struct instance *instance, struct backlog backlog)
 {
-    if (list->count == BACKLOGS_MAX) return;
+    if (backlog.connector == NULL) backlog.records = backlog_count_messages(instance->member);
+    if (list->count == BACKLOGS_MAX || backlog.records == 0) return;
     if (backlog.connector != NULL) backlog.connector = mem_strdup(backlog.connector);
     list->items = mem_realloc_array(list->items, list->count + 1, sizeof backlog);
     list->items[list->count++] = backlog;
@@ -225,7 +227,7 @@ bool backlogs_check(struct instance *instance)
         const struct backlog_watch *watch = candidate.watch;
         if (watch->is_backlog) {
             candidate.backlog = describe(&candidate, usage);
-            add_to_report(&list, candidate.backlog);
+            add_to_report(&list, instance, candidate.backlog);
         }
         if (candidate.backlog.bytes > largest.backlog.bytes) largest = candidate;
         if (candidate.connector == NULL)

@@ -522,6 +522,20 @@ static void count_losses(struct instance *instance, const struct pipeline_counte
 
 /* ---- The check ---- */
 
+static void check_volatile_inputs(struct instance *instance)
+{
+    struct health *health = &instance->data->health;
+    bool is_volatile = health->has_volatile_input;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = instance->channels[i];
+        is_volatile |=
+            channel->has_inputs && (!channel->data->session.is_persistent || channel->class->source->acks_early);
+    }
+    if (!is_volatile || health->has_reported_volatile_input || instance->is_member) return;
+    health->has_reported_volatile_input = true;
+    instance_report_kind(instance, REPORT_VOLATILE_INPUTS);
+}
+
 static void on_check(uv_timer_t *timer);
 
 /* All instances of a thread are checked in the same wake-up. */
@@ -542,6 +556,7 @@ static void on_check(uv_timer_t *timer)
     instance_resend_alarms(instance);
     struct flow flow = check_channels(instance);
     brokers_check(instance);
+    check_volatile_inputs(instance);
     check_progress(instance, &flow, inputs);
     if (!instance->data->is_paused && !instance->is_carrier) {
         check_watermark(instance);

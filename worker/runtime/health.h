@@ -35,6 +35,15 @@ struct backlog_watch { /* Decides whether one queue is a backlog. See backlog_wa
     bool is_sustained; /* The backlog or the outage deserves a condition. */
 };
 
+/* Counts the messages for one pipeline in the input backlog, which also has clock readings and the messages of other
+ * members. New messages are counted as they arrive, and older ones by backlog_count_messages. */
+struct message_count {
+    bool is_valid;
+    uint64_t processed, filters_hash; /* The count restarts if these members of struct member change. */
+    uint64_t messages;
+    uint64_t next, end; /* The records that are not counted yet, as offsets from the cursor. */
+};
+
 struct channel_health {
     char *error; /* Why the channel is not connected. NULL if it is, or if its first attempt has not failed. Owned. */
     struct channel_problem *problems;
@@ -76,6 +85,7 @@ struct health {
     bool has_mixed_types; /* Routed inputs have followed unrouted ones. */
     bool has_backlogs; /* The last REPORT_BACKLOGS was not empty. */
     bool has_volatile_input; /* The instance has received an input that its source would not redeliver. */
+    bool has_reported_volatile_input; /* REPORT_VOLATILE_INPUTS was sent. */
 };
 
 /* Reports the discard totals of the restored state. Must precede the first discard of this instance. */

@@ -23,6 +23,7 @@ static void count_volatile_input(struct channel *source, struct text topic)
         health_on_volatile_input(source, topic);
         return;
     }
+    source->instance->data->health.has_volatile_input = true;
     EACH_READER (member, source->instance->feed) {
         struct channel *channel = instance_is_open(member->instance) ? instance_source(member->instance) : NULL;
         if (channel != NULL && channel->data->health.expects_durable && instance_match(member->instance, topic) != NULL)

@@ -45,8 +45,23 @@ static void freeze(struct instance *instance)
     }
     if (!has_busy_sink(instance) && instance_is_committed(instance)) instance_report_kind(instance, REPORT_DRAINED);
 }
+static void continue_alarm_removal(struct instance *instance)
+{
+    struct instance_data *data = instance->data;
+    if (data->removal == REMOVAL_NONE || instance_is_closing(instance) || instance->member->is_converting) return;
+    if (data->removal == REMOVAL_REQUESTED) {
+        data->removal = REMOVAL_QUEUED;
+        instance_finish_injection(instance);
+        member_delete(instance->member, timekeeping_peek(instance));
+        instance_batch_end(instance);
+    }
+    if (data->removal != REMOVAL_QUEUED || has_busy_sink(instance)) return;
+    data->removal = REMOVAL_DELIVERED;
+    instance_report_kind(instance, REPORT_ALARMS_REMOVED);
+}
 static void instance_check_drained(struct instance *instance)
 {
+    continue_alarm_removal(instance);
     if (instance->data->phase != INSTANCE_DRAINING || instance->member->cursor.is_behind) return;
     if (instance->member->is_converting) return;
     if (instance->is_member && instance_source(instance)->data->drain != DRAIN_DONE) return;
@@ -61,6 +76,7 @@ static void instance_check_drained(struct instance *instance)
     /* Process the buffered events now. They are acknowledged and would otherwise be lost. */
     instance_finish_input(instance);
     member_change(instance->member, MEMBER_FLUSHED, (struct bytes){0});
+    if (instance->program->has_alarms) member_delete(instance->member, timekeeping_peek(instance));
     instance_batch_end(instance);
     if (!has_busy_sink(instance)) instance_report_kind(instance, REPORT_DRAINED);
 }
@@ -711,6 +727,15 @@ void instance_pause(struct instance *instance)
     instance->data->is_paused = true;
     instance_batch_end(instance);
     instance_report_kind(instance, REPORT_PAUSED);
+}
+
+void instance_remove_alarms(struct instance *instance)
+{
+    if (instance_is_closing(instance) || instance->data->removal != REMOVAL_NONE) return;
+    update_alarm_clock(instance);
+    if (!instance->data->is_paused) instance_pause(instance);
+    instance->data->removal = REMOVAL_REQUESTED;
+    continue_alarm_removal(instance);
 }
 
 void instance_resume(struct instance *instance)

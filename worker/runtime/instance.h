@@ -131,6 +131,7 @@ struct instance_status { /* Control loop only. */
     bool is_replaced; /* See REPORT_REPLACED. */
     bool is_gated; /* A member takes no input until its databases have accepted its tables. */
     bool is_sink_down; /* See slot_is_sink_down. */
+    bool has_removed_alarms; /* See REPORT_ALARMS_REMOVED. */
     struct backlog_list backlogs; /* As of the last health check. */
 };
 
@@ -269,6 +270,8 @@ void instance_open(struct instance *instance);
 void instance_connect(struct instance *instance); /* Opens the connections that an edit has not passed on. */
 /* Stops inputs and timers. The connections, the standby and the delivery of earlier outputs are unaffected. */
 void instance_pause(struct instance *instance);
+/* Pauses the instance for good, and removes its alarms. Completes with REPORT_ALARMS_REMOVED. May be repeated. */
+void instance_remove_alarms(struct instance *instance);
 void instance_resume(struct instance *instance);
 void instance_open_gate(struct instance *instance); /* Does nothing if the input gate is already open. */
 void instance_allow_reconnect(struct instance *instance); /* Lets the disconnected channels reconnect. */

@@ -144,6 +144,7 @@ static void share_message(struct feed *feed, const struct input_record *record)
         member->uncounted_inputs++;
         member->last_message_wall_ms = record->number;
         member->is_touched = true;
+        member->waiting.messages += member->cursor.is_behind != 0;
         if (member->cursor.is_behind) continue;
         uint64_t first_step = pipeline_steps(instance->pipeline);
         member_evaluate(instance, record, filter);
@@ -158,6 +159,7 @@ void feed_apply_input(struct feed *feed, const struct input_record *record)
     EACH_READER (member, feed) {
         is_needed |= member->cursor.is_behind != 0;
         if (is_shared_message || record->kind == INPUT_CLOCK) continue;
+        member->waiting.messages += record->kind == INPUT_MESSAGE;
         if (!member->cursor.is_behind && !member->is_frozen && member->instance != NULL)
             instance_apply_input(member->instance, record);
     }

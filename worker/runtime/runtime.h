@@ -136,6 +136,7 @@ struct member {
     uint64_t processed; /* The number of inputs that it has taken from the input backlog or lost. */
     uint64_t last_record, last_discard; /* The values of replication.records after these records. */
     struct backlog_watch watch;
+    struct message_count waiting;
 };
 
 struct feed { /* See feed.h. */
@@ -345,6 +346,12 @@ struct instance_data {
         uint64_t queued; /* The number of queued outputs at the last check. */
     } last_outputs;
     bool must_freeze; /* See instance_drain_and_freeze. */
+    enum {
+        REMOVAL_NONE,
+        REMOVAL_REQUESTED,
+        REMOVAL_QUEUED,
+        REMOVAL_DELIVERED
+    } removal; /* See instance_remove_alarms. */
     const struct connection_events *channel_events;
     uint32_t holds; /* The handles and jobs that delay REPORT_CLOSED. */
     bool is_close_pending; /* instance_close waits for a conversion, or for the sinks that an edit replaces. */
@@ -527,6 +534,8 @@ void feed_end_run(struct feed *feed, bool has_caught_up); /* Logs feed.run, if t
 void cursor_finish(struct member *member, bool has_caught_up);
 void cursor_take(struct member *member, uint64_t time_ms); /* Moves the cursor past its next input. */
 void cursor_start(struct member *member, uint64_t time_ms); /* Makes the member behind, unless it already is. */
+/* Returns the number of messages that wait for the member. Records that were not examined yet count as messages. */
+uint64_t backlog_count_messages(struct member *member);
 void backlog_append(struct feed *feed, const struct input_record *record);
 void backlog_remove(struct feed *feed, struct queue_range range); /* Adjusts the cursors. */
 /* Reads an input, with the index of its channel in the instance. `instance` may be NULL. The errors are those of

@@ -142,6 +142,7 @@ static int check(struct put *put)
     if (rc != 0) return rc;
     if (checkers_hash(put->change->c, &put->cmd->checked) != put->cmd->checked_hash) return ERR_STALE;
     if (put->group != NULL && group_reshard_conflict(put->group, put->spec) != NULL) return ERR_CONFLICT;
+    if (put->group != NULL && group_deletion_conflict(put->group, put->spec) != NULL) return ERR_CONFLICT;
     instance_index_build(&put->existing, put->group);
     rc = check_feeds(put);
     return rc == 0 ? check_placements(put) : rc;
@@ -320,6 +321,7 @@ static void execute(struct put *put)
     if (is_update) {
         forget_deleted_pauses(put->group);
         note_abandoned_change(put);
+        deletion_plan(put->group, put->spec, put->cmd->discards_backlog);
         rollout_pin_changed(put->group, put->spec, put->connectors);
     } else {
         create_group(put);
@@ -332,6 +334,7 @@ static void execute(struct put *put)
     shard_history_update(put->change, put->group);
     if (is_update) rollout_begin(put->change, put->group);
     reshard_advance(put->change, put->group);
+    deletion_advance(put->change, put->group);
 }
 
 int apply_group_put(struct change *change, const struct command_group_put *cmd)
@@ -351,14 +354,9 @@ int apply_group_deleted(struct change *change, const struct command_group_delete
     struct group *group = cmd->id == NULL ? NULL : map_get_cstr(&c->groups, cmd->id);
     if (group == NULL) return ERR_NOT_FOUND;
     if (cmd->version != 0 && cmd->version != group->version) return ERR_STALE;
-    add_event(change, HISTORY_GROUP_DELETED, group);
-    for (uint32_t i = 0; i < group->instances.count; i++)
-        instance_remove(change, group->instances.items[i], "its group was deleted");
-    for (uint32_t i = 0; i < group->carriers.count; i++)
-        instance_remove(change, group->carriers.items[i], "its group was deleted");
-    map_remove_cstr(&c->groups_by_name, group->name);
-    map_remove_cstr(&c->groups, group->id);
-    group_free(group);
+    if (!group_is_being_deleted(group)) add_event(change, HISTORY_GROUP_DELETED, group);
+    group->updated_at_ms = change->cmd->at_ms;
+    deletion_start_group(change, group, cmd->discards_backlog);
     return 0;
 }
 

@@ -307,6 +307,8 @@ static void state_reported(struct change *change, struct instance *instance, con
     if (instance_seq(instance, worker, report->epoch) == NULL) return;
     loss_reported(change, instance, report);
     instance->has_state |= report->has_state;
+    instance->has_volatile_inputs |= report->has_volatile_inputs;
+    if (report->has_removed_alarms && instance->deletion == DELETION_STARTED) instance->deletion = DELETION_DONE;
     copies_reported(change, instance, worker, report);
 }
 
@@ -409,6 +411,7 @@ int apply_reported(struct change *change, const struct command_reported *cmd)
         instance = control_instance(change->c, cmd->reports.items[i].pipeline_id);
         if (instance != NULL) quarantine_end_if_replaced(change, instance);
         if (may_reshard) reshard_advance(change, group);
+        if (cmd->reports.items[i].has_removed_alarms) deletion_advance(change, group);
     }
     return 0;
 }

@@ -301,6 +301,14 @@ bool draining_ended(struct change *change, struct instance *instance);
  * retried. */
 bool draining_failed(struct change *change, struct instance *instance, const char *error);
 
+/* ---- deletion.c ---- */
+/* Marks the instances that `next` deletes. Call it before `next` replaces the group's spec. */
+void deletion_plan(struct group *group, const struct spec *next, bool discards_backlog);
+/* Starts a planned deletion. Returns true if the instance must stay until it has removed its alarms. */
+bool deletion_start(struct change *change, struct instance *instance);
+void deletion_start_group(struct change *change, struct group *group, bool discards_backlog); /* May free the group. */
+void deletion_advance(struct change *change, struct group *group); /* Removes what has finished. May free the group. */
+
 /* ---- Command handlers ---- */
 int apply_worker_joined(struct change *change, const struct command_worker_joined *cmd);
 int apply_worker_lost(struct change *change, const struct command_worker_lost *cmd);

@@ -7,6 +7,9 @@
 
 void reshard_add(struct instance *instance)
 {
+    const struct instance *old;
+    for (uint32_t at = 0; (old = instance_next_predecessor(instance, &at)) != NULL;)
+        instance->has_volatile_inputs |= instance_host(old)->has_volatile_inputs;
     if (instance_next_predecessor(instance, &(uint32_t){0}) != NULL) instance->reshard = RESHARD_SUCCESSOR;
 }
 

@@ -79,7 +79,8 @@ static void drain_removed_replicas(struct change *change, const struct group *gr
 {
     for (uint32_t i = group->instances.count; i > 0 && group->instances.items[i - 1]->pipeline == NOT_IN_SPEC; i--) {
         struct instance *instance = group->instances.items[i - 1];
-        if (instance->roll == ROLL_LEAVING && is_complete(group, instance_spec(instance)->name))
+        if (instance->roll == ROLL_LEAVING && instance->deletion == DELETION_NONE &&
+            is_complete(group, instance_spec(instance)->name))
             draining_begin(change, instance);
     }
 }
@@ -95,7 +96,8 @@ static void remove_leaving(struct change *change, struct group *group)
         struct instance *instance = group->instances.items[i];
         bool is_leaving = instance->roll == ROLL_LEAVING,
              is_replica = map_get_cstr(&at, instance_spec(instance)->name) != NULL;
-        if (!is_replica || (is_leaving && instance_awaits_predecessors(instance, UINT64_MAX))) {
+        bool is_unused = !is_replica || (is_leaving && instance_awaits_predecessors(instance, UINT64_MAX));
+        if (is_unused && !deletion_start(change, instance)) {
             instance_remove(change, instance, "no longer part of its group");
             continue;
         }
@@ -112,17 +114,12 @@ static void finish(struct change *change, struct group *group)
     drain_removed_replicas(change, group);
 }
 
-static bool uses_shared_subscription(const struct spec_pipeline *pipeline)
-{
-    return pipeline->replicas > 1 && pipeline->partition_key == NULL;
-}
-
 /* Returns a removed replica that must unsubscribe before `next` is updated, or NULL. When `next` switches from a shared
  * to a plain subscription, any replica left in the shared subscription would process duplicates. */
 static struct instance *must_leave_before(const struct group *group, const struct instance *next)
 {
-    bool ends_share = next->status == INSTANCE_RUNNING && uses_shared_subscription(instance_spec(next)) &&
-                      !uses_shared_subscription(&group->spec->pipelines.items[next->pipeline]);
+    bool ends_share = next->status == INSTANCE_RUNNING && spec_is_load_balanced(instance_spec(next)) &&
+                      !spec_is_load_balanced(&group->spec->pipelines.items[next->pipeline]);
     for (uint32_t i = group->instances.count;
          ends_share && i > 0 && group->instances.items[i - 1]->pipeline == NOT_IN_SPEC; i--) {
         struct instance *instance = group->instances.items[i - 1];
@@ -230,7 +227,7 @@ int apply_step_expired(struct change *change, const struct command_step_expired 
 /* ---- Connectors ---- */
 
 /* A removed instance keeps the address and the ids of its broker sessions. It follows other changes, which may repair
- * its sink or its login. */
+ * its sink or its login. A deleted pipeline drains no session, and follows every change. */
 static bool follows_while_removed(const struct instance *instance, const struct connector_spec *old,
                                   const struct connector_spec *next)
 {
@@ -240,7 +237,7 @@ static bool follows_while_removed(const struct instance *instance, const struct 
         connector_spec_has_same_peer(old, next) &&
         text_equal(text_of(label_get(&old->params, "client_id")), text_of(label_get(&next->params, "client_id")));
     return instance->pipeline == NOT_IN_SPEC && instance->status != INSTANCE_STOPPED && instance->last_epoch > 0 &&
-           (!has_sessions || is_same_session);
+           (!has_sessions || is_same_session || instance_is_being_deleted(instance));
 }
 
 static void connector_changes(struct change *change, struct instance *instance, const struct connector_spec *old)

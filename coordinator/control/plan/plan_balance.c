@@ -3,6 +3,7 @@
  * Automatic rebalancing corrects only lasting imbalances, such as a new or recovered worker. A move loses no
  * acknowledged messages, but it transfers state and drops QoS 0 messages for a few milliseconds. Moves are therefore
  * limited:
+ * - A pipeline or feed with a clean session or any QoS 0 input so far stays where it is.
  * - The target worker and the pipeline must have been stable for `balance_after_ms`.
  * - The source's load must exceed the target's resulting load by 25%. This margin prevents moves after small changes.
  * - Moves run in small batches, and each batch waits for the previous one.
@@ -11,6 +12,7 @@
 
 #include "common/base/mem.h"
 #include "coordinator/control/plan/planner.h"
+#include "coordinator/control/state/sharing.h"
 
 #define MIN_LOAD_RATIO 1.25
 #define MOVES_AT_A_TIME 10u
@@ -26,6 +28,7 @@ struct balance {
     double min_load_ratio; /* A move requires the source's load to exceed the target's resulting load by this factor. */
     uint64_t steady_ms; /* Skip workers and instances that changed within this time. 0 disables the check. */
     uint32_t moves_max;
+    bool may_lose_inputs; /* The user has requested the moves. */
 };
 
 static bool is_steady(const struct balance *b, uint64_t since_ms)
@@ -50,13 +53,22 @@ static struct placement_candidate *heaviest(const struct balance *b)
     return best;
 }
 
+static bool would_lose_inputs(const struct instance *instance)
+{
+    const struct instance *pipeline;
+    for (uint32_t at = 0; (pipeline = sharing_next_pipeline(instance, &at)) != NULL;)
+        if (pipeline->has_volatile_inputs) return true;
+    return instance->has_volatile_inputs;
+}
+
 static bool is_movable(const struct balance *b, const struct instance *instance)
 {
     const char *affinity = instance_spec(instance)->worker_affinity;
     bool is_pinned = affinity != NULL && strcmp(affinity, instance->current.worker->id) == 0;
     bool is_stable =
         instance->status == INSTANCE_RUNNING && instance->target.worker == NULL && instance->roll == ROLL_NONE;
-    return is_stable && !is_pinned && is_steady(b, instance->since_ms);
+    return is_stable && !is_pinned && is_steady(b, instance->since_ms) &&
+           (b->may_lose_inputs || !would_lose_inputs(instance));
 }
 
 static const struct instance *next_movable(struct balance *b, const struct placement_candidate *from)
@@ -145,7 +157,8 @@ struct command *plan_rebalance(const struct plan_input *in)
     struct command_list list = {0};
     struct planner p = {.in = in, .out = &list};
     placement_init(&p.placement, in->control, in->wall_ms);
-    balance(&(struct balance){.p = &p, .min_load_ratio = 1, .moves_max = in->policy->moves_max});
+    balance(
+        &(struct balance){.p = &p, .min_load_ratio = 1, .moves_max = in->policy->moves_max, .may_lose_inputs = true});
     planner_finish(&p);
     struct command *cmd = list.count == 0 ? NULL : list.items[0];
     free(list.items);

@@ -297,6 +297,7 @@ void health_of_instance(const struct control *c, const struct instance *instance
         out->conditions[record->type] = (struct health_condition){
             health_is_present(record, epoch, wall_ms), record->since_ms, record->count, record->cause, record->fix};
     }
+    if (instance->deletion == DELETION_STARTED) add(out, CONDITION_DELETING, instance->group->updated_at_ms, NULL);
     excuse_rare_type(out, instance);
     excuse_expected_types(out, instance);
     const char *reason = health_placement_reason(instance);

@@ -325,3 +325,40 @@ uint64_t worker_unreachable_at_ms(const struct worker *worker, const struct inst
     const struct unreachable_connector *record = worker_find_unreachable(worker, instance, connector);
     return record == NULL ? 0 : record->at_ms;
 }
+
+/* ---- Deletions ---- */
+
+bool instance_has_alarms(const struct instance *instance)
+{
+    const struct group *group = instance->group;
+    for (uint32_t i = 0; i < group->versions.count; i++) {
+        const struct group_version *version = &group->versions.items[i];
+        if ((version->version == group->version || version->version == instance_running_version(instance)) &&
+            text_list_has(&version->alarm_pipelines, instance_spec(instance)->name))
+            return true;
+    }
+    return false;
+}
+
+/* `first` is one of the `count` instances that cannot remove their alarms. */
+const struct instance *group_pending_deletion(const struct group *group, const char *pipeline)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (instance->deletion == DELETION_STARTED &&
+            (pipeline == NULL || strcmp(instance_spec(instance)->name, pipeline) == 0))
+            return instance;
+    }
+    return NULL;
+}
+
+const struct instance *group_deletion_conflict(const struct group *group, const struct spec *next)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (instance->deletion == DELETION_STARTED &&
+            (group_is_being_deleted(group) || spec_pipeline_find(next, text_of(instance_spec(instance)->name)) != NULL))
+            return instance;
+    }
+    return NULL;
+}

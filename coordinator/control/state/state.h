@@ -295,6 +295,7 @@ struct instance {
      * first input arrives. */
     bool is_stateful;
     bool has_state; /* The operators hold state. */
+    bool has_volatile_inputs; /* Some epoch has reported run_report.has_volatile_inputs. */
     uint64_t states_lost; /* Number of state resets. */
     uint64_t state_lost_epoch; /* Epoch of the last state reset. */
     uint64_t cleared_before; /* The first epoch after the last COMMAND_STATE_RESET, or 0. */
@@ -318,6 +319,7 @@ struct instance {
     uint64_t cleared_epoch; /* Crashes up to this epoch precede the last update, quarantine or release. */
     struct quarantine quarantine;
     enum roll roll;
+    enum deletion deletion;
     bool is_unsubscribed; /* The replica was asked to unsubscribe and has not been reactivated. */
     uint64_t processing_epoch; /* The last assignment that reported RUN_CLAIM_PROCESSING, or 0. */
     bool is_sink_down; /* The latest report of that assignment had this claim. */
@@ -531,11 +533,25 @@ static inline bool instance_is_quarantined(const struct instance *instance)
 bool instance_is_pause_requested(const struct instance *instance);
 /* True until the worker confirms the last pause or resume. False for a failed, stopped or quarantined instance. */
 bool instance_is_pause_pending(const struct instance *instance);
-/* True if the instance's engine must not run, because of a pause or a quarantine. */
+static inline bool instance_is_being_deleted(const struct instance *instance)
+{
+    return instance->deletion >= DELETION_STARTED;
+}
+static inline bool group_is_being_deleted(const struct group *group)
+{
+    return instance_is_being_deleted(group->instances.items[0]); /* The first instance is always in the spec. */
+}
+/* Returns an instance whose deletion waits for its sinks, or NULL. Unless `pipeline` is NULL, it has that name. */
+const struct instance *group_pending_deletion(const struct group *group, const char *pipeline);
+/* Returns an instance whose deletion must finish before `next` can be stored, or NULL. */
+const struct instance *group_deletion_conflict(const struct group *group, const struct spec *next);
+/* True if the desired program has an alarm, or the version that the instance still runs. */
+bool instance_has_alarms(const struct instance *instance);
+/* True if the instance's engine must not run, because of a pause, a quarantine or a deletion. */
 static inline bool instance_must_pause(const struct instance *instance)
 {
     return instance_is_pause_requested(instance) || instance->quarantine.reason != NULL ||
-           instance_host(instance)->quarantine.reason != NULL;
+           instance_host(instance)->quarantine.reason != NULL || instance_is_being_deleted(instance);
 }
 /* True if the instance's worker ran out of memory and the instance has not run for QUARANTINE_CLEAR_MS since. */
 bool instance_is_suspect(const struct instance *instance, uint64_t now_ms);

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from tests.harness import stateful
-from tests.harness.alarms import set_levels, wait_total
+from tests.harness.alarms import publish, set_levels, wait_total
 from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink
@@ -187,7 +187,7 @@ def test_edits_that_change_the_shards_or_end_the_state(stack, tmp_path, is_share
     site.expect("A", "removed")
 
 
-def test_deletion_waits_for_a_slow_sink_and_logs_what_a_failed_one_misses(stack, tmp_path):
+def test_a_forced_deletion_waits_for_a_slow_sink_and_logs_what_a_failed_one_misses(stack, tmp_path):
     site = Site(stack, tmp_path, is_shared=False, workers=1)
     delay = [0]
     site.web = stack.enter_context(Webhook(lambda _: time.sleep(delay[0]) or site.web_status))
@@ -195,27 +195,103 @@ def test_deletion_waits_for_a_slow_sink_and_logs_what_a_failed_one_misses(stack,
     site.deploy(alarm("A", sink="slow"))
     site.raise_all("A")
     delay[0] = 0.35
-    site.delete_group()
+    site.delete_group("--discard-backlog")
     site.expect("A", "removed")
 
     delay[0] = 0
     site.deploy(alarm("A", sink="slow"))
     site.raise_all("A")
     site.web_status = 503
-    site.delete_group()
+    site.delete_group("--discard-backlog")
     assert site.cluster.workers[0].process.wait_line("inflight_lost").split()[-1] == f"outputs={len(KEYS)}"
 
 
-def test_deleting_a_pipeline_that_is_not_running_warns(stack, tmp_path):
+@both_feeds
+@pytest.mark.parametrize("target", [("pipeline", "g/p"), ("group", "g")], ids=["pipeline", "group"])
+def test_an_accepted_deletion_outlasts_an_outage_and_a_crash(stack, tmp_path, is_shared, target):
+    """The outage of a webhook is unknown until the first `removed` is sent."""
+    site = Site(stack, tmp_path, is_shared, workers=1 + is_shared)
+    api, program = site.cluster.api(), alarm("A", sink="web")
+    site.deploy(program)
+    if is_shared:
+        stateful.pair(site.cluster)
+    site.raise_all("A")
+    site.web_status = 503
+    result = perun(site.cluster, "delete", *target, "--wait", "1")
+    assert result.returncode == 0 and "will be deleted when its sinks" in result.stdout, result
+    assert "deleting" in [condition["type"] for condition in site.cluster.placements_of("g")["p"]["conditions"]]
+    assert api.put("pipelines/g/p", {"source": program}).json["code"] == "deletion_pending"
+    assert "--discard-backlog" in perun(site.cluster, "delete", *target).stderr
+    if target[0] == "pipeline":
+        api.put("pipelines/g/added?wait=0", {"source": STATELESS}).require_success()
+    set_levels(site.cluster, KEYS, 5)
+    primary = site.cluster.worker(stateful.placement_of(site.cluster)[0])
+    for process in primary, site.cluster.coordinators[0]:
+        process.kill()
+        process.start()
+    site.web_status = 200
+    site.expect("A", "removed")
+    wait_until(lambda: "g/p" not in site.cluster.placements(), 30, "the end of the deletion")
+    assert (api.get("pipeline-groups/g").status == 404) == (target[0] == "group")
+    site.deploy(program)
+    site.raise_all("A")
+
+    site.web_status = 503
+    assert perun(site.cluster, "delete", *target, "--wait", "1").returncode == 0
+    assert perun(site.cluster, "delete", *target, "--discard-backlog").returncode == 0
+    assert "g/p" not in site.cluster.placements()
+
+
+def test_a_deletion_is_refused_while_active_alarms_cannot_be_ended(stack, tmp_path):
     site = Site(stack, tmp_path, is_shared=False, workers=1)
-    site.cluster.deploy("g", {"p": alarm("A"), "q": alarm("B"), "plain": STATELESS})
-    site.raise_all("AB")
+    api, calm = site.cluster.api(), alarm("B", limit=0)
+    site.cluster.deploy("g", {"plain": STATELESS})
+    pipelines = [{"name": name, "source": source} for name, source in [("p", alarm("A")), ("calm", calm)]]
+    api.put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "plain", "source": STATELESS}, *pipelines]})
+    site.raise_all("A")
+    site.cluster.broker.stop()
+    wait_until(lambda: site.cluster.placements_of("g")["p"]["error"], 30, "the outage")
+    for response in [
+        api.delete("pipelines/g/p"),
+        api.delete("pipeline-groups/g"),
+        api.post("pipeline-groups/g/rollback", {"version": 1}),
+        api.put("pipeline-groups/g", {"pipelines": pipelines[1:]}),
+    ]:
+        assert response.json["code"] == "confirmation_required", response
+        assert response.json["error"].startswith("Pipeline 'p' has active alarms")
+    wait_total(site.cluster, len(KEYS))
+    api.delete("pipelines/g/calm?wait=0").require_success()
+    wait_until(lambda: "g/calm" not in site.cluster.placements(), 30, "the deletion of a rule without active alarms")
+
     site.cluster.workers[0].kill()
-    wait_until(lambda: stateful.placement_of(site.cluster)[1] != "Running", 30, "the loss of the worker")
-    result = perun(site.cluster, "delete", "pipeline", "g/q", "--wait", "0")
-    assert result.stderr.startswith("warning: Pipeline 'q' is not running and cannot send `removed`"), result
-    warning = site.cluster.api().delete("pipeline-groups/g").json["warning"]
-    assert warning.startswith("Pipeline 'p'") and "plain" not in warning
+    wait_until(lambda: stateful.placement_of(site.cluster)[1] == "WaitingForState", 30, "the loss of the worker")
+    assert "may have active alarms" in perun(site.cluster, "delete", "group", "g").stderr
+    result = perun(site.cluster, "delete", "group", "g", "--discard-backlog")
+    assert result.returncode == 0 and result.stderr.startswith("warning: Pipeline 'p' cannot deliver `removed`"), result
+
+
+@both_feeds
+def test_a_paused_pipeline_has_a_backlog_only_of_its_own_messages(stack, tmp_path, is_shared):
+    site = Site(stack, tmp_path, is_shared, workers=1)
+    api, wide = site.cluster.api(), NEIGHBOR.replace('"tanks"', '"+"').replace('"count"', '"out/count"')
+    site.cluster.deploy("g", {"p": alarm("A"), "other": {"source": wide, **({} if is_shared else {"feed": "own"})}})
+    assert bool(site.cluster.placements_of("g")["p"].get("feed_id")) == is_shared
+    site.raise_all("A")
+    for name in site.cluster.placements_of("g"):
+        assert perun(site.cluster, "pause", f"g/{name}").returncode == 0
+
+    def backlog(name):
+        return sum(entry["records"] for entry in api.get(f"pipelines/g/{name}").json.get("backlogs", []))
+
+    publish(site.cluster, [{"id": n} for n in range(7)], topic="silos")
+    wait_until(lambda: backlog("other") == 7, 30, "the backlog")
+    site.cluster.workers[0].process.terminate()
+    site.cluster.workers[0].start()
+    publish(site.cluster, [{"id": n} for n in range(2)], topic="silos")
+    wait_until(lambda: backlog("other") == 9, 30, "the backlog after a restart")
+    assert "has a backlog of 9 records" in api.delete("pipelines/g/other").json["error"]
+    api.delete("pipelines/g/p").require_success()
+    site.expect("A", "removed")
 
 
 @both_feeds
@@ -227,7 +303,7 @@ def test_resetting_a_pipeline_that_waits_for_its_state_warns(stack, tmp_path, is
     wait_until(lambda: stateful.placement_of(site.cluster)[1] == "WaitingForState", 30, "the loss of the worker")
     assert "warning" not in site.cluster.api().post("pipeline-groups/g/reset-state?wait=0&pipeline=other", {}).json
     result = perun(site.cluster, "reset-state", "g", "--yes", "--wait", "0")
-    assert result.stderr.startswith("warning: Pipeline 'p' is not running and cannot send `removed`"), result
+    assert result.stderr.startswith("warning: Pipeline 'p' cannot deliver `removed`"), result
 
 
 def test_a_restore_replaces_only_the_alarms_whose_labels_differ(stack, tmp_path):
