@@ -429,10 +429,10 @@ int apply_worker_removed(struct change *change, const struct command_worker_remo
     /* The automatic removal of a long-lost worker does not end the wait for its copies. */
     bool is_requested = !cmd->must_be_empty || worker->drain == WORKER_REASON_DELETE;
     if (is_requested) holders_lose_worker(change, worker, false);
+    map_remove_cstr(&change->c->workers, worker->id); /* The next step of a rollout must not choose this worker. */
     change_settle(change);
     history_add_worker(change, HISTORY_WORKER_REMOVED, worker, "");
     add_tombstone(change->c, worker);
-    map_remove_cstr(&change->c->workers, worker->id);
     worker_free(worker);
     if (is_requested && change->c->workers.count <= 1) forget_lost_standbys(change->c);
     return 0;

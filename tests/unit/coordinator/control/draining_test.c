@@ -209,8 +209,9 @@ static bool is_abandoned(struct world *w, const char *name)
 
 TEST(shards_that_do_not_start_restore_only_their_pipeline)
 {
-    static const char changed[] = "{'name':'g','pipelines':[{'name':'p','source':'a2','partition_key':'k','replicas':2},"
-                                  "{'name':'q','source':'b2'}]}";
+    static const char changed[] =
+        "{'name':'g','pipelines':[{'name':'p','source':'a2','partition_key':'k','replicas':2},"
+        "{'name':'q','source':'b2'}]}";
     struct world w;
     start(&w, "{'name':'g','pipelines':[{'name':'p','source':'a'},{'name':'q','source':'b'}]}");
     CHECK_INT(world_put(&w, changed, NULL), 0);

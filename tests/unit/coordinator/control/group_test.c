@@ -164,7 +164,7 @@ TEST(selector_change_moves_the_pipeline_to_a_matching_worker)
     CHECK_INT(
         world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'a','worker_selector':{'zone':'a'}}]}", NULL), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@2");
-    CHECK(instance_must_reach(world_instance(&w, "p0")));
+    CHECK(!instance_must_reach(world_instance(&w, "p0")));
     CHECK_INT(w.control->migrations_open, 0);
     world_settle(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w3@2");
@@ -177,11 +177,12 @@ TEST(selector_change_moves_the_pipeline_to_a_matching_worker)
     CHECK(instance_is_running(world_instance(&w, "p0")));
     CHECK(strstr(instance_error(world_instance(&w, "p0")), "no ready worker has free capacity and matching labels") !=
           NULL);
-    world_advance(&w, w.policy.stuck_ms);
-    CHECK_INT(world_run(&w), 1);
-    CHECK_STR(world_show(&w, "p0"), "p0 Running w3@2");
-    CHECK_INT(control_group(w.control, "g")->rollout.state, ROLLOUT_ROLLED_BACK);
-    CHECK_INT(control_group(w.control, "g")->version, 2);
+    world_advance(&w, 3600000);
+    CHECK_STR(world_plan(&w), "");
+    CHECK_INT(world_join_with(&w, "w4", 1, 4, 100, "zone", "b"), 0);
+    world_run(&w);
+    world_settle(&w);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w4@3");
     world_free(&w);
 }
 

@@ -406,7 +406,8 @@ static void report(struct history *h, struct rng *r)
     if (state == RUN_RUNNING)
         report_running(h, instance, worker, epoch);
     else if (state == RUN_STARTING)
-        (void)!world_report_waiting(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, "away", 0);
+        (void)!world_report_waiting(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, "away",
+                                    0);
     else
         (void)!world_report(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, state);
 }

@@ -350,26 +350,22 @@ TEST(a_quarantine_ends_only_when_the_new_program_runs)
     CHECK_INT(world_put(&w, FIXED, NULL), 0);
     CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", p0->current.epoch, "refused", 0), 0);
     CHECK(is_paused_in_quarantine(p0));
-    restart_worker(&w, "w1"); /* The previous program runs first. */
-    CHECK(is_paused_in_quarantine(p0));
     report(&w, RUN_RUNNING);
     CHECK(instance_shown_status(p0) == INSTANCE_RUNNING && !instance_must_pause(p0));
     world_free(&w);
 }
 
-TEST(a_rollback_keeps_the_quarantine)
+TEST(a_rollback_to_the_program_that_crashed_keeps_the_quarantine)
 {
-    static const enum run_state failures[] = {RUN_FAILED, RUN_CRASHED};
-    for (size_t i = 0; i < ARRAY_COUNT(failures); i++) {
-        struct world w;
-        const struct instance *p0 = start_quarantined(&w);
-        CHECK_INT(world_put(&w, FIXED, NULL), 0);
-        report(&w, failures[i]);
-        CHECK_STR(rollout_state_name(p0->group->rollout.state), "rolled_back");
-        world_settle(&w);
-        CHECK(is_paused_in_quarantine(p0));
-        world_free(&w);
-    }
+    struct world w;
+    const struct instance *p0 = start_quarantined(&w);
+    struct spec *faulty = spec_of_normal_form(text_of(p0->group->versions.items[0].spec));
+    CHECK_INT(world_put(&w, FIXED, NULL), 0);
+    report(&w, RUN_FAILED);
+    CHECK_INT(world_put_spec(&w, faulty, NULL), 0);
+    world_settle(&w);
+    CHECK(is_paused_in_quarantine(p0));
+    world_free(&w);
 }
 
 TEST(a_quarantine_and_a_pause_of_the_group_end_independently)

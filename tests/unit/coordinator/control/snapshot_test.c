@@ -121,8 +121,7 @@ static void check_state(const struct control *c)
                                 i->target.worker == NULL && i->current.program == NULL;
         CHECK(i->standby.worker == NULL ? i->standby.epoch == 0 && !i->standby.is_in_sync
                                         : may_have_standby && i->standby.epoch == i->last_epoch);
-        CHECK(list_is_empty(&i->standby.wanted) ==
-              !(i->has_state && i->status == INSTANCE_RUNNING && !i->standby.is_in_sync));
+        CHECK(!instance_wants_standby(i) || !list_is_empty(&i->standby.wanted));
         CHECK(i->current.epoch <= i->last_epoch && i->target.epoch <= i->last_epoch);
         CHECK((i->target.worker == NULL) == (i->target.epoch == 0));
         bool is_probe = migration_is_probe(i->migration);

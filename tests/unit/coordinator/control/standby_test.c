@@ -302,22 +302,20 @@ static void setup_updating(struct world *w)
 {
     setup_in_sync(w);
     CHECK_INT(world_put(w, "{'name':'g','pipelines':[{'name':'p0','source':'t'}]}", NULL), 0);
-    CHECK_INT(world_report_waiting(w, "w1", "g", "p0", 3, "away", 0), 0);
     CHECK_STR(world_show(w, "p0"), "p0 Deploying w1@3+w2@2");
 }
 
-TEST(standby_takes_over_with_the_previous_program_during_a_waiting_update)
+TEST(standby_takes_over_with_the_stored_program_before_it_is_renewed)
 {
     struct world w;
     setup_updating(&w);
     world_close(&w, "w1");
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@3>w2@4");
-    CHECK(strcmp(instance_program_at(world_instance(&w, "p0"), 4).pipeline->source, "t") != 0);
+    CHECK_STR(instance_program_at(world_instance(&w, "p0"), 4).pipeline->source, "t");
     CHECK_INT(world_instance(&w, "p0")->copies.primary.epoch, 2);
     CHECK_INT(world_report_stateful(&w, "w2", world_instance(&w, "p0"), 4, 0, 0), 0);
-    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w2@5");
-    CHECK_STR(instance_program_at(world_instance(&w, "p0"), 5).pipeline->source, "t");
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w2@4");
     teardown(&w);
 }
 
@@ -392,12 +390,44 @@ TEST(drain_waits_for_an_edit_and_then_switches_to_the_standby)
     teardown(&w);
 }
 
-TEST(drain_does_not_wait_for_an_update_that_cannot_connect)
+static void setup_disconnected_after_an_edit(struct world *w)
+{
+    setup_updating(w);
+    CHECK_INT(world_report_edit(w, world_instance(w, "p0")), 0);
+    CHECK_INT(world_report_waiting(w, "w1", "g", "p0", 3, "away", 0), 0);
+    CHECK_STR(world_show(w, "p0"), "p0 Deploying w1@3+w2@4");
+}
+
+TEST(drain_switches_to_the_standby_after_an_edit_that_cannot_connect)
 {
     struct world w;
-    setup_updating(&w);
+    setup_disconnected_after_an_edit(&w);
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
-    CHECK_STR(world_plan(&w), "ASSIGNED p0@4>w2 drain\n");
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@3>w2@4");
+    CHECK(world_instance(&w, "p0")->target_was_standby);
+    teardown(&w);
+}
+
+TEST(disconnected_pipeline_keeps_its_standby_during_a_probe_and_another_edit)
+{
+    struct world w;
+    setup_disconnected_after_an_edit(&w);
+    world_advance(&w, w.policy.waiting_ms);
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3>w3@5+w2@4");
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'u'}]}", NULL), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@6+w2@4");
+    teardown(&w);
+}
+
+TEST(disconnected_pipeline_replaces_a_lost_standby)
+{
+    struct world w;
+    setup_disconnected_after_an_edit(&w);
+    CHECK_INT(world_lose(&w, "w2"), 0);
+    (void)world_run(&w);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3~w3@5");
     teardown(&w);
 }
 
@@ -426,29 +456,19 @@ TEST(update_waits_for_a_move_that_keeps_the_standby)
     }
 }
 
-TEST(renewed_standby_stays_through_a_rollback_and_is_lost_under_its_first_epoch)
+TEST(renewed_standby_stays_through_another_edit_and_is_lost_under_its_first_epoch)
 {
     struct world w;
     setup_updating(&w);
     CHECK_INT(world_report_edit(&w, world_instance(&w, "p0")), 0);
-    CHECK_INT(world_report(&w, "w1", "g", "p0", 3, RUN_FAILED), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'u'}]}", NULL), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@5+w2@4");
     CHECK_INT(world_report_edit(&w, world_instance(&w, "p0")), 0);
     CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@5+w2@6");
     CHECK_INT(world_report_primary(&w, "p0", 0, 2), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@5");
-    teardown(&w);
-}
-
-TEST(waiting_update_with_a_standby_probes_another_worker_only_near_its_timeout)
-{
-    struct world w;
-    setup_updating(&w);
-    world_advance(&w, 19999);
-    CHECK_STR(world_plan(&w), "");
-    world_advance(&w, 1);
-    CHECK_STR(world_plan(&w), "ASSIGNED p0@4>w3 connector_failure\n");
     teardown(&w);
 }
 

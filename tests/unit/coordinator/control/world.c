@@ -233,7 +233,7 @@ int world_report(struct world *w, const char *worker, const char *group, const c
 }
 
 int world_report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
-                          const char *error, uint64_t seq)
+                         const char *error, uint64_t seq)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     const char *pipeline_id = id_of(w, group, instance);
