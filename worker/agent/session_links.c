@@ -365,7 +365,7 @@ static void on_frame(struct session *s, struct link *link, const struct ws_frame
         if (link->state == LINK_IDENTIFYING && !s->is_stopping)
             on_acknowledged(s, link, &frame->identify_ack);
         else if (is_serving)
-            update_discovered_urls(s, &frame->identify_ack); /* The Raft membership has changed. */
+            session_links_welcome(s, &frame->identify_ack); /* The Raft cluster has formed or changed. */
         return;
     case WS_FRAME_PING: session_send(s, link, &(struct ws_frame){.kind = WS_FRAME_PONG}); return;
     case WS_FRAME_BYE: on_bye(s, link, &frame->bye); return;
