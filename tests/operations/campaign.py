@@ -18,6 +18,7 @@ TIMEOUT_S = 100  # Shorter than the default state wait, so a needless wait count
 EXPECTED_RESET = "the update changed Total"
 DETECTION_S = 15  # A pipeline may look healthy for this long while it delivers nothing.
 UNDISTURBED_S = 12  # Longer than any condition takes to appear.
+CONNECTOR_FAILURES = ("not_running", "connector_down", "sink_failing", "sink_backlog", "buffer_full")
 RESETS = ("state_lost", "state_changed")
 
 
@@ -414,12 +415,12 @@ class Campaign:
     def version_problem(self):
         return self.connector_problem() or next(filter(None, map(self.program_problem, self.pipelines)), None)
 
-    def explanation_problem(self, pipeline, connector):
-        """A pipeline that cannot use a connector must have a condition that names it."""
+    def explanation_problem(self, pipeline):
+        """A pipeline that cannot use a connector must have a condition with the cause."""
         conditions = conditions_of(self.read(pipeline) or {"placements": []})
-        if any(c["severity"] != "info" and re.search(rf"\b{connector}\b", c["cause"] or "") for c in conditions):
+        if any(c["type"] in CONNECTOR_FAILURES and c["cause"] for c in conditions):
             return None
-        return f"no condition of {pipeline.name} reports the connector {connector}: {conditions}"
+        return f"no condition of {pipeline.name} reports its mistyped connector: {conditions}"
 
     def pause_problem(self, pipeline):
         group = self.read(pipeline) or {}

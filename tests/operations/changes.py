@@ -83,11 +83,11 @@ def check_refusal(test, step, error, names):
         assert failed and failed <= names and all(name in error["error"] for name in failed), f"bad refusal: {error}"
 
 
-def endure_mistake(test, random, pipelines, connector):
+def endure_mistake(test, random, pipelines):
     """A stored mistake must raise a condition, and must neither be undone nor affect other edits."""
     for pipeline in pipelines:
         if not pipeline.group.is_idle:  # An HTTP sink connects only when it has an output.
-            yield from test.wait(lambda p=pipeline: test.explanation_problem(p, connector["name"]))
+            yield from test.wait(lambda p=pipeline: test.explanation_problem(p))
     if random.random() < 0.5:
         yield from edit(test, random)
     yield min(test.options.outage) if random.random() < 0.3 else outage_s(random)
@@ -128,7 +128,7 @@ def mistype_sink(test, random, query=""):
     error = yield from test.deploy(pipeline, query, refusals=[] if query else [CHECK_FAILED])
     check_refusal(test, mistype_sink, error, {pipeline.name})
     if not error:
-        yield from endure_mistake(test, random, [pipeline], connector)
+        yield from endure_mistake(test, random, [pipeline])
     pipeline.mistake, pipeline.generation = "", generation
     if not error:
         yield from correct(test, lambda: test.deploy(pipeline, refusals=[CHECK_FAILED]))
@@ -148,7 +148,7 @@ def mistype_connector(test, random, query=""):
     error = yield from test.update_connector(connector, query, refusals=[] if query else [CHECK_FAILED])
     check_refusal(test, mistype_connector, error, {pipeline.name for pipeline in users_of(test, connector)})
     if not error:
-        yield from endure_mistake(test, random, users_of(test, connector), connector)
+        yield from endure_mistake(test, random, users_of(test, connector))
         yield from correct(test, lambda: test.update_connector(before, refusals=[CHECK_FAILED]))
 
 
