@@ -909,11 +909,9 @@ schemas:
   Rollout:
     properties:
       version: integer
-      state: {enum: rollout_state}
+      state: {enum: [rolling, done]}
       done: integer
       total: integer
-      failed_pipeline: [string, "null"]
-      error: [string, "null"]
   Versions: {properties: {name: string, current: integer, versions: {items: Version}}}
   Version:
     properties:
@@ -1066,7 +1064,6 @@ schemas:
   ChangedConnector:
     properties:
       <<: *connector
-      rolled_back: boolean
       rolled_pipelines: {items: string}
       not_running: {items: {properties: {pipeline: string, status: string, error: [string, "null"]}}}
       may_duplicate: boolean

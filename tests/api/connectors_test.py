@@ -148,7 +148,6 @@ def test_put_keeps_a_secret_that_is_sent_back_masked(api):
         "params": {**SHOWN, "qos": "0"},
         "rolled_pipelines": [],
         "not_running": [],
-        "rolled_back": False,
     }
     assert_error(api.put("connectors/none", MQTT), 404, "connector_not_found")
     assert_error(api.put("connectors/kept", {"connector_type": "mqtt", "params": {}}), 400, "connector_validation")

@@ -74,33 +74,6 @@ def test_update_matches_its_dry_run(fresh_cluster, add_worker):
     )
 
 
-def test_update_restarts_pipelines_that_use_an_outdated_connector(fresh_cluster, add_worker):
-    api, worker = fresh_cluster.coordinators[0].api, add_worker(fresh_cluster.coordinators[0], "w-1")
-    fresh_cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
-    group_spec, start = spec("g", source='stream A = B.from(mq, topic: "in")'), worker._start
-    assert api.put("pipeline-groups/g", group_spec).status == 201
-    settled(api, 1)
-    # The new settings stay stored, because they work for this group.
-    assert api.put("pipeline-groups/h", spec("h", source='stream A = B.from(mq, topic: "h")')).status == 201
-    worker._start = (
-        lambda a: worker.report(a["pipeline_id"], a["epoch"], "failed", error="no")
-        if "elsewhere" in str(a) and a["group"] == "g"
-        else start(a)
-    )
-    assert (
-        api.put("connectors/mq", {"name": "mq", "connector_type": "mqtt", "params": {"url": "mqtt://elsewhere"}}).status
-        == 200
-    )
-    wait_until(lambda: api.get("pipeline-groups/g").json["rollout"]["state"] == "rolled_back", 60, "the rollback")
-    # A PUT with an unchanged spec has no effect.
-    assert dry_run(api, group_spec)["pipelines"] == [{"name": "px", "change": None}]
-    group_spec["pipelines"].append({"name": "py", "source": SOURCE})
-    assert [(p["change"], p["restarts"]) for p in dry_run(api, group_spec)["pipelines"]] == [
-        ("connector", True),
-        ("new", False),
-    ]
-
-
 @pytest.mark.parametrize(
     "query",
     [

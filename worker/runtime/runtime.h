@@ -797,8 +797,8 @@ void takeover_on_connected(struct channel *channel); /* Call on every connect. *
 
 void channel_open(struct channel *channel);
 void channel_continue(struct channel *channel); /* Reports a connection that an edit has passed on. */
-/* Opens the retired channels once all current channels are ready. Until then, a rollback may need the old sessions. The
- * order also leaves no gap between the old and new subscriptions. */
+/* Opens the retired channels once all current channels are ready. Until then, a correction may need the old sessions.
+ * The order also leaves no gap between the old and new subscriptions. */
 void instance_open_retired(struct instance *instance);
 void channel_report_if_finished(struct channel *channel); /* Reports a retired channel that is no longer needed. */
 void channel_on_connected(void *self, bool has_session);

@@ -385,6 +385,7 @@ static void report_apply(struct change *change, const struct command_report *rep
     bool is_target_processing = worker == instance->target.worker && report->epoch == instance->target.epoch &&
                                 report->claim == RUN_CLAIM_PROCESSING && report->error != NULL;
     if (!is_target_processing && !instance_report_changes_state(instance, worker, view)) return;
+    instance_touch(change, instance); /* Any new state or error can end a rollout step. */
     if (report->state == RUN_DRAINED && draining_ended(change, instance)) return;
     if (report->state == RUN_STALE)
         copies_declined(change, instance, worker, report);

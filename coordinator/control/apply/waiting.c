@@ -15,7 +15,6 @@ void waiting_begin(struct change *change, struct instance *instance, struct wait
     if (waiting->error == NULL) waiting->since_ms = change->cmd->at_ms;
     mem_replace(&waiting->error, report->error);
     mem_replace(&waiting->connector, report->connector);
-    instance_touch(change, instance);
     if (instance->logged_error != NULL || instance->handover == HANDOVER_PREPARING) return;
     history_add_error(change, HISTORY_PLACEMENT_WAITING, instance, report->error);
 }

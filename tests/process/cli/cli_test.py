@@ -199,26 +199,24 @@ def test_describe_escapes_special_characters_in_group_names(single):
 
 
 def test_apply_reports_the_result_of_an_update(single):
-    """The result is "updated", "rolled back" with a reason, or "up to date". Applying the original spec after a
-    rollback reports "up to date"."""
     single.add_mqtt_connector()
     single.add_mqtt_connector("locked", password="env:PERUN_SECRET_NOT_SET")
 
-    def apply(source):
-        result = perun(
-            single, "apply", "-", stdin=json.dumps({"name": "g", "pipelines": [{"name": "p", "source": source}]})
-        )
+    def apply(source, *flags):
+        spec = {"name": "g", "pipelines": [{"name": "p", "source": source}]}
+        result = perun(single, "apply", "-", *flags, stdin=json.dumps(spec))
         return result.returncode, result.stdout, result.stderr
 
     assert apply(filter_program("a", "b")) == (0, "group g: created, running\n", "")
     assert apply(filter_program("a", "c")) == (0, "group g: updated, running\n", "")
-    code, output, reason = apply(filter_program("a", "c").replace("from(mq", "from(locked"))
-    assert (
-        (code, output) == (1, "group g: rolled back, running\n")
-        and "pipeline p: " in reason
-        and "PERUN_SECRET_NOT_SET" in reason
-    ), reason
+    broken = filter_program("a", "c").replace("to(mq", "to(locked")
+    code, output, reason = apply(broken)
+    assert (code, output) == (1, "") and "PERUN_SECRET_NOT_SET" in reason, reason
     assert apply(filter_program("a", "c")) == (0, "group g: up to date, running\n", "")
+    code, output, reason = apply(broken, "--skip-check")
+    assert (code, output) == (1, "group g: updated, failed\n"), reason
+    assert "PERUN_SECRET_NOT_SET" in reason and reason.endswith("undo it with: perun rollback g\n"), reason
+    assert perun(single, "rollback", "g").stdout == "group g: restored version 2 as version 4, running\n"
     unplaceable = {
         "name": "h",
         "pipelines": [{"name": "p", "source": filter_program("d", "e"), "worker_selector": {"zone": "none"}}],
@@ -250,15 +248,12 @@ def test_apply_reports_pipelines_that_fail_after_a_connector_update(single):
             "connector_type": "mqtt",
             "params": {"host": "127.0.0.1", "port": str(free_port()), **params},
         }
-        result = perun(single, "apply", "-", *flags, stdin=json.dumps({"connectors": [connector]}))
+        result = perun(single, "apply", "-", "--skip-check", *flags, stdin=json.dumps({"connectors": [connector]}))
         return result.returncode, result.stdout, result.stderr
 
     code, output, reason = apply(password="env:PERUN_SECRET_NOT_SET")
-    assert (code, output) == (1, "connector mq: rolled back\n") and "PERUN_SECRET_NOT_SET" in reason, reason
-    assert (
-        reason.startswith("perun: connector mq, pipeline g/p: rolled_back: ")
-        and "rolled back to the previous connector settings" in reason
-    ), reason
+    assert (code, output) == (1, "connector mq: updated\n") and "PERUN_SECRET_NOT_SET" in reason, reason
+    assert reason.startswith("perun: connector mq, pipeline g/p: Failed: "), reason
     assert apply("--wait", "0")[0] == 0  # Without waiting, the command cannot see the failure.
     code, output, reason = apply("--wait", "0.5")
     assert (code, output) == (4, "connector mq: updated\n") and reason.startswith(

@@ -111,8 +111,7 @@ def test_diff_validates_a_connector_and_lists_all_affected_pipelines(single, tmp
         result = perun(single, "diff", spec)
         assert (result.returncode, result.stdout) == (
             6,
-            f"connector mq: changed\n  a password changed, or a change that was rolled back will be retried\n{users}"
-            "group plant: up to date\n",
+            f"connector mq: changed\n  a password changed\n{users}" "group plant: up to date\n",
         ), result
     assert single.placements() == before
     change(spec, connector=lambda c: c["params"].update(keepalive="soon"))

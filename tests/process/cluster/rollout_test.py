@@ -43,14 +43,7 @@ def test_update_under_load_loses_nothing_and_restarts_only_changed_pipelines(clu
             spec_of(pairs, p0=equivalent_program(pairs, 0), p2=equivalent_program(pairs, 2)),
         )
         assert response.status == 200 and response.json["status"] == "running", response
-        assert response.json["rollout"] == {
-            "version": 2,
-            "state": "done",
-            "done": 2,
-            "total": 2,
-            "failed_pipeline": None,
-            "error": None,
-        }
+        assert response.json["rollout"] == {"version": 2, "state": "done", "done": 2, "total": 2}
 
     result = drive(cluster, pairs, 2000, update)
     assert result["lost"] == [] and result["unexpected"] == [], result
@@ -148,69 +141,26 @@ def test_replaced_connectors_keep_separate_backlogs_and_an_abandoned_session_is_
     second.stop()
 
 
-def test_failed_update_rolls_back_to_the_last_good_version(cluster):
+def test_failed_edit_stays_and_blocks_no_other_pipeline(cluster):
     pairs = deploy_filters(cluster)
     api = cluster.api()
     api.post("connectors", {"name": "nowhere", "connector_type": "mqtt", "params": {"url": "env:PERUN_SECRET_NOT_SET"}})
+    edits = {f"p{n}": equivalent_program(pairs, n) for n in (0, 1, 3)}
+    edits["p1"] = edits["p1"].replace("to(mq", "to(nowhere")
 
     def update(_):
-        response = api.put(
-            "pipeline-groups/filters?wait=9",
-            spec_of(
-                pairs,
-                p0=equivalent_program(pairs, 0),
-                p1=equivalent_program(pairs, 1, "nowhere"),
-                p3=equivalent_program(pairs, 3),
-            ),
-        )
-        assert response.status == 200, response
-        rollout = wait_until(
-            lambda: (lambda r: r if r["state"] != "rolling" else None)(
-                api.get("pipeline-groups/filters").json["rollout"]
-            ),
-            40,
-        )
-        assert (
-            rollout["state"] == "rolled_back"
-            and rollout["failed_pipeline"] == "p1"
-            and rollout["version"] == 2
-            and rollout["error"]
-        )
-        wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the old version to run")
+        assert api.put("pipeline-groups/filters?wait=9&skip_check=true", spec_of(pairs, **edits)).status == 200
+        wait_until(lambda: api.get("pipeline-groups/filters").json["rollout"]["state"] == "done", what="the rollout")
+        wait_until(lambda: "PERUN_SECRET_NOT_SET" in str(placements(api)["p1"]["error"]), what="the error")
+        group = api.get("pipeline-groups/filters").json
+        assert group["version"] == 2 and {name: group["sources"][name] for name in edits} == edits
+        assert [(placements(api)[name]["status"], placements(api)[name]["version"]) for name in ("p0", "p3")] == [
+            ("Running", 2)
+        ] * 2
+        assert api.post("pipeline-groups/filters/rollback?wait=9", {"version": 1}).json["status"] == "running"
 
     result = drive(cluster, pairs, 2000, update)
     assert result["lost"] == [] and result["unexpected"] == [], result
-    group = api.get("pipeline-groups/filters").json
-    assert group["version"] == 1 and group["sources"]["p0"] == filter_program(*list(pairs.items())[0])
-    assert placements(api)["p3"]["epoch"] == 1  # The rollout stopped before it reached p3.
-    states = [(v["version"], v["state"]) for v in api.get("pipeline-groups/filters/history").json["versions"]]
-    assert states == [(2, "rolled_back"), (1, "active")]
-    assert api.get("events?kind=group_rolled_back").json["events"][0]["subject"]["id"] == "filters"
-    response = api.put("pipeline-groups/filters", spec_of(pairs, p0=equivalent_program(pairs, 0)))
-    assert response.json["version"] == 3 and response.json["rollout"]["state"] == "done"
-
-
-def test_invalid_connector_update_is_rolled_back(cluster):
-    pairs = deploy_filters(cluster)
-    api = cluster.api()
-    params = {"url": "env:PERUN_SECRET_NOT_SET"}
-    working = api.get("connectors/mq").json
-
-    def group():
-        return api.get("pipeline-groups/filters").json
-
-    def rollbacks():
-        return len(api.get("events?kind=connector_rolled_back").json["events"])
-
-    for attempt in 1, 2:
-        response = api.put("connectors/mq?wait=9", {"name": "mq", "connector_type": "mqtt", "params": params})
-        assert sorted(response.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)], response
-        wait_until(lambda: rollbacks() == attempt and group()["status"] == "running", 40, "the rollback")
-        assert api.get("connectors/mq").json == working
-    assert api.put("pipeline-groups/filters", spec_of(pairs, p0=equivalent_program(pairs, 0))).status == 200
-    wait_until(lambda: (group()["version"], group()["rollout"]["state"]) == (2, "done"), 40, "the later update")
-    result = drive(cluster, pairs, 2000)
-    assert result["lost"] == [] and result["duplicates"] == []
 
 
 def test_superseded_update_returns_409_to_the_waiting_client(cluster):

@@ -82,7 +82,7 @@ class Rule(contextlib.ExitStack):
     def deploy(self, source, params="", runs=True, **spec):
         connector = f'connector mq = mqtt(host: "127.0.0.1", port: {self.port}{params})\n'
         pipeline = {"name": "p", "source": connector + self.declarations + source.replace("@", self.name), **spec}
-        response = self.cluster.api().put(f"{self.path}?wait=0", {"pipelines": [pipeline]})
+        response = self.cluster.api().put(f"{self.path}?wait=0&skip_check=true", {"pipelines": [pipeline]})
         assert response.status < 300, response
         if runs:
             self.wait(lambda p: (p["status"], p["version"]) == ("Running", response.json["version"]), "the start")
@@ -454,28 +454,6 @@ def split_state(rule):
     rule.expect("state_split", "overrides the partition key `id`")
     rule.deploy(FROM + counts, **spec)
     rule.expect_cleared("state_split")
-
-
-@scenario
-def rejected_connector_change(rule):
-    def set_connector(**params):
-        body = {"connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": rule.port, **params}}
-        assert api.put("connectors/hub?wait=0", body).status == 200
-
-    api = rule.cluster.api()
-    created = {"name": "hub", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": rule.port}}
-    assert api.post("connectors", created).status == 201
-    rule.deploy(FROM + TO.replace("mq", "hub"))
-    # A pipeline that is already down accepts any settings, so the stored connector is not restored.
-    down = Rule(rule.cluster, "down_before_the_change")
-    down.port = free_port()
-    down.deploy(FROM + TO.replace("mq", "hub"), runs=False)
-    down.expect("connector_down")
-    set_connector(username="env:PERUN_SECRET_NOT_SET")
-    rule.expect("connector_outdated", 'connector "hub": the pipeline uses an earlier value of "username"')
-    assert api.delete(down.path).status == 200
-    set_connector()
-    rule.expect_cleared("connector_outdated")
 
 
 @scenario

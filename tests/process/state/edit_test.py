@@ -47,11 +47,11 @@ class Scene:
         self.source = stack.enter_context(contextlib.closing(Source(self.cluster.broker.port, ["in/0"]).start(RATE)))
         self.wait_revision(0)
 
-    def put(self, source, wait=9):
+    def put(self, source, wait=9, query=""):
         response = self.cluster.api().put(
-            f"pipeline-groups/g?wait={wait}", {"pipelines": [{"name": "p", "source": source}]}
+            f"pipeline-groups/g?wait={wait}{query}", {"pipelines": [{"name": "p", "source": source}]}
         )
-        assert response.status < 300 or response.json["code"] == "rolled_back", response
+        assert response.status < 300, response
         return response
 
     def edit(self, number, program=PROGRAM):
@@ -192,17 +192,51 @@ def test_journals_replay_the_edits(stack, tmp_path):
     scene.assert_exact()
 
 
-def test_update_that_a_worker_cannot_build_leaves_the_old_version_running(stack, tmp_path):
+def test_unchecked_edit_that_no_worker_can_build_keeps_the_state_for_its_correction(stack, tmp_path):
     scene = Scene(stack, tmp_path)
     hook = 'connector hook = http(url: "http://127.0.0.1:1/", token: "env:PERUN_SECRET_MISSING")\n'
-    scene.put(hook + revision(1) + "stream Posted = In.to(hook)\n")
-    scene.cluster.wait_events("group_rolled_back")
-    scene.cluster.wait_standbys("g")
-    scene.wait_revision(0)
-    assert scene.connections() == 1
-    scene.assert_same_pair()
+    scene.put(hook + revision(1) + "stream Posted = In.to(hook)\n", wait=0, query="&skip_check=true")
+    wait_until(lambda: scene.cluster.placements_of("g")["p"]["status"] == "Failed", what="the failure")
+    scene.edit(2)
     scene.kill_primary()
     scene.assert_exact()
+
+
+@pytest.mark.parametrize("outage", ["source", "added sink"])
+def test_disconnected_pipeline_keeps_and_replaces_its_standby_after_an_edit(stack, tmp_path, outage):
+    scene = Scene(stack, tmp_path)
+    away = Broker(scene.cluster.folder, name="away")
+    stack.callback(away.stop)
+    scene.cluster.add_mqtt_connector("away", port=str(away.port))
+    if outage == "source":
+        scene.source.stop().wait_acked()
+        assert scene.sums.wait_distinct(scene.source.sent)
+        scene.cluster.broker.stop()
+        scene.put(revision(1), wait=0)
+    else:
+        scene.put(revision(1) + 'stream Copy = In.where(seq < 0).to(away, topic: "copy")', 0, "&skip_check=true")
+
+    def placement():
+        return scene.cluster.placements_of("g")["p"]
+
+    def wait_standby_other_than(worker_id):
+        def standby():
+            now = placement()["standby"]
+            return now["in_sync"] and now["worker_id"] != worker_id and now["worker_id"]
+
+        return wait_until(standby, what="a standby in sync")
+
+    wait_until(lambda: placement()["version"] == 2 and placement()["error"], what="the edit to wait")
+    assert wait_standby_other_than(None) == scene.pair[1].id
+    scene.pair[1].kill()
+    replacement = wait_standby_other_than(scene.pair[1].id)
+    scene.pair[0].kill()
+    (scene.cluster.broker if outage == "source" else away).start()
+    wait_until(lambda: (placement()["worker_id"], placement()["error"]) == (replacement, None), what="the takeover")
+    if outage == "source":
+        scene.source.publish(30)
+    scene.assert_exact()
+    assert scene.sums.results[-1]["revision"] == 1
 
 
 def test_standby_stays_in_sync_while_its_primary_shuts_down_during_an_update(stack, tmp_path):

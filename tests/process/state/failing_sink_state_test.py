@@ -70,7 +70,7 @@ def test_state_and_outputs_survive_kills_drains_and_updates(failure):
     server.stop()
 
 
-def test_update_with_bad_sink_credentials_rolls_back(tmp_path):
+def test_results_wait_for_the_correction_of_a_wrong_password(tmp_path):
     (tmp_path / "passwords").touch(0o600)
     broker = Broker(tmp_path, extra=f"password_file {tmp_path}/passwords\n")  # Accepts only anonymous clients.
     broker.start()
@@ -81,12 +81,12 @@ def test_update_with_bad_sink_credentials_rolls_back(tmp_path):
         wait_in_sync(cluster)
         params = {"host": "127.0.0.1", "port": str(broker.port), "username": "u", "password": "wrong"}
         spec = {"name": "other", "connector_type": "mqtt", "params": params}
-        assert cluster.api().put("connectors/other?wait=0", spec).status == 200
+        assert cluster.api().put("connectors/other?wait=0&skip_check=true", spec).status == 200
         wait_until(lambda: placement_field(cluster, "error")["p"], what="the refusal")
         total.feed()
-        rollout = lambda: cluster.api().get("pipeline-groups/g").json["rollout"]
-        wait_until(lambda: rollout()["state"] == "rolled_back", 60, "the rollback")
-        assert "authorized" in rollout()["error"]
+        assert "authorized" in placement_field(cluster, "error")["p"]
+        del params["username"], params["password"]
+        assert cluster.api().put("connectors/other?wait=9", spec).json["not_running"] == []
         pair(cluster)[0].kill()
         total.check()
         assert copies.wait_distinct(total.source.sent)

@@ -233,7 +233,7 @@ def test_database_outage_loses_nothing_and_does_not_stop_the_alarms(tmp_path):
         print(f"{plant.sent} readings, {len(rows)} rows, {len(plant.alarms)} alarms, {len(plant.seconds)} windows")
         assert [seq for seq, _ in rows] == list(range(plant.sent))
         assert [seq for seq, _, _ in plant.alarms] == list(range(0, plant.sent, ALARM_EVERY))
-        assert plant.alarms[-1][1] == 2, "the edit was rolled back"
+        assert plant.alarms[-1][1] == 2, "the edit is not in effect"
 
         windows = collections.defaultdict(list)
         for seq, at_ms in rows:

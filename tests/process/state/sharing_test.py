@@ -54,7 +54,7 @@ class Site:
 
     def add(self, name, source=None, **fields):
         response = self.put(name, source or rule(name), **fields)
-        assert response.status == 200 and response.json["rollout"]["state"] != "rolled_back", response
+        assert response.status == 200, response
         wait_until(lambda: self.placement(name)["status"] == "Running", what=f"{name} to run")
 
     def do(self, action, name):
@@ -161,8 +161,10 @@ def test_refused_subscription_fails_one_rule_until_the_broker_allows_it(site):
     with site.traffic():
         proxy.forbidden.remove("secret")
         site.cluster.wait_running()
-        rollout = site.put("wide", rule("wide", "in/#", source="far")).json["rollout"]
-    assert (rollout["state"], rollout["failed_pipeline"]) == ("rolled_back", "wide") and "in/#" in rollout["error"]
+        assert site.put("wide", rule("wide", "in/#", source="far"), "wait=0").status == 200
+        wait_until(lambda: 'topic filter "in/#"' in str(site.placement("wide")["error"]), what="the second refusal")
+        proxy.forbidden.remove("in/#")
+        site.cluster.wait_running()
     site.assert_shared()
     site.check("a", "b")
 

@@ -7,7 +7,7 @@ from tests.harness.process import free_port, wait_until
 from tests.harness.stateful import placement_of
 from tests.process.connectors.http_sink_test import Server
 from tests.process.mqtt.source_brokers_test import deploy
-from tests.process.state.state_copies_test import update
+from tests.process.state.state_copies_test import UNCHECKED, update
 
 SOURCE = 'stream C = SensorReading.from(mq, topic: "in")'
 COUNT = SOURCE + '.emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1).to(mq, topic: "out")'
@@ -41,26 +41,17 @@ def test_removing_one_of_two_sinks_keeps_the_state_and_delivers_its_outputs(outa
     wait_until(lambda: server.accepted() == list(range(5)), timeout=20)
 
 
-def rollout_result(cluster):
-    def state():
-        return cluster.api().get("pipeline-groups/g").json["rollout"]["state"]
-
-    wait_until(lambda: state() != "rolling", 60, "the end of the rollout")
-    return state()
-
-
-def test_only_a_broken_update_is_rolled_back(outage):
+def test_broken_updates_lose_no_input_and_no_pending_output(outage):
     cluster, server, source, sink = outage
     wait_until(lambda: cluster.api().get("pipelines/g/p").json.get("backlogs"), what="the backlog")
     cluster.add_mqtt_connector("broken", password="env:PERUN_SECRET_NOT_SET", username="u")
     cluster.add_mqtt_connector("absent", port=str(free_port()))
-    versions = [("mq", "done"), ("broken", "rolled_back"), ("mq", "done"), ("absent", "rolled_back")]
-    for step, (connector, expected) in enumerate(versions, 1):
+    for step, connector in enumerate(["broken", "mq", "absent", "mq"], 1):
         extra = f'\nstream X = SensorReading.from({connector}, topic: "other").to(mq, topic: "x/{step}")'
-        update(cluster, COUNT + ".to(hook)" + extra)
-        assert rollout_result(cluster) == expected
+        update(cluster, COUNT + ".to(hook)" + extra, UNCHECKED)
+        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["rollout"]["state"] == "done", what="the step")
         source.publish(5)
-        sink.wait_distinct(5 + 5 * step)
+    sink.wait_distinct(25)
     server.respond = lambda seq, number: 200
     wait_until(lambda: sorted(set(server.accepted())) == list(range(25)), timeout=30)
 

@@ -48,9 +48,12 @@ def wait_for_state_of(cluster, worker, name="p"):
     )
 
 
-def update(cluster, source=PROGRAM, **fields):
+UNCHECKED = "&skip_check=true&allow_duplicates=true"
+
+
+def update(cluster, source=PROGRAM, query="", **fields):
     spec = {"pipelines": [{"name": "p", "source": source, **fields}]}
-    assert cluster.api().put("pipeline-groups/g?wait=0", spec).status == 200
+    assert cluster.api().put(f"pipeline-groups/g?wait=0{query}", spec).status == 200
 
 
 def cli(cluster, *words):
@@ -264,8 +267,9 @@ def test_rollback_finds_the_state_after_a_stateless_version_moved(tmp_path):
         cluster.add_mqtt_connector("refusing", port=str(strict.port), username="u", password="wrong")
         total, (_, standby) = Sum(cluster), pair(cluster)
         relay = 'stream R = SensorReading.from({}, topic: "other").to({}, topic: "other/out")\n'
-        update(cluster, relay.format("refusing", "refusing"), worker_affinity=standby.id)
-        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["rollout"]["state"] == "rolled_back", 60)
+        update(cluster, relay.format("refusing", "refusing"), UNCHECKED, worker_affinity=standby.id)
+        wait_until(lambda: "authorized" in str(cluster.placements_of("g")["p"]["error"]), what="the refusal")
+        cluster.api().post("pipeline-groups/g/rollback?wait=9" + UNCHECKED, {"version": 1}).require_success()
         total.check()
         update(cluster, relay.format("mq", "mq"), worker_affinity=pair(cluster)[1].id)
         wait_until(lambda: journals(cluster) == [], what="all copies to be released")
