@@ -132,3 +132,4 @@ nav:
           - internals/adr/0017-store-and-forward.md
           - internals/adr/0018-edits-are-log-records.md
           - internals/adr/0019-shared-feeds.md
+          - internals/adr/0020-check-edits.md

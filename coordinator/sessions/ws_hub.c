@@ -43,7 +43,7 @@ struct ws_session {
     uint64_t opened_ms;
     uint64_t sent_ms; /* When the last message was sent to the worker. */
     uint64_t listing_requested_ms; /* When the worker was last asked to list its copies. */
-    uint64_t sent_members_hash; /* Hash of the coordinator addresses last sent to the worker. */
+    uint64_t sent_members_hash; /* Hash of the cluster id and the coordinator addresses last sent to the worker. */
     struct command *join; /* The registration command, or NULL once it has completed. */
     bool is_join_in_flight;
     uint64_t join_retry_ms; /* Earliest time of the next registration attempt. */
@@ -288,7 +288,7 @@ static bool check_admission(struct ws_session *s, const struct wire_identity *id
 static uint64_t members_hash(const struct ws_hub *hub)
 {
     const struct control *control = backend_control(hub->backend);
-    uint64_t hash = BYTES_HASH_SEED;
+    uint64_t hash = text_hash(BYTES_HASH_SEED, text_of(control->cluster_id));
     for (uint32_t i = 0; i < control->members_count; i++) {
         const char *address = control->members[i].address;
         if (address != NULL) hash = bytes_hash(hash, address, strlen(address) + 1);

@@ -12,7 +12,7 @@ OTHER = "stream Cold = Reading.where(temperature < 5.0)\n"
 @pytest.fixture
 def cluster(fresh_cluster, add_worker):
     """A coordinator with one scripted worker."""
-    fresh_cluster.one = add_worker(fresh_cluster.coordinators[0], "w-1", address="http://127.0.0.1:9")
+    fresh_cluster.one = add_worker(fresh_cluster.coordinators[0], "w-1")
     return fresh_cluster
 
 
@@ -32,7 +32,7 @@ def test_create_shows_every_field(cluster):
     assert (
         placement["pipeline_name"] == "px"
         and placement["worker_id"] == "w-1"
-        and placement["worker_address"] == "http://127.0.0.1:9"
+        and placement["worker_address"] == cluster.one.port.url
     )
     assert (placement["status"], placement["epoch"], placement["version"]) == ("Running", 1, 1)
     assert placement["target_worker_id"] is None and placement["error"] is None and placement["since"].endswith("Z")

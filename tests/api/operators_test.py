@@ -85,6 +85,6 @@ def test_counters_belong_to_the_running_version():
             "the counts",
         )
         waiting = spec("g", source=source.replace("t > 3", "t > 4"), worker_selector={"zone": "nowhere"})
-        assert api.put("pipeline-groups/g?wait=0", waiting).json["version"] == 2
+        assert api.put("pipeline-groups/g?wait=0&skip_check=true", waiting).json["version"] == 2
         response = api.get("pipelines/g/px/operators").json
         assert (response["version"], response["source"]) == (1, source)

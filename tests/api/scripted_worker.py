@@ -3,6 +3,7 @@
 By default it responds to pings, reports assigned pipelines as `running` and reports revoked pipelines as `stopped`.
 Every edit passes its check."""
 import contextlib
+import functools
 import http.server
 import json
 import socket
@@ -35,7 +36,8 @@ class ScriptedWorker(ScriptedPeer):
         self.assigned = {}
         self.closed = None
         self._send_lock = threading.Lock()
-        self.port = None if address else EventPort(worker_id=worker_id, only_checks=True)
+        self.port = default_port(worker_id)
+        self.port.reset_checks()
         self.identify = {
             "type": "Identify",
             "worker_id": worker_id,
@@ -86,8 +88,6 @@ class ScriptedWorker(ScriptedPeer):
 
     def close(self):
         self.auto, self.is_silent = False, True
-        if self.port:
-            self.port.close()
         try:
             self.socket.close(timeout=0)
         except (OSError, websocket.WebSocketException):
@@ -173,11 +173,12 @@ class ScriptedWorker(ScriptedPeer):
 class EventPort:
     """A fake worker HTTP server that accepts injected events. `requests` lists (path, key, body) tuples.
 
-    It also checks edits. `checks` lists those requests, and `on_check` returns the failures for one."""
+    It also checks edits. `checks` lists those requests, and `on_check` returns the failures for one, or None
+    to close the connection. With `only_checks`, all other requests close the connection."""
 
     def __init__(self, status=200, response=None, worker_id="w-1", only_checks=False):
-        self.requests, self.checks = [], []
-        self.on_check = lambda body: []
+        self.requests = []
+        self.reset_checks()
         port = self
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -187,8 +188,9 @@ class EventPort:
                 body = json.loads(self.rfile.read(int(self.headers["content-length"])))
                 if self.path == "/api/v1/check":
                     port.checks.append(body)
-                    self.respond(200, {"complete": True, "failures": port.on_check(body)})
-                    return
+                    if (failures := port.on_check(body)) is not None:
+                        self.respond(200, {"complete": True, "failures": failures})
+                        return
                 if only_checks:
                     self.close_connection = True
                     return
@@ -217,8 +219,17 @@ class EventPort:
 
         self.server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server.server_address[1]}"
-        threading.Thread(target=self.server.serve_forever, args=(0.05,), daemon=True).start()
+        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+
+    def reset_checks(self):
+        self.checks, self.on_check = [], lambda body: []
 
     def close(self):
         self.server.shutdown()
         self.server.server_close()
+
+
+@functools.cache
+def default_port(worker_id):
+    """A worker keeps its address when it reconnects, so the port stays open for all tests."""
+    return EventPort(worker_id=worker_id, only_checks=True)

@@ -11,7 +11,7 @@ from tests.harness.process import wait_until
 @pytest.fixture
 def pair(fresh_cluster, add_worker):
     """A cluster in which w-1 runs grp/px and grp/py, and w-2 is idle."""
-    fresh_cluster.first = add_worker(fresh_cluster.coordinators[0], "w-1", address="http://127.0.0.1:9")
+    fresh_cluster.first = add_worker(fresh_cluster.coordinators[0], "w-1")
     body = spec("grp", ("px", "py"))
     body["routes"] = [{"from_pipeline": "px", "to_pipeline": "py", "event_types": ["A*"]}]
     fresh_cluster.group = fresh_cluster.coordinators[0].api.post("pipeline-groups", body).json
@@ -22,8 +22,8 @@ def pair(fresh_cluster, add_worker):
 def test_topology_names_workers_groups_and_routes(pair):
     response = pair.coordinators[0].api.get("topology").json
     assert response["workers"] == [
-        {"id": "w-1", "address": "http://127.0.0.1:9", "status": "ready", "pipeline_groups": ["grp"]},
-        {"id": "w-2", "address": "http://127.0.0.1:1", "status": "ready", "pipeline_groups": []},
+        {"id": "w-1", "address": pair.first.port.url, "status": "ready", "pipeline_groups": ["grp"]},
+        {"id": "w-2", "address": pair.second.port.url, "status": "ready", "pipeline_groups": []},
     ]
     assert response["routes"] == [
         {
@@ -41,7 +41,7 @@ def test_topology_names_workers_groups_and_routes(pair):
         {
             "name": n,
             "worker_id": "w-1",
-            "worker_address": "http://127.0.0.1:9",
+            "worker_address": pair.first.port.url,
             "status": "Running",
             "epoch": 1,
             "pipeline_id": p["pipeline_id"],

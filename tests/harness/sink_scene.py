@@ -27,11 +27,12 @@ class SinkScene(contextlib.ExitStack):
         self.put_connector("letters", "http", {"url": self.letters.url})
 
     def put_connector(self, name, kind, params, wait=0):
+        """Skips the check, because tests store unusable settings on purpose."""
         spec = {"name": name, "connector_type": kind, "params": {key: str(value) for key, value in params.items()}}
         if self.api.get(f"connectors/{name}").status == 404:
             self.api.post("connectors", spec).require_success()
         else:
-            self.api.put(f"connectors/{name}?wait={wait}&allow_duplicates=true", spec).require_success()
+            self.api.put(f"connectors/{name}?wait={wait}&allow_duplicates=true&skip_check=true", spec).require_success()
 
     def deploy(self, operators):
         """Deploys a stream that applies `operators` to the events of `publish`."""

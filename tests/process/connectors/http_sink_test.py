@@ -165,7 +165,7 @@ def test_unreachable_server_causes_backpressure_without_loss():
         params = {"url": f"https://127.0.0.1:{port}/"}
         assert (
             cluster.api()
-            .put("connectors/hook?wait=0", {"name": "hook", "connector_type": "http", "params": params})
+            .put("connectors/hook?wait=0&skip_check=true", {"name": "hook", "connector_type": "http", "params": params})
             .status
             == 200
         )
@@ -177,7 +177,7 @@ def test_unreachable_server_causes_backpressure_without_loss():
         params = {"url": f"http://127.0.0.1:{port}/"}
         assert (
             cluster.api()
-            .put("connectors/hook?wait=0", {"name": "hook", "connector_type": "http", "params": params})
+            .put("connectors/hook?wait=0&skip_check=true", {"name": "hook", "connector_type": "http", "params": params})
             .status
             == 200
         )

@@ -343,6 +343,19 @@ def test_edit_and_rollback_ask_before_they_reset_state(single, page):
     page.wait_text("the state of sum(ml) in Total is reset", "dialog[open]")
 
 
+def test_editor_shows_why_an_edit_is_refused(single, page):
+    single.add_mqtt_connector()
+    single.add_mqtt_connector("down", port="1")
+    single.deploy("g", {"p": 'stream S = E.from(mq, topic: "in").to(mq, topic: "out")'})
+    page.open(f"{single.coordinators[0].url}/ui/#/deploy/g/p")
+    page.wait_text("no changes")
+    change_source(page, "to(mq", "to(down")
+    wait_until(lambda: page.run("!document.querySelector('#deploy').disabled"), what="the button")
+    page.run("document.querySelector('#deploy').click()")
+    page.wait_text('connector "down": broker 127.0.0.1:1: connection refused', "#go")
+    assert single.api().get("pipeline-groups/g").json["version"] == 1
+
+
 def test_compile_error_is_shown_and_fixed_by_a_click(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy/filters/p0")
     page.wait_text("no changes")

@@ -174,7 +174,7 @@ def test_secret_files_are_read_only_from_the_secrets_directory(tmp_path):
         assert cluster.api().post("pipeline-groups", group).json["status"] == "running"
         params = {"url": f"file:{tmp_path}/outside"}
         response = cluster.api().put("connectors/mq", {"connector_type": "mqtt", "params": params}).json
-        assert "there is no file" in response["not_running"][0]["error"], response
+        assert "there is no file" in response["failures"][0]["error"], response
 
 
 def test_pipelines_migrate_away_from_a_worker_that_cannot_reach_the_broker():
