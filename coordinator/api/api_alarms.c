@@ -84,7 +84,7 @@ static void warn(struct request *req, const struct instance *first, uint32_t cou
     if (count == 0) return;
     text_append_format(&warning, "Pipeline '%s'", first->name);
     if (count > 1) text_append_format(&warning, " and %u more", count - 1);
-    text_append_cstr(&warning, " cannot deliver `removed`. End any active alarms at their sinks");
+    text_append_cstr(&warning, " may be unable to deliver `removed`. End any active alarms at their sinks");
     req->warning = request_copy(req, warning.data);
 }
 

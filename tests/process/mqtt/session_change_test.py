@@ -93,3 +93,23 @@ def test_an_edit_that_divides_the_session_of_two_equal_connectors(cluster):
     edit = {"connector_type": "mqtt", "params": {"host": "localhost", "port": cluster.broker.port}}
     assert cluster.api().put("connectors/twin", edit).json["code"] == "confirmation_required"
     assert cluster.api().put("connectors/sink", edit).status == 200
+
+
+def test_edits_of_a_connector_that_all_members_of_a_feed_declare(cluster):
+    def spec(host, params=""):
+        declaration = f'connector mq = mqtt(host: "{host}", port: {cluster.broker.port}{params})\n'
+        source = declaration + 'stream C = SensorReading.from(mq, topic: "in/+")' + COUNT
+        return {"pipelines": [{"name": name, "source": source.format(name)} for name in "pq"]}
+
+    path, login = "pipeline-groups/g?wait=9", ', username: "u", password: "new"'
+    assert cluster.api().put(path, spec("127.0.0.1")).json["placements"][0]["feed_id"]
+    sink, devices = Sink(cluster.broker.port, ["out/p"], qos=2), Source(cluster.broker.port, ["in/0"]).start(300)
+    assert sink.wait_distinct(20)
+    assert cluster.api().put(path, spec("localhost", login)).json["status"] == "running"
+    refused = cluster.api().put(path, spec("localhost", login + ', client_id: "hall"'))
+    assert refused.json["code"] == "confirmation_required"
+    devices.close()
+    assert sink.wait_distinct(devices.sent)
+    sink.wait_quiet()
+    sink.close()
+    assert sink.count == sink.distinct() == devices.sent

@@ -152,7 +152,7 @@ def test_removal_by_an_edit_survives_a_crash(stack, tmp_path, is_shared, workers
     if workers == 1:
         primary.start()
     site.expect("A", "removed")
-    site.delete_group("--discard-backlog")  # The last heartbeat may still list the outputs that were just delivered.
+    site.cluster.api().discard_group("g")  # The last heartbeat may still list the outputs that were just delivered.
     site.expect("B", "removed")
 
 
@@ -267,7 +267,7 @@ def test_a_deletion_is_refused_while_active_alarms_cannot_be_ended(stack, tmp_pa
     wait_until(lambda: stateful.placement_of(site.cluster)[1] == "WaitingForState", 30, "the loss of the worker")
     assert "may have active alarms" in perun(site.cluster, "delete", "group", "g").stderr
     result = perun(site.cluster, "delete", "group", "g", "--discard-backlog")
-    assert result.returncode == 0 and result.stderr.startswith("warning: Pipeline 'p' cannot deliver `removed`"), result
+    assert result.returncode == 0 and result.stderr.startswith("warning: Pipeline 'p' may be unable to deliver"), result
 
 
 @both_feeds
@@ -303,7 +303,7 @@ def test_resetting_a_pipeline_that_waits_for_its_state_warns(stack, tmp_path, is
     wait_until(lambda: stateful.placement_of(site.cluster)[1] == "WaitingForState", 30, "the loss of the worker")
     assert "warning" not in site.cluster.api().post("pipeline-groups/g/reset-state?wait=0&pipeline=other", {}).json
     result = perun(site.cluster, "reset-state", "g", "--yes", "--wait", "0")
-    assert result.stderr.startswith("warning: Pipeline 'p' cannot deliver `removed`"), result
+    assert result.stderr.startswith("warning: Pipeline 'p' may be unable to deliver"), result
 
 
 def test_a_restore_replaces_only_the_alarms_whose_labels_differ(stack, tmp_path):
