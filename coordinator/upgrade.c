@@ -60,8 +60,10 @@ bool coordinator_check_data_dir(const char *data_dir, bool is_site)
 static int check_line(const struct control *control, const struct json *line, struct text_builder *why)
 {
     const struct instance *member = control_instance(control, json_text_or(line, "sharing.first_member", NULL));
-    if (strcmp(json_text_or(line, "rollout_state", ""), "rolling") == 0)
-        text_append_format(why, "the backup was saved during an update of group %s", json_text_or(line, "name", ""));
+    bool is_group = strcmp(json_text_or(line, "t", ""), "group") == 0;
+    const struct group *group = is_group ? control_group(control, json_text_or(line, "id", NULL)) : NULL;
+    if (group != NULL && (group->rollout.state == ROLLOUT_ROLLING || group_is_resharding(group)))
+        text_append_format(why, "the backup was saved during an update of group %s", group->name);
     else if (member != NULL && !member->has_run)
         text_append_format(why, "the backup was saved while pipeline %s/%s was moving into a shared feed",
                            member->group->name, member->name);

@@ -106,8 +106,8 @@ struct input_record { /* A decoded record borrows from the input buffer. */
     /* The input is for all pipelines of the feed, and waits in the input backlog for those that are behind. Applies to
      * clock readings, listening states, partitions, restarts and clock steps. A message always has this effect. */
     bool is_broadcast;
-    bool
-        is_unqueued; /* For INPUT_MESSAGE. No pipeline that is behind reads the topic, so it skips the input backlog. */
+    /* For INPUT_MESSAGE. No pipeline that is behind reads the topic, so it skips the input backlog. */
+    bool is_unqueued;
     uint16_t member; /* The target of a record that is neither a message nor a broadcast. 0 is the feed's instance. */
     uint16_t channel; /* Channel index, for records that refer to a channel. */
     struct position position; /* For INPUT_MESSAGE. */

@@ -233,9 +233,10 @@ static bool follows_while_removed(const struct instance *instance, const struct 
 {
     const struct connector_type *type = connector_type_find(text_of(old->type));
     bool has_sessions = type == NULL || (type->capabilities & (CONNECTOR_SOURCE | CONNECTOR_LOG)) == CONNECTOR_SOURCE;
-    bool is_same_session =
-        connector_spec_has_same_peer(old, next) &&
-        text_equal(text_of(label_get(&old->params, "client_id")), text_of(label_get(&next->params, "client_id")));
+    bool is_same_session = has_sessions && type != NULL && connector_spec_has_same_peer(old, next);
+    for (const char *const *name = is_same_session ? type->session : NULL; name != NULL && *name != NULL; name++)
+        is_same_session &=
+            text_equal(text_of(label_get(&old->params, *name)), text_of(label_get(&next->params, *name)));
     return instance->pipeline == NOT_IN_SPEC && instance->status != INSTANCE_STOPPED && instance->last_epoch > 0 &&
            (!has_sessions || is_same_session || instance_is_being_deleted(instance));
 }

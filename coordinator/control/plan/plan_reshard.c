@@ -92,7 +92,7 @@ void plan_reshards(struct planner *p)
         const struct instance *successor = container_of(node, struct instance, attention);
         if (!instance_awaits_predecessors(successor, UINT64_MAX) || successor->pipeline == UINT32_MAX) continue;
         const struct instance *old = overdue_predecessor(p, successor);
-        if (old == NULL) continue;
+        if (old == NULL || group_is_being_deleted(successor->group)) continue;
         restore(p, successor, old->program);
         return; /* Another restore would need the next version of its group. */
     }

@@ -340,7 +340,6 @@ bool instance_has_alarms(const struct instance *instance)
     return false;
 }
 
-/* `first` is one of the `count` instances that cannot remove their alarms. */
 const struct instance *group_pending_deletion(const struct group *group, const char *pipeline)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
