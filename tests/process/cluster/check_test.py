@@ -1,4 +1,4 @@
-"""Tests that workers check an edit before it is stored (ADR 20). tests/api/check_test.py tests concurrent changes."""
+"""Tests that workers check an edit before it is stored (ADR 20). See also tests/api/checkers_test.py."""
 import json
 import subprocess
 
@@ -79,7 +79,9 @@ def test_refused_edits_change_nothing(site, tmp_path):
     edits["filter"] = rule("filter", "secret", source="strict")
     found = failures(put_group(site, edits))
     assert set(found) == set(causes) and all(cause in found[name] for name, cause in causes.items()), found
-    response = site.put("right", rule("right", source="strict"), "allow_duplicates=true", worker_selector={"zone": "nowhere"})
+    response = site.put(
+        "right", rule("right", source="strict"), "allow_duplicates=true", worker_selector={"zone": "nowhere"}
+    )
     assert "matches the new worker_selector" in failures(response)["right"]
     found = failures(put_connector(site, "strict", "mqtt", host="127.0.0.1", port=free_port()))
     assert set(found) == {f"g/{name}" for name in names}

@@ -170,7 +170,9 @@ def test_superseded_update_returns_409_to_the_waiting_client(cluster):
     unplaceable["pipelines"][0]["worker_selector"] = {"zone": "none"}
     responses = []
     caller = threading.Thread(
-        target=lambda: responses.append(cluster.api().put("pipeline-groups/filters?wait=9", unplaceable))
+        target=lambda: responses.append(
+            cluster.api().put("pipeline-groups/filters?wait=9&skip_check=true", unplaceable)
+        )
     )
     caller.start()
     wait_until(lambda: api.get("pipeline-groups/filters").json["version"] == 2, 5, "the first update")
@@ -236,7 +238,7 @@ def test_update_removes_the_obsolete_subscriptions_of_a_lost_worker(client):
         other = next(w for w in cluster.workers if w is not first)
         first.process.freeze()  # This worker never receives the update.
         spec["pipelines"][0]["source"] = filter_program("new/0", "out/0")
-        assert api.put("pipeline-groups/g?wait=0", spec).status == 200
+        assert api.put("pipeline-groups/g?wait=0&skip_check=true", spec).status == 200
         wait_until(
             lambda: cluster.placements()["g/p"] == (other.id, "Running"), 20, "the update to run on the other worker"
         )

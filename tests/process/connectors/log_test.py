@@ -99,6 +99,16 @@ def test_split_and_merge_under_load_process_each_record_once(scene, log, rule):
         assert [(seq, n) for seq, n in counts if n != seq // PARTITIONS + 1] == []
 
 
+def test_edit_with_a_mistyped_topic_is_refused(scene):
+    scene.deploy_program(scene.source() + ".to(web)")
+    mistyped = f'stream Out = Reading.from(log, topic: "{scene.log.filter("absent")}").to(web)'
+    with pytest.raises(ValueError, match="422 .*absent"):
+        scene.update(mistyped)
+    assert scene.api.get(f"pipeline-groups/{scene.name}").json["version"] == 1
+    scene.send(3)
+    scene.expect(range(3))
+
+
 def fail_after_update(scene, is_accepted):
     """A failing sink would block the update, so the other requests hang until the returned event is set."""
     is_updated = threading.Event()

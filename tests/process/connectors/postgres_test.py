@@ -43,12 +43,17 @@ class Scene(SinkScene):
             "db", "postgres", self.db.params(**{"port": self.bridge.port, "sslmode": "disable", **changes})
         )
 
-    def put(self, operators, wait=9, dead_letter=None, **settings):
-        """Creates or updates the pipeline. More streams may follow the operators."""
+    def put(self, operators, wait=9, dead_letter=None, refusal=None, **settings):
+        """Creates or updates the pipeline. More streams may follow the operators. With `refusal`, the check must fail
+        with that message."""
         source = f'stream Out = Reading.from(mq, topic: "{self.name}", type: null){operators}'
         pipelines = [{"name": "p", "source": source, **settings}]
         spec = {"name": self.name, "pipelines": pipelines, "dead_letter": dead_letter or {"connector": "letters"}}
-        self.api.put(f"pipeline-groups/{self.name}?wait={wait}&allow_duplicates=true", spec).require_success()
+        response = self.api.put(f"pipeline-groups/{self.name}?wait={wait}&allow_duplicates=true", spec)
+        if refusal:
+            assert response.status == 422 and refusal in response.json["failures"][0]["error"], response
+            return
+        response.require_success()
         if wait:
             self.wait_running()
 
@@ -294,11 +299,9 @@ def test_wrong_targets_are_reported_and_the_running_version_continues(scene, db)
         f'.lookup(A, seq){good}\nstream A = Row.from(db, query: "SELECT nope FROM t")': '"nope" does not exist',
     }
     for seq, (operators, message) in enumerate(mistakes.items(), 1):
-        scene.put(operators, wait=0)
-        scene.wait_error(message)
+        scene.put(operators, refusal=message)
         scene.send([seq])
         scene.check(seq + 1)
-        scene.put(good)
 
 
 def test_rows_wait_for_a_table_that_disappears(scene, db):
@@ -316,8 +319,7 @@ def test_update_is_refused_without_access_to_the_progress_tables(scene, db):
     db.admin(f"CREATE USER other PASSWORD '{PASSWORD}'; GRANT INSERT ON t TO other")
     scene.put(TOTALS)
     scene.put_connector("other", "postgres", db.params(username="other"))
-    scene.put(TOTALS.replace("db", "other"), wait=0)
-    scene.wait_error("DELETE on perun_progress")
+    scene.put(TOTALS.replace("db", "other"), refusal="DELETE on perun_progress")
     scene.send([0])
     scene.check(1)
 
