@@ -100,6 +100,8 @@ def test_split_and_merge_under_load_process_each_record_once(scene, log, rule):
 
 
 def test_edit_with_a_mistyped_topic_is_refused(scene):
+    if isinstance(scene.log, MockKafka):
+        pytest.skip("the mock creates every topic that a client asks for")
     scene.deploy_program(scene.source() + ".to(web)")
     mistyped = f'stream Out = Reading.from(log, topic: "{scene.log.filter("absent")}").to(web)'
     with pytest.raises(ValueError, match="422 .*absent"):

@@ -246,7 +246,7 @@ def test_standby_stays_in_sync_while_its_primary_shuts_down_during_an_update(sta
     other = add_far_broker(stack, scene, tmp_path)
     other.process.freeze()
     stack.callback(other.process.thaw)
-    scene.put(revision(1, PROGRAM + 'stream Copy = In.emit(seq).to(far, topic: "copy")\n'), wait=0)
+    scene.put(revision(1, PROGRAM + 'stream Copy = In.emit(seq).to(far, topic: "copy")\n'), 0, "&skip_check=true")
     assert primary.process.terminate() == 0
     other.process.thaw()
     scene.wait_revision(1)
