@@ -143,12 +143,14 @@ static void handle_failure(struct change *change, struct instance *instance, con
 
 /* True if a move should complete even though its target is still waiting for a connector. This requires that the
  * instance was not running on the source either. Otherwise the planner tries other workers first (plan_unreachable.c).
- * A failed probe returns to its source. A target that is already changing the state and cannot return stays, because
- * it needs a standby. */
+ * A failed probe returns to its source. A target that already owns or changes the state and cannot return stays,
+ * because it needs a standby. */
 static bool should_stay_on_target(const struct instance *instance)
 {
     bool is_probe = migration_is_probe(instance->migration) && handover_can_reverse(instance);
-    bool needs_standby = instance->processing_epoch == instance->target.epoch && !handover_can_reverse(instance);
+    bool has_state = instance->processing_epoch == instance->target.epoch ||
+                     copy_role_is(&instance->copies.primary, instance->target.worker->id);
+    bool needs_standby = has_state && !handover_can_reverse(instance);
     return instance_is_source_gone(instance) && !is_probe && (!instance->current.is_running || needs_standby);
 }
 
