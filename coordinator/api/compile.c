@@ -430,6 +430,8 @@ static enum shard_change put_state_losses(const struct loss_report *report, cons
     const struct spec_pipeline *before =
         group == NULL ? NULL : spec_pipeline_find(group->spec, text_of(pipeline->name));
     if (before == NULL) return SHARDS_KEPT;
+    /* An unchanged pipeline can still have the shards that an earlier update is replacing. */
+    if (spec_pipeline_equal(before, pipeline) && !compile_changes_feed(group, pipeline)) return SHARDS_KEPT;
     struct division_change division = put_shard_changes(report, group, pipeline);
     bool is_edited = strcmp(before->source, pipeline->source) != 0;
     bool has_state =

@@ -104,6 +104,7 @@ MUST_CHECK int spec_parse_reads(struct spec *spec, struct text list); /* The sam
 const struct fields *spec_reads_fields(void);
 void spec_reads_free(struct spec_reads *reads);
 bool spec_equal(const struct spec *a, const struct spec *b);
+bool spec_pipeline_equal(const struct spec_pipeline *a, const struct spec_pipeline *b); /* Ignores the reads. */
 /* Reads the optional `files` field of `object`. Fails like spec_parse. The caller frees *out even after a failure. */
 MUST_CHECK int spec_parse_files(struct label_list *out, const struct json *object, struct text_builder *why);
 /* Returns a view of `files`, allocated in `arena`. The strings are borrowed. */

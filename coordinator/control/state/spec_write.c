@@ -97,6 +97,15 @@ void spec_write(struct text_builder *out, const struct spec *spec)
     json_end_object(&w);
 }
 
+bool spec_pipeline_equal(const struct spec_pipeline *a, const struct spec_pipeline *b)
+{
+    OWNED(text_builder) left = {0}, right = {0};
+    struct json_writer left_writer = json_writer_of(&left), right_writer = json_writer_of(&right);
+    write_pipeline(&left_writer, a);
+    write_pipeline(&right_writer, b);
+    return text_equal(text_builder_view(&left), text_builder_view(&right));
+}
+
 bool spec_equal(const struct spec *a, const struct spec *b)
 {
     struct text_builder left = {0}, right = {0};
