@@ -160,8 +160,7 @@ static int add_param(const struct build_context *build, struct connector_params 
     connector_params_add_placeholder(params, param->name, param->value);
     return 0;
 }
-/* A replay needs no implementation of a sink. The source of a member is always MQTT, so it uses a log only as a sink.
- */
+/* A replay needs no implementation of a sink or a query. A member never reads from a log. */
 static const struct connection_class *find_class(const struct build_context *build, struct text type,
                                                  const struct connector_params *params)
 {

@@ -24,7 +24,7 @@ class SecretSite(Site):
         cluster.add_mqtt_connector("locked", url="file:url")
 
     def give(self, worker):
-        (self.folder / f"{worker}-secrets" / "new").write_text(f"mqtt://127.0.0.1:{self.cluster.broker.port}")
+        (self.folder / f"{worker}-secrets" / "new").write_text(f"mqtt://localhost:{self.cluster.broker.port}")
         (self.folder / f"{worker}-secrets" / "new").rename(self.folder / f"{worker}-secrets" / "url")
 
     def take(self, worker):
@@ -146,6 +146,21 @@ def test_standby_stays_and_checks_an_edit_and_a_new_member(site, names):
     site.add("b", rule("b"))
     site.wait_standby("b", "w2")
     assert len(site.cluster.events_of("standby_in_sync")) == 1
+
+
+@pytest.mark.parametrize("names", ["b", "bc"])
+def test_standby_follows_a_source_connector_that_starts_to_use_a_secret(site, names):
+    site.cluster.add_mqtt_connector("plain")
+    site.start(**{name: rule(name, source="plain", sink="plain") for name in names})
+    site.wait_standby("b", "w2")
+    with site.traffic():
+        connector = {"name": "plain", "connector_type": "mqtt", "params": {"url": "file:url"}}
+        site.api.put("connectors/plain?wait=9", connector).require_success()
+        site.wait_standby("b", "w2", NO_FILE.replace("locked", "plain"))
+        site.give("w2")
+        site.cluster.worker("w1").kill()
+        site.wait_running("b", "w2")
+    site.check(*names)
 
 
 def test_standby_reports_a_missing_variable_certificate_and_library(site, tmp_path):
