@@ -53,14 +53,6 @@ static struct placement_candidate *heaviest(const struct balance *b)
     return best;
 }
 
-static bool would_lose_inputs(const struct instance *instance)
-{
-    const struct instance *pipeline;
-    for (uint32_t at = 0; (pipeline = sharing_next_pipeline(instance, &at)) != NULL;)
-        if (pipeline->has_volatile_inputs) return true;
-    return instance->has_volatile_inputs;
-}
-
 static bool is_movable(const struct balance *b, const struct instance *instance)
 {
     const char *affinity = instance_spec(instance)->worker_affinity;
@@ -68,7 +60,7 @@ static bool is_movable(const struct balance *b, const struct instance *instance)
     bool is_stable =
         instance->status == INSTANCE_RUNNING && instance->target.worker == NULL && instance->roll == ROLL_NONE;
     return is_stable && !is_pinned && is_steady(b, instance->since_ms) &&
-           (b->may_lose_inputs || !would_lose_inputs(instance));
+           (b->may_lose_inputs || !sharing_has_volatile_inputs(instance));
 }
 
 static const struct instance *next_movable(struct balance *b, const struct placement_candidate *from)

@@ -7,6 +7,7 @@
 
 #include "common/base/mem.h"
 #include "coordinator/control/plan/planner.h"
+#include "coordinator/control/state/sharing.h"
 
 bool plan_dependencies_have_new_worker(const struct planner *p, const struct instance *instance)
 {
@@ -29,10 +30,11 @@ static bool is_better_off_on_standby(const struct instance *member)
            member->standby.seq != 0 && dependencies_standby_obstacle(member) == NULL;
 }
 
-/* Moves a feed to its standby, unless that would stop another member. */
+/* Moves a feed to its standby, unless that would stop another member or lose inputs. */
 static bool move_to_standby(struct planner *p, const struct instance *carrier)
 {
     const struct worker *worker = carrier->standby.worker;
+    if (sharing_has_volatile_inputs(carrier)) return false;
     if (!worker_is_ready(worker) || dependencies_move_obstacle(carrier, worker) != NULL) return false;
     if (planner_is_past(p, carrier->retry_at_ms, 2 * PLANNER_RETRY_MS_MAX) && planner_can_add_move(p, planner_moves(p)))
         planner_move_to(p, planner_moves(p), carrier, worker, MOVE_REBALANCE);

@@ -20,6 +20,14 @@ struct instance *sharing_next_pipeline(const struct instance *host, uint32_t *at
     return NULL;
 }
 
+bool sharing_has_volatile_inputs(const struct instance *host)
+{
+    const struct instance *pipeline;
+    for (uint32_t at = 0; (pipeline = sharing_next_pipeline(host, &at)) != NULL;)
+        if (pipeline->has_volatile_inputs) return true;
+    return host->has_volatile_inputs;
+}
+
 uint32_t sharing_count_pipelines(const struct worker *worker)
 {
     uint32_t count = 0;

@@ -10,6 +10,8 @@
 /* Iterates over the user's pipelines that an entry of a worker's lists stands for: the members of a carrier, or else
  * the instance itself. Start with *at = 0. Returns NULL at the end. */
 struct instance *sharing_next_pipeline(const struct instance *host, uint32_t *at);
+/* True if a move of the solo or carrier can lose inputs, because of a clean session or QoS 0. */
+bool sharing_has_volatile_inputs(const struct instance *host);
 uint32_t sharing_count_pipelines(const struct worker *worker); /* Counts the members in place of each carrier. */
 /* True if the feed keeps the member's state and inputs. See run_feed.members. */
 bool sharing_is_listed(const struct instance *member);
