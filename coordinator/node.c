@@ -404,6 +404,7 @@ static int open_api(struct node *node, struct text_builder *why)
     node->api = api_new(&(struct api_options){.backend = &node->backend,
                                               .metrics = node->metrics,
                                               .data_dir = o->ephemeral ? NULL : o->data_dir,
+                                              .file_record = o->file_record,
                                               .rate_limit = o->rate_limit,
                                               .sites = {.hosts = o->allow_host, .origins = o->allow_origin},
                                               .seed = rng_next(&node->rng)});

@@ -10,6 +10,7 @@ struct coordinator_options {
 #include "coordinator/options.def"
 #undef X
     bool is_local; /* Set by `perun run` only. Programs may use console and file sinks. */
+    const char *file_record; /* Set by `perun run` only. The path for api/file_conditions.h. */
 };
 
 extern const struct option coordinator_option_table[];

@@ -21,6 +21,7 @@ DRILLS = {
     "inputs_rejected": "`D-B05`",
     "standby_missing": "`D-M01`, `D-M02`",
     "standby_blocked": "`tests/process/state/standby_dependencies_test.py`",
+    "file_not_applied": "`tests/process/cli/run_test.py`",
     "state_lost": "`D-M02`",
     "inputs_lost": "`D-B04`, `D-B02`",
 }
@@ -47,6 +48,8 @@ def alert_rule(c):
     if c.name == "broker_drops":
         labels += ", connector"
         subject = "{{ if $labels.connector }}connector {{ $labels.connector }}{{ else }}" + subject + "{{ end }}"
+    if c.name == "file_not_applied":
+        labels, subject = "file", "{{ $labels.file }}"
     summary = c.problem if len(causes_of(c)) == 1 else f"{c.name}; `perun doctor` shows the cause"
     return f"""\
       - alert: {c.alert}

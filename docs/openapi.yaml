@@ -813,6 +813,7 @@ schemas:
       on_full: [{enum: [discard, block]}, "null"]
       history: [string, {enum: [false]}, "null"]
       feed: [string, "null"]
+      rule: [string, "null"]
     optional: [files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, history, feed]
   SpecPipelineUpdate:
     properties: *pipeline_properties
@@ -828,6 +829,7 @@ schemas:
       pipeline_count: integer
       placements: {items: Placement}
       sources: {additionalProperties: string}
+      rules: {additionalProperties: string}
       rollout: [Rollout, "null"]
       diagnostics: {items: Diagnostic}
       created_at: Time
@@ -956,6 +958,7 @@ schemas:
   Topology:
     properties:
       connector_conditions: {items: Condition}
+      file_conditions: {items: Condition}
       workers:
         items:
           properties:
@@ -1002,6 +1005,7 @@ schemas:
       group: [string, "null"]
       pipeline: [string, "null"]
       connector: string
+      file: string
       affected: {items: {properties: {group: string, pipeline: string}}}
       severity: {enum: [info, degraded, failing]}
       since: Time

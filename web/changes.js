@@ -95,7 +95,7 @@ export function changes(before, after) {
     const old = oldPipelines.find(p => p.name === now.name);
     const lines = diff(old?.source ?? '', now.source),
       set = settings(old || {}, now, ['worker_affinity', 'worker_selector', 'replicas', 'partition_key', 'shards', 'state',
-                                      'buffer', 'on_full', 'history', 'feed']);
+                                      'buffer', 'on_full', 'history', 'feed', 'rule']);
     if (!old) list.push({ name: now.name, what: 'added', lines: lines.filter(l => l[0] === '+'), settings: set });
     else if (set.length || lines.some(l => l[0] !== ' '))
       list.push({ name: now.name, what: 'changed', lines, settings: set });

@@ -10,11 +10,12 @@ const SEVERITIES = ['failing', 'degraded', 'info'],
 // Texts mark commands with backticks.
 const withCode = text => text.split('`').map((part, i) => (i % 2 ? html`<code>${part}</code>` : part));
 
-const subjectOf = c => (c.connector ? `connector ${c.connector}` : `${c.group}/${c.pipeline}`);
+const subjectOf = c => c.file ?? (c.connector ? `connector ${c.connector}` : `${c.group}/${c.pipeline}`);
 // Returns the pipelines that a condition concerns. A connector's condition has several.
 const affectedBy = c => c.affected || [c];
 
 function subjects(list) {
+  if (list[0].file) return html` <code>${[...new Set(list.map(subjectOf))].join(', ')}</code>`;
   const name = c => html`<a href="${c.connector ? link('connectors', c.connector) : link('p', c.group, c.pipeline)}">${subjectOf(c)}</a>`,
     more = list.length - NAMES_MAX;
   return html`${list.slice(0, NAMES_MAX).map(name)}${
@@ -49,11 +50,12 @@ function row(list, { group, pipeline }) {
 const inScope = ({ group, pipeline }) =>
   state.conditions.filter(
     c =>
-      (pipeline || c.severity !== 'info') &&
+      (pipeline || c.file || c.severity !== 'info') &&
       affectedBy(c).some(p => (!group || p.group === group) && (!pipeline || p.pipeline === pipeline)),
   );
 
-// Lists the conditions of the cluster, a group or a pipeline, worst first. Only a pipeline's list includes information.
+// Lists the conditions of the cluster, a group or a pipeline, worst first. Information is listed only for a pipeline
+// and for the files of `perun run`.
 export function conditionList(scope = {}) {
   const rank = ([c]) => SEVERITIES.indexOf(c.severity),
     byType = [...Map.groupBy(inScope(scope), c => c.type).values()].sort((a, b) => rank(a) - rank(b));

@@ -86,6 +86,8 @@ function healthSummary(s) {
   if (unreachable) return ['warn', `${headline}, ${plural(unreachable, 'coordinator')} unreachable`, explanation];
   const dropping = s.conditions.find(c => c.connector && c.severity !== 'info');
   if (dropping) return ['warn', `The broker of ${dropping.connector} dropped messages`, explanation || `${headline}.`];
+  const unapplied = s.conditions.find(c => c.file && c.severity !== 'info');
+  if (unapplied) return ['warn', `${unapplied.file} is not in effect`, explanation || `${headline}.`];
   return [has('run') && !['wait', 'move', 'no'].some(has) ? 'ok' : 'plain', headline, explanation];
 }
 

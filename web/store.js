@@ -116,7 +116,11 @@ const loadLists = latestOnly(
     );
     state.pipelines.sort((a, b) => compareNames(a.path, b.path));
     state.byId = new Map(state.pipelines.map(p => [p.path, p]));
-    state.conditions = [...topology.connector_conditions, ...state.pipelines.flatMap(p => p.conditions)];
+    state.conditions = [
+      ...topology.connector_conditions,
+      ...(topology.file_conditions ?? []),
+      ...state.pipelines.flatMap(p => p.conditions),
+    ];
   },
 );
 let hasRefreshFailed = false; // The next counters event retries the refresh.

@@ -24,7 +24,7 @@ static bool is_removed(const struct json *pipeline)
     return strcmp(json_text_or(pipeline, "change", ""), "gone") == 0;
 }
 
-bool confirm_prune(const char *group, const struct json *plan, struct confirmations *accepted)
+static bool confirm_prune(const char *group, const struct json *plan, struct confirmations *accepted)
 {
     OWNED(text_builder) list = {0};
     for (const struct json *p = json_first(json_get(plan, "pipelines")); p != NULL; p = json_next(p))
@@ -34,7 +34,6 @@ bool confirm_prune(const char *group, const struct json *plan, struct confirmati
     if (list.length == 0 || accepted->allows_removal) return true;
     fprintf(stderr, "perun: group %s: --prune deletes:\n%s", group, text_builder_cstr(&list));
     accepted->allows_removal = confirm_prompt("Continue?");
-    if (!accepted->allows_removal) fprintf(stderr, "perun: group %s was not changed; pass --yes to confirm\n", group);
     return accepted->allows_removal;
 }
 
@@ -48,9 +47,7 @@ static bool confirm_state_reset(const char *group, const struct json *plan, bool
                 text_append_format(&losses, "  pipeline %s: %.*s\n", json_text_or(p, "name", "?"), TEXT_ARGS(text));
     if (losses.length == 0) return true;
     fprintf(stderr, "perun: group %s: this change discards state:\n%s", group, text_builder_cstr(&losses));
-    if (confirm_on_terminal()) return true;
-    fprintf(stderr, "perun: group %s was not changed; pass --allow-state-reset to accept the loss\n", group);
-    return false;
+    return confirm_on_terminal();
 }
 
 static bool confirm_duplicates(const char *group, const struct json *plan, bool *is_accepted)
@@ -63,8 +60,6 @@ static bool confirm_duplicates(const char *group, const struct json *plan, bool 
     fprintf(stderr, "perun: group %s: the shards or broker sessions of %s change, so messages may be processed twice\n",
             group, text_builder_cstr(&names));
     *is_accepted = confirm_prompt("Continue?");
-    if (!*is_accepted)
-        fprintf(stderr, "perun: group %s was not changed; pass --allow-duplicates to accept that\n", group);
     return *is_accepted;
 }
 
@@ -77,10 +72,39 @@ bool confirm_session_change(const struct client_response *response)
     return confirm_prompt(text_builder_cstr(&question));
 }
 
+enum consequence confirm_consequences(const char *group, const struct json *plan, bool prunes,
+                                      struct confirmations *accepted)
+{
+    if (prunes && !confirm_prune(group, plan, accepted)) return CONSEQUENCE_REMOVAL;
+    if (!accepted->allows_state_reset && !confirm_state_reset(group, plan, accepted->allows_removal))
+        return CONSEQUENCE_STATE_RESET;
+    if (!accepted->allows_duplicates && !confirm_duplicates(group, plan, &accepted->allows_duplicates))
+        return CONSEQUENCE_DUPLICATES;
+    return CONSEQUENCE_NONE;
+}
+
+bool confirm_affects(enum consequence consequence, const struct json *pipeline, struct confirmations accepted)
+{
+    if (consequence == CONSEQUENCE_REMOVAL) return is_removed(pipeline);
+    if (consequence == CONSEQUENCE_DUPLICATES) return json_bool_or(pipeline, "may_duplicate", false);
+    return json_count(json_get(pipeline, "state_losses")) > 0 && !(accepted.allows_removal && is_removed(pipeline));
+}
+
+const char *confirm_advice(enum consequence consequence)
+{
+    static const char *const advice[] = {
+        [CONSEQUENCE_REMOVAL] = "pass --yes to confirm the deletion",
+        [CONSEQUENCE_STATE_RESET] = "pass --allow-state-reset to accept the loss of state",
+        [CONSEQUENCE_DUPLICATES] = "pass --allow-duplicates to accept that messages may be processed twice"};
+    return advice[consequence];
+}
+
 bool confirm_plan(const char *group, const struct json *plan, struct confirmations *accepted)
 {
-    return (accepted->allows_state_reset || confirm_state_reset(group, plan, accepted->allows_removal)) &&
-           (accepted->allows_duplicates || confirm_duplicates(group, plan, &accepted->allows_duplicates));
+    enum consequence declined = confirm_consequences(group, plan, false, accepted);
+    if (declined != CONSEQUENCE_NONE)
+        fprintf(stderr, "perun: group %s was not changed; %s\n", group, confirm_advice(declined));
+    return declined == CONSEQUENCE_NONE;
 }
 
 const char *confirm_query(struct confirmations accepted)

@@ -17,8 +17,16 @@ struct confirmations { /* The consequences that the user has accepted. */
 /* `plan` is the response to a dry run for `group`. Returns true if *accepted covers its consequences, or if the user
  * accepts them on the terminal, which updates *accepted. Otherwise prints how to proceed. */
 bool confirm_plan(const char *group, const struct json *plan, struct confirmations *accepted);
-/* Like confirm_plan, for the pipelines that the plan removes. */
-bool confirm_prune(const char *group, const struct json *plan, struct confirmations *accepted);
+
+enum consequence { CONSEQUENCE_NONE, CONSEQUENCE_REMOVAL, CONSEQUENCE_STATE_RESET, CONSEQUENCE_DUPLICATES };
+/* Like confirm_plan, but returns the first consequence that is not accepted. With `prunes`, the pipelines that the plan
+ * removes need a confirmation even if they have no state. */
+enum consequence confirm_consequences(const char *group, const struct json *plan, bool prunes,
+                                      struct confirmations *accepted);
+/* True if an element of the plan's `pipelines` has the consequence. */
+bool confirm_affects(enum consequence consequence, const struct json *pipeline, struct confirmations accepted);
+const char *confirm_advice(enum consequence consequence); /* Names the flag that accepts it. */
+
 /* Returns true if `response` refuses a change of a connector for lack of a confirmation, and the user then gives it on
  * the terminal. */
 bool confirm_session_change(const struct client_response *response);

@@ -11,6 +11,15 @@ static const char *copy(struct deployed *deployed, const char *string)
     return arena_text(&deployed->arena, text_of(string)).data;
 }
 
+/* Removes the last component of *path and returns it. */
+static const char *cut_last(struct deployed *deployed, struct text *path)
+{
+    size_t end = path->length, at = end;
+    while (at > 0 && path->data[at - 1] != '/') at--;
+    path->length = at > 0 ? at - 1 : 0;
+    return arena_strndup(&deployed->arena, path->data + at, end - at);
+}
+
 static void add_group(void *arg, const struct json *group)
 {
     struct deployed *deployed = arg;
@@ -18,10 +27,19 @@ static void add_group(void *arg, const struct json *group)
     const char *name = copy(deployed, json_text_or(group, "name", ""));
     uint32_t count = json_count(sources);
     deployed->items = mem_realloc_array(deployed->items, deployed->count + count + 1, sizeof *deployed->items);
-    for (const struct json *source = json_first(sources); source != NULL; source = json_next(source))
-        deployed->items[deployed->count++] =
-            (struct deployed_pipeline){name, copy(deployed, json_key(source)),
-                                       copy(deployed, json_text_or(sources, json_key(source), "")), count == 1};
+    for (const struct json *source = json_first(sources); source != NULL; source = json_next(source)) {
+        struct deployed_pipeline *p = &deployed->items[deployed->count++];
+        struct text rule = text_of(json_text_or(json_get(group, "rules"), json_key(source), ""));
+        *p = (struct deployed_pipeline){.group = name,
+                                        .name = copy(deployed, json_key(source)),
+                                        .source = copy(deployed, json_text_or(sources, json_key(source), "")),
+                                        .version = json_u64_or(group, "version", 0),
+                                        .has_rule = rule.length > 0,
+                                        .is_alone = count == 1};
+        p->rule_name = p->has_rule ? cut_last(deployed, &rule) : p->name;
+        p->rule_group = p->has_rule ? cut_last(deployed, &rule) : p->group;
+        p->rule_root = cut_last(deployed, &rule);
+    }
 }
 
 int deployed_read(struct deployed *out, struct client *client)
@@ -35,11 +53,12 @@ void deployed_free(struct deployed *deployed)
     arena_free(&deployed->arena);
 }
 
-/* Returns the first pipeline with this group and name, or NULL. A NULL argument matches anything. */
+/* Returns the first pipeline whose file has this group and name, or NULL. A NULL argument matches anything. */
 static const struct deployed_pipeline *find(const struct deployed *deployed, const char *group, const char *name)
 {
     for (const struct deployed_pipeline *p = deployed->items; p != NULL && p < deployed->items + deployed->count; p++)
-        if ((group == NULL || strcmp(p->group, group) == 0) && (name == NULL || strcmp(p->name, name) == 0)) return p;
+        if ((group == NULL || strcmp(p->rule_group, group) == 0) && (name == NULL || strcmp(p->rule_name, name) == 0))
+            return p;
     return NULL;
 }
 
@@ -68,7 +87,7 @@ static void examine_program(struct neighbourhood *n, const char *sibling, const 
     free(name);
 }
 
-static bool find_group(const struct neighbourhood *n, struct spec_rule *rule, const char *folder_name,
+static bool find_group(const struct neighbourhood *n, struct part *rule, const char *folder_name,
                        struct text_builder *group)
 {
     const struct deployed_pipeline *own = n->listed, *in_namesake = find(n->deployed, rule->name, NULL),
@@ -77,30 +96,29 @@ static bool find_group(const struct neighbourhood *n, struct spec_rule *rule, co
     if (own == NULL) own = find(n->deployed, rule->name, rule->name);
     if (own == NULL && !n->is_folder_deployed && in_namesake != NULL && in_namesake->is_alone) own = in_namesake;
     if (own != NULL) {
-        text_append_cstr(group, own->group);
-        mem_replace(&rule->name, own->name);
+        text_append_cstr(group, own->rule_group);
+        mem_replace(&rule->name, own->rule_name);
     } else if (n->importer != NULL) {
-        fprintf(stderr, "perun: %s: %s imports this file; apply that file or the folder instead\n", rule->path,
-                n->importer);
+        part_fail(rule, PART_REJECTED, "%s imports this file; apply that file or the folder instead", n->importer);
     } else if (n->is_folder_deployed) {
         text_append_cstr(group, folder_name);
     } else if (in_namesake != NULL) {
-        fprintf(stderr,
-                "perun: %s: group %s has several pipelines, and none is named after this file; "
-                "pass --group %s to add it, or another group name\n",
-                rule->path, rule->name, rule->name);
+        part_fail(rule, PART_REJECTED,
+                  "group %s has several pipelines, and none is named after this file; "
+                  "pass --group %s to add it, or another group name",
+                  rule->name, rule->name);
     } else if (elsewhere != NULL) {
-        fprintf(stderr,
-                "perun: %s: group %s already has a pipeline %s; pass --group %s to update it, "
-                "or another group name if this is a different rule\n",
-                rule->path, elsewhere->group, rule->name, elsewhere->group);
+        part_fail(rule, PART_REJECTED,
+                  "group %s already has a pipeline %s; pass --group %s to update it, "
+                  "or another group name if this is a different rule",
+                  elsewhere->rule_group, rule->name, elsewhere->rule_group);
     } else {
         text_append_cstr(group, rule->name);
     }
     return group->length > 0;
 }
 
-bool deployed_find_group(const struct deployed *deployed, struct spec_rule *rule, const char *const *siblings,
+bool deployed_find_group(const struct deployed *deployed, struct part *rule, const char *const *siblings,
                          struct text_builder *group)
 {
     struct neighbourhood n = {.deployed = deployed};
@@ -136,22 +154,23 @@ static void append_endpoints(struct text_builder *out, const char *source)
     arena_free(&front.arena);
 }
 
-static bool have_same_endpoints(const char *a, const char *b)
+bool deployed_has_endpoints_of(const struct deployed_pipeline *pipeline, const char *source)
 {
     OWNED(text_builder) first = {0}, second = {0};
-    append_endpoints(&first, a);
-    append_endpoints(&second, b);
+    append_endpoints(&first, pipeline->source);
+    append_endpoints(&second, source);
     return first.length > 0 && text_equal(text_builder_view(&first), text_builder_view(&second));
 }
 
 /* True if `p`, a pipeline of another group, is probably an earlier version of the rule. */
-static bool is_earlier_version(const struct deployed_pipeline *p, const struct spec_rule *rule, const char *source)
+static bool is_earlier_version(const struct deployed_pipeline *p, const struct part *rule, const char *source)
 {
-    if (strcmp(p->name, rule->name) != 0) return false;
+    if (strcmp(p->rule_name, rule->name) != 0) return false;
     char *folder_name = input_folder_name(rule->path);
-    bool has_default_group = strcmp(p->group, folder_name) == 0 || (p->is_alone && strcmp(p->group, p->name) == 0);
+    bool has_default_group =
+        strcmp(p->rule_group, folder_name) == 0 || (p->is_alone && strcmp(p->rule_group, p->rule_name) == 0);
     free(folder_name);
-    return has_default_group || have_same_endpoints(p->source, source);
+    return has_default_group || deployed_has_endpoints_of(p, source);
 }
 
 const struct deployed_pipeline *deployed_find_rule(const struct deployed *deployed, const char *path, const char *group)
@@ -169,54 +188,31 @@ const struct deployed_pipeline *deployed_find_rule(const struct deployed *deploy
     return own.length > 0 && strstr(text_builder_cstr(&other), text_builder_cstr(&own)) != NULL ? p : NULL;
 }
 
-void deployed_print_delete_command(const struct deployed_pipeline *pipeline)
+void deployed_append_delete_command(struct text_builder *out, const struct deployed_pipeline *pipeline)
 {
     if (pipeline->is_alone)
-        fprintf(stderr, "first run: perun delete group %s\n", pipeline->group);
+        text_append_format(out, "perun delete group %s", pipeline->group);
     else
-        fprintf(stderr, "first run: perun delete pipeline %s/%s\n", pipeline->group, pipeline->name);
+        text_append_format(out, "perun delete pipeline %s/%s", pipeline->group, pipeline->name);
 }
 
-static void print_duplicate(const struct spec_item *item, const struct spec_rule *rule,
-                            const struct deployed_pipeline *p, bool is_identical)
+void deployed_refuse_duplicate(const struct deployed *deployed, const char *group, struct part *rule,
+                               const char *source)
 {
-    fprintf(stderr, "perun: %s: this rule already runs as pipeline %s/%s\n", rule->path, p->group, p->name);
-    if (strcmp(p->name, rule->name) == 0)
-        fprintf(stderr, "  To update it there, run: perun apply %s --group %s\n", rule->path, p->group);
-    if (item->is_folder && strcmp(p->group, item->name) != 0 && strcmp(p->name, rule->name) == 0)
-        fprintf(stderr, "  To keep updating it with its folder, put the file in a folder named %s\n", p->group);
-    fprintf(stderr, "  To move it to %s/%s without its state, ", item->name, rule->name);
-    if (item->is_folder && strcmp(p->group, item->name) == 0)
-        fprintf(stderr, "pass --prune\n");
-    else
-        deployed_print_delete_command(p);
-    if (!is_identical) fprintf(stderr, "  If it is a different rule, rename the file\n");
-}
-
-static bool is_duplicate(const struct deployed *deployed, const struct spec_item *item, const struct spec_rule *rule,
-                         bool prunes)
-{
-    OWNED(text_builder) masked = {0};
-    vpl_append_masked(&masked, text_of(json_text_or(rule->program, "source", "")));
-    for (size_t i = 0; i < deployed->count; i++) {
+    for (size_t i = 0; i < deployed->count && rule->status == PART_PENDING; i++) {
+        OWNED(text_builder) fix = {0};
         const struct deployed_pipeline *p = &deployed->items[i];
-        bool is_neighbour = strcmp(p->group, item->name) == 0,
-             is_identical = text_is(text_builder_view(&masked), p->source);
-        if (is_neighbour && (prunes || spec_item_defines(item, p->name))) continue;
-        if (!is_identical && !is_earlier_version(p, rule, text_builder_cstr(&masked))) continue;
-        print_duplicate(item, rule, p, is_identical);
-        return true;
+        bool is_identical = strcmp(source, p->source) == 0;
+        if (p->is_claimed && (!is_identical || strcmp(p->group, group) == 0)) continue;
+        if (!is_identical && !is_earlier_version(p, rule, source)) continue;
+        if (strcmp(p->rule_name, rule->name) == 0)
+            text_append_format(&fix,
+                               "  To update it there, run: perun apply %s --group %s\n"
+                               "  To keep updating it with its folder, put the file in a folder named %s\n",
+                               rule->path, p->rule_group, p->rule_group);
+        text_append_format(&fix, "  To move it to %s/%s without its state, first run: ", group, rule->name);
+        deployed_append_delete_command(&fix, p);
+        if (!is_identical) text_append_cstr(&fix, "\n  If it is a different rule, rename the file");
+        part_fail(rule, PART_DEFERRED, "this rule already runs as pipeline %s/%s\n%s", p->group, p->name, fix.data);
     }
-    return false;
-}
-
-bool deployed_has_duplicate(const struct deployed *deployed, const struct spec_item *item, bool prunes)
-{
-    bool has_duplicate = false;
-    for (size_t i = 0; i < item->rules.count; i++) {
-        const struct spec_rule *rule = &item->rules.items[i];
-        if (rule->program != NULL && find(deployed, item->name, rule->name) == NULL)
-            has_duplicate |= is_duplicate(deployed, item, rule, prunes);
-    }
-    return has_duplicate;
 }

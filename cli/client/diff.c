@@ -255,6 +255,9 @@ static void diff_pipeline(struct group_diff *diff, const struct json *desired)
         diff->has_changes = true;
         return;
     }
+    const char *rule = json_text_or(desired, "rule", NULL);
+    if (rule != NULL && strcmp(rule, json_text_or(old, "rule", "")) != 0)
+        text_append_format(&diff->out, "  pipeline %s: its file is now %s.vpl\n", name, rule);
     struct text before = text_of(json_text_or(old, "source", ""));
     vpl_append_masked(&masked, text_of(json_text_or(desired, "source", "")));
     bool is_same = text_equal(before, text_builder_view(&masked));

@@ -1,178 +1,249 @@
-/* Builds the spec of a group from its rule files and its deployed version. */
+/* Builds the spec of a group from its parts and its deployed version. */
 #include "cli/client/rules.h"
 
-#include "cli/client/deployed.h"
 #include "cli/client/diff.h"
-#include "cli/core/input.h"
+#include "common/base/bytes.h"
 #include "common/base/mem.h"
-
-bool rules_add(struct spec_item *item, struct spec_rule *rule)
-{
-    item->has_failed_rules |= rule->program == NULL;
-    if (!spec_item_defines(item, rule->name)) {
-        item->rules.items = mem_realloc_array(item->rules.items, item->rules.count + 1, sizeof *item->rules.items);
-        item->rules.items[item->rules.count++] = *rule;
-        return true;
-    }
-    struct spec_rule *other = spec_item_rule(item, rule->name);
-    bool is_repeated = other != NULL && input_is_same_file(other->path, rule->path);
-    if (!is_repeated) {
-        fprintf(stderr, "perun: %s: pipeline %s/%s is already defined in %s; rename one of them\n", rule->path,
-                item->name, rule->name, other != NULL ? other->path : "a spec file");
-        if (other != NULL) spec_rule_fail(other); /* Either file could be that of the deployed pipeline. */
-        item->has_failed_rules = true;
-    }
-    spec_rule_free(rule);
-    return is_repeated;
-}
-
-/* ---- Writing specs ---- */
+#include "common/catalog/connector_params.h"
+#include "common/vpl/syntax/secrets.h"
 
 static const struct json *stored_spec(const struct rules_merge *merge)
 {
     return json_get(merge->version.json, "spec");
 }
 
-static const struct json *stored_pipeline(const struct rules_merge *merge, const struct spec_rule *rule)
+static const struct json *stored_pipeline(const struct rules_merge *merge, const struct part *part)
 {
-    return spec_find_pipeline(stored_spec(merge), text_of(rule->name));
+    return spec_find_pipeline(stored_spec(merge), text_of(part->name));
 }
 
-void rules_write_pipeline(struct text_builder *out, const struct rules_merge *merge, const struct spec_rule *rule)
+static bool is_new_pipeline(const struct rules_merge *merge, const struct part *part)
 {
-    program_spec_write_pipeline(out, rule->name, text_of(json_text_or(rule->program, "source", "")),
-                                json_get(rule->program, "files"), stored_pipeline(merge, rule));
+    return part_is_program(part) && stored_pipeline(merge, part) == NULL;
 }
 
-static const struct json *group_settings(const struct rules_merge *merge, const struct spec_item *item)
+/* A spec file replaces its whole group, unless rules join that group. */
+static bool is_removed_by_spec(const struct spec_item *item, const struct json *pipeline)
 {
-    return item->spec != NULL ? item->spec : stored_spec(merge);
+    return !item->has_rules && !spec_item_defines(item, json_text_or(pipeline, "name", ""));
 }
 
-static bool is_orphan(const struct spec_item *item, const struct json *pipeline)
+/* ---- Writing specs ---- */
+
+static void write_program(struct text_builder *out, const struct rules_merge *merge, const struct part *rule,
+                          const struct json *program)
 {
-    return item->is_folder && !spec_item_defines(item, json_text_or(pipeline, "name", ""));
+    program_spec_write_pipeline(out, rule->name, text_of(json_text_or(program, "source", "")),
+                                json_get(program, "files"), stored_pipeline(merge, rule));
+    if (rule->rule != NULL) json_object_add_text(out, TEXT("rule"), text_of(rule->rule));
+}
+
+void rules_write_pipeline(struct text_builder *out, const struct rules_merge *merge, const struct part *rule)
+{
+    struct json_writer w = json_writer_of(out);
+    if (rule->kind == PART_RULE) write_program(out, merge, rule, rule->content);
+    if (rule->kind == PART_LISTED) json_put_value(&w, rule->content);
+}
+
+struct draft { /* A group spec that is being merged. */
+    struct map changes; /* See struct program_spec. Owns its values. */
+    const struct json *settings;
+};
+
+static void draft_free(struct draft *draft)
+{
+    MAP_EACH (entry, &draft->changes) free(entry->value);
+    map_free(&draft->changes);
+}
+
+static void draft_put(struct draft *draft, const char *pipeline, const char *spec)
+{
+    free(map_put_cstr(&draft->changes, pipeline, mem_strdup(spec)));
+}
+
+static void draft_add(struct draft *draft, const struct rules_merge *merge, const struct spec_item *item,
+                      const struct part *part)
+{
+    OWNED(text_builder) pipeline = {0};
+    if (part->kind != PART_SETTINGS) {
+        rules_write_pipeline(&pipeline, merge, part);
+        draft_put(draft, part->name, text_builder_cstr(&pipeline));
+        return;
+    }
+    draft->settings = item->spec;
+    for (const struct json *p = json_first(json_get(stored_spec(merge), "pipelines")); p != NULL; p = json_next(p))
+        if (is_removed_by_spec(item, p)) draft_put(draft, json_text_or(p, "name", ""), "");
+}
+
+static char *draft_write(const struct draft *draft, const struct rules_merge *merge, const struct spec_item *item)
+{
+    struct text_builder out = {0};
+    const struct json *settings = draft->settings != NULL ? draft->settings : stored_spec(merge);
+    program_spec_write(&out, &(struct program_spec){item->name, stored_spec(merge), settings, &draft->changes});
+    return text_builder_take(&out);
 }
 
 /* Sets item->body and merge->is_empty. */
-static void write_group(struct rules_merge *merge, struct spec_item *item, bool prunes)
+static void write_group(struct rules_merge *merge, struct spec_item *item)
 {
-    OWNED(map) changes = {0};
-    struct text_builder out = {0};
-    for (const struct json *p = json_first(json_get(item->spec, "pipelines")); p != NULL; p = json_next(p)) {
-        struct json_writer w = json_writer_of(&out);
-        const char *name = json_text_or(p, "name", "");
-        json_put_value(&w, p);
-        /* A name that is used twice gets another key, so that the coordinator rejects the spec. */
-        free(map_put_cstr(&changes, map_get_cstr(&changes, name) == NULL ? name : "", text_builder_take(&out)));
+    OWNED(draft) draft = {0};
+    bool is_new = stored_spec(merge) == NULL, has_programs = false, has_usable_part = false;
+    PARTS_EACH (part, &item->parts) {
+        OWNED(text_builder) renamed = {0};
+        if (part_is_included(part) || (is_new && part->kind == PART_SETTINGS && part->status == PART_SKIPPED)) {
+            draft_add(&draft, merge, item, part);
+        } else if (is_new_pipeline(merge, part)) {
+            draft_put(&draft, part->name, ""); /* This removes its routes. */
+        } else if (part->rule != NULL && part->status != PART_PENDING) { /* Record only the new file name. */
+            write_program(&renamed, merge, part, stored_pipeline(merge, part));
+            draft_put(&draft, part->name, text_builder_cstr(&renamed));
+        }
+        has_programs |= part_is_program(part);
+        has_usable_part |= is_new ? part_is_program(part) && part_is_included(part)
+                                  : part->kind != PART_ORPHAN && !part_has_failed(part) && part->status != PART_UNUSED;
     }
-    for (size_t i = 0; i < item->rules.count; i++) {
-        if (item->rules.items[i].program == NULL) continue;
-        rules_write_pipeline(&out, merge, &item->rules.items[i]);
-        map_put_cstr(&changes, item->rules.items[i].name, text_builder_take(&out));
-    }
-    for (const struct json *p = json_first(json_get(stored_spec(merge), "pipelines")); p != NULL; p = json_next(p))
-        if (prunes && is_orphan(item, p)) map_put_cstr(&changes, json_text_or(p, "name", ""), mem_strdup(""));
-    program_spec_write(&out,
-                       &(struct program_spec){item->name, stored_spec(merge), group_settings(merge, item), &changes});
     free(item->body);
-    item->body = text_builder_take(&out);
-    merge->is_empty = changes.count == 0;
-    MAP_EACH (entry, &changes) free(entry->value);
+    item->body = draft_write(&draft, merge, item);
+    merge->is_empty = has_programs && !has_usable_part;
 }
 
-/* Appends the spec of a group that has only this rule. */
-static void write_rule_alone(struct text_builder *out, const struct rules_merge *merge, const struct spec_item *item,
-                             const struct spec_rule *rule)
+/* Appends the spec of a group that has only this pipeline. */
+static void write_alone(struct text_builder *out, const struct rules_merge *merge, const struct spec_item *item,
+                        const struct part *part)
 {
     OWNED(text_builder) pipeline = {0};
     struct json_writer w = json_writer_of(out);
-    rules_write_pipeline(&pipeline, merge, rule);
+    rules_write_pipeline(&pipeline, merge, part);
     json_begin_object(&w);
     json_field_cstr(&w, "name", item->name);
-    json_field_value(&w, "dead_letter", json_get(group_settings(merge, item), "dead_letter"));
     json_field_array(&w, "pipelines");
     json_put_raw(&w, text_builder_view(&pipeline));
     json_end_array(&w);
     json_end_object(&w);
 }
 
-/* ---- Finding the rules that fail ---- */
+/* ---- Parts that depend on each other ---- */
+
+/* A spec file that removes one pipeline and adds another may have renamed it. Applying only one of the two changes
+ * would stop the program or run it twice, so its new pipelines succeed or fail together with its settings. */
+static void couple_replacements(const struct rules_merge *merge, const struct spec_item *item)
+{
+    const struct part *failed = NULL;
+    bool has_removals = false, is_included = false;
+    for (const struct json *p = json_first(json_get(stored_spec(merge), "pipelines")); p != NULL; p = json_next(p))
+        has_removals |= is_removed_by_spec(item, p);
+    if (!has_removals || item->parts.items[0].status == PART_SKIPPED) return;
+    PARTS_EACH (part, &item->parts) {
+        if (part->kind != PART_SETTINGS && !is_new_pipeline(merge, part)) continue;
+        if (part_has_failed(part)) failed = part;
+        is_included |= part_is_included(part);
+    }
+    PARTS_EACH (part, &item->parts) {
+        if (part->status != PART_PENDING || (part->kind != PART_SETTINGS && !is_new_pipeline(merge, part))) continue;
+        part->is_postponed = !is_included;
+        if (failed != NULL)
+            part_fail(part, failed->status,
+                      "%s was left out, because the spec replaces pipelines and %s in %s is not applied", part->name,
+                      failed->name, failed->path);
+    }
+}
+
+static void refuse_unpruned_rules(const struct spec_item *item)
+{
+    PARTS_EACH (part, &item->parts) {
+        if (part->replaces == NULL || !part_is_included(part)) continue;
+        const struct part *orphan = parts_find_pipeline(&item->parts, text_of(part->replaces));
+        if (part_is_included(orphan) || orphan->status == PART_STORED) continue;
+        part_fail(part, PART_DEFERRED,
+                  "a rule would run twice, because this program includes a file that already runs as pipeline %s/%s\n"
+                  "  To move it without its state, pass --prune, or first run: perun delete pipeline %s/%s",
+                  item->name, orphan->name, item->name, orphan->name);
+    }
+}
+
+/* The settings are not completely in effect while a new pipeline that they need is left out. */
+static void defer_settings(const struct rules_merge *merge, const struct spec_item *item)
+{
+    struct part *settings = &item->parts.items[0];
+    if (item->spec == NULL || (!merge->is_empty && json_count(json_get(item->spec, "routes")) == 0)) return;
+    PARTS_EACH (part, &item->parts)
+        if (part_is_included(settings) && part_has_failed(part) && is_new_pipeline(merge, part))
+            part_fail(settings, part->status, "the settings of group %s wait for pipeline %s", item->name, part->name);
+}
+
+void rules_settle_stored(const struct rules_merge *merge, const struct spec_item *item)
+{
+    defer_settings(merge, item);
+    parts_settle(&item->parts, PART_STORED, NULL);
+}
+
+/* ---- Finding the pipelines that do not compile ---- */
 
 static bool is_invalid(const struct client_response *plan)
 {
     return plan->status == 400 || plan->status == 413 || plan->status == 422;
 }
 
+/* True if that is the only error. */
 static bool has_no_stream(const struct json *diagnostics)
 {
-    for (const struct json *d = json_first(diagnostics); d != NULL; d = json_next(d))
-        if (strcmp(json_text_or(d, "code", ""), "E100") == 0) return true;
-    return false;
+    unsigned errors = 0, missing = 0;
+    for (const struct json *d = json_first(diagnostics); d != NULL; d = json_next(d)) {
+        errors += strcmp(json_text_or(d, "severity", ""), "error") == 0;
+        missing += strcmp(json_text_or(d, "code", ""), "E100") == 0;
+    }
+    return missing > 0 && errors == missing;
 }
 
-static int check_rule(const struct rules_merge *merge, struct client *client, struct spec_item *item,
-                      struct spec_rule *rule, bool expects_connectors)
+static int compile_alone(const struct rules_merge *merge, struct client *client, const struct spec_item *item,
+                         struct part *part, bool expects_connectors)
 {
     OWNED(text_builder) body = {0}, context = {0};
     OWNED(client_response) plan = {0};
-    write_rule_alone(&body, merge, item, rule);
+    OWNED(capture) capture = {0};
+    write_alone(&body, merge, item, part);
     int exit_code = client_call(client, HTTP_POST, "/explain", text_builder_cstr(&body), &plan);
     const struct json *diagnostics = json_get(plan.json, "diagnostics");
-    if (!is_invalid(&plan) || (expects_connectors && diff_only_connectors_missing(diagnostics))) return exit_code;
-    if (item->is_folder && stored_pipeline(merge, rule) == NULL && has_no_stream(diagnostics)) {
-        fprintf(stderr, "perun: %s: skipped, because it has no stream and no rule imports it\n", rule->path);
-    } else {
-        text_append_format(&context, "%s: group %s", rule->path, item->name);
-        client_print_error(client, &plan, text_builder_cstr(&context));
-        spec_item_print_diagnostics(item, diagnostics, rule->name);
-        item->has_failed_rules = true;
+    bool lacks_connector = diff_only_connectors_missing(diagnostics);
+    if (!is_invalid(&plan) || (expects_connectors && lacks_connector)) return exit_code;
+    if (item->is_folder && part->kind == PART_RULE && is_new_pipeline(merge, part) && has_no_stream(diagnostics)) {
+        fprintf(stderr, "perun: %s: skipped, because it has no stream and no rule imports it\n", part->path);
+        part_settle(part, PART_UNUSED, NULL);
+        return EXIT_OK;
     }
-    spec_rule_fail(rule);
+    text_append_format(&context, "%s: group %s", part->path, item->name);
+    capture_begin(&capture, client);
+    client_print_error(client, &plan, text_builder_cstr(&context));
+    spec_item_print_diagnostics(item, diagnostics, part->name);
+    /* The connector can appear without a change to this file. */
+    part_settle(part, lacks_connector ? PART_DEFERRED : PART_REJECTED, capture_end_and_print(&capture));
     return EXIT_OK;
 }
 
-/* A failed rule could be the renamed file of any pipeline that has no rule. */
-static bool may_prune(const struct spec_item *item, struct rules_options options)
+static int plan_group(struct rules_merge *merge, struct client *client, struct spec_item *item)
 {
-    return options.prunes && item->is_folder && !item->has_failed_rules;
-}
-
-static int plan_group(struct rules_merge *merge, struct client *client, struct spec_item *item,
-                      struct rules_options options)
-{
-    write_group(merge, item, may_prune(item, options));
+    couple_replacements(merge, item);
+    refuse_unpruned_rules(item);
+    write_group(merge, item);
     client_response_free(&merge->plan);
-    return merge->is_empty ? EXIT_OK : client_call(client, HTTP_POST, "/explain", item->body, &merge->plan);
+    if (!merge->is_empty) return client_call(client, HTTP_POST, "/explain", item->body, &merge->plan);
+    defer_settings(merge, item);
+    return EXIT_OK;
 }
 
-/* A dry run stops at the first error, so each rule of a rejected group is checked on its own. */
-static int plan_valid_rules(struct rules_merge *merge, struct client *client, struct spec_item *item,
-                            struct rules_options options)
+/* A dry run stops at the first error, so each pipeline of a rejected group is compiled on its own. */
+static int plan_valid_parts(struct rules_merge *merge, struct client *client, struct spec_item *item,
+                            bool expects_connectors)
 {
-    int exit_code = plan_group(merge, client, item, options);
+    int exit_code = plan_group(merge, client, item);
     if (exit_code != EXIT_OK || !is_invalid(&merge->plan)) return exit_code;
-    for (size_t i = 0; i < item->rules.count && exit_code == EXIT_OK; i++)
-        if (item->rules.items[i].program != NULL)
-            exit_code = check_rule(merge, client, item, &item->rules.items[i], options.expects_connectors);
-    return exit_code != EXIT_OK ? exit_code : plan_group(merge, client, item, options);
+    PARTS_EACH (part, &item->parts)
+        if (exit_code == EXIT_OK && part_is_program(part) && part_is_included(part))
+            exit_code = compile_alone(merge, client, item, part, expects_connectors);
+    return exit_code != EXIT_OK ? exit_code : plan_group(merge, client, item);
 }
 
 /* ---- Merging ---- */
-
-static int refuse_duplicates(const struct rules_merge *merge, struct client *client, const struct spec_item *item,
-                             bool prunes)
-{
-    OWNED(deployed) deployed = {0};
-    bool has_new_rule = false;
-    for (size_t i = 0; i < item->rules.count; i++)
-        has_new_rule |= item->rules.items[i].program != NULL && stored_pipeline(merge, &item->rules.items[i]) == NULL;
-    int exit_code = has_new_rule ? deployed_read(&deployed, client) : EXIT_OK;
-    if (exit_code != EXIT_OK) return exit_code;
-    if (!deployed_has_duplicate(&deployed, item, prunes) && (prunes || !item->has_former_rule)) return EXIT_OK;
-    fprintf(stderr, "perun: group %s was not changed, because a rule would run twice\n", item->name);
-    return EXIT_FAILED;
-}
 
 /* Sets *is_current unless the group has changed since it was read. The plan would then undo that change. */
 static int check_version(const struct rules_merge *merge, struct client *client, const char *name, bool *is_current)
@@ -183,27 +254,15 @@ static int check_version(const struct rules_merge *merge, struct client *client,
     return exit_code;
 }
 
-static void print_orphans(const struct rules_merge *merge, const struct spec_item *item, const char *fix)
-{
-    for (const struct json *p = json_first(json_get(stored_spec(merge), "pipelines")); p != NULL; p = json_next(p))
-        if (is_orphan(item, p))
-            fprintf(stderr, "perun: pipeline %s/%s has no rule in %s and is kept; %s\n", item->name,
-                    json_text_or(p, "name", ""), item->path, fix);
-}
-
-int rules_merge(struct rules_merge *out, struct client *client, struct spec_item *item, struct rules_options options)
+int rules_merge(struct rules_merge *out, struct client *client, struct spec_item *item, bool expects_connectors)
 {
     for (unsigned attempt = 0; attempt < RULES_ATTEMPTS_MAX; attempt++) {
         bool is_current = false;
         rules_merge_free(out);
         int exit_code = client_get_group(client, item->name, &out->group, &out->version);
-        if (exit_code == EXIT_OK) exit_code = plan_valid_rules(out, client, item, options);
+        if (exit_code == EXIT_OK) exit_code = plan_valid_parts(out, client, item, expects_connectors);
         if (exit_code == EXIT_OK) exit_code = check_version(out, client, item->name, &is_current);
-        if (exit_code != EXIT_OK) return exit_code;
-        if (!is_current) continue;
-        if (options.prunes && item->has_failed_rules)
-            print_orphans(out, item, "--prune deletes nothing until you fix the failed rules of the group");
-        return refuse_duplicates(out, client, item, may_prune(item, options));
+        if (exit_code != EXIT_OK || is_current) return exit_code;
     }
     fprintf(stderr, "perun: other clients keep changing group %s; run the command again\n", item->name);
     return EXIT_FAILED;
@@ -216,7 +275,89 @@ void rules_merge_free(struct rules_merge *merge)
     client_response_free(&merge->plan);
 }
 
-void rules_print_orphans(const struct rules_merge *merge, const struct spec_item *item)
+/* ---- Comparing parts with the cluster ---- */
+
+static void append_program(struct text_builder *out, const struct json *pipeline, const struct json *files)
 {
-    print_orphans(merge, item, "pass --prune to delete it");
+    struct json_writer w = json_writer_of(out);
+    vpl_append_masked(out, text_of(json_text_or(pipeline, "source", "")));
+    for (const struct json *file = json_first(files); file != NULL; file = json_next(file))
+        json_field_value(&w, json_key(file), json_get(json_get(pipeline, "files"), json_key(file)));
+}
+
+bool rules_is_in_spec(const struct part *part, const struct json *spec)
+{
+    OWNED(text_builder) own = {0}, other = {0};
+    const struct json *pipeline = spec_find_pipeline(spec, text_of(part->name)),
+                      *files = json_get(part->content, "files");
+    if (pipeline == NULL || part->content == NULL) return false;
+    append_program(&own, part->content, files);
+    append_program(&other, pipeline, files);
+    return text_equal(text_builder_view(&own), text_builder_view(&other));
+}
+
+/* Only the coordinator can compare passwords, and settings that have several spellings. */
+static bool needs_dry_run(const struct rules_merge *merge, const struct part *part)
+{
+    return part->is_deployed && (part->kind != PART_RULE ||
+                                 strstr(json_text_or(stored_pipeline(merge, part), "source", ""), CONNECTOR_MASK));
+}
+
+/* Sets *is_same if applying one part would change nothing. If `only` is NULL, tests all that need a dry run. */
+static int dry_run(const struct rules_merge *merge, struct client *client, const struct spec_item *item,
+                   const struct part *only, bool *is_same)
+{
+    OWNED(draft) draft = {0};
+    OWNED(client_response) plan = {0};
+    PARTS_EACH (part, &item->parts) {
+        struct part unnamed = *part;
+        unnamed.rule = NULL;
+        if (only == NULL ? needs_dry_run(merge, part) : part == only) draft_add(&draft, merge, item, &unnamed);
+    }
+    *is_same = draft.changes.count == 0 && draft.settings == NULL;
+    if (*is_same) return EXIT_OK;
+    char *body = draft_write(&draft, merge, item);
+    int exit_code = client_call(client, HTTP_POST, "/explain", body, &plan);
+    free(body);
+    *is_same = !json_bool_or(plan.json, "changes", true);
+    return exit_code != EXIT_OK || is_invalid(&plan) ? exit_code : client_exit_code(&plan);
+}
+
+static int compare_group(struct client *client, const struct spec_item *item)
+{
+    OWNED(rules_merge) merge = {0};
+    bool is_same = false;
+    int exit_code = client_get_group(client, item->name, &merge.group, &merge.version);
+    if (exit_code != EXIT_OK) return exit_code;
+    PARTS_EACH (part, &item->parts) {
+        OWNED(text_builder) program = {0};
+        const struct json *stored = part->kind == PART_SETTINGS ? NULL : stored_pipeline(&merge, part);
+        append_program(&program, stored, json_get(stored, "files"));
+        part->deployed_hash = stored == NULL ? 0 : bytes_hash(BYTES_HASH_SEED, program.data, program.length);
+        part->is_deployed =
+            part->kind == PART_SETTINGS ? stored_spec(&merge) != NULL : rules_is_in_spec(part, stored_spec(&merge));
+    }
+    exit_code = dry_run(&merge, client, item, NULL, &is_same);
+    PARTS_EACH (part, &item->parts)
+        if (exit_code == EXIT_OK && !is_same && needs_dry_run(&merge, part))
+            exit_code = dry_run(&merge, client, item, part, &part->is_deployed);
+    return exit_code;
+}
+
+static int compare_connector(struct client *client, const struct spec_item *item)
+{
+    OWNED(client_response) stored = {0}, plan = {0};
+    struct part *part = &item->parts.items[0];
+    int exit_code = client_get_object(client, "/connectors/", item->name, "", &stored);
+    if (exit_code != EXIT_OK || stored.status == 404) return exit_code;
+    exit_code = client_call(client, HTTP_POST, "/connectors?dry_run=true", item->body, &plan);
+    part->deployed_hash = bytes_hash(BYTES_HASH_SEED, stored.body, stored.length);
+    part->is_deployed = plan.status == 200;
+    return exit_code != EXIT_OK || plan.status == 409 || is_invalid(&plan) ? exit_code : client_exit_code(&plan);
+}
+
+int rules_compare(struct client *client, const struct spec_item *item)
+{
+    if (item->name[0] == '\0') return EXIT_OK;
+    return item->is_connector ? compare_connector(client, item) : compare_group(client, item);
 }

@@ -8,26 +8,21 @@
 #include "cli/core/yaml.h"
 #include "common/base/mem.h"
 
-struct spec_item *spec_items_add(struct spec_items *items, bool is_connector, const char *name, const char *path)
+static struct spec_item *insert_item(struct spec_items *items, struct spec_item item)
 {
     items->items = mem_realloc_array(items->items, items->count + 1, sizeof *items->items);
     size_t at = items->count++;
-    if (is_connector) { /* Insert after the existing connectors and before the first group. */
-        while (at > 0 && !items->items[at - 1].is_connector) {
-            items->items[at] = items->items[at - 1];
-            at--;
-        }
-    }
-    items->items[at] =
-        (struct spec_item){.is_connector = is_connector, .name = mem_strdup(name), .path = mem_strdup(path)};
+    /* A connector is inserted after the existing connectors and before the first group. */
+    for (; item.is_connector && at > 0 && !items->items[at - 1].is_connector; at--)
+        items->items[at] = items->items[at - 1];
+    items->items[at] = item;
     return &items->items[at];
 }
 
-static struct source_map *add_source(struct spec_item *item, const char *pipeline)
+struct spec_item *spec_items_add(struct spec_items *items, bool is_connector, const char *name, const char *path)
 {
-    item->sources.items = mem_realloc_array(item->sources.items, item->sources.count + 1, sizeof *item->sources.items);
-    item->sources.items[item->sources.count] = (struct spec_source){.pipeline = mem_strdup(pipeline)};
-    return &item->sources.items[item->sources.count++].map;
+    return insert_item(
+        items, (struct spec_item){.is_connector = is_connector, .name = mem_strdup(name), .path = mem_strdup(path)});
 }
 
 /* Writes the fields `source` and `files` for the program in `path`. `files` are those of a spec file, or NULL. */
@@ -43,63 +38,94 @@ static int put_program(struct json_writer *w, const char *path, const struct jso
 
 /* Writes a pipeline spec, replacing `source_file` with a `source` field that holds the file's contents. The file name
  * is relative to the spec file. */
-static int put_pipeline(struct json_writer *w, const struct json *pipeline, struct spec_item *item)
+static int put_pipeline(struct json_writer *w, const struct json *pipeline, const char *spec_path, struct part *part)
 {
-    const char *path = item->path;
     const char *file = json_text_or(pipeline, "source_file", NULL);
+    const struct json *files = json_get(pipeline, "files");
+    int rc;
     json_begin_object(w);
     for (const struct json *field = json_first(pipeline); field != NULL; field = json_next(field))
         if (strcmp(json_key(field), "source_file") != 0 && strcmp(json_key(field), "files") != 0)
             json_field_value(w, json_key(field), field);
-    int rc = 0;
     if (file != NULL) {
-        char *resolved = input_resolve_path(path, file);
-        rc =
-            put_program(w, resolved, json_get(pipeline, "files"), add_source(item, json_text_or(pipeline, "name", "")));
-        if (rc != 0)
-            fprintf(stderr, "perun: %s: cannot read the source_file of pipeline %s\n", path,
-                    json_text_or(pipeline, "name", "?"));
-        free(resolved);
+        free(part->path);
+        part->path = input_resolve_path(spec_path, file);
+        rc = put_program(w, part->path, files, &part->map);
+        if (rc != 0) fprintf(stderr, "perun: %s: cannot read the source_file of pipeline %s\n", spec_path, part->name);
     } else {
-        rc = table_files_write(w, text_of(json_text_or(pipeline, "source", "")), path, json_get(pipeline, "files"));
+        rc = table_files_write(w, text_of(json_text_or(pipeline, "source", "")), spec_path, files);
     }
     json_end_object(w);
     return rc;
 }
 
-static int add_group(struct spec_items *items, const struct json *group, const char *path)
+/* Adds the part of a listed pipeline, and writes its spec. */
+static int add_pipeline(struct json_writer *w, const struct json *pipeline, struct spec_item *item)
 {
-    OWNED(text_builder) body = {0};
-    struct json_writer w = json_writer_of(&body);
+    OWNED(text_builder) spec = {0};
+    OWNED(capture) capture = {0};
+    struct json_writer inner = json_writer_of(&spec);
+    const char *name = json_text_or(pipeline, "name", "");
+    int rc = 0;
+    if (item->is_merged && spec_item_defines(item, name)) {
+        fprintf(stderr, "perun: %s: group %s has two pipelines named '%s'\n", item->path, item->name, name);
+        return ERR_EXISTS;
+    }
+    struct part *part = parts_add(&item->parts, PART_LISTED, name, item->path);
+    capture_begin(&capture, NULL);
+    if (json_is(pipeline, JSON_OBJECT))
+        rc = put_pipeline(&inner, pipeline, item->path, part);
+    else
+        json_put_value(&inner, pipeline);
+    const char *error = capture_end_and_print(&capture);
+    json_put_raw(w, text_builder_view(&spec));
+    if (rc == 0) return json_parse_trusted(&part->content, text_builder_view(&spec));
+    part_settle(part, PART_REJECTED, error);
+    return item->is_merged ? 0 : rc;
+}
+
+/* The content of the settings has only the names of the pipelines, which are parts of their own. */
+static int add_group(struct spec_items *items, const struct json *group, const char *path, bool is_merged)
+{
+    OWNED(text_builder) body = {0}, settings = {0};
+    struct json_writer w = json_writer_of(&body), s = json_writer_of(&settings);
     struct spec_item *item = spec_items_add(items, false, json_text_or(group, "name", ""), path);
     int rc = 0;
+    item->is_merged = is_merged && item->name[0] != '\0' && json_count(json_get(group, "pipelines")) > 0 &&
+                      json_is(json_get(group, "pipelines"), JSON_ARRAY);
+    (void)parts_add(&item->parts, PART_SETTINGS, item->name, path);
     json_begin_object(&w);
+    json_begin_array(&s);
     for (const struct json *field = json_first(group); field != NULL && rc == 0; field = json_next(field)) {
+        json_put_cstr(&s, json_key(field));
         if (strcmp(json_key(field), "pipelines") != 0 || !json_is(field, JSON_ARRAY)) {
             json_field_value(&w, json_key(field), field);
+            json_put_value(&s, field);
             continue;
         }
         json_field_array(&w, "pipelines");
         for (const struct json *p = json_first(field); p != NULL && rc == 0; p = json_next(p)) {
-            if (json_is(p, JSON_OBJECT))
-                rc = put_pipeline(&w, p, item);
-            else
-                json_put_value(&w, p);
+            json_put_cstr(&s, json_text_or(p, "name", ""));
+            rc = add_pipeline(&w, p, item);
         }
         json_end_array(&w);
     }
     json_end_object(&w);
+    json_end_array(&s);
     if (rc == 0) rc = json_parse_trusted(&item->spec, text_builder_view(&body));
+    if (rc == 0) rc = json_parse_trusted(&item->parts.items[0].content, text_builder_view(&settings));
     item->body = text_builder_take(&body);
     return rc;
 }
 
-static void add_connector(struct spec_items *items, const struct json *connector, const char *path)
+static int add_connector(struct spec_items *items, const struct json *connector, const char *path)
 {
     struct text_builder body = {0};
     struct json_writer w = json_writer_of(&body);
+    struct spec_item *item = spec_items_add(items, true, json_text_or(connector, "name", ""), path);
     json_put_value(&w, connector);
-    spec_items_add(items, true, json_text_or(connector, "name", ""), path)->body = text_builder_take(&body);
+    item->body = text_builder_take(&body);
+    return json_parse_trusted(&parts_add(&item->parts, PART_CONNECTOR, item->name, path)->content, text_of(item->body));
 }
 
 #define EXPECTED_FORMAT \
@@ -111,44 +137,42 @@ static bool is_list(const struct json *value)
     return value == NULL || json_is(value, JSON_ARRAY);
 }
 
-static int add_root(struct spec_items *items, const struct json *root, const char *path)
-{
-    const struct json *connectors = json_get(root, "connectors"), *groups = json_get(root, "groups");
-    bool is_group = json_get(root, "name") != NULL || json_get(root, "pipelines") != NULL;
-    if (connectors == NULL && groups == NULL && is_group) return add_group(items, root, path);
-    if ((connectors == NULL && groups == NULL) || !is_list(connectors) || !is_list(groups)) {
-        fprintf(stderr, "perun: %s: " EXPECTED_FORMAT "\n", path);
-        return ERR_TYPE;
-    }
-    for (const struct json *c = json_first(connectors); c != NULL; c = json_next(c)) add_connector(items, c, path);
-    int rc = 0;
-    for (const struct json *g = json_first(groups); g != NULL && rc == 0; g = json_next(g))
-        rc = add_group(items, g, path);
-    return rc;
-}
-
 struct file {
-    struct spec_items *items;
+    struct spec_items items;
     const char *path;
+    bool is_merged;
 };
 
 static int add_document(void *arg, const struct json *root)
 {
-    const struct file *file = arg;
-    if (json_is(root, JSON_OBJECT)) return add_root(file->items, root, file->path);
-    fprintf(stderr, "perun: %s:1:1: " EXPECTED_FORMAT "\n", file->path);
-    return ERR_TYPE;
+    struct file *file = arg;
+    const struct json *connectors = json_get(root, "connectors"), *groups = json_get(root, "groups");
+    bool is_group = json_get(root, "name") != NULL || json_get(root, "pipelines") != NULL;
+    if (connectors == NULL && groups == NULL && is_group)
+        return add_group(&file->items, root, file->path, file->is_merged);
+    if ((connectors == NULL && groups == NULL) || !is_list(connectors) || !is_list(groups)) {
+        fprintf(stderr, "perun: %s%s: " EXPECTED_FORMAT "\n", file->path, json_is(root, JSON_OBJECT) ? "" : ":1:1");
+        return ERR_TYPE;
+    }
+    int rc = 0;
+    for (const struct json *c = json_first(connectors); c != NULL && rc == 0; c = json_next(c))
+        rc = add_connector(&file->items, c, file->path);
+    for (const struct json *g = json_first(groups); g != NULL && rc == 0; g = json_next(g))
+        rc = add_group(&file->items, g, file->path, file->is_merged);
+    return rc;
 }
 
-int spec_file_read(struct spec_items *items, const char *path)
+int spec_file_read(struct spec_items *items, const char *path, bool is_merged)
 {
     OWNED(text_builder) source = {0};
     struct json_error why = {0};
-    struct file file = {items, path};
+    struct file file = {.path = path, .is_merged = is_merged};
     int rc = input_read(path, INPUT_BYTES_MAX, &source);
-    if (rc != 0) return rc;
-    rc = documents_each(text_builder_view(&source), add_document, &file, &why);
+    if (rc == 0) rc = documents_each(text_builder_view(&source), add_document, &file, &why);
     if (why.message != NULL) fprintf(stderr, "perun: %s:%u:%u: %s\n", path, why.line, why.column, why.message);
+    for (size_t i = 0; i < file.items.count && rc == 0; i++) (void)insert_item(items, file.items.items[i]);
+    if (rc == 0) file.items.count = 0;
+    spec_items_free(&file.items);
     return rc;
 }
 
@@ -197,58 +221,54 @@ char *spec_rule_name(const char *path)
     return mem_strndup(file, strlen(file) - strlen(".vpl"));
 }
 
-void spec_rule_read(struct spec_rule *out, const char *path)
+void spec_rule_read(struct part *out, const char *path)
 {
     OWNED(text_builder) program = {0};
+    OWNED(capture) capture = {0};
     struct json_writer w = json_writer_of(&program);
     struct json_error why = {0};
-    *out = (struct spec_rule){.name = spec_rule_name(path), .path = mem_strdup(path)};
+    *out = (struct part){.kind = PART_RULE, .name = spec_rule_name(path), .path = mem_strdup(path)};
+    capture_begin(&capture, NULL);
     json_begin_object(&w);
-    if (put_program(&w, path, NULL, &out->map) != 0) return;
+    int rc = put_program(&w, path, NULL, &out->map);
     json_end_object(&w);
-    if (json_parse(&out->program, text_builder_view(&program), &why) != 0)
-        fprintf(stderr, "perun: %s: the program must be UTF-8 text: %s\n", path, why.message);
-}
-
-void spec_rule_fail(struct spec_rule *rule)
-{
-    json_free(rule->program);
-    rule->program = NULL;
-}
-
-void spec_rule_free(struct spec_rule *rule)
-{
-    json_free(rule->program);
-    source_map_free(&rule->map);
-    free(rule->name);
-    free(rule->path);
+    const char *error = capture_end_and_print(&capture);
+    if (rc != 0)
+        part_settle(out, PART_REJECTED, error);
+    else if (json_parse(&out->content, text_builder_view(&program), &why) != 0)
+        part_fail(out, PART_REJECTED, "the program must be UTF-8 text: %s", why.message);
 }
 
 /* ---- Items ---- */
 
-struct spec_rule *spec_item_rule(const struct spec_item *item, const char *pipeline)
+struct spec_item *spec_items_find_group(const struct spec_items *items, const char *name)
 {
-    for (size_t i = 0; i < item->rules.count; i++)
-        if (text_is(text_of(pipeline), item->rules.items[i].name)) return &item->rules.items[i];
+    for (size_t i = 0; i < items->count; i++)
+        if (!items->items[i].is_connector && strcmp(items->items[i].name, name) == 0) return &items->items[i];
     return NULL;
 }
 
 bool spec_item_defines(const struct spec_item *item, const char *pipeline)
 {
-    return spec_item_rule(item, pipeline) != NULL || spec_find_pipeline(item->spec, text_of(pipeline)) != NULL;
+    const struct part *part = parts_find_pipeline(&item->parts, text_of(pipeline));
+    return part != NULL && part_is_program(part);
 }
 
-bool spec_items_are_unique(const struct spec_items *items)
+bool spec_items_reject_namesakes(const struct spec_items *items)
 {
     struct map by_name[2] = {0}; /* Items by name. Index 0 holds groups, and index 1 holds connectors. */
     bool is_unique = true;
     for (size_t i = 0; i < items->count; i++) {
+        OWNED(text_builder) error = {0};
         struct spec_item *item = &items->items[i];
         const struct spec_item *other = map_put_cstr(&by_name[item->is_connector], item->name, item);
         if (other == NULL || item->name[0] == '\0') continue;
-        fprintf(stderr, "perun: %s: %s %s is already defined in %s; rename one of them\n", item->path,
-                item->is_connector ? "connector" : "group", item->name,
-                strcmp(other->path, item->path) == 0 ? "this file" : other->path);
+        text_append_format(&error, "%s: %s %s is already defined in %s; rename one of them", item->path,
+                           item->is_connector ? "connector" : "group", item->name,
+                           strcmp(other->path, item->path) == 0 ? "this file" : other->path);
+        fprintf(stderr, "perun: %s\n", error.data);
+        parts_settle(&item->parts, PART_REJECTED, error.data);
+        parts_settle(&other->parts, PART_REJECTED, error.data);
         is_unique = false;
     }
     map_free(&by_name[0]);
@@ -256,14 +276,20 @@ bool spec_items_are_unique(const struct spec_items *items)
     return is_unique;
 }
 
+bool spec_items_have_failed(const struct spec_items *items)
+{
+    bool has_failed = items->failed_files.count > 0;
+    for (size_t i = 0; i < items->count; i++) has_failed |= parts_have_failed(&items->items[i].parts);
+    return has_failed;
+}
+
+/* Returns NULL unless the cluster has compiled the program of a .vpl file. */
 static const char *source_path(const struct spec_item *item, const char *pipeline, unsigned *line)
 {
-    const struct spec_rule *rule = spec_item_rule(item, pipeline);
-    if (rule != NULL && rule->program != NULL) return source_map_locate(&rule->map, line);
-    for (size_t i = 0; pipeline != NULL && i < item->sources.count; i++)
-        if (strcmp(item->sources.items[i].pipeline, pipeline) == 0)
-            return source_map_locate(&item->sources.items[i].map, line);
-    return NULL;
+    const struct part *part = pipeline == NULL ? NULL : parts_find_pipeline(&item->parts, text_of(pipeline));
+    if (part == NULL || part->map.count == 0) return NULL;
+    bool is_sent = part_is_included(part) || part->status == PART_STORED || part->is_deployed;
+    return is_sent ? source_map_locate(&part->map, line) : NULL;
 }
 
 void spec_item_print_diagnostics(const struct spec_item *item, const struct json *diagnostics, const char *pipeline)
@@ -274,7 +300,7 @@ void spec_item_print_diagnostics(const struct spec_item *item, const struct json
         const char *path = source_path(item, pipeline_name, &line);
         bool is_error = strcmp(json_text_or(d, "severity", ""), "error") == 0;
         /* The warnings of a rule's neighbours do not concern the user's files. */
-        if (path == NULL && !is_error && item->spec == NULL && item->rules.count > 0) continue;
+        if (path == NULL && !is_error && item->spec == NULL && item->has_rules) continue;
         if (path != NULL)
             fprintf(stderr, "%s:%u:%u: ", path, line, column);
         else if (pipeline_name != NULL)
@@ -313,15 +339,10 @@ void spec_items_free(struct spec_items *items)
         free(items->items[i].name);
         free(items->items[i].body);
         free(items->items[i].path);
-        for (size_t k = 0; k < items->items[i].sources.count; k++) {
-            free(items->items[i].sources.items[k].pipeline);
-            source_map_free(&items->items[i].sources.items[k].map);
-        }
-        free(items->items[i].sources.items);
-        for (size_t k = 0; k < items->items[i].rules.count; k++) spec_rule_free(&items->items[i].rules.items[k]);
-        free(items->items[i].rules.items);
+        parts_free(&items->items[i].parts);
         json_free(items->items[i].spec);
     }
     free(items->items);
+    parts_free(&items->failed_files);
     *items = (struct spec_items){0};
 }

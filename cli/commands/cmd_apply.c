@@ -4,28 +4,13 @@
  * - `perun explain` prints where each pipeline would be placed, and why. */
 
 #include "cli/client/backtest.h"
-#include "cli/client/client.h"
-#include "cli/client/confirm.h"
 #include "cli/client/diff.h"
 #include "cli/client/folders.h"
 #include "cli/client/rules.h"
+#include "cli/commands/apply.h"
 #include "cli/ui/table.h"
 
 #define NO_FILES "expected a folder, a .vpl rule, a JSON or YAML spec file, or - for a spec on standard input"
-
-enum action { ACTION_APPLY, ACTION_EXPLAIN, ACTION_DRY_RUN, ACTION_DIFF };
-
-struct apply_options {
-    struct client_options client;
-    struct option_list files;
-    char *group;
-    bool prunes;
-    char *since;
-    bool is_dry_run;
-    struct confirmations accepted;
-    const char *command;
-    enum action action;
-};
 
 /* The first flag is only for diff. Each command accepts a prefix of the others. */
 enum { ROWS_OF_ALL = 2, ROWS_OF_DIFF = 4 };
@@ -63,9 +48,28 @@ static void report(const struct client *client, const char *kind, const char *na
     fflush(stdout); /* Print this line before the related messages on stderr. */
 }
 
-static int report_rejection(const struct client *client, const struct spec_item *item, struct client_response *response)
+static bool has_code(const struct client_response *response, const char *code)
 {
+    return strcmp(json_text_or(response->json, "code", ""), code) == 0;
+}
+
+/* Returns the outcome of the parts in a write that failed. A group's confirmations are known from its dry run, so the
+ * coordinator asks for one only if a deletion would lose records that can still be delivered. */
+static enum part_status status_of_error(const struct spec_item *item, const struct client_response *response)
+{
+    if (has_code(response, "superseded")) return PART_STORED;
+    if (has_code(response, "check_failed")) return PART_DEFERRED;
+    if (has_code(response, "confirmation_required")) return item->is_connector ? PART_REJECTED : PART_DEFERRED;
+    return response->status == 400 || response->status == 413 || response->status == 422 ? PART_REJECTED
+                                                                                         : PART_DEFERRED;
+}
+
+static int report_rejection(struct client *client, const struct spec_item *item, struct client_response *response)
+{
+    OWNED(capture) capture = {0};
+    capture_begin(&capture, client);
     spec_item_print_error(client, item, response);
+    parts_settle(&item->parts, status_of_error(item, response), capture_end_and_print(&capture));
     int exit_code = client_exit_code(response);
     client_response_free(response);
     return exit_code;
@@ -139,6 +143,7 @@ static int apply_connector(struct client *client, const struct spec_item *item)
         if (exit_code != EXIT_OK) return exit_code;
     }
     if (client_exit_code(&response) != EXIT_OK) return report_rejection(client, item, &response);
+    parts_settle(&item->parts, PART_STORED, NULL);
     report(client, "connector", item->name, is_update ? "updated" : "up to date", &response);
     spec_item_warn_of_loss(item, response.json);
     return client->options->wait > 0 ? connector_exit_code(client, item, &response) : EXIT_OK;
@@ -231,6 +236,7 @@ static void print_changes(const struct spec_item *item, const struct json *plan)
 {
     const struct json *pipelines = json_get(plan, "pipelines");
     if (json_count(pipelines) == 1 && spec_find_pipeline(plan, text_of(item->name)) != NULL) return;
+    if (!item->has_rules && !parts_have_failed(&item->parts)) return; /* The spec was applied as a whole. */
     for (const struct json *p = json_first(pipelines); p != NULL; p = json_next(p)) {
         struct text change = text_of(json_text_or(p, "change", ""));
         if (change.length > 0)
@@ -260,7 +266,7 @@ static int finish_group(struct client *client, const struct spec_item *item, str
         fprintf(stderr, "perun: group %s: the update reset some operator state; run 'perun events' for details\n",
                 item->name);
     bool has_lost_sink = is_updated && sinks_down(response->json) > before.sinks_down;
-    bool is_running = item->rules.count > 0 && runs_own_pipelines(item, response->json);
+    bool is_running = item->is_merged && runs_own_pipelines(item, response->json);
     if (client->options->wait == 0 || (is_running && !has_lost_sink)) return EXIT_OK;
     exit_code = client_group_exit_code(item->name, response);
     if (exit_code == EXIT_OK && has_lost_sink) {
@@ -291,9 +297,9 @@ static int put_rule(struct client *client, const struct spec_item *item, const s
 {
     OWNED(text_builder) path = {0}, body = {0};
     accepted.discards_backlog = false; /* The route removes no pipeline, so it rejects this parameter. */
-    client_append_pipeline(&path, item->name, item->rules.items[0].name);
+    client_append_pipeline(&path, item->name, item->parts.items[0].name);
     text_append_format(&path, "?wait=%g%s", client_begin_wait(client), confirm_query(accepted));
-    rules_write_pipeline(&body, merge, &item->rules.items[0]);
+    rules_write_pipeline(&body, merge, &item->parts.items[0]);
     return client_call(client, HTTP_PUT, text_builder_cstr(&path), text_builder_cstr(&body), response);
 }
 
@@ -302,7 +308,7 @@ static int put_rules(struct client *client, const struct spec_item *item, const 
                      struct confirmations accepted, struct client_response *response)
 {
     OWNED(text_builder) etag = {0};
-    if (item->rules.count == 1 && !item->is_folder && item->spec == NULL)
+    if (item->parts.count == 1 && part_is_included(&item->parts.items[0]) && !item->is_folder)
         return put_rule(client, item, merge, accepted, response);
     text_append_format(&etag, "\"%u\"", (unsigned)json_u64_or(merge->group.json, "version", 0));
     client->precondition = merge->group.status == 404 ? (struct http_header){"if-none-match", "*"}
@@ -312,34 +318,116 @@ static int put_rules(struct client *client, const struct spec_item *item, const 
     return exit_code;
 }
 
-/* Sets *must_repeat if the rules must be merged and written again. */
-static int try_rules(struct client *client, struct spec_item *item, bool may_conflict, bool *must_repeat)
+struct attempt {
+    bool may_conflict; /* A concurrent change of the group leads to another attempt. */
+    bool may_split; /* A refusal that names no pipeline leads to one write for each part. */
+    bool must_repeat, must_split;
+};
+
+/* Leaves out the pipelines that a refused check names. Returns false if it names no included pipeline. */
+static bool leave_out_failures(const struct spec_item *item, const struct client_response *response)
+{
+    bool has_left_out = false;
+    for (const struct json *f = json_first(json_get(response->json, "failures")); f != NULL; f = json_next(f)) {
+        const char *instance = json_text_or(f, "pipeline", "");
+        struct part *part = parts_find_pipeline(&item->parts, text_slice(instance, strcspn(instance, "#")));
+        if (part == NULL || !part_is_included(part)) continue;
+        part_fail(part, PART_DEFERRED,
+                  "pipeline %s/%s was not changed: %s. Remove the cause, or pass --skip-check to 'perun apply'",
+                  item->name, part->name, json_text_or(f, "error", ""));
+        has_left_out = true;
+    }
+    return has_left_out;
+}
+
+static int on_refusal(struct client *client, const struct spec_item *item, struct client_response *response,
+                      struct attempt *attempt)
+{
+    bool concerns_content = response->status == 400 || response->status == 413 || response->status == 422 ||
+                            (response->status == 409 && !has_code(response, "superseded"));
+    attempt->must_repeat = (attempt->may_conflict && response->status == 412) || leave_out_failures(item, response);
+    attempt->must_split = !attempt->must_repeat && attempt->may_split && concerns_content;
+    return attempt->must_repeat || attempt->must_split ? EXIT_FAILED : report_rejection(client, item, response);
+}
+
+/* Returns false after leaving out the parts that lack a confirmation. */
+static bool confirm_parts(const struct spec_item *item, const struct json *plan, struct confirmations *accepted,
+                          struct attempt *attempt)
+{
+    accepted->allows_removal &= item->has_rules; /* --yes does not cover the pipelines that a spec file removes. */
+    enum consequence declined = confirm_consequences(item->name, plan, item->has_rules, accepted);
+    if (declined == CONSEQUENCE_NONE) return true;
+    for (const struct json *p = json_first(json_get(plan, "pipelines")); p != NULL; p = json_next(p)) {
+        const char *name = json_text_or(p, "name", "");
+        struct part *part = parts_find_pipeline(&item->parts, text_of(name));
+        if (part == NULL && item->spec != NULL) part = &item->parts.items[0];
+        if (part == NULL || !part_is_included(part) || !confirm_affects(declined, p, *accepted)) continue;
+        part_fail(part, PART_REJECTED, "pipeline %s/%s was not changed; %s", item->name, name,
+                  confirm_advice(declined));
+        attempt->must_repeat = true;
+    }
+    attempt->must_split = !attempt->must_repeat && attempt->may_split;
+    PARTS_EACH (part, &item->parts)
+        if (!attempt->must_repeat && !attempt->must_split && part_is_included(part))
+            part_fail(part, PART_REJECTED, "not applied; %s", confirm_advice(declined));
+    return false;
+}
+
+static int try_parts(struct client *client, struct spec_item *item, struct attempt *attempt)
 {
     OWNED(rules_merge) merge = {0};
     OWNED(client_response) response = {0};
-    bool prunes = options_of(client)->prunes;
     struct confirmations accepted = options_of(client)->accepted;
-    int exit_code = rules_merge(&merge, client, item, (struct rules_options){.prunes = prunes});
+    int exit_code = rules_merge(&merge, client, item, false);
     if (exit_code != EXIT_OK || merge.is_empty) return exit_code;
-    if (client_exit_code(&merge.plan) != EXIT_OK) return report_rejection(client, item, &merge.plan);
-    if (!confirm_prune(item->name, merge.plan.json, &accepted) || !confirm_plan(item->name, merge.plan.json, &accepted))
-        return EXIT_FAILED;
+    if (client_exit_code(&merge.plan) != EXIT_OK) return on_refusal(client, item, &merge.plan, attempt);
+    if (!confirm_parts(item, merge.plan.json, &accepted, attempt)) return EXIT_FAILED;
     exit_code = put_rules(client, item, &merge, accepted, &response);
-    *must_repeat = may_conflict && response.status == 412;
-    if (exit_code != EXIT_OK || *must_repeat) return exit_code;
-    struct before before = before_of(&merge.group);
-    exit_code = finish_group(client, item, &response, before, merge.plan.json);
-    if (!prunes) rules_print_orphans(&merge, item);
-    return exit_code;
+    if (exit_code != EXIT_OK) return exit_code;
+    if (client_exit_code(&response) != EXIT_OK) return on_refusal(client, item, &response, attempt);
+    rules_settle_stored(&merge, item);
+    return finish_group(client, item, &response, before_of(&merge.group), merge.plan.json);
 }
 
-static int apply_rules(struct client *client, struct spec_item *item)
+/* Writes the included parts as one version, without those that fail. `must_split` is NULL if they cannot be split. */
+static int apply_together(struct client *client, struct spec_item *item, bool *must_split)
 {
-    for (unsigned attempt = 1;; attempt++) {
-        bool must_repeat = false;
-        int exit_code = try_rules(client, item, attempt < RULES_ATTEMPTS_MAX, &must_repeat);
-        if (!must_repeat) return exit_code;
+    for (size_t count = 1;; count++) {
+        struct attempt attempt = {.may_conflict = count < RULES_ATTEMPTS_MAX + item->parts.count,
+                                  .may_split = must_split != NULL};
+        int exit_code = try_parts(client, item, &attempt);
+        if (attempt.must_split) *must_split = true;
+        if (!attempt.must_repeat) return exit_code;
     }
+}
+
+/* Writes each changed part on its own. The first part comes last, because settings can refer to new pipelines. */
+static int apply_separately(struct client *client, struct spec_item *item)
+{
+    bool has_changes = false;
+    int result = rules_compare(client, item);
+    if (result != EXIT_OK) return result;
+    PARTS_EACH (part, &item->parts) {
+        if (part_is_included(part) && part->is_deployed && part->rule == NULL) part->status = PART_STORED;
+        part->is_postponed = true;
+        has_changes |= part->status == PART_PENDING;
+    }
+    if (!has_changes) return apply_together(client, item, NULL);
+    for (size_t i = 1; i <= item->parts.count; i++) {
+        struct part *part = &item->parts.items[i % item->parts.count];
+        part->is_postponed = false;
+        int exit_code = part->status == PART_PENDING ? apply_together(client, item, NULL) : EXIT_OK;
+        if (exit_code == EXIT_NO_COORDINATOR) return exit_code;
+        if (result == EXIT_OK) result = exit_code;
+    }
+    return result;
+}
+
+static int apply_parts(struct client *client, struct spec_item *item)
+{
+    bool must_split = false;
+    int exit_code = apply_together(client, item, item->parts.count > 1 ? &must_split : NULL);
+    return must_split ? apply_separately(client, item) : exit_code;
 }
 
 /* ---- Explaining placements ---- */
@@ -386,7 +474,7 @@ static int explain_group(struct client *client, const struct spec_item *item, bo
 /* ---- Commands ---- */
 
 static int process_spec(struct client *client, const struct spec_items *items, const struct spec_item *item,
-                        enum action action, struct diff_summary *summary)
+                        enum apply_action action, struct diff_summary *summary)
 {
     const char *since = options_of(client)->since;
     if (since != NULL) return backtest_item(client, item, since, summary);
@@ -395,35 +483,88 @@ static int process_spec(struct client *client, const struct spec_items *items, c
     return item->is_connector ? apply_connector(client, item) : apply_group(client, item);
 }
 
+static bool expects_connectors(const struct spec_items *items, enum apply_action action,
+                               const struct diff_summary *summary)
+{
+    return summary->new_connectors > 0 || (action == ACTION_EXPLAIN && items->items[0].is_connector);
+}
+
 static int process_item(struct client *client, const struct spec_items *items, struct spec_item *item,
-                        enum action action, struct diff_summary *summary)
+                        enum apply_action action, struct diff_summary *summary)
 {
     OWNED(rules_merge) merge = {0};
-    if (item->rules.count == 0) return process_spec(client, items, item, action, summary);
-    if (action == ACTION_APPLY) return apply_rules(client, item);
-    struct rules_options options = {.prunes = options_of(client)->prunes,
-                                    .expects_connectors = summary->new_connectors > 0 ||
-                                                          (action == ACTION_EXPLAIN && items->items[0].is_connector)};
-    int exit_code = rules_merge(&merge, client, item, options);
-    if (exit_code != EXIT_OK || merge.is_empty) return exit_code;
-    exit_code = process_spec(client, items, item, action, summary);
-    if (action >= ACTION_DRY_RUN && !options.prunes) rules_print_orphans(&merge, item);
-    return exit_code;
+    if (!item->is_merged)
+        return item->parts.items[0].status == PART_PENDING ? process_spec(client, items, item, action, summary)
+                                                           : EXIT_OK;
+    if (action == ACTION_APPLY) return apply_parts(client, item);
+    int exit_code = rules_merge(&merge, client, item, expects_connectors(items, action, summary));
+    return exit_code != EXIT_OK || merge.is_empty ? exit_code : process_spec(client, items, item, action, summary);
+}
+
+static bool has_pending_orphans(const struct spec_items *items)
+{
+    for (size_t i = 0; i < items->count; i++)
+        PARTS_EACH (part, &items->items[i].parts)
+            if (part->kind == PART_ORPHAN && part->status == PART_PENDING) return true;
+    return false;
+}
+
+/* Compiles all groups before any is written. A file that fails could be the moved file of any orphan, so all orphans
+ * are then skipped. Returns an exit code. */
+static int check_pruning(struct client *client, struct spec_items *items, bool expects_connectors)
+{
+    bool is_valid = true;
+    for (struct spec_item *item = items->items; item < items->items + items->count; item++) {
+        OWNED(rules_merge) merge = {0};
+        if (item->is_connector) continue;
+        int exit_code = item->is_merged ? rules_merge(&merge, client, item, expects_connectors)
+                                        : client_call(client, HTTP_POST, "/explain", item->body, &merge.plan);
+        if (exit_code != EXIT_OK) return exit_code;
+        is_valid &= merge.is_empty || merge.plan.status == 200 ||
+                    (expects_connectors && diff_only_connectors_missing(json_get(merge.plan.json, "diagnostics")));
+    }
+    for (size_t i = 0; i < items->count && (!is_valid || spec_items_have_failed(items)); i++)
+        PARTS_EACH (part, &items->items[i].parts)
+            if (part->kind == PART_ORPHAN && part->status == PART_PENDING)
+                part_settle(part, PART_SKIPPED, "--prune deletes nothing until you fix the files that fail");
+    return EXIT_OK;
+}
+
+static void print_kept_orphans(const struct spec_item *item)
+{
+    PARTS_EACH (part, &item->parts)
+        if (part->kind == PART_ORPHAN && part->status == PART_SKIPPED)
+            fprintf(stderr, "perun: pipeline %s/%s has no rule in %s and is kept; %s\n", item->name, part->name,
+                    item->path, part->error != NULL ? part->error : "pass --prune to 'perun apply' to delete it");
 }
 
 /* Processes all items, continuing after an item is rejected or times out. Returns the exit code of the first
  * failure. */
-static int process_items(struct client *client, struct spec_items *items, enum action action)
+static int process_items(struct client *client, struct spec_items *items, enum apply_action action)
 {
-    int result = items->has_failed_rules ? EXIT_FAILED : EXIT_OK;
+    int result = spec_items_have_failed(items) ? EXIT_FAILED : EXIT_OK;
     struct diff_summary summary = {0};
+    bool must_check_pruning = has_pending_orphans(items);
     for (size_t i = 0; i < items->count; i++) {
-        int exit_code = process_item(client, items, &items->items[i], action, &summary);
+        struct spec_item *item = &items->items[i];
+        int exit_code = EXIT_OK;
+        if (must_check_pruning && !item->is_connector) { /* The programs need the connectors. */
+            exit_code = check_pruning(client, items, expects_connectors(items, action, &summary));
+            if (exit_code != EXIT_OK) return exit_code;
+            must_check_pruning = false;
+        }
+        exit_code = process_item(client, items, item, action, &summary);
         if (exit_code == EXIT_NO_COORDINATOR) return exit_code;
-        if (result == EXIT_OK) result = items->items[i].has_failed_rules ? EXIT_FAILED : exit_code;
+        if (action != ACTION_EXPLAIN) print_kept_orphans(item);
+        if (result == EXIT_OK) result = item->is_merged && parts_have_failed(&item->parts) ? EXIT_FAILED : exit_code;
     }
     bool differs = options_of(client)->since != NULL ? summary.has_other_results : summary.changes > 0;
     return result == EXIT_OK && action == ACTION_DIFF && differs ? EXIT_DIFFERENT : result;
+}
+
+int apply_items(struct client *client, struct spec_items *items)
+{
+    return process_items(client, items, ACTION_APPLY);
 }
 
 /* Rejects flags that would have no effect on these items. */
@@ -431,10 +572,10 @@ static int check_flags(const struct apply_options *options, const struct spec_it
 {
     bool has_rules = false, has_whole_group = false;
     for (size_t i = 0; i < items->count; i++) {
-        has_rules |= items->items[i].rules.count > 0;
+        has_rules |= items->items[i].has_rules;
         has_whole_group |= items->items[i].is_folder || items->items[i].spec != NULL;
     }
-    if (items->has_failed_rules) return EXIT_OK;
+    if (spec_items_have_failed(items)) return EXIT_OK;
     if (options->group != NULL && !has_rules)
         return command_usage(options->command, "--group applies only to .vpl files that no spec file lists");
     if (options->prunes && !has_whole_group)
@@ -446,7 +587,7 @@ static int check_flags(const struct apply_options *options, const struct spec_it
 static int execute(struct client *client, char *const *arguments)
 {
     const struct apply_options *options = options_of(client);
-    enum action action = options->is_dry_run ? ACTION_DRY_RUN : options->action;
+    enum apply_action action = options->is_dry_run ? ACTION_DRY_RUN : options->action;
     OWNED(spec_items) items = {0};
     OWNED(option_list) paths = {0};
     for (size_t i = 0; i < options->files.count; i++) option_list_add(&paths, text_of(options->files.items[i]));
@@ -454,12 +595,13 @@ static int execute(struct client *client, char *const *arguments)
     if (paths.count == 0) return command_usage(options->command, NO_FILES);
     if (action >= ACTION_DRY_RUN && client_is_json_output(client) && options->since == NULL)
         return command_usage(options->command, "-o json is not supported when showing a diff");
-    int exit_code = folders_read(&items, client, (struct folders_options){&paths, options->group, options->prunes});
+    int exit_code =
+        folders_read(&items, client, (struct folders_options){&paths, options->group, options->prunes, NULL});
     if (exit_code == EXIT_OK) exit_code = check_flags(options, &items);
     return exit_code != EXIT_OK ? exit_code : process_items(client, &items, action);
 }
 
-static int run(const char *name, enum action action, int argc, char **argv)
+static int run(const char *name, enum apply_action action, int argc, char **argv)
 {
     const struct client_command command = {.name = name,
                                            .rows = action == ACTION_DIFF ? rows : rows + 1,

@@ -439,10 +439,9 @@ static void add_condition(struct doctor *d, const struct json *c)
                                 .impact = json_text_or(c, "impact", ""),
                                 .fix = json_text_or(c, "fix", "")};
     OWNED(text_builder) path = {0};
-    const char *connector = json_text_or(c, "connector", NULL);
     text_append_format(&path, "%s/%s", json_text_or(c, "group", ""), json_text_or(c, "pipeline", ""));
-    struct finding *finding =
-        record_finding(d, &text, connector != NULL ? connector : path.data, json_text_or(c, "cause", NULL));
+    const char *subject = json_text_or(c, "connector", json_text_or(c, "file", path.data));
+    struct finding *finding = record_finding(d, &text, subject, json_text_or(c, "cause", NULL));
     finding->count += json_u64_or(c, "count", 0);
     if (finding->condition == NULL) finding->condition = c;
 }

@@ -61,6 +61,7 @@ static void add_cell(struct table *table, const struct json *item, struct text f
             table_cell(table, "%s/%s", group, json_text_or(item, slash + 1, ""));
             return;
         }
+        if (json_get(item, "file") != NULL) snprintf(name, sizeof name, "file");
     }
     const struct json *value = json_get(item, name);
     struct text text;

@@ -1,5 +1,5 @@
 /* Implements `perun run`, a complete site on one machine. The process only supervises its children: a coordinator, a
- * worker, and `perun apply` at startup and after each change of the files. */
+ * worker, and a process that applies the files (reconcile.h). */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -11,7 +11,8 @@
 #include <unistd.h>
 
 #include "cli/client/deployed.h"
-#include "cli/client/folders.h"
+#include "cli/client/history.h"
+#include "cli/commands/reconcile.h"
 #include "cli/core/input.h"
 #include "cli/local/program_file.h"
 #include "cli/local/supervisor.h"
@@ -36,7 +37,12 @@
 #define LOCK_WAIT_MS 1000u /* The children of a killed run hold the lock until they have exited. */
 #define WORKER_WAIT_MS 30000u
 #define RESUME_WAIT_MS 5000u
-#define EXIT_NOTHING_RUNS 10 /* The exit status of the apply process if the site has no reason to continue. */
+#define UNWATCHED_TICK_MS 1000u /* Without --watch, the files are polled only to report them in the health. */
+#define CLUSTER_POLL_MS 900u
+#define REAPPLY_MS_MIN 500u /* The delay before a file is applied again doubles up to the maximum. */
+#define REAPPLY_MS_MAX 5000u
+/* The record describes the coordinator's data, so it must be gone if that is deleted or restored from a backup. */
+#define FILE_RECORD "/coordinator/files.json"
 
 struct run_options {
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
@@ -52,7 +58,7 @@ static const struct option option_rows[] = {
 struct site {
     const struct run_options *options;
     const char *path; /* The folder, program or spec file. NULL if the program is `text`. */
-    struct text_builder text, state_dir, url;
+    struct text_builder text, state_dir, file_record, url;
     bool is_folder, is_program, is_new;
     unsigned port;
     uint64_t started_wall_ms;
@@ -64,6 +70,7 @@ static void site_free(struct site *site)
 {
     text_builder_free(&site->text);
     text_builder_free(&site->state_dir);
+    text_builder_free(&site->file_record);
     text_builder_free(&site->url);
     text_builder_free(&site->supervisor.log);
 }
@@ -115,7 +122,7 @@ static bool parse_daemon_options(struct site *site, struct arguments *arguments,
 static int run_coordinator(void *arg)
 {
     struct site *site = arg;
-    struct coordinator_options options = {.is_local = true};
+    struct coordinator_options options = {.is_local = true, .file_record = site->file_record.data};
     OWNED(arguments) arguments = {0};
     char port[8];
     snprintf(port, sizeof port, "%u", site->port);
@@ -177,7 +184,7 @@ static bool is_any_group_resuming(const struct site *site UNUSED, struct client 
     return client_each(client, "/pipeline-groups", "pipeline_groups", on_group, &is_resuming) == EXIT_OK && is_resuming;
 }
 
-/* Prints no errors. If the time runs out, `perun apply` reports the reason. */
+/* Prints no errors. If the time runs out, applying the files reports the reason. */
 static void wait_while(const struct site *site, struct client *client,
                        bool (*condition)(const struct site *, struct client *), uint64_t timeout_ms)
 {
@@ -201,8 +208,10 @@ static char *rule_name(const struct site *site)
 static bool replace_stdin(struct text content)
 {
     int fd = memfd_create("stdin", MFD_CLOEXEC);
-    return fd >= 0 && file_write(fd, content.data, content.length) && lseek(fd, 0, SEEK_SET) == 0 &&
-           dup2(fd, STDIN_FILENO) == STDIN_FILENO;
+    bool is_replaced = fd >= 0 && file_write(fd, content.data, content.length) && lseek(fd, 0, SEEK_SET) == 0 &&
+                       dup2(fd, STDIN_FILENO) == STDIN_FILENO;
+    (void)close(fd);
+    return is_replaced;
 }
 
 /* Puts the spec of a single program on standard input. Paths in it are relative to the working directory. */
@@ -231,75 +240,112 @@ static bool write_spec(struct site *site, const char *name)
     return replace_stdin(text_builder_view(&spec));
 }
 
-/* Sets *path to the argument that `perun apply` received. */
-static int call_apply(struct site *site, const char **path)
+struct applier {
+    struct reconciler reconciler;
+    struct site *site;
+    struct watch watch;
+    uint64_t event_index; /* The last event of the cluster that was read. */
+    bool is_save, has_cluster_changed; /* The reasons for the next pass. */
+    uint64_t poll_at_ms, retry_at_ms, retry_ms; /* retry_at_ms is 0 unless a retry is planned. */
+};
+
+static struct reconciliation apply_files(struct applier *a, bool is_verbose)
 {
-    const struct run_options *o = site->options;
-    OWNED(arguments) arguments = {0};
+    struct site *site = a->site;
+    struct reconciliation result = {.exit_code = EXIT_FAILED};
     char *name = rule_name(site);
-    bool needs_spec = site->is_program && (name == NULL || o->state_budget != NULL), is_first = site->apply.starts == 0;
-    bool is_readable = !needs_spec || write_spec(site, name == NULL ? "run" : name);
+    bool needs_spec = site->is_program && (name == NULL || site->options->state_budget != NULL);
+    a->reconciler.path = needs_spec ? "-" : site->path;
+    if (!needs_spec || write_spec(site, name == NULL ? "run" : name))
+        result = reconcile(&a->reconciler, a->is_save, is_verbose);
     free(name);
-    *path = needs_spec ? "-" : site->path;
-    add(&arguments, "", *path);
-    add(&arguments, "--server=", text_builder_cstr(&site->url));
-    add(&arguments, "--api-key=", o->api_key);
-    add(&arguments, is_first && o->allows_state_reset ? "--allow-state-reset" : "--allow-state-reset=false", "");
-    add(&arguments, is_first && o->allows_duplicates ? "--allow-duplicates" : "--allow-duplicates=false", "");
-    add(&arguments, is_first && o->prunes ? "--prune" : "--prune=false", "");
-    add(&arguments, "--yes", "");
-    return is_readable ? cmd_apply(arguments.count, arguments.items) : EXIT_FAILED;
+    if (is_verbose && result.is_complete && result.exit_code == EXIT_FAILED && site->path != NULL) {
+        fputs("A rule that was not applied keeps its previous version.\n", stderr);
+        if (!needs_spec)
+            fprintf(stderr, "If a flag is suggested above, add it to 'perun apply %s' in another terminal.\n",
+                    site->path);
+    }
+    a->retry_ms = is_verbose || !result.must_retry ? REAPPLY_MS_MIN : 2 * a->retry_ms;
+    if (a->retry_ms > REAPPLY_MS_MAX) a->retry_ms = REAPPLY_MS_MAX;
+    a->retry_at_ms = result.must_retry ? clock_monotonic_ms() + a->retry_ms : 0;
+    a->is_save &= !result.is_complete;
+    a->has_cluster_changed = false;
+    return result;
 }
 
-/* `perun apply` reports the pipelines without a file only for the groups that it applies. */
-static void print_groups_without_files(const struct site *site, struct client *client, const struct deployed *deployed)
+static void on_event(void *has_changed, const struct json *event)
 {
-    OWNED(spec_items) items = {0};
-    struct option_list paths = {.items = (char *[]){(char *)(uintptr_t)site->path}, .count = 1};
-    if (folders_read(&items, client, (struct folders_options){.paths = &paths}) != EXIT_OK) return;
-    for (size_t i = 0; i < deployed->count; i++) {
-        const char *group = deployed->items[i].group;
-        bool is_covered = i > 0 && strcmp(deployed->items[i - 1].group, group) == 0;
-        for (size_t k = 0; k < items.count; k++)
-            is_covered |= !items.items[k].is_connector && strcmp(items.items[k].name, group) == 0;
-        if (!is_covered)
-            fprintf(stderr,
-                    "perun: group %s has no files in %s and is kept; to delete it, run: perun delete group %s\n", group,
-                    site->path, group);
+    struct text kind = text_of(json_text_or(event, "kind", ""));
+    *(bool *)has_changed |= text_starts_with(kind, "group_") || text_starts_with(kind, "connector_");
+}
+
+static void poll_cluster(struct applier *a)
+{
+    OWNED(capture) ignored = {0};
+    capture_begin(&ignored, a->reconciler.client);
+    (void)history_each(a->reconciler.client, &a->event_index, 0, NULL, on_event, &a->has_cluster_changed);
+    (void)capture_end(&ignored);
+    a->poll_at_ms = clock_monotonic_ms() + CLUSTER_POLL_MS;
+}
+
+static _Noreturn void keep_applying(struct applier *a)
+{
+    for (bool watches = a->reconciler.watches;;) {
+        client_pause(a->reconciler.client, watches ? TICK_MS : UNWATCHED_TICK_MS);
+        uint64_t now_ms = clock_monotonic_ms();
+        bool has_changed = a->watch.path != NULL && watch_has_changed(&a->watch, now_ms);
+        if (has_changed && watches) {
+            supervisor_print("applying the changed files");
+            a->is_save = true;
+            /* The flags confirm only the changes that were found at startup. */
+            a->reconciler.apply.accepted = (struct confirmations){0};
+            a->reconciler.apply.prunes = false;
+        }
+        if (now_ms >= a->poll_at_ms) poll_cluster(a);
+        bool is_due = has_changed || a->has_cluster_changed || (a->retry_at_ms != 0 && now_ms >= a->retry_at_ms);
+        if (is_due && (!watches || watch_is_settled(&a->watch))) (void)apply_files(a, has_changed && watches);
     }
 }
 
-static int apply_files(struct site *site, struct client *client)
+/* True if the site has no reason to continue after its first pass. */
+static bool is_futile(const struct applier *a, struct reconciliation first)
 {
     OWNED(deployed) deployed = {0};
-    const char *path;
-    if (site->apply.starts == 0) {
-        wait_while(site, client, is_worker_away, WORKER_WAIT_MS);
-        wait_while(site, client, is_any_group_resuming, RESUME_WAIT_MS);
-    }
-    int exit_code = call_apply(site, &path);
-    if (deployed_read(&deployed, client) != EXIT_OK) return EXIT_FAILED;
-    bool has_failed = exit_code != EXIT_OK && exit_code != EXIT_TIMEOUT;
-    if (has_failed && (site->path == NULL || deployed.count == 0)) return EXIT_NOTHING_RUNS;
-    if (exit_code == EXIT_OK && !site->is_program) print_groups_without_files(site, client, &deployed);
-    if (!has_failed) return EXIT_OK;
-    fputs("A rule that was not applied keeps its previous version.\n", stderr);
-    if (strcmp(path, "-") != 0)
-        fprintf(stderr, "If a flag is suggested above, add it to 'perun apply %s' in another terminal.\n", path);
-    return EXIT_FAILED;
+    if (a->reconciler.watches || first.exit_code != EXIT_FAILED) return false;
+    return a->site->path == NULL || (deployed_read(&deployed, a->reconciler.client) == EXIT_OK && deployed.count == 0);
+}
+
+static int apply_continuously(struct client *client, char *const *arguments UNUSED)
+{
+    struct applier *a = container_of(client->options, struct applier, reconciler.apply.client);
+    a->reconciler.client = client;
+    wait_while(a->site, client, is_worker_away, WORKER_WAIT_MS);
+    wait_while(a->site, client, is_any_group_resuming, RESUME_WAIT_MS);
+    if (a->site->path != NULL) a->watch = watch_start(a->site->path);
+    poll_cluster(a);
+    if (is_futile(a, apply_files(a, true)) && a->site->apply.starts == 0) return EXIT_FAILED;
+    supervisor_report_ready();
+    keep_applying(a);
 }
 
 static int run_apply(void *arg)
 {
+    static const struct client_command command = {.name = "run", .usage = "", .execute = apply_continuously};
     struct site *site = arg;
-    struct client client;
-    struct client_options options = {.servers = {.items = &site->url.data, .count = 1},
-                                     .api_key = site->options->api_key,
-                                     .output = (char[]){"table"},
-                                     .timeout = WORKER_WAIT_MS / 1000.0};
+    const struct run_options *o = site->options;
+    struct applier applier = {
+        .reconciler = {.record_path = site->file_record.data, .watches = o->watches}, .site = site, .is_save = true};
+    OWNED(arguments) arguments = {0};
+    if (site->apply.starts == 0) {
+        applier.reconciler.apply.prunes = o->prunes;
+        applier.reconciler.apply.accepted = (struct confirmations){.allows_state_reset = o->allows_state_reset,
+                                                                   .allows_duplicates = o->allows_duplicates,
+                                                                   .allows_removal = true};
+    }
+    add(&arguments, "--server=", text_builder_cstr(&site->url));
+    add(&arguments, "--api-key=", o->api_key);
     stdout = stderr;
-    int exit_code = client_open(&client, &options);
-    return exit_code != EXIT_OK ? exit_code : client_close(&client, apply_files(site, &client));
+    return client_run(&command, &applier, arguments.count, arguments.items);
 }
 
 /* ---- Supervising ---- */
@@ -312,35 +358,26 @@ static void print_banner(struct site *site)
     fprintf(stderr, "State: %s (%s)\n", text_builder_cstr(&site->state_dir), site->is_new ? "new" : "resumed");
 }
 
-/* Returns false if the site must stop. */
-static bool on_first_apply(const struct site *site)
+static void announce(const struct site *site)
 {
     if (site->options->watches)
         fprintf(stderr, "Watching %s for changes. Press Ctrl-C to stop.\n", site->path);
-    else if (WEXITSTATUS(site->apply.status) == EXIT_NOTHING_RUNS)
-        return false;
     else
         fputs("Press Ctrl-C to stop.\n", stderr);
     service_notify_ready();
-    return true;
 }
 
 /* Returns true when a signal requests the stop, and false if the site cannot start. */
 static bool supervise(struct site *site)
 {
     struct supervisor *supervisor = &site->supervisor;
-    struct watch watch = site->options->watches ? watch_start(site->path) : (struct watch){0};
-    supervisor_start(supervisor, &site->apply);
     while (supervisor->stop_requests == 0) {
+        bool was_ready = supervisor->is_ready;
         if (!supervisor_keep_running(supervisor, &site->coordinator) ||
-            !supervisor_keep_running(supervisor, &site->worker))
+            !supervisor_keep_running(supervisor, &site->worker) || !supervisor_keep_running(supervisor, &site->apply))
             return false;
-        if (supervisor_reap(supervisor, &site->apply) && site->apply.starts == 1 && !on_first_apply(site)) return false;
-        if (watch.path != NULL && site->apply.pid == 0 && watch_has_changed(&watch, clock_monotonic_ms())) {
-            supervisor_print("applying the changed files");
-            supervisor_start(supervisor, &site->apply);
-        }
         supervisor_wait(supervisor, TICK_MS);
+        if (supervisor->is_ready && !was_ready) announce(site);
     }
     return true;
 }
@@ -427,6 +464,7 @@ static void find_state_dir(struct site *site)
         text_append_format(&site->state_dir, "%.*s.perun/%s", (int)(file - path), path, file);
     }
     text_append_format(&data, "%s/coordinator", text_builder_cstr(&site->state_dir));
+    text_append_format(&site->file_record, "%s" FILE_RECORD, text_builder_cstr(&site->state_dir));
     site->is_new = access(text_builder_cstr(&data), F_OK) != 0;
 }
 

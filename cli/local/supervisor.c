@@ -80,6 +80,7 @@ bool supervisor_open(struct supervisor *supervisor)
     (void)sigaddset(&signals, SIGINT);
     (void)sigaddset(&signals, SIGTERM);
     (void)sigaddset(&signals, SIGCHLD);
+    (void)sigaddset(&signals, SIGUSR1);
     if (signal(SIGHUP, SIG_IGN) != SIG_IGN) { /* nohup(1) ignores it. */
         (void)sigaddset(&signals, SIGHUP);
         (void)signal(SIGHUP, SIG_DFL);
@@ -127,9 +128,16 @@ void supervisor_wait(struct supervisor *supervisor, int timeout_ms)
                            {.fd = supervisor->log_pipe[0], .events = POLLIN}};
     struct signalfd_siginfo info;
     (void)poll(fds, ARRAY_COUNT(fds), timeout_ms);
-    while (read(supervisor->signal_fd, &info, sizeof info) == sizeof info)
-        supervisor->stop_requests += info.ssi_signo != SIGCHLD;
+    while (read(supervisor->signal_fd, &info, sizeof info) == sizeof info) {
+        supervisor->is_ready |= info.ssi_signo == SIGUSR1;
+        supervisor->stop_requests += info.ssi_signo != SIGCHLD && info.ssi_signo != SIGUSR1;
+    }
     relay_log(supervisor);
+}
+
+void supervisor_report_ready(void)
+{
+    (void)kill(getppid(), SIGUSR1);
 }
 
 bool supervisor_reap(struct supervisor *supervisor, struct child *child)
@@ -146,7 +154,7 @@ bool supervisor_keep_running(struct supervisor *supervisor, struct child *child)
     uint64_t now_ms = clock_monotonic_ms();
     if (supervisor_reap(supervisor, child)) {
         bool is_early = now_ms - child->started_ms < STABLE_MS, is_killed = WIFSIGNALED(child->status);
-        if (is_early && child->starts == 1 && !is_killed && child->status != 0) return false;
+        if ((is_early || !supervisor->is_ready) && child->starts == 1 && !is_killed && child->status != 0) return false;
         child->early_exits = is_early ? child->early_exits + (child->early_exits < RESTART_DOUBLINGS_MAX) : 0;
         child->restart_at_ms = now_ms + (RESTART_MS << child->early_exits);
         supervisor_print("warning: the %s %s %d; restarting it", child->name,

@@ -11,6 +11,7 @@ struct supervisor {
     int log_pipe[2];
     struct text_builder log; /* The beginning of a line that is not complete yet. */
     unsigned stop_requests; /* The number of SIGINT, SIGTERM and SIGHUP signals so far. */
+    bool is_ready; /* A child has called supervisor_report_ready. */
 };
 
 struct child {
@@ -32,6 +33,7 @@ MUST_CHECK bool supervisor_open(struct supervisor *supervisor);
 void supervisor_start(struct supervisor *supervisor, struct child *child);
 /* Waits for a signal or for log lines, at most for `timeout_ms`. */
 void supervisor_wait(struct supervisor *supervisor, int timeout_ms);
+void supervisor_report_ready(void); /* Call it in a child. */
 /* Returns true once for each exit of the child. */
 bool supervisor_reap(struct supervisor *supervisor, struct child *child);
 /* Restarts a daemon that has exited, with a growing delay. Returns false instead if its first start failed. */

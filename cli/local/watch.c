@@ -80,3 +80,8 @@ bool watch_has_changed(struct watch *watch, uint64_t now_ms)
     watch->reported = watch->seen;
     return true;
 }
+
+bool watch_is_settled(const struct watch *watch)
+{
+    return watch->seen == watch->reported;
+}

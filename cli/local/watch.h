@@ -14,3 +14,5 @@ struct watch {
 struct watch watch_start(const char *path);
 /* Returns true once for each change, when two polls in a row have found the same files. Call it as often as needed. */
 bool watch_has_changed(struct watch *watch, uint64_t now_ms);
+/* False while the last poll has found a change that is not reported yet, because files may be incomplete. */
+bool watch_is_settled(const struct watch *watch);

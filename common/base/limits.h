@@ -106,6 +106,8 @@
 #define LIMIT_HISTORY_EVENTS_MAX 10000u
 #define LIMIT_WAITING_NAMED_MAX 20u /* Waiting pipelines listed in the history event that ends a failover. */
 #define LIMIT_VERSIONS_PER_GROUP_MAX 20u
+#define LIMIT_RULE_BYTES_MAX 1024u /* The setting `rule` of a pipeline, which has up to three file names. */
+#define LIMIT_FILE_RECORD_BYTES_MAX (64u << 20) /* `perun run` records less than 1 KiB for each rule and connector. */
 #define LIMIT_MIGRATIONS_MAX 10000u /* Finished migrations that are retained, regardless of age. */
 #define LIMIT_REMOVED_WORKERS_MAX 1000u /* Deleted worker incarnations that are retained. */
 /* The series of outputs whose rows a database sink checks for losses. Each start of a replica begins a series. */

@@ -32,7 +32,7 @@ void program_spec_write_pipeline(struct text_builder *out, const char *name, str
     program_spec_put_files(&w, files);
     for (const struct json *field = json_first(settings); field != NULL; field = json_next(field)) {
         struct text key = text_of(json_key(field));
-        if (!text_is(key, "name") && !text_is(key, "source") && !text_is(key, "files"))
+        if (!text_is(key, "name") && !text_is(key, "source") && !text_is(key, "files") && !text_is(key, "rule"))
             json_field_value(&w, key.data, field);
     }
     json_end_object(&w);

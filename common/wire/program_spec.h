@@ -7,7 +7,7 @@
 /* Returns the pipeline called `name` in a group spec, or NULL. `spec` may be NULL. */
 const struct json *spec_find_pipeline(const struct json *spec, struct text name);
 /* Appends a pipeline spec with the given program and data files, and the other settings of the pipeline spec
- * `settings`. `files` and `settings` may be NULL. */
+ * `settings`. `files` and `settings` may be NULL. The setting `rule` is omitted, because the coordinator keeps it. */
 void program_spec_write_pipeline(struct text_builder *out, const char *name, struct text source,
                                  const struct json *files, const struct json *settings);
 

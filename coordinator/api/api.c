@@ -235,6 +235,7 @@ struct api *api_new(const struct api_options *options)
     api->backend = options->backend;
     api->metrics = options->metrics;
     api->data_dir = options->data_dir;
+    api->file_record = options->file_record;
     api->sites = options->sites;
     rate_limit_init(&api->rate_limit, options->rate_limit);
     rng_init(&api->rng, options->seed);

@@ -20,6 +20,7 @@ struct api_options {
     const struct backend *backend; /* Borrowed. */
     struct metrics *metrics; /* Borrowed. */
     const char *data_dir; /* Borrowed. NULL if the Raft log is stored in memory only. */
+    const char *file_record; /* Borrowed. The path for file_conditions.h, or NULL. */
     uint64_t rate_limit; /* Writes per second and client address, or 0 for no limit. */
     struct site_policy sites; /* The allowed hosts and origins from the configuration. */
     uint64_t seed;
@@ -29,7 +30,7 @@ struct api {
     const struct backend *backend;
     struct metrics *metrics;
     struct ws_hub *hub; /* Borrowed. Set by the node after it creates the hub. */
-    const char *data_dir;
+    const char *data_dir, *file_record;
     struct rate_limit rate_limit;
     struct site_policy sites;
     struct rng rng;

@@ -69,6 +69,8 @@ struct spec *api_read_spec(struct request *req, const struct json *body, const c
 void api_restore_secrets(struct spec *spec, const struct group *group);
 /* A deployed pipeline keeps its number of Kafka shards unless the spec divides it. `group` may be NULL. */
 void api_inherit_shards(struct spec *spec, const struct group *group);
+/* Keeps the stored `rule` of each pipeline that omits it. A rollback always keeps it, because it renames no file. */
+void api_inherit_rules(struct spec *spec, const struct group *group, bool is_rollback);
 struct api_compiled { /* Owned by the request. */
     const struct plan_use *uses; /* The connectors that each pipeline uses. */
     const char **zones; /* One list per pipeline (zone_rules.h). */

@@ -12,7 +12,9 @@ void api_conditions_list(struct request *req)
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     json_field_array(w, "conditions");
-    enum severity worst = view_connector_conditions(w, control);
+    enum severity worst = view_connector_conditions(w, control),
+                  of_files = view_file_conditions(w, req->api->file_record);
+    if (of_files > worst) worst = of_files;
     for (size_t g = 0; g < groups_count; g++) {
         const struct group *group = groups[g];
         for (uint32_t i = 0; i < group->instances.count; i++) {

@@ -4,6 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/api/api_common.h"
+#include "coordinator/api/file_conditions.h"
 #include "coordinator/api/inject.h"
 
 #define STREAM_COMMENT_MS 15000u
@@ -267,9 +268,11 @@ static void put_memory(struct json_writer *w, const struct backend *backend, uin
 }
 
 /* Some conditions appear or clear as time passes, without a new log entry. The hash lets clients detect that. */
-static uint32_t conditions_hash(const struct control *control)
+static uint32_t conditions_hash(const struct control *control, const char *file_record)
 {
+    OWNED(file_conditions) files = file_conditions_read(file_record);
     uint64_t hash = BYTES_HASH_SEED, wall_ms = clock_wall_ms();
+    for (uint32_t i = 0; i < files.count; i++) hash = text_hash(hash, text_of(files.items[i].cause));
     MAP_EACH (entry, &control->instances) {
         struct instance_health health;
         bool is_present[CONDITION_TYPES];
@@ -290,7 +293,7 @@ static void on_counters(void *arg)
     text_append_cstr(&chunk, "event: counters\ndata: ");
     json_begin_object(&w);
     json_field_u64(&w, "applied_index", backend_status(backend).applied_index);
-    json_field_u64(&w, "conditions_hash", conditions_hash(backend_control(backend)));
+    json_field_u64(&w, "conditions_hash", conditions_hash(backend_control(backend), stream->req->api->file_record));
     api_put_metrics(&w, backend, stream->sent_revision);
     put_memory(&w, backend, stream->sent_revision);
     json_end_object(&w);

@@ -280,6 +280,7 @@ void api_explain(struct request *req)
     else
         api_restore_secrets(spec, group);
     api_inherit_shards(spec, group);
+    api_inherit_rules(spec, group, false);
     api_respond_dry_run(req, spec, group);
     spec_free(spec);
 }

@@ -289,11 +289,21 @@ void api_inherit_shards(struct spec *spec, const struct group *group)
     }
 }
 
+void api_inherit_rules(struct spec *spec, const struct group *group, bool is_rollback)
+{
+    for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
+        struct spec_pipeline *pipeline = &spec->pipelines.items[i];
+        const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(pipeline->name));
+        if (stored != NULL && (pipeline->rule == NULL || is_rollback)) mem_replace(&pipeline->rule, stored->rule);
+    }
+}
+
 /* Adds the parts of a stored spec that clients do not send, so that the two specs can be compared. */
 static void complete_spec(struct spec *spec, const struct group *group)
 {
     api_restore_secrets(spec, group);
     api_inherit_shards(spec, group);
+    api_inherit_rules(spec, group, false);
     for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
         const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(spec->pipelines.items[i].name));
         if (stored != NULL) zone_rules_refresh(&spec->pipelines.items[i], stored);
@@ -708,6 +718,7 @@ static void roll_back(struct request *req)
         spec_free(spec);
         return;
     }
+    api_inherit_rules(spec, group, true);
     if (req->is_dry_run)
         api_respond_dry_run(req, spec, group);
     else if (spec_equal(group->spec, spec))

@@ -6,6 +6,7 @@
 
 #include "common/base/log.h"
 #include "common/base/version.h"
+#include "coordinator/api/file_conditions.h"
 #include "coordinator/control/plan/liveness.h"
 #include "coordinator/sessions/ws_hub.h"
 #include "common/base/clock.h"
@@ -123,7 +124,7 @@ static void collect_problems(struct api *api)
     }
 }
 
-/* `subject` has the labels of a pipeline or a connector. */
+/* `subject` has the labels of a pipeline, a connector or a file. */
 static void export_condition(struct api *api, enum condition_type type, const struct text_builder *subject)
 {
     OWNED(text_builder) labels = {0};
@@ -154,6 +155,16 @@ static void export_connector_conditions(struct api *api)
     }
 }
 
+static void export_file_conditions(struct api *api)
+{
+    OWNED(file_conditions) files = file_conditions_read(api->file_record);
+    for (uint32_t i = 0; i < files.count && i < CONDITION_SERIES_MAX; i++) {
+        OWNED(text_builder) subject = {0};
+        metric_labels(&subject, "file", files.items[i].file);
+        export_condition(api, files.items[i].type, &subject);
+    }
+}
+
 static void collect_health(struct api *api)
 {
     const struct control *control = backend_control(api->backend);
@@ -169,6 +180,7 @@ static void collect_health(struct api *api)
                 export_pipeline_condition(api, type, entry->value);
     }
     export_connector_conditions(api);
+    export_file_conditions(api);
     for (enum severity i = 0; i < SEVERITIES; i++)
         labelled_gauge(api, NAME("pipelines"), "Instances, by health", "health", severity_health(i), pipelines[i]);
 }

@@ -5,6 +5,7 @@
 #include "common/base/url.h"
 #include "common/vpl/syntax/secrets.h"
 #include "common/base/clock.h"
+#include "coordinator/api/file_conditions.h"
 #include "coordinator/control/state/dependencies.h"
 #include "coordinator/control/state/sharing.h"
 
@@ -112,13 +113,16 @@ const char *view_reason(const struct instance *instance)
     return host->quarantine.reason != NULL ? host->quarantine.reason : health_placement_reason(instance);
 }
 
-/* Writes the fields that the conditions of pipelines and connectors have in common. */
+/* Writes the fields that the conditions of pipelines, connectors and files have in common. A file has no instance. */
 static void put_condition(struct json_writer *w, enum condition_type type, const struct health_condition *condition,
                           const struct instance *instance)
 {
     struct condition_def def = condition_def(type);
     OWNED(text_builder) fix = {0};
-    condition_append_fix(&fix, type, instance->group->name, instance->name);
+    if (instance == NULL)
+        text_append_cstr(&fix, def.fix);
+    else
+        condition_append_fix(&fix, type, instance->group->name, instance->name);
     json_field_cstr(w, "severity", severity_name(def.severity));
     json_field_time(w, "since", condition->since_ms);
     json_field_u64(w, "count", condition->count);
@@ -165,6 +169,25 @@ enum severity view_connector_conditions(struct json_writer *w, const struct cont
         }
         json_end_array(w);
         put_condition(w, c->type, &c->condition, c->instances[0]);
+        json_end_object(w);
+    }
+    return worst;
+}
+
+enum severity view_file_conditions(struct json_writer *w, const char *file_record)
+{
+    enum severity worst = SEVERITY_INFO;
+    OWNED(file_conditions) conditions = file_conditions_read(file_record);
+    for (uint32_t i = 0; i < conditions.count; i++) {
+        const struct file_condition *c = &conditions.items[i];
+        struct condition_def def = condition_def(c->type);
+        if (def.severity > worst) worst = def.severity;
+        json_begin_object(w);
+        json_field_cstr(w, "type", def.name);
+        json_field_cstr(w, "group", NULL);
+        json_field_cstr(w, "pipeline", NULL);
+        json_field_cstr(w, "file", c->file);
+        put_condition(w, c->type, &(struct health_condition){true, c->since_ms, 0, c->cause, c->fix}, NULL);
         json_end_object(w);
     }
     return worst;
@@ -270,6 +293,18 @@ const char *view_masked_source(const struct group *group, uint32_t pipeline)
     return cache->items[pipeline][0] == '\0' ? spec->pipelines.items[pipeline].source : cache->items[pipeline];
 }
 
+/* Writes the field "rules", unless no pipeline has the setting `rule`. */
+static void put_rules(struct json_writer *w, const struct spec *spec)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < spec->pipelines.count; i++) {
+        if (spec->pipelines.items[i].rule == NULL) continue;
+        if (count++ == 0) json_field_object(w, "rules");
+        json_field_cstr(w, spec->pipelines.items[i].name, spec->pipelines.items[i].rule);
+    }
+    if (count > 0) json_end_object(w);
+}
+
 void view_group_fields(struct json_writer *w, const struct control *control, const struct group *group)
 {
     json_field_cstr(w, "id", group->id);
@@ -285,6 +320,7 @@ void view_group_fields(struct json_writer *w, const struct control *control, con
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++)
         json_field_cstr(w, group->spec->pipelines.items[i].name, view_masked_source(group, i));
     json_end_object(w);
+    put_rules(w, group->spec);
     put_rollout(w, &group->rollout);
     json_field_raw(w, "diagnostics", group->diagnostics == NULL ? TEXT("[]") : text_of(group->diagnostics));
     json_field_time(w, "created_at", group->created_at_ms);
@@ -426,7 +462,7 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
     json_end_object(w);
 }
 
-void view_topology(struct json_writer *w, const struct control *control)
+void view_topology(struct json_writer *w, const struct control *control, const char *file_record)
 {
     size_t workers_count, groups_count;
     void **workers = view_sorted(&control->workers, &workers_count),
@@ -444,6 +480,11 @@ void view_topology(struct json_writer *w, const struct control *control)
     json_field_array(w, "connector_conditions");
     (void)view_connector_conditions(w, control);
     json_end_array(w);
+    if (file_record != NULL) {
+        json_field_array(w, "file_conditions");
+        (void)view_file_conditions(w, file_record);
+        json_end_array(w);
+    }
     json_end_object(w);
     free((void *)workers);
     free((void *)groups);

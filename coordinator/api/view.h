@@ -18,9 +18,11 @@ void view_placement(struct json_writer *w, const struct control *control, const 
 void view_conditions(struct json_writer *w, const struct instance *instance, const struct instance_health *health);
 /* Like view_conditions, for the conditions of all connectors. Returns the worst severity. */
 enum severity view_connector_conditions(struct json_writer *w, const struct control *control);
+enum severity view_file_conditions(struct json_writer *w,
+                                   const char *file_record); /* The same for file_conditions.h. */
 void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms);
 void view_event(struct json_writer *w, const struct history_event *event);
-void view_topology(struct json_writer *w, const struct control *control);
+void view_topology(struct json_writer *w, const struct control *control, const char *file_record);
 void view_scaling_policy(struct json_writer *w, const struct scaling_policy *policy);
 /* Writes {"name":"grp","current":3,"versions":[...]}, with the newest version first. */
 void view_history(struct json_writer *w, const struct group *group);

@@ -251,6 +251,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: update_blocked; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunupdateblocked
+      - alert: PerunFileNotApplied
+        expr: max by (file) (perun_cluster_condition{type="file_not_applied"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.file }}: a file of 'perun run' is not in effect."
+          runbook: docs/operations/runbooks.md#perunfilenotapplied
       - alert: PerunStateLost
         expr: max by (group, pipeline) (perun_cluster_condition{type="state_lost"}) > 0
         for: 0s

@@ -301,6 +301,9 @@ static int read_pipeline(struct reader *r, const struct json *item, struct spec_
     if (rc == 0) rc = read_text(r, item, "source", true, &out->source);
     if (rc == 0 && breaks_rule(r, strlen(out->source) > LIMIT_VPL_SOURCE_BYTES_MAX))
         rc = reject(r, ERR_TOO_BIG, "source", "exceeds 64 KiB");
+    if (rc == 0) rc = read_text(r, item, "rule", false, &out->rule);
+    if (rc == 0 && breaks_rule(r, text_of(out->rule).length > LIMIT_RULE_BYTES_MAX))
+        rc = reject(r, ERR_TOO_BIG, "rule", "exceeds 1024 bytes");
     if (rc == 0) rc = read_files(r, item, &out->files);
     if (rc == 0) rc = read_text(r, item, "worker_affinity", false, &out->worker_affinity);
     if (rc == 0) rc = read_labels(r, item, "worker_selector", &out->worker_selector);
@@ -491,7 +494,7 @@ int spec_check_fields(const struct json *body, struct text_builder *why)
         rc = known_fields_check_list(
             json_get(body, "pipelines"),
             "name source files worker_affinity worker_selector replicas partition_key shards state buffer on_full "
-            "history feed",
+            "history feed rule",
             "pipelines", why);
     if (rc == 0) rc = check_state_fields(json_get(body, "pipelines"), why);
     if (rc == 0)
@@ -574,6 +577,7 @@ static void free_pipeline(struct spec_pipeline *pipeline)
 {
     free(pipeline->name);
     free(pipeline->source);
+    free(pipeline->rule);
     labels_free(&pipeline->files);
     free(pipeline->worker_affinity);
     labels_free(&pipeline->worker_selector);

@@ -34,6 +34,7 @@ struct spec_reads {
 struct spec_pipeline {
     char *name;
     char *source;
+    char *rule; /* Identifies the rule file for clients (cli/client/deployed.h), or NULL. Workers never receive it. */
     struct label_list files; /* The names and contents of the data files. */
     char *worker_affinity; /* Id of the preferred worker, or NULL. */
     struct label_list worker_selector;

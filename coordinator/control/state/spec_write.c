@@ -52,6 +52,7 @@ static void write_pipeline(struct json_writer *w, const struct spec_pipeline *pi
     if (pipeline->history != NULL) json_field_cstr(w, "history", pipeline->history);
     if (pipeline->declines_feed) json_field_cstr(w, "feed", "none");
     if (pipeline->feed_name != NULL) json_field_cstr(w, "feed", pipeline->feed_name);
+    if (pipeline->rule != NULL) json_field_cstr(w, "rule", pipeline->rule);
     json_end_object(w);
 }
 

@@ -186,33 +186,78 @@ def test_nothing_is_pruned_while_a_rule_fails(cluster, site, text):
     assert "site/low has no rule in" in errors and "--prune deletes nothing" in errors
     assert deployed(cluster) == {"site": {"high": rule("high", 2), "low": rule("low")}}
 
-    for files in {"lower.vpl": rule("low")}, {"lower.vpl": 'import "low.vpl"\n', "low.vpl": rule("low")}:
-        assert_refused(cluster, write(site, files), "--prune", fix="a rule would run twice")
+    write(site, {"lower.vpl": 'import "low.vpl"\n', "low.vpl": rule("low")})
+    assert_refused(cluster, site, "--prune", fix="a rule would run twice")
     (site / "renamed.vpl").unlink()
     apply(cluster, site, "--prune", "--yes")
     assert names(cluster) == {"site": ["high", "lower"]}
 
 
-def test_a_rule_that_cannot_start_does_not_roll_back_its_neighbours(cluster, site):
+@pytest.mark.parametrize("broken", ["hall/low.vpl", "hall/other.vpl", "special.yaml"])
+def test_nothing_is_pruned_while_a_file_of_another_group_fails(cluster, site, broken):
     apply(cluster, site)
+    (site / "low.vpl").unlink()
+    assert "--prune deletes nothing" in apply(cluster, write(site, {broken: BROKEN}), "--prune", "-y", status=1).stderr
+    assert names(cluster) == {"site": ["high", "low"]}
+
+
+@pytest.mark.parametrize("is_listed", [False, True], ids=["rules", "spec"])
+def test_each_kind_of_refusal_leaves_out_only_its_pipeline(cluster, site, is_listed):
+    total = "stream Total = Pour.aggregate(s: sum(l))"
+    before = {"a-sum": total, "high": rule("high"), "low": rule("low"), "typo": rule("typo")}
+    write(site, {f"{name}.vpl": text for name, text in before.items()})
+    if is_listed:
+        write(
+            site, {"site.json": {"name": "site", "pipelines": [{"name": n, "source_file": f"{n}.vpl"} for n in before]}}
+        )
+    apply(cluster, site)
+    cluster.api().post("pipeline-groups/site/inject", {"event_type": "Pour", "fields": {"l": 3}}).require_success()
+    for node in cluster.coordinators:
+        wait_until(lambda: any(p["has_state"] for p in node.api.get("pipeline-groups/site").json["placements"]), 30)
     unreachable = f'connector own = mqtt(host: "127.0.0.1", port: {free_port()})\n' + rule("low").replace("mq", "own")
-    write(site, {"low.vpl": unreachable, "high.vpl": rule("high", 2)})
-    result = apply(cluster, site, "--wait", "50", status=1)
-    assert "pipeline low" in result.stderr and result.stdout.endswith("  pipeline high: updated\n"), result
-    assert deployed(cluster) == {"site": {"high": rule("high", 2), "low": rule("low")}}
+    edits = {
+        "low.vpl": unreachable,
+        "high.vpl": rule("high", 2),
+        "a-sum.vpl": total.replace("(l)", "(m)"),
+        "typo.vpl": BROKEN,
+    }
+    result = apply(cluster, write(site, edits), "--allow-duplicates", status=1)
+    for message in "low.vpl: pipeline site/low was not changed", "typo.vpl:1:36: error", "pass --allow-state-reset":
+        assert message in result.stderr, result
+    assert result.stdout.endswith("  pipeline high: updated\n"), result
+    assert deployed(cluster) == {"site": before | {"high": rule("high", 2)}}
+
+
+def test_a_refusal_that_names_no_pipeline_does_not_block_the_others(cluster, site):
+    listed = {"name": "site", "pipelines": [{"name": "low", "source_file": "low.vpl"}]}
+    apply(cluster, write(site, {"site.json": listed}))
+    write(site, {"site.json": listed | {"dead_leter": {}}, "low.vpl": rule("low", 2), "high.vpl": rule("high", 2)})
+    assert "dead_leter" in apply(cluster, site, status=1).stderr
+    assert deployed(cluster) == {"site": {"high": rule("high", 2), "low": rule("low", 2)}}
+
+
+def test_a_pipeline_that_a_spec_renames_stays_until_its_successor_compiles(cluster, tmp_path):
+    def spec(**sources):
+        return {"g.json": {"name": "g", "pipelines": [{"name": n, "source": s} for n, s in sources.items()]}}
+
+    apply(cluster, write(tmp_path, spec(a=rule("a"), old=rule("b"))))
+    apply(cluster, write(tmp_path, spec(a=rule("a", 2), new=BROKEN)), status=1)
+    assert deployed(cluster) == {"g": {"a": rule("a", 2), "old": rule("b")}}
+    apply(cluster, write(tmp_path, spec(a=rule("a", 2), new=rule("b"))))
+    assert names(cluster) == {"g": ["a", "new"]}
 
 
 @pytest.mark.parametrize(
     "files, message",
     [
-        ({"special.yaml": "pipelines: ["}, "special.yaml:"),
+        ({"special.yaml": "pipelines: [{source_file: listed.vpl", "listed.vpl": rule("listed")}, "special.yaml:"),
         ({"out.json": '{"x":1}\n{"x":2}\n'}, "out.json is not a spec file, move it out of the folder"),
         ({"a.vpl": 'import "b.vpl"\n', "b.vpl": 'import "a.vpl"\n'}, "cycle of imports"),
     ],
 )
-def test_nothing_is_applied_if_the_rules_cannot_be_determined(cluster, site, files, message):
+def test_a_file_that_cannot_be_read_does_not_block_the_rules(cluster, site, files, message):
     assert message in apply(cluster, write(site, files), status=1).stderr
-    assert deployed(cluster) == {}
+    assert names(cluster) == {"site": ["high", "low"]}
 
 
 def test_prune_needs_confirmation(cluster, site):
@@ -274,7 +319,8 @@ def assert_refused(cluster, path, *flags, fix):
 
 def test_a_folder_does_not_duplicate_a_deployed_file(cluster, site):
     apply(cluster, site / "low.vpl")
-    assert_refused(cluster, write(site, {"low.vpl": rule("edited")}), fix="perun delete group low")
+    assert "perun delete group low" in apply(cluster, write(site, {"low.vpl": rule("edited")}), status=1).stderr
+    assert deployed(cluster) == {"low": {"low": rule("low")}, "site": {"high": rule("high")}}
     assert perun(cluster, "delete", "group", "low").returncode == 0
     apply(cluster, site)
     assert_refused(cluster, write(site, {"low.vpl": rule("again")}) / "low.vpl", "--group", "g", fix="--group site")
@@ -294,16 +340,56 @@ def test_a_forgotten_group_flag_does_not_duplicate_a_rule(cluster, site, tmp_pat
     }
 
 
-def test_a_moved_rule_does_not_run_twice(cluster, site):
+def test_a_renamed_or_moved_rule_keeps_its_pipeline(cluster, site, tmp_path):
+    def move(old, new, *flags, path=site):
+        (site / new).parent.mkdir(exist_ok=True)
+        (site / old).rename(site / new)
+        before = epochs(cluster)
+        assert "pipeline" not in apply(cluster, path, *flags).stdout and epochs(cluster) == before
+
+    def edit(file, limit, path=site):
+        write(site, {file: rule("low", limit)})
+        apply(cluster, path)
+        assert deployed(cluster)["site"]["low"] == rule("low", limit)
+
     apply(cluster, site)
-    (site / "low.vpl").rename(site / "lower.vpl")
-    assert_refused(cluster, site, fix="pass --prune")
-    assert_refused(cluster, site / "lower.vpl", fix="perun delete pipeline site/low")
+    move("low.vpl", "lower.vpl", path=site / "lower.vpl")
+    edit("lower.vpl", 2, path=site / "lower.vpl")
+    assert perun(cluster, "rollback", "site", "--to", "1").returncode == 0
+    cluster.api().put("pipelines/site/low?wait=9", {"source": rule("low", 9)}).require_success()
+    edit("lower.vpl", 3)
+    move("lower.vpl", "hall/lowest.vpl", "--prune", "--yes")
+    edit("hall/lowest.vpl", 4, path=site / "hall")
+    assert names(cluster) == {"site": ["high", "low"]}
+
+    apply(cluster, write(site, {"low.vpl": rule("another"), "yard/gate.vpl": rule("gate")}))
+    move("yard", "court")
+    apply(cluster, write(site, {"low.vpl": rule("another", 2), "court/gate.vpl": rule("gate", 2)}), "--prune", "--yes")
+    assert deployed(cluster) == {
+        "site": {"high": rule("high"), "low": rule("low", 4), "low-2": rule("another", 2)},
+        "yard": {"gate": rule("gate", 2)},
+    }
+    run(cluster, "diff", site)
+    assert_refused(
+        cluster, shutil.copytree(site, tmp_path / "copy", ignore=lambda *_: ["hall", "court"]), fix="already runs"
+    )
+    (site / "hall/lowest.vpl").unlink()
     apply(cluster, site, "--prune", "--yes")
-    write(site, {"g.json": {"name": "g", "pipelines": [{"name": "p", "source_file": "lower.vpl"}]}})
-    assert_refused(cluster, site, fix="perun delete pipeline site/lower")
+    assert names(cluster) == {"site": ["high", "low-2"], "yard": ["gate"]}
+
+
+def test_a_copy_does_not_take_the_pipeline_of_an_edited_rule(cluster, site):
+    apply(cluster, site)
+    apply(cluster, write(site, {"backup.vpl": rule("low"), "low.vpl": rule("low", 2)}))
+    assert deployed(cluster) == {"site": {"high": rule("high"), "low": rule("low", 2), "backup": rule("low")}}
+
+
+def test_a_rule_that_is_now_listed_or_imported_does_not_run_twice(cluster, site):
+    apply(cluster, site)
+    write(site, {"g.json": {"name": "g", "pipelines": [{"name": "p", "source_file": "low.vpl"}]}})
+    assert_refused(cluster, site, fix="perun delete pipeline site/low")
     (site / "g.json").unlink()
-    assert_refused(cluster, write(site, {"all.vpl": 'import "lower.vpl"\n'}), fix="perun delete pipeline site/lower")
+    assert_refused(cluster, write(site, {"all.vpl": 'import "low.vpl"\n'}), fix="perun delete pipeline site/low")
     apply(cluster, site, "--prune", "--yes")
     assert names(cluster) == {"site": ["all", "high"]}
 

@@ -133,7 +133,7 @@ def test_results_are_exact_across_crashes_and_a_power_failure(tmp_path, plant):
         site.wait_line("the worker was killed by signal 9; restarting it")
         site.wait_line("the coordinator was killed by signal 9; restarting it")
         assert results.wait_distinct(results.distinct() + 3)
-        children = wait_until(lambda: len(found := site.children()) == 2 and found, what="both daemons")
+        children = wait_until(lambda: len(found := site.children()) == 3 and found, what="all children")
         site.kill()
         wait_until(lambda: all(map(is_gone, children.values())), what="the children to die with their parent")
     cut_power(next(tmp_path.glob(".perun/p.vpl/worker/*.journal")))
@@ -178,6 +178,85 @@ def test_changes_while_stopped_destroy_state_only_on_request(tmp_path, plant):
     total, output, pipelines = run()
     assert (total, pipelines) == (2, ["too-hot", "total"]) and "pass --allow-state-reset" in output
     assert run("--allow-state-reset", "--prune")[::2] == (10, ["total"])
+
+
+def file_conditions(site):
+    conditions = site.api.get("conditions").json["conditions"]
+    return sorted((c["file"], c["type"]) for c in conditions if "file" in c)
+
+
+def expect_files(site, *expected):
+    wait_until(lambda: file_conditions(site) == sorted(expected), 60, f"the conditions {expected}")
+
+
+def scaled(factor):
+    return TOTAL.replace(".to(", f".emit(n: n * {factor}).to(")
+
+
+def test_watch_retries_a_refused_file_and_names_each_file_that_is_not_in_effect(tmp_path, plant):
+    (tmp_path / "late").mkdir()
+    late, rule, hot = Broker(tmp_path / "late"), plant.site / "total.vpl", plant.site / "too-hot.vpl"
+    copy = f'connector late = mqtt(host: "127.0.0.1", port: {late.port})\nstream Copy = Total.to(late, topic: "copy")\n'
+    with Site(tmp_path, "site", "--watch") as site:
+        assert plant.add_one() == 1
+        save(site, plant.site / "extra.yaml", "connectors: [", "extra.yaml:")
+        save(site, hot, "stream = (", "error E013")
+        save(site, rule, scaled(10) + copy, "pipeline site/total was not changed")
+        save(site, plant.site / "beat.vpl", "stream Beat = timer(1h)\n", "pipeline beat: created")
+        files = ["site/extra.yaml", "site/too-hot.vpl", "site/total.vpl"]
+        expect_files(site, *((file, "file_not_applied") for file in files))
+        assert site.api.get("conditions").json["health"] == "degraded" and plant.add_one() == 2
+        doctor = perun(tmp_path, "doctor", "--server", site.url)
+        assert doctor.returncode == 1 and all(f"{file}: a file of" in doctor.stdout for file in files), doctor
+        assert 'file="site/total.vpl"' in urllib.request.urlopen(f"{site.url}/metrics", timeout=60).read().decode()
+        try:
+            late.start()
+            expect_files(site, *((file, "file_not_applied") for file in files[:2]))
+            assert plant.add_one() == 30
+        finally:
+            late.stop()
+
+
+def test_other_changes_stay_until_the_file_changes_or_is_applied(tmp_path, plant):
+    def cli(*argv):
+        result = perun(tmp_path, *argv, "--server", site.url)
+        assert result.returncode == 0, result
+
+    def pipelines():
+        return sorted(site.api.get("pipeline-groups/site").json["sources"])
+
+    rule, site = plant.site / "total.vpl", Site(tmp_path, "site", "--prune")
+    overridden = [(f"site/{file}", "file_overridden") for file in ("connectors.yaml", "too-hot.vpl", "total.vpl")]
+    with site:
+        rule.write_text(scaled(10))
+        expect_files(site, ("site/total.vpl", "file_not_applied"))
+        applier = site.children()["perun-apply"]
+        os.kill(applier, signal.SIGSTOP)  # The site never sees the edit in effect.
+        cli("apply", "site")
+        cli("rollback", "site")
+        cli("delete", "pipeline", "site/too-hot")
+        site.api.put("pipelines/site/extra", {"source": "stream Beat = timer(1h)"}).require_success()
+        site.api.put("connectors/plant", site.api.get("connectors/plant").json | {"description": "x"}).require_success()
+        site.kill()
+    for has_record in True, False:
+        if not has_record:  # As after a restore from a backup.
+            (plant.site / ".perun/coordinator/files.json").unlink()
+        with site:
+            assert file_conditions(site) == sorted([("site", "file_overridden"), *overridden])
+            assert pipelines() == ["extra", "total"] and site.api.get("connectors/plant").json["description"] == "x"
+            assert plant.add_one() == 2 - has_record
+    with Site(tmp_path, "site", "--watch") as site:
+        rule = rule.rename(plant.site / "sum.vpl")
+        (plant.site / "too-hot.vpl").rename(plant.site / "hot.vpl")
+        renamed = [("site/sum.vpl", "file_overridden"), ("site/hot.vpl", "file_overridden")]
+        expect_files(site, ("site", "file_overridden"), overridden[0], *renamed)
+        assert plant.add_one() == 3 and pipelines() == ["extra", "total"]
+    rule.write_text(scaled(100))
+    with site:
+        assert plant.add_one() == 400 and pipelines() == ["extra", "total"]
+        cli("apply", "site", "--prune", "--yes")
+        expect_files(site)
+        assert pipelines() == ["hot", "total"]
 
 
 def test_a_rule_that_crashes_the_worker_is_quarantined(tmp_path, plant):

@@ -748,4 +748,5 @@ def test_every_condition_appears_and_clears():
         runs = [pool.submit(run, function) for function in SCENARIOS]
     errors = ["".join(traceback.format_exception(run.exception())) for run in runs if run.exception()]
     assert not errors, "\n".join(errors)
-    assert set().union(*(run.result() for run in runs)) == set(ROWS)
+    of_files = {row for row in ROWS if row.startswith("file_")}  # See tests/process/cli/run_test.py.
+    assert set().union(*(run.result() for run in runs)) == set(ROWS) - of_files

@@ -116,7 +116,7 @@ TEST(topology_lists_a_route_once_regardless_of_replica_count)
     struct json *root = NULL;
     struct json_error why;
     fill(&f);
-    view_topology(&w, f.control);
+    view_topology(&w, f.control, NULL);
     CHECK_INT(json_parse(&root, text_builder_view(&out), &why), 0);
     CHECK_INT(json_count(json_get(root, "routes")), 1);
     const struct json *route = json_first(json_get(root, "routes"));

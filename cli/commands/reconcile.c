@@ -1,0 +1,346 @@
+/* One pass of `perun run` over its files: read them, compare them with the cluster, decide, apply and record. A pass
+ * keeps nothing in memory, so it continues correctly after any failure or restart. */
+#include "cli/commands/reconcile.h"
+
+#include <errno.h>
+#include <unistd.h>
+
+#include "cli/client/deployed.h"
+#include "cli/client/folders.h"
+#include "cli/client/rules.h"
+#include "cli/local/file_record.h"
+#include "cli/local/supervisor.h"
+#include "common/base/clock.h"
+#include "common/base/condition.h"
+#include "common/base/file.h"
+#include "common/base/limits.h"
+
+#define PIPELINE_KEY "pipeline "
+
+struct pass {
+    struct reconciler *r;
+    bool is_save;
+    struct text_builder stored; /* The record as it is on disk. */
+    struct file_record before, after;
+    struct spec_items items;
+    bool has_work; /* A part is due, or the cluster does not know a new file name yet. */
+    bool has_news; /* A part was stored, or has a new error. */
+};
+
+static void pass_free(struct pass *pass)
+{
+    text_builder_free(&pass->stored);
+    file_record_free(&pass->before);
+    file_record_free(&pass->after);
+    spec_items_free(&pass->items);
+}
+
+/* ---- The record on disk ---- */
+
+/* A damaged record is set aside. The site then continues like one that has no record yet. */
+static bool load_record(struct pass *pass)
+{
+    OWNED(text_builder) why = {0}, aside = {0};
+    const char *path = pass->r->record_path;
+    int rc = file_load(path, LIMIT_FILE_RECORD_BYTES_MAX, &pass->stored, &why);
+    if (rc == ERR_NOT_FOUND || (rc == 0 && file_record_parse(&pass->before, text_builder_view(&pass->stored)) == 0))
+        return true;
+    text_append_format(&aside, "%s.damaged", path);
+    bool is_moved = rc == 0 && rename(path, aside.data) == 0;
+    if (is_moved)
+        supervisor_print("warning: %s is damaged, and was renamed to %s", path, aside.data);
+    else
+        supervisor_print("error: cannot read %s, so no file is applied: %s", path,
+                         rc != 0 ? why.data : strerror(errno));
+    return is_moved;
+}
+
+static bool save_record(const struct pass *pass)
+{
+    OWNED(text_builder) text = {0};
+    file_record_write(&text, &pass->after);
+    if (text_equal(text_builder_view(&text), text_builder_view(&pass->stored)) ||
+        file_replace(pass->r->record_path, text_builder_view(&text)) == 0)
+        return true;
+    supervisor_print("error: cannot write %s: %s", pass->r->record_path, strerror(errno));
+    return false;
+}
+
+/* ---- Deciding ---- */
+
+/* The key also serves as the description of the part's object. */
+static void append_key(struct text_builder *out, const struct spec_item *item, const struct part *part)
+{
+    if (part->kind == PART_FILE)
+        text_append_format(out, "file %s", part->path);
+    else if (part->kind == PART_CONNECTOR || part->kind == PART_SETTINGS)
+        text_append_format(out, "%s %s", item->is_connector ? "connector" : "group", item->name);
+    else
+        text_append_format(out, PIPELINE_KEY "%s/%s", item->name, part->name);
+}
+
+/* A rule whose pipeline was deleted has no pipeline to match, so its renamed file is found by its content. */
+static const struct file_entry *previous_entry(const struct pass *pass, const char *key, const struct part *part)
+{
+    if (part->kind == PART_RULE && part->deployed_hash == 0 && map_get_cstr(&pass->before.entries, key) == NULL) {
+        uint64_t content = part_hash(part);
+        MAP_EACH (other, &pass->before.entries) {
+            const struct file_entry *entry = other->value;
+            if (entry->state == FILE_OVERRIDDEN && entry->deployed == 0 && entry->accepted == content &&
+                access(entry->file, F_OK) != 0)
+                return entry;
+        }
+    }
+    return file_record_get(&pass->before, key);
+}
+
+/* Searches the unexamined versions of the group for the part's program. This finds content that was applied and then
+ * replaced between two passes, or before the site had a record. */
+static int search_versions(const struct pass *pass, const struct spec_item *item, const struct part *part,
+                           bool *was_deployed)
+{
+    OWNED(client_response) group = {0}, current = {0};
+    int exit_code = client_get_group(pass->r->client, item->name, &group, &current);
+    uint64_t last = json_u64_or(group.json, "version", 0), examined = file_record_version(&pass->before, item->name);
+    if (exit_code != EXIT_OK || rules_is_in_spec(part, json_get(current.json, "spec"))) return exit_code;
+    if (last > examined + LIMIT_VERSIONS_PER_GROUP_MAX) examined = last - LIMIT_VERSIONS_PER_GROUP_MAX;
+    for (uint64_t version = examined + 1; version < last && exit_code == EXIT_OK && !*was_deployed; version++) {
+        OWNED(client_response) earlier = {0};
+        char suffix[48];
+        (void)snprintf(suffix, sizeof suffix, "/history?version=%llu", (unsigned long long)version);
+        exit_code = client_get_object(pass->r->client, "/pipeline-groups/", item->name, suffix, &earlier);
+        *was_deployed = rules_is_in_spec(part, json_get(earlier.json, "spec"));
+    }
+    return exit_code;
+}
+
+static int find_was_deployed(const struct pass *pass, const struct spec_item *item, const struct part *part,
+                             bool *was_deployed)
+{
+    OWNED(client_response) object = {0};
+    if (part_is_program(part)) return search_versions(pass, item, part, was_deployed);
+    if (pass->before.has_compared || item->name[0] == '\0') return EXIT_OK;
+    /* Nothing shows whether the file or the object is newer. Keeping the object loses neither of them. */
+    int exit_code = client_get_object(pass->r->client, item->is_connector ? "/connectors/" : "/pipeline-groups/",
+                                      item->name, "", &object);
+    *was_deployed = object.status == 200;
+    return exit_code;
+}
+
+/* --prune deletes only pipelines that had a file, so that a restart keeps those that were created through the API. */
+static enum file_state decide_orphan(const struct pass *pass, const struct file_entry *before)
+{
+    bool is_retry = before->state == FILE_DUE && before->content == 0;
+    return pass->r->apply.prunes && before->accepted != 0 && (pass->is_save || is_retry) ? FILE_DUE : FILE_MISSING;
+}
+
+/* Adds the part's entry to the new record, and leaves the part pending only if it is due. */
+static int decide_part(struct pass *pass, const struct spec_item *item, struct part *part)
+{
+    OWNED(text_builder) key = {0};
+    append_key(&key, item, part);
+    const struct file_entry *before = previous_entry(pass, key.data, part);
+    struct file_facts facts = {.content = part_hash(part),
+                               .deployed = part->deployed_hash,
+                               .is_deployed = part->is_deployed,
+                               .is_save = pass->is_save,
+                               .watches = pass->r->watches};
+    bool is_undecided = !facts.is_deployed && facts.content != 0 && facts.content != before->accepted;
+    int exit_code = is_undecided ? find_was_deployed(pass, item, part, &facts.was_deployed) : EXIT_OK;
+    enum file_state state = part->kind == PART_ORPHAN ? decide_orphan(pass, before) : file_decide(before, facts);
+    bool is_accepted = state == FILE_IN_EFFECT || state == FILE_OVERRIDDEN;
+    file_record_put(&pass->after, key.data,
+                    (struct file_entry){state, is_accepted ? facts.content : before->accepted, facts.content,
+                                        facts.deployed, 0, part->path, state == FILE_REJECTED ? before->cause : NULL});
+    if (!part_has_failed(part) || state == FILE_OVERRIDDEN)
+        part->status = state == FILE_DUE ? PART_PENDING : PART_SKIPPED;
+    pass->has_work |= part->status == PART_PENDING || (part->rule != NULL && is_accepted && facts.deployed != 0);
+    return exit_code;
+}
+
+static int read_and_decide(struct pass *pass)
+{
+    OWNED(map) accepted = {0};
+    struct option_list paths = {.items = (char *[]){(char *)(uintptr_t)pass->r->path}, .count = 1};
+    MAP_EACH (entry, &pass->before.entries)
+        if (text_starts_with(text_of(entry->key), PIPELINE_KEY))
+            map_put_cstr(&accepted, entry->key + strlen(PIPELINE_KEY), &((struct file_entry *)entry->value)->accepted);
+    int exit_code =
+        folders_read(&pass->items, pass->r->client, (struct folders_options){.paths = &paths, .accepted = &accepted});
+    for (size_t i = 0; i < pass->items.count && exit_code == EXIT_OK; i++) {
+        const struct spec_item *item = &pass->items.items[i];
+        exit_code = rules_compare(pass->r->client, item);
+        PARTS_EACH (part, &item->parts)
+            if (exit_code == EXIT_OK) exit_code = decide_part(pass, item, part);
+    }
+    return exit_code;
+}
+
+/* ---- Recording the outcomes ---- */
+
+/* Appends an error as one line, without the name of the command. */
+static void append_error(struct text_builder *out, const char *error)
+{
+    OWNED(text_builder) joined = {0};
+    struct text rest = text_trim(text_of(error)), line;
+    while (rest.length > 0) {
+        (void)text_cut(rest, '\n', &line, &rest);
+        if (text_starts_with(line, "perun: ")) line = text_slice(line.data + 7, line.length - 7);
+        text_append_format(&joined, "%s%.*s", joined.length == 0 ? "" : "; ", TEXT_ARGS(text_trim(line)));
+    }
+    text_append(out, text_prefix(text_builder_view(&joined), 2 * CONDITION_TEXT_BYTES_MAX));
+}
+
+/* Appends nothing if there is nothing to report. */
+static void append_cause(struct text_builder *out, const char *key, const struct file_entry *entry,
+                         const struct part *part)
+{
+    if (part_has_failed(part))
+        append_error(out, part->error);
+    else if (entry->state == FILE_REJECTED)
+        text_append(out, text_of(entry->cause));
+    else if (entry->state == FILE_OVERRIDDEN)
+        text_append_format(out, "%s %s", key,
+                           part->kind != PART_SETTINGS && entry->deployed == 0 ? "was deleted"
+                                                                               : "differs from its file");
+    else if (entry->state == FILE_MISSING)
+        text_append_format(out, "%s has no file and keeps running", key);
+    else if (entry->state == FILE_UNWATCHED)
+        text_append_format(out, "the file of %s was saved after the site started", key);
+    else if (entry->state == FILE_DUE)
+        text_append_format(out, "the coordinator has not accepted %s yet", key);
+}
+
+static void record_part(struct pass *pass, const struct spec_item *item, const struct part *part)
+{
+    OWNED(text_builder) key = {0}, cause = {0};
+    append_key(&key, item, part);
+    const struct file_entry *before = file_record_get(&pass->before, key.data);
+    struct file_entry entry = *file_record_get(&pass->after, key.data);
+    entry.file = part->path;
+    if (part->status == PART_STORED)
+        entry = (struct file_entry){.accepted = entry.content, .content = entry.content, .file = part->path};
+    if (part->status == PART_REJECTED || part->status == PART_UNUSED) entry.state = FILE_REJECTED;
+    if (part->status == PART_DEFERRED && entry.state != FILE_UNWATCHED) entry.state = FILE_DUE;
+    if (part->status == PART_SKIPPED && entry.state == FILE_DUE) entry.state = FILE_MISSING; /* Pruning was refused. */
+    append_cause(&cause, key.data, &entry, part);
+    entry.cause = cause.length == 0 ? NULL : cause.data;
+    entry.since_ms = entry.state == before->state && before->since_ms != 0 ? before->since_ms : clock_wall_ms();
+    bool is_new = !text_is(text_builder_view(&cause), before->cause);
+    pass->has_news |= part->status == PART_STORED || (is_new && part_has_failed(part));
+    file_record_put(&pass->after, key.data, entry);
+    if (part->kind == PART_ORPHAN && part->status == PART_STORED) (void)map_remove_cstr(&pass->after.entries, key.data);
+}
+
+/* Keeps what is known about objects whose files could not be read. */
+static void keep_unread_entries(struct pass *pass)
+{
+    MAP_EACH (old, &pass->before.entries) {
+        struct file_entry entry = *(const struct file_entry *)old->value;
+        entry.cause = NULL;
+        if (entry.accepted != 0 && map_get_cstr(&pass->after.entries, old->key) == NULL)
+            file_record_put(&pass->after, old->key, entry);
+    }
+}
+
+static void record_parts(struct pass *pass)
+{
+    if (pass->items.failed_files.count > 0) keep_unread_entries(pass);
+    PARTS_EACH (part, &pass->items.failed_files) record_part(pass, NULL, part);
+    for (size_t i = 0; i < pass->items.count; i++)
+        PARTS_EACH (part, &pass->items.items[i].parts) record_part(pass, &pass->items.items[i], part);
+}
+
+/* Adds the pipelines of the groups that have no files at all. */
+static void add_groups_without_files(struct pass *pass, const struct deployed *deployed)
+{
+    struct spec_item *item = NULL;
+    for (size_t i = 0; i < deployed->count; i++) {
+        OWNED(text_builder) key = {0};
+        const struct deployed_pipeline *p = &deployed->items[i];
+        if (item == NULL || strcmp(item->name, p->group) != 0) {
+            if (spec_items_find_group(&pass->items, p->group) != NULL) continue;
+            item = spec_items_add(&pass->items, false, p->group, pass->r->path);
+            if (pass->is_save)
+                fprintf(stderr,
+                        "perun: group %s has no files in %s and is kept; to delete it, run: perun delete group %s\n",
+                        p->group, pass->r->path, p->group);
+        }
+        struct part *orphan = parts_add(&item->parts, PART_ORPHAN, p->name, pass->r->path);
+        orphan->status = PART_SKIPPED;
+        append_key(&key, item, orphan);
+        uint64_t accepted = file_record_get(&pass->before, key.data)->accepted;
+        file_record_put(&pass->after, key.data, (struct file_entry){.state = FILE_MISSING, .accepted = accepted});
+    }
+}
+
+/* Reads the versions after the writes of the pass, which must not count as unexamined. */
+static int record_groups(struct pass *pass)
+{
+    OWNED(deployed) deployed = {0};
+    int exit_code = deployed_read(&deployed, pass->r->client);
+    if (exit_code != EXIT_OK) return exit_code;
+    for (size_t i = 0; i < deployed.count; i++)
+        file_record_put_version(&pass->after, deployed.items[i].group, deployed.items[i].version);
+    if (pass->items.failed_files.count == 0) add_groups_without_files(pass, &deployed);
+    return EXIT_OK;
+}
+
+/* Replaces all decisions with one failure of the whole path, after the files could not be compared. */
+static void abandon(struct pass *pass, const char *error)
+{
+    spec_items_free(&pass->items);
+    file_record_free(&pass->after);
+    pass->after = (struct file_record){0};
+    MAP_EACH (entry, &pass->before.entries) map_put_cstr(&pass->after.entries, entry->key, entry->value);
+    part_settle(parts_add(&pass->items.failed_files, PART_FILE, "", pass->r->path), PART_DEFERRED, error);
+}
+
+/* ---- The pass ---- */
+
+static struct reconciliation run_pass(struct pass *pass)
+{
+    OWNED(capture) capture = {0};
+    capture_begin(&capture, pass->r->client);
+    struct reconciliation result = {.exit_code = read_and_decide(pass)};
+    const char *errors = capture_end_and_print(&capture);
+    if (result.exit_code != EXIT_OK) {
+        abandon(pass, *errors != '\0' ? errors : "the coordinator is not ready");
+    } else {
+        if (pass->is_save || pass->has_work) result.exit_code = apply_items(pass->r->client, &pass->items);
+        result.is_complete = record_groups(pass) == EXIT_OK;
+    }
+    record_parts(pass);
+    if (!result.is_complete)
+        MAP_EACH (group, &pass->before.versions) map_put_cstr(&pass->after.versions, group->key, group->value);
+    pass->after.has_compared = pass->before.has_compared || result.is_complete;
+    result.must_retry = !result.is_complete || pass->has_work;
+    MAP_EACH (entry, &pass->after.entries)
+        result.must_retry |= ((const struct file_entry *)entry->value)->state == FILE_DUE;
+    return result;
+}
+
+static void print_overrides(const struct pass *pass, bool is_verbose)
+{
+    MAP_EACH (e, &pass->after.entries) {
+        const struct file_entry *entry = e->value;
+        bool is_new = file_record_get(&pass->before, e->key)->state != FILE_OVERRIDDEN;
+        if (entry->state == FILE_OVERRIDDEN && entry->cause != NULL && (is_new || is_verbose))
+            supervisor_print("%s: %s; that change stays until you edit the file or run 'perun apply'", entry->file,
+                             entry->cause);
+    }
+}
+
+struct reconciliation reconcile(struct reconciler *r, bool is_save, bool is_verbose)
+{
+    OWNED(pass) pass = {.r = r, .is_save = is_save};
+    OWNED(capture) capture = {0};
+    if (!load_record(&pass)) return (struct reconciliation){.exit_code = EXIT_TIMEOUT, .must_retry = true};
+    if (!is_verbose) capture_begin(&capture, r->client);
+    struct reconciliation result = run_pass(&pass);
+    const char *output = is_verbose ? "" : capture_end(&capture);
+    result.must_retry |= !save_record(&pass);
+    if (pass.has_news) fputs(output, stderr);
+    print_overrides(&pass, is_verbose);
+    return result;
+}
