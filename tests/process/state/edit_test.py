@@ -28,7 +28,7 @@ def revision(number, program=PROGRAM):
 class Sums(Sink):
     def __init__(self, port):
         self.results = []
-        super().__init__(port, ["out"], qos=2)
+        super().__init__(port, ["out"], qos=2, clean=False)
 
     def _on_message(self, client, data, message):
         self.results.append(json.loads(message.payload))
@@ -240,7 +240,8 @@ def test_disconnected_pipeline_keeps_and_replaces_its_standby_after_an_edit(stac
 
 
 def test_standby_stays_in_sync_while_its_primary_shuts_down_during_an_update(stack, tmp_path):
-    """The frozen broker keeps the update waiting. A move would replace the standby with a new copy of the state."""
+    """The frozen broker keeps the new version connecting. A move to the third worker would replace the standby
+    with a new copy of the state."""
     scene = Scene(stack, tmp_path)
     primary, standby = scene.pair
     other = add_far_broker(stack, scene, tmp_path)
@@ -251,7 +252,7 @@ def test_standby_stays_in_sync_while_its_primary_shuts_down_during_an_update(sta
     other.process.thaw()
     scene.wait_revision(1)
     assert placement_of(scene.cluster)[0] == standby.id
-    assert "drain" not in [event["why"] for event in scene.cluster.events_of("migration_started")]
+    assert len(scene.cluster.events_of("migration_started")) == 1
     scene.assert_exact()
 
 
