@@ -76,6 +76,7 @@ static void restore(struct planner *p, const struct instance *successor, const s
     }
     pipelines[at].has_state_wait = instance_spec(successor)->has_state_wait;
     pipelines[at].state_wait_ms = instance_spec(successor)->state_wait_ms;
+    pipelines[at].rule = instance_spec(successor)->rule;
     struct command *cmd = plan_group_put(p->in, &spec, uses, NULL, group, VERSION_UPDATE, &unplaced);
     const char *cause = health_placement_reason(successor);
     copy_derived(cmd, group, at, &old->pipeline);
