@@ -163,6 +163,9 @@ TESTED_BY = {
         ["Create certificates, keys and settings", "Start the daemons", "Check the cluster"],
         "tests/process/docs/grow_test.py",
     ),
+    "docs/operations/upgrade.md": dict.fromkeys(
+        ["Upgrade a cluster", "Upgrade a site"], "tests/process/cluster/upgrade_test.py"
+    ),
     "docs/operations/security.md": dict.fromkeys(["TLS and mTLS", "Connector secrets"], THIS_FILE),
     "docs/operations/monitoring.md": {"Check cluster health": THIS_FILE},
     "docs/operations/troubleshooting.md": dict.fromkeys(

@@ -79,10 +79,10 @@ class Rule(contextlib.ExitStack):
         self.callback(server.shutdown)
         self.declarations = f'connector web = http(url: "http://127.0.0.1:{server.server_port}/", timeout_ms: 120000)\n'
 
-    def deploy(self, source, params="", runs=True, **spec):
+    def deploy(self, source, params="", runs=True, query="", **spec):
         connector = f'connector mq = mqtt(host: "127.0.0.1", port: {self.port}{params})\n'
         pipeline = {"name": "p", "source": connector + self.declarations + source.replace("@", self.name), **spec}
-        response = self.cluster.api().put(f"{self.path}?wait=0&skip_check=true", {"pipelines": [pipeline]})
+        response = self.cluster.api().put(f"{self.path}?wait=0&skip_check=true{query}", {"pipelines": [pipeline]})
         assert response.status < 300, response
         if runs:
             self.wait(lambda p: (p["status"], p["version"]) == ("Running", response.json["version"]), "the start")
@@ -442,6 +442,47 @@ def misconfigured(rule):
     rule.expect("update_blocked", "labels")
     rule.deploy(FROM + TO, runs=False)
     rule.expect_cleared("update_blocked")
+
+
+@scenario
+def abandoned_change(rule):
+    rule.deploy(COUNTS)
+    rule.deploy(COUNTS, ', password: "env:PERUN_SECRET_UNSET"', runs=False, query="&allow_duplicates=true", feed="f")
+    rule.expect("reshard_abandoned", "PERUN_SECRET_UNSET", timeout_s=90)
+    assert rule.placement()["status"] == "Running"
+    rule.acknowledge("reshard_abandoned")
+
+
+@scenario
+def missing_secret(rule):
+    cluster = Cluster(coordinators=1, workers=2, broker=False)
+    for worker in cluster.workers:
+        (rule.folder / worker.id).mkdir()
+        (rule.folder / worker.id / "password").write_text("secret")
+        worker.flags += ["--secrets-dir", rule.folder / worker.id]
+    rule.cluster = rule.enter_context(cluster)
+    rule.deploy(COUNTS, ', username: "u", password: "file:password"')
+    rule.wait_in_sync()
+    secret = rule.folder / rule.placement()["standby"]["worker_id"] / "password"
+    secret.unlink()
+    rule.expect("standby_blocked", "no file password")
+    secret.write_text("secret")
+    rule.expect_cleared("standby_blocked")
+
+
+@scenario
+def pending_deletion(rule):
+    status, sent = [200], []
+    rule.web_server(lambda: sent.append(status[0]) or sent[-1])
+    rule.deploy(FROM + ".alarm(when: level < 10).to(web)")
+    rule.publish({"level": 1})
+    wait_until(lambda: sent, 60, "the alarm")
+    status[0] = 503
+    assert rule.cluster.api().delete(f"{rule.path}?wait=0").status < 300
+    rule.expect("deleting")
+    status[0] = 200
+    wait_until(lambda: rule.cluster.api().get(rule.path).status == 404, 60, "the end of the deletion")
+    rule.cleared.add("deleting")
 
 
 @scenario

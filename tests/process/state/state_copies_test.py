@@ -375,7 +375,9 @@ def test_replica_waits_for_its_share_of_a_rescale():
     with Cluster(coordinators=1, workers=2, worker_flags=unreachable) as cluster:
         sums, events = rescaling.deploy(cluster, 1)
         holder = cluster.worker(placement_of(cluster)[0])
-        cluster.api().put("pipeline-groups/g?wait=0&allow_duplicates=true", rescaling.group(2, rescaling.PROGRAM))
+        cluster.api().put(
+            "pipeline-groups/g?wait=0&allow_duplicates=true&skip_check=true", rescaling.group(2, rescaling.PROGRAM)
+        )
         wait_until(
             lambda: set(placement_field(cluster, "status").values()) == {"Failed", "Stopped"}, what="failed downloads"
         )
