@@ -18,7 +18,7 @@ suites (BUILD:SUITE selects a build, as in asan:unit):
   hostile  the api tests that send malicious input
   process  clusters of real processes with a real broker
   drills   fault injection under load
-  ops      random operations and faults, simulated and on real processes
+  ops      random operations and faults, simulated, on real processes and with `perun run`
   demo     the demo of ./demo.sh
   e2e      clusters of containers; requires Docker
 
@@ -229,12 +229,18 @@ def suite_jobs(suite, build):
             return [Job(suite, build, {suite: [TESTS / "drills/run", "quick"]}, ["perun", "bench_load"])]
         case "ops":
             run = TESTS / "operations/run"
-            simulated = [run, "sim", "--seed", "4", "--deployments", "3", "--steps", "15", "--keys", "100", "500"]
+            # Together, the seeds 2, 3 and 6 draw every step of tests/operations/changes.py.
+            simulated = [run, "sim", "--steps", "15", "--keys", "100", "500"]
             # The deployment of this seed has every source and sink.
-            real = [run, "processes", *"--seed 531 --fanout 3 --tls on --duration 30 --keys 500".split()]
+            real = [run, "processes", *"--seed 531 --fanout 3 --tls on --duration 30 --keys 500 --outage 5".split()]
+            site = [run, "site", *"--seed 52 --steps 4 --rules 2 --keys 100 --sinks remote_qos2 --only".split()]
+            site += "rename_file break_file rollback save_mistyped_sink kill_site kill_child".split()
+            targets = "perun", "sim_server"
             return [
-                cpu_job("operations, simulated", simulated, "perun", "sim_server"),
+                cpu_job("operations, simulated 1", [*simulated, "--seed", "2", "--deployments", "2"], *targets),
+                cpu_job("operations, simulated 2", [*simulated, "--seed", "6"], *targets),
                 Job(suite, build, {"operations, processes": real}, ["perun"]),
+                Job(suite, build, {"operations, perun run": site}, ["perun"]),
             ]
         case "demo":
             return [Job(suite, build, {suite: [PYTHON, TESTS / "demo.py"]}, ["perun"])]
