@@ -34,10 +34,12 @@ static const struct instance *overdue_predecessor(const struct planner *p, const
     return NULL;
 }
 
+/* Keeps empty strings, for which command_text would return NULL. */
 static void copy_list(struct command *cmd, struct text_list *to, const struct text_list *from, uint32_t spare)
 {
     to->items = command_items(cmd, from->count + spare, sizeof *to->items);
-    for (uint32_t i = 0; i < from->count; i++) to->items[to->count++] = command_text(cmd, text_of(from->items[i]));
+    for (uint32_t i = 0; i < from->count; i++)
+        to->items[to->count++] = arena_strndup(&cmd->memory, from->items[i], strlen(from->items[i]));
 }
 
 /* Copies what the API derived from the programs. The outline of another program is not available. */

@@ -236,6 +236,28 @@ TEST(shards_that_do_not_start_restore_only_their_pipeline)
     world_free(&w);
 }
 
+/* A program that declares its own connectors has an empty outline. */
+TEST(restore_of_shards_accepts_empty_outlines)
+{
+    static const char *const changes[] = {
+        KEYED(2), "{'name':'g','pipelines':[{'name':'p','source':'a2','partition_key':'k','replicas':2}]}"};
+    for (size_t i = 0; i < ARRAY_COUNT(changes); i++) {
+        struct world w;
+        start(&w, KEYED(1));
+        CHECK_INT(world_put(&w, changes[i], NULL), 0);
+        struct group *group = control_group(w.control, "g");
+        text_list_add(&group->versions.items[1].outlines, "");
+        report(&w, world_instance(&w, "p#0"), RUN_RUNNING);
+        CHECK_INT(world_report_waiting(&w, world_instance(&w, "p#1")->current.worker->id, "g", "p#1", 1, "refused", 0),
+                  0);
+        world_advance(&w, w.policy.stuck_ms);
+        (void)world_run(&w);
+        CHECK_INT(group->version, 3);
+        CHECK_STR(group->versions.items[2].outlines.items[0], "");
+        world_free(&w);
+    }
+}
+
 TEST(change_of_shards_outlasts_an_outage_of_the_source)
 {
     struct world w;
