@@ -814,10 +814,10 @@ schemas:
       history: [string, {enum: [false]}, "null"]
       feed: [string, "null"]
       rule: [string, "null"]
-    optional: [files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, history, feed]
+    optional: [files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, history, feed, rule]
   SpecPipelineUpdate:
     properties: *pipeline_properties
-    optional: [name, files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, history, feed]
+    optional: [name, files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, history, feed, rule]
   Route: {properties: {from_pipeline: string, to_pipeline: string, event_types: {items: string, minItems: 1}}}
   Group:
     properties:
@@ -838,7 +838,7 @@ schemas:
       paused_since: Time
       notes: {items: string}
       warning: string
-    optional: [paused_since, notes, warning]
+    optional: [rules, paused_since, notes, warning]
   Placement:
     properties: &placement
       pipeline_name: string
@@ -983,6 +983,7 @@ schemas:
             paused: boolean
             routes: {items: Route}
             pipelines: {items: TopologyPipeline}
+    optional: [file_conditions]
   TopologyPipeline:
     properties:
       name: string
@@ -1017,7 +1018,7 @@ schemas:
       fix: string
       acknowledgeable: boolean
       alert: [string, "null"]
-    optional: [connector, affected]
+    optional: [connector, file, affected]
   Migration:
     properties:
       id: string
