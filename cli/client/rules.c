@@ -184,7 +184,7 @@ static bool is_invalid(const struct client_response *plan)
     return plan->status == 400 || plan->status == 413 || plan->status == 422;
 }
 
-/* True if that is the only error. */
+/* True if the only error is that the program has no stream. */
 static bool has_no_stream(const struct json *diagnostics)
 {
     unsigned errors = 0, missing = 0;

@@ -13,8 +13,8 @@ struct spec_item { /* A connector or a group. */
     struct json *spec; /* The group as a spec file defines it, or NULL. Owned. */
     char *path; /* The spec file, folder or rule that defines the item. Owned. */
     struct parts parts; /* The connector or the settings of a spec file come first. */
-    bool is_merged; /* Its parts are merged into the deployed group (rules.h). Otherwise they succeed or fail together.
-                     */
+    /* Its parts are merged into the deployed group (rules.h). Otherwise they succeed or fail together. */
+    bool is_merged;
     bool has_rules;
     bool is_folder; /* The rules include those of a whole folder. */
 };

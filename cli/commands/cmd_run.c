@@ -29,7 +29,7 @@
 
 #define DEFAULT_URL "http://127.0.0.1:9100"
 #define WORKER_ID "w1"
-#define WORKER_CAPACITY "10000" /* The limit on the instances of a group. A site has no other worker to use. */
+#define WORKER_CAPACITY "10000" /* The worker's --max-pipelines. A site has no other worker to use. */
 /* No other machine could take over, so a stall is not treated as a failure. */
 #define PING_MISSES "--ping-misses=100"
 #define TICK_MS 300

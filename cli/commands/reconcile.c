@@ -24,7 +24,7 @@ struct pass {
     struct file_record before, after;
     struct spec_items items;
     bool has_work; /* A part is due, or the cluster does not know a new file name yet. */
-    bool has_news; /* A part was stored, or has a new error. */
+    bool has_new_outcome; /* A part was stored, or has a new error. */
 };
 
 static void pass_free(struct pass *pass)
@@ -227,7 +227,7 @@ static void record_part(struct pass *pass, const struct spec_item *item, const s
     entry.cause = cause.length == 0 ? NULL : cause.data;
     entry.since_ms = entry.state == before->state && before->since_ms != 0 ? before->since_ms : clock_wall_ms();
     bool is_new = !text_is(text_builder_view(&cause), before->cause);
-    pass->has_news |= part->status == PART_STORED || (is_new && part_has_failed(part));
+    pass->has_new_outcome |= part->status == PART_STORED || (is_new && part_has_failed(part));
     file_record_put(&pass->after, key.data, entry);
     if (part->kind == PART_ORPHAN && part->status == PART_STORED) (void)map_remove_cstr(&pass->after.entries, key.data);
 }
@@ -340,7 +340,7 @@ struct reconciliation reconcile(struct reconciler *r, bool is_save, bool is_verb
     struct reconciliation result = run_pass(&pass);
     const char *output = is_verbose ? "" : capture_end(&capture);
     result.must_retry |= !save_record(&pass);
-    if (pass.has_news) fputs(output, stderr);
+    if (pass.has_new_outcome) fputs(output, stderr);
     print_overrides(&pass, is_verbose);
     return result;
 }

@@ -27,7 +27,7 @@ struct check_call { /* A request to a worker. Allocated in the request's arena. 
     struct http_client_request *http; /* NULL after the response or the cancellation. */
     bool is_pending;
     struct text reply; /* Empty unless the worker has completed the check. */
-    const char *error; /* Why it has not, until the request has reacted to that. */
+    const char *error; /* Why the call failed. on_calls_ended resets it. */
 };
 
 struct batch { /* The edits that one worker checks. */
@@ -101,7 +101,7 @@ static struct run_edit edit_of(struct draft *draft, const char *name, const stru
 }
 
 /* Does nothing if `worker` is NULL. */
-static void ask(struct draft *draft, const struct worker *worker, const struct run_edit *edit)
+static void add_to_batch(struct draft *draft, const struct worker *worker, const struct run_edit *edit)
 {
     if (worker == NULL) return;
     OWNED(text_builder) key = {0};
@@ -133,11 +133,11 @@ static void add_updated(struct draft *draft, const struct instance *instance, st
     if (checkers.primary == NULL && checkers.target == NULL) return;
     struct run_edit edit = edit_of(draft, next.pipeline->name, instance, next);
     const struct worker *primary = if_matching(checkers.primary, next.pipeline);
-    /* The pipeline must leave a worker that reaches all its servers, so no outage excuses a worker that does not. */
+    /* The pipeline leaves a worker that reaches all its servers, so every address counts as new on the next one. */
     if (primary != checkers.primary && instance->status == INSTANCE_RUNNING) edit.stored = (struct run_assignment){0};
-    ask(draft, primary, &edit);
-    ask(draft, if_matching(checkers.target, next.pipeline), &edit);
-    ask(draft, planned, &edit);
+    add_to_batch(draft, primary, &edit);
+    add_to_batch(draft, if_matching(checkers.target, next.pipeline), &edit);
+    add_to_batch(draft, planned, &edit);
 }
 
 /* Adds a new replica, shard or member of the pipeline that `sibling` belongs to. */
@@ -155,7 +155,7 @@ static void add_created(struct draft *draft, const struct instance *sibling, str
     edit.edited.shard = draft_copy(draft, instance_shard_name(next.pipeline, position, &shard));
     if (next.pipeline->reads.feed_id == NULL) edit.edited.feed.id = NULL;
     const struct worker *planned = control_worker(draft->control, placement->worker_id);
-    ask(draft, planned != NULL ? planned : if_matching(checkers.primary, next.pipeline), &edit);
+    add_to_batch(draft, planned != NULL ? planned : if_matching(checkers.primary, next.pipeline), &edit);
 }
 
 /* Returns an instance of the stored pipeline with this name, or NULL if the pipeline is new. */
@@ -204,7 +204,8 @@ static bool poll_restart(struct request *req, bool is_late UNUSED)
     return true;
 }
 
-/* The loss of a worker changes who must check the edit, so it needs no delay and no response. */
+/* Runs the handler again, or fails the request. The error of a lost worker is ignored, because the next run selects
+ * other workers. */
 static void on_calls_ended(struct request *req)
 {
     const char *worker_id = NULL, *error = NULL;
@@ -388,8 +389,8 @@ bool check_connector_edit(struct request *req, const struct connector_spec *spec
         text_list_add(&draft.instances, instance->pipeline_id);
         struct checkers checkers = instance_checkers(instance);
         struct run_edit edit = edit_of(&draft, name.data, instance, next);
-        ask(&draft, checkers.primary, &edit);
-        ask(&draft, checkers.target, &edit);
+        add_to_batch(&draft, checkers.primary, &edit);
+        add_to_batch(&draft, checkers.target, &edit);
     }
     return conclude(&draft, command, &command->connector_put.checked, &command->connector_put.checked_hash);
 }

@@ -18,8 +18,8 @@ void view_placement(struct json_writer *w, const struct control *control, const 
 void view_conditions(struct json_writer *w, const struct instance *instance, const struct instance_health *health);
 /* Like view_conditions, for the conditions of all connectors. Returns the worst severity. */
 enum severity view_connector_conditions(struct json_writer *w, const struct control *control);
-enum severity view_file_conditions(struct json_writer *w,
-                                   const char *file_record); /* The same for file_conditions.h. */
+/* Like view_connector_conditions, for the files of `perun run` (file_conditions.h). `file_record` may be NULL. */
+enum severity view_file_conditions(struct json_writer *w, const char *file_record);
 void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms);
 void view_event(struct json_writer *w, const struct history_event *event);
 void view_topology(struct json_writer *w, const struct control *control, const char *file_record);

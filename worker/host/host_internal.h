@@ -183,7 +183,7 @@ struct pipeline_slot {
     char *missing; /* Names the dependencies that this worker lacks, or is NULL. */
     enum record_phase record;
     struct instance *instance; /* The open instance. */
-    /* Non-NULL while `next` waits for its brokers. The old instance keeps running in the meantime. */
+    /* Non-NULL while `next` waits for probes or for the coordinators' permission. The old instance keeps running. */
     struct preflight *preflight;
     bool is_instance_closing;
     struct instance *successor; /* During an edit, the instance that the data thread is putting in its place. */
@@ -283,8 +283,8 @@ void slot_set_dependencies(struct pipeline_slot *slot, struct dependencies *all)
 void slot_recheck_dependencies(struct pipeline_slot *slot); /* Starts a check if one is due, and reports any change. */
 
 /* host_preflight.c */
-void slot_replace(
-    struct pipeline_slot *slot); /* Calls callbacks->replace once the brokers that `next` adds are reachable. */
+/* Calls callbacks->replace once a carrier's wider filters are probed, and the coordinators permit the start. */
+void slot_replace(struct pipeline_slot *slot);
 /* Reports RUN_PREPARED for a paused assignment, after the reachability check if one is required. */
 void slot_prepare(struct pipeline_slot *slot);
 /* Continues a start that was waiting in slot_request_permission. */

@@ -6,8 +6,8 @@
  * A carrier checks each filter that replaces narrower ones, because a refusal would end their subscriptions. If that
  * check fails, the members with this filter fail and are retried.
  *
- * The check uses a probe with its own session id (worker/connectors/api/probe.h). The new address may lead to the
- * same broker, where the pipeline's own id would disconnect the running instance. */
+ * A probe has its own session id (worker/connectors/api/probe.h), because the pipeline's id would disconnect the
+ * running instance. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"

@@ -24,7 +24,7 @@ bool slot_is_sink_down(const struct pipeline_slot *slot)
 {
     return slot->state == RUN_STARTING && has_current_instance(slot) && slot->instance->status.is_sink_down;
 }
-/* A first deployment has no preflight check. It takes no input until each database has accepted its tables or proved
+/* A new pipeline is stored without a check. It takes no input until each database has accepted its tables or proved
  * unreachable, because a corrected program could not store rows that were queued for a mistyped table. */
 static bool awaits_tables(const struct pipeline_slot *slot)
 {

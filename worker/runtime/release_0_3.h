@@ -5,7 +5,7 @@
 
 #include "worker/runtime/instance.h"
 
-#define RELEASE_0_3_FIRST_MEMBER 1u /* Its number. The feed had no other member at that time. */
+#define RELEASE_0_3_FIRST_MEMBER 1u /* The number of that member. The feed had no other at that time. */
 
 /* Replays the program record that turned a pipeline into `carrier`. If that record kept the state, the first member
  * lacks its state until an INPUT_STATE record follows. */

@@ -166,7 +166,6 @@ void instance_reassign(struct change *change, struct instance *instance, struct 
 /* ---- update.c ---- */
 /* Copies the instance's program so that changes to the group's spec do not affect it. */
 void update_pin_program(struct instance *instance);
-
 /* Saves the current assignment's program before the desired program changes. An assignment must not change within its
  * epoch. */
 void update_pin_current_program(struct instance *instance);

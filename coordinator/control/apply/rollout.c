@@ -1,6 +1,6 @@
-/* Rolling updates of a pipeline group (docs/internals/adr/0020). Instances are updated one at a time in spec order, and
- * each keeps its old program (instance.program) until its step. A step ends when the instance runs, waits for a
- * connector or a worker, or fails. The outcome never changes the stored spec or connectors.
+/* Rolling updates of a pipeline group (docs/internals/adr/0020-check-edits.md). Instances are updated one at a time in
+ * spec order, and each keeps its old program (instance.program) until its step. A step ends when the instance runs,
+ * waits for a connector or a worker, or fails. The outcome never changes the stored spec or connectors.
  *
  * A new update supersedes a rollout in progress. */
 #include <string.h>

@@ -35,7 +35,7 @@ void planner_move_among(struct planner *p, struct command *cmd, const struct ins
                         const char *connector);
 /* True if another move fits into `cmd`. */
 bool planner_can_add_move(const struct planner *p, const struct command *cmd);
-/* Adds a move to `target` without checking capacity. The move uses the previous program if it interrupts an update. */
+/* Adds a move to `target` without checking capacity. */
 void planner_move_to(struct planner *p, struct command *cmd, const struct instance *instance,
                      const struct worker *target, enum move_reason reason);
 /* Adds a status report on behalf of a worker that did not report in time. `error` may be NULL. */
@@ -61,9 +61,12 @@ void plan_dependencies(struct planner *p);
 /* True if a worker has become ready since the instance failed for lack of a dependency. */
 bool plan_dependencies_have_new_worker(const struct planner *p, const struct instance *instance);
 
+/* ---- plan_reshard.c ---- */
+/* Restores a pipeline whose new shards or feed have not started in time. */
+void plan_reshards(struct planner *p);
+
 /* ---- plan_standby.c ---- */
 /* Assigns standbys to stateful instances that lack one. */
-void plan_reshards(struct planner *p); /* plan_reshard.c */
 void plan_standbys(struct planner *p);
 
 /* ---- plan_unreachable.c ---- */

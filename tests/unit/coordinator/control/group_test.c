@@ -355,7 +355,7 @@ TEST(a_connector_in_use_cannot_be_deleted)
     CHECK_INT(world_put(&w, TWO, NULL), 0);
     cmd = world_command(&w, COMMAND_CONNECTOR_DELETED);
     cmd->connector_deleted.name = command_text(cmd, TEXT("mq"));
-    CHECK_INT(world_apply(&w, cmd), ERR_BUSY); /* A rollback could still need the connector. */
+    CHECK_INT(world_apply(&w, cmd), ERR_BUSY); /* The previous version still runs with the connector. */
     world_settle(&w);
     world_settle(&w);
     cmd = world_command(&w, COMMAND_CONNECTOR_DELETED);
