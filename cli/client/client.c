@@ -303,6 +303,11 @@ void client_print_diagnostic(FILE *to, const struct json *diagnostic)
     fputc('\n', to);
 }
 
+bool client_is_invalid(const struct client_response *response)
+{
+    return response->status == 400 || response->status == 413 || response->status == 422;
+}
+
 int client_exit_code(const struct client_response *response)
 {
     if (response->status >= 200 && response->status < 300) return EXIT_OK;
@@ -354,10 +359,14 @@ static int wait_for(struct client *client, const char *collection, const char *n
     return exit_code;
 }
 
+bool client_is_rolling(const struct json *group)
+{
+    return strcmp(json_text_or(json_get(group, "rollout"), "state", ""), "rolling") == 0;
+}
+
 static bool is_deploying(const struct json *group)
 {
-    return strcmp(json_text_or(group, "status", ""), "deploying") == 0 ||
-           strcmp(json_text_or(json_get(group, "rollout"), "state", ""), "rolling") == 0;
+    return strcmp(json_text_or(group, "status", ""), "deploying") == 0 || client_is_rolling(group);
 }
 
 int client_wait_for_group(struct client *client, const char *name, struct client_response *response)

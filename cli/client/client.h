@@ -71,6 +71,7 @@ int client_get_group(struct client *client, const char *name, struct client_resp
 /* Maps a response to an exit code without printing anything. Returns EXIT_OK for 2xx, EXIT_TIMEOUT if there was no
  * leader or the leader failed during the request, and EXIT_FAILED otherwise. */
 int client_exit_code(const struct client_response *response);
+bool client_is_invalid(const struct client_response *response); /* True if the request's content was rejected. */
 /* Prints an error response with a suggested fix. If `context` is not NULL, it is printed as a prefix to identify the
  * affected object. */
 void client_print_error(const struct client *client, const struct client_response *response, const char *context);
@@ -82,6 +83,7 @@ void client_print_diagnostic(FILE *to, const struct json *diagnostic);
 double client_begin_wait(struct client *client);
 /* Returns true if --wait is too long for a single request and has not expired yet. */
 bool client_may_wait(const struct client *client);
+bool client_is_rolling(const struct json *group); /* True while an update of the group is in progress. */
 /* Polls a group until its deployment finishes or --wait expires. On entry, *response is the response to the write
  * request, or zeroed. Each poll replaces it with the current state of the group. */
 int client_wait_for_group(struct client *client, const char *name, struct client_response *response);

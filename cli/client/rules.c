@@ -179,11 +179,6 @@ void rules_settle_stored(const struct rules_merge *merge, const struct spec_item
 
 /* ---- Finding the pipelines that do not compile ---- */
 
-static bool is_invalid(const struct client_response *plan)
-{
-    return plan->status == 400 || plan->status == 413 || plan->status == 422;
-}
-
 /* True if the only error is that the program has no stream. */
 static bool has_no_stream(const struct json *diagnostics)
 {
@@ -205,7 +200,7 @@ static int compile_alone(const struct rules_merge *merge, struct client *client,
     int exit_code = client_call(client, HTTP_POST, "/explain", text_builder_cstr(&body), &plan);
     const struct json *diagnostics = json_get(plan.json, "diagnostics");
     bool lacks_connector = diff_only_connectors_missing(diagnostics);
-    if (!is_invalid(&plan) || (expects_connectors && lacks_connector)) return exit_code;
+    if (!client_is_invalid(&plan) || (expects_connectors && lacks_connector)) return exit_code;
     if (item->is_folder && part->kind == PART_RULE && is_new_pipeline(merge, part) && has_no_stream(diagnostics)) {
         fprintf(stderr, "perun: %s: skipped, because it has no stream and no rule imports it\n", part->path);
         part_settle(part, PART_UNUSED, NULL);
@@ -236,7 +231,7 @@ static int plan_valid_parts(struct rules_merge *merge, struct client *client, st
                             bool expects_connectors)
 {
     int exit_code = plan_group(merge, client, item);
-    if (exit_code != EXIT_OK || !is_invalid(&merge->plan)) return exit_code;
+    if (exit_code != EXIT_OK || !client_is_invalid(&merge->plan)) return exit_code;
     PARTS_EACH (part, &item->parts)
         if (exit_code == EXIT_OK && part_is_program(part) && part_is_included(part))
             exit_code = compile_alone(merge, client, item, part, expects_connectors);
@@ -320,7 +315,7 @@ static int dry_run(const struct rules_merge *merge, struct client *client, const
     int exit_code = client_call(client, HTTP_POST, "/explain", body, &plan);
     free(body);
     *is_same = !json_bool_or(plan.json, "changes", true);
-    return exit_code != EXIT_OK || is_invalid(&plan) ? exit_code : client_exit_code(&plan);
+    return exit_code != EXIT_OK || client_is_invalid(&plan) ? exit_code : client_exit_code(&plan);
 }
 
 static int compare_group(struct client *client, const struct spec_item *item)
@@ -353,7 +348,7 @@ static int compare_connector(struct client *client, const struct spec_item *item
     exit_code = client_call(client, HTTP_POST, "/connectors?dry_run=true", item->body, &plan);
     part->deployed_hash = bytes_hash(BYTES_HASH_SEED, stored.body, stored.length);
     part->is_deployed = plan.status == 200;
-    return exit_code != EXIT_OK || plan.status == 409 || is_invalid(&plan) ? exit_code : client_exit_code(&plan);
+    return exit_code != EXIT_OK || plan.status == 409 || client_is_invalid(&plan) ? exit_code : client_exit_code(&plan);
 }
 
 int rules_compare(struct client *client, const struct spec_item *item)

@@ -60,8 +60,7 @@ static enum part_status status_of_error(const struct spec_item *item, const stru
     if (has_code(response, "superseded")) return PART_STORED;
     if (has_code(response, "check_failed")) return PART_DEFERRED;
     if (has_code(response, "confirmation_required")) return item->is_connector ? PART_REJECTED : PART_DEFERRED;
-    return response->status == 400 || response->status == 413 || response->status == 422 ? PART_REJECTED
-                                                                                         : PART_DEFERRED;
+    return client_is_invalid(response) ? PART_REJECTED : PART_DEFERRED;
 }
 
 static int report_rejection(struct client *client, const struct spec_item *item, struct client_response *response)
@@ -228,7 +227,7 @@ static bool runs_own_pipelines(const struct spec_item *item, const struct json *
             strcmp(json_text_or(p, "status", ""), "Running") != 0)
             return false;
     }
-    return strcmp(json_text_or(json_get(group, "rollout"), "state", ""), "rolling") != 0;
+    return !client_is_rolling(group);
 }
 
 /* Lists the pipelines that an applied plan has changed, unless the only pipeline has the name of the group. */
@@ -343,8 +342,8 @@ static bool leave_out_failures(const struct spec_item *item, const struct client
 static int on_refusal(struct client *client, const struct spec_item *item, struct client_response *response,
                       struct attempt *attempt)
 {
-    bool concerns_content = response->status == 400 || response->status == 413 || response->status == 422 ||
-                            (response->status == 409 && !has_code(response, "superseded"));
+    bool concerns_content =
+        client_is_invalid(response) || (response->status == 409 && !has_code(response, "superseded"));
     attempt->must_repeat = (attempt->may_conflict && response->status == 412) || leave_out_failures(item, response);
     attempt->must_split = !attempt->must_repeat && attempt->may_split && concerns_content;
     return attempt->must_repeat || attempt->must_split ? EXIT_FAILED : report_rejection(client, item, response);

@@ -17,11 +17,6 @@ static const struct option option_rows[] = {
 
 #define AWAITS_SINKS "will be deleted when its sinks have received the end of its alarms"
 
-static bool is_rolling(const struct json *group)
-{
-    return strcmp(json_text_or(json_get(group, "rollout"), "state", ""), "rolling") == 0;
-}
-
 static bool has_placement(const struct json *group, const char *pipeline)
 {
     for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p)) {
@@ -44,11 +39,11 @@ static int delete_pipeline(struct client *client, const char *argument, bool dis
     client_append_pipeline(&path, name.group, name.pipeline);
     text_append_format(&path, "?wait=%g%s", client_begin_wait(client), discards_backlog ? "&discard_backlog=true" : "");
     int exit_code = client_call_checked(client, HTTP_DELETE, text_builder_cstr(&path), NULL, &response);
-    if (exit_code == EXIT_OK && is_rolling(response.json))
+    if (exit_code == EXIT_OK && client_is_rolling(response.json))
         exit_code = client_wait_for_group(client, name.group, &response);
     if (exit_code != EXIT_OK) return exit_code;
     /* A pipeline stops at the end of the rollout, which may include an earlier update of another pipeline. */
-    bool is_pending = is_rolling(response.json),
+    bool is_pending = client_is_rolling(response.json),
          is_kept = json_get(json_get(response.json, "sources"), name.pipeline) != NULL;
     if (client_is_json_output(client))
         client_print_body(&response);

@@ -111,7 +111,8 @@ static _Noreturn void run_child(const struct supervisor *supervisor, const struc
     exit(child->main(child->arg));
 }
 
-void supervisor_start(struct supervisor *supervisor, struct child *child)
+/* A failed fork counts as exit status 1. */
+static void start_child(struct supervisor *supervisor, struct child *child)
 {
     pid_t parent = getpid();
     (void)fflush(NULL);
@@ -140,7 +141,8 @@ void supervisor_report_ready(void)
     (void)kill(getppid(), SIGUSR1);
 }
 
-bool supervisor_reap(struct supervisor *supervisor, struct child *child)
+/* Returns true once for each exit of the child. */
+static bool reap_child(struct supervisor *supervisor, struct child *child)
 {
     if (child->pid == 0 || (child->pid > 0 && waitpid(child->pid, &child->status, WNOHANG) != child->pid)) return false;
     if (child->pid < 0) child->status = W_EXITCODE(EXIT_FAILURE, 0);
@@ -152,7 +154,7 @@ bool supervisor_reap(struct supervisor *supervisor, struct child *child)
 bool supervisor_keep_running(struct supervisor *supervisor, struct child *child)
 {
     uint64_t now_ms = clock_monotonic_ms();
-    if (supervisor_reap(supervisor, child)) {
+    if (reap_child(supervisor, child)) {
         bool is_early = now_ms - child->started_ms < STABLE_MS, is_killed = WIFSIGNALED(child->status);
         if ((is_early || !supervisor->is_ready) && child->starts == 1 && !is_killed && child->status != 0) return false;
         child->early_exits = is_early ? child->early_exits + (child->early_exits < RESTART_DOUBLINGS_MAX) : 0;
@@ -161,7 +163,7 @@ bool supervisor_keep_running(struct supervisor *supervisor, struct child *child)
                          is_killed ? "was killed by signal" : "exited with status",
                          is_killed ? WTERMSIG(child->status) : WEXITSTATUS(child->status));
     }
-    if (child->pid == 0 && now_ms >= child->restart_at_ms) supervisor_start(supervisor, child);
+    if (child->pid == 0 && now_ms >= child->restart_at_ms) start_child(supervisor, child);
     return true;
 }
 
@@ -169,7 +171,7 @@ bool supervisor_stop(struct supervisor *supervisor, struct child *child)
 {
     if (child->pid <= 0) return true;
     (void)kill(child->pid, SIGTERM);
-    while (!supervisor_reap(supervisor, child)) {
+    while (!reap_child(supervisor, child)) {
         if (supervisor->stop_requests > 1) (void)kill(child->pid, SIGKILL);
         supervisor_wait(supervisor, -1);
     }

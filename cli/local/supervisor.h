@@ -28,15 +28,11 @@ struct child {
 
 /* Takes over the stop signals for the rest of the process's life. Prints an error and returns false on failure. */
 MUST_CHECK bool supervisor_open(struct supervisor *supervisor);
-/* The child ignores the terminal's signals, and is killed when the caller dies. A failed fork counts as exit status 1.
- */
-void supervisor_start(struct supervisor *supervisor, struct child *child);
 /* Waits for a signal or for log lines, at most for `timeout_ms`. */
 void supervisor_wait(struct supervisor *supervisor, int timeout_ms);
 void supervisor_report_ready(void); /* Call it in a child. */
-/* Returns true once for each exit of the child. */
-bool supervisor_reap(struct supervisor *supervisor, struct child *child);
-/* Restarts a daemon that has exited, with a growing delay. Returns false instead if its first start failed. */
+/* Starts the child, or restarts it with a growing delay. Returns false instead if its first start failed. The child
+ * ignores the terminal's signals, and is killed when the caller dies. */
 bool supervisor_keep_running(struct supervisor *supervisor, struct child *child);
 /* Sends SIGTERM and waits for the exit. A second stop signal kills the child. Returns true after a graceful exit. */
 bool supervisor_stop(struct supervisor *supervisor, struct child *child);

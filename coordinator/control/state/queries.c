@@ -229,7 +229,7 @@ static bool is_numbered(const struct instance *instance)
     return instance->shard == NULL || shard_kind_of(instance->shard) == SHARD_HASH;
 }
 
-bool instances_are_siblings(const struct instance *a, const struct instance *b)
+static bool instances_are_siblings(const struct instance *a, const struct instance *b)
 {
     return is_numbered(a) == is_numbered(b) && strcmp(instance_spec(a)->name, instance_spec(b)->name) == 0;
 }

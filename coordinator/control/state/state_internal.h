@@ -34,7 +34,6 @@ bool instance_can_replicate(const struct instance *instance);
 bool instance_target_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
                                    uint64_t standby, uint64_t standby_lost);
 bool instance_can_fail_over(const struct instance *instance);
-bool instances_are_siblings(const struct instance *a, const struct instance *b);
 struct unreachable_connector *worker_find_unreachable(const struct worker *worker, const struct instance *instance,
                                                       const char *connector);
 
