@@ -294,3 +294,16 @@ TEST(new_shards_do_not_wait_for_an_old_instance_that_is_quarantined_while_it_dra
     CHECK(world_instance(&w, "p") == NULL);
     world_free(&w);
 }
+
+TEST(name_of_a_deleted_pipeline_stays_in_use_until_its_alarms_are_removed)
+{
+    static const char both[] = "{'name':'g','pipelines':[{'name':'p','source':'a'},{'name':'q','source':'b'}]}";
+    struct world w;
+    start(&w, both);
+    text_list_add(&control_group(w.control, "g")->versions.items[0].alarm_pipelines, "q");
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'a'}]}", NULL), 0);
+    CHECK(instance_is_being_deleted(world_instance(&w, "q")));
+    CHECK_INT(world_put(&w, both, NULL), ERR_CONFLICT);
+    check_snapshot(&w);
+    world_free(&w);
+}
