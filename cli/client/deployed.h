@@ -7,6 +7,10 @@
 #include "cli/client/spec_file.h"
 #include "common/base/arena.h"
 
+struct rule_hashes { /* The part_hash of two versions of a pipeline's rule file. 0 if it is unknown. */
+    uint64_t accepted, last_read; /* They differ while an edit is not in effect. */
+};
+
 struct deployed { /* All pipelines of the cluster. A zeroed struct is empty. */
     struct deployed_pipeline {
         const char *group, *name;
@@ -18,7 +22,7 @@ struct deployed { /* All pipelines of the cluster. A zeroed struct is empty. */
         /* The input of renames_match. */
         bool is_in_scope; /* If its file still exists, it is among the files that were read. */
         bool is_claimed; /* One of those files defines it. */
-        uint64_t accepted_hash; /* The part_hash of its last accepted rule, or 0 if that is unknown. */
+        struct rule_hashes hashes;
     } * items;
     size_t count;
     struct arena arena; /* Owns the strings. */

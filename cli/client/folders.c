@@ -149,7 +149,7 @@ static void exclude_mentioned_programs(struct reader *r, const char *spec_path)
 static int read_spec(struct reader *r, const struct found_file *file)
 {
     OWNED(capture) capture = {0};
-    bool is_merged = file->root != NULL || r->options.accepted != NULL;
+    bool is_merged = file->root != NULL || r->options.known != NULL;
     capture_begin(&capture, NULL);
     int rc = file->root != NULL ? input_check_regular(file->path) : 0;
     if (rc == 0) rc = spec_file_read(r->items, file->path, is_merged);
@@ -166,7 +166,7 @@ static int read_spec(struct reader *r, const struct found_file *file)
 
 static int read_specs(struct reader *r)
 {
-    bool has_folder = r->options.accepted != NULL;
+    bool has_folder = r->options.known != NULL;
     for (size_t i = 0; i < r->files.count; i++)
         if (is_program(r->files.items[i].path)) imports_collect(r->files.items[i].path, &r->referenced);
     for (size_t i = 0; i < r->files.count; i++) {
@@ -316,10 +316,10 @@ static void prepare_matching(const struct reader *r, struct deployed_pipeline *p
     p->is_in_scope = map_get_cstr(&r->folders, p->rule_group) != NULL;
     for (size_t i = 0; i < paths->count && r->options.group == NULL; i++)
         p->is_in_scope = p->is_in_scope || is_in_scope_of(p, paths->items[i]);
-    if (r->options.accepted == NULL) return;
+    if (r->options.known == NULL) return;
     text_append_format(&key, "%s/%s", p->group, p->name);
-    const uint64_t *hash = map_get_cstr(r->options.accepted, key.data);
-    p->accepted_hash = hash == NULL ? 0 : *hash;
+    const struct rule_hashes *hashes = map_get_cstr(r->options.known, key.data);
+    if (hashes != NULL) p->hashes = *hashes;
     p->is_in_scope |= r->folders.count > 0;
 }
 
@@ -355,6 +355,17 @@ static void add_to_group(const struct reader *r, struct rule_file *rule)
     *part = rule->part;
 }
 
+/* The group of a file that is given without its folder is only a guess. A renamed file stays in its recorded folder. */
+static void keep_recorded_folder(struct rule_file *rule)
+{
+    char *folder_name = input_folder_name(rule->part.path);
+    if (strcmp(folder_name, rule->pipeline->rule_group) == 0) {
+        mem_replace(&rule->group, folder_name);
+        if (rule->pipeline->rule_root[0] != '\0') mem_replace(&rule->root, rule->pipeline->rule_root);
+    }
+    free(folder_name);
+}
+
 static void assign_rules(struct reader *r)
 {
     for (size_t i = 0; i < r->deployed.count; i++) prepare_matching(r, &r->deployed.items[i]);
@@ -364,6 +375,7 @@ static void assign_rules(struct reader *r)
         bool is_new = rule->pipeline == NULL && rule->source != NULL;
         if (is_new && rule->is_in_folder && r->options.group == NULL) refuse_namesake_folder(r, rule);
         if (is_new) deployed_refuse_duplicate(&r->deployed, rule->group, &rule->part, rule->source);
+        if (rule->pipeline != NULL && !rule->is_in_folder && r->options.group == NULL) keep_recorded_folder(rule);
         renames_name_pipeline(r->rules, r->rules_count, i, &r->deployed);
     }
     for (size_t i = 0; i < r->rules_count; i++) add_to_group(r, &r->rules[i]);

@@ -9,9 +9,9 @@ struct folders_options {
     const struct option_list *paths;
     const char *group; /* The group for all rules, or NULL. */
     bool prunes; /* Orphans are pending instead of skipped. */
-    /* Set by `perun run` only. Maps "GROUP/PIPELINE" to a pointer to the part_hash of its last accepted rule. All
-     * pipelines then belong to the paths, and each spec file is treated like one in a folder. */
-    const struct map *accepted;
+    /* Set by `perun run` only. Maps "GROUP/PIPELINE" to its struct rule_hashes (deployed.h). All pipelines then
+     * belong to the paths, and each spec file is treated like one in a folder. */
+    const struct map *known;
 };
 
 /* Adds the path to *out or, if it is a folder, the .vpl files in it and its subfolders. Prints any error. */

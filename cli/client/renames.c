@@ -13,7 +13,8 @@ static bool has_same_name(const struct rule_file *file, const struct deployed_pi
 
 static bool has_same_program(const struct rule_file *file, uint64_t hash, const struct deployed_pipeline *p)
 {
-    return file->source != NULL && (strcmp(file->source, p->source) == 0 || hash == p->accepted_hash);
+    return file->source != NULL &&
+           (strcmp(file->source, p->source) == 0 || hash == p->hashes.accepted || hash == p->hashes.last_read);
 }
 
 static bool matches(enum evidence evidence, const struct rule_file *file, uint64_t hash,
@@ -31,22 +32,33 @@ static bool matches(enum evidence evidence, const struct rule_file *file, uint64
     UNREACHABLE();
 }
 
-static void claim(enum evidence evidence, struct rule_file *file, struct deployed *deployed)
+static struct deployed_pipeline *find(enum evidence evidence, const struct rule_file *file, struct deployed *deployed)
 {
     uint64_t hash = part_hash(&file->part);
-    for (size_t i = 0; i < deployed->count && file->pipeline == NULL; i++) {
+    for (size_t i = 0; i < deployed->count; i++) {
         struct deployed_pipeline *p = &deployed->items[i];
-        if (p->is_claimed || !matches(evidence, file, hash, p)) continue;
-        p->is_claimed = true;
-        file->pipeline = p;
+        if (!p->is_claimed && matches(evidence, file, hash, p)) return p;
     }
+    return NULL;
+}
+
+static bool claim(enum evidence evidence, struct rule_file *file, struct deployed *deployed)
+{
+    struct deployed_pipeline *p = file->pipeline == NULL ? find(evidence, file, deployed) : NULL;
+    /* A file with the program of an unclaimed pipeline may have taken the name of a similar rule. */
+    if (p == NULL || (evidence == EDITED && find(RENAMED, file, deployed) != NULL)) return false;
+    p->is_claimed = true;
+    file->pipeline = p;
+    return true;
 }
 
 void renames_match(struct rule_file *files, size_t count, struct deployed *deployed)
 {
-    for (enum evidence evidence = 0; evidence < EVIDENCE_KINDS; evidence++)
-        for (size_t i = 0; i < count; i++)
-            if (files[i].pipeline == NULL) claim(evidence, &files[i], deployed);
+    for (enum evidence evidence = 0; evidence < EVIDENCE_KINDS;) {
+        bool has_claimed = false; /* A claim can rule out the rename of another file, so the round is repeated. */
+        for (size_t i = 0; i < count; i++) has_claimed |= claim(evidence, &files[i], deployed);
+        if (!has_claimed) evidence++;
+    }
 }
 
 static bool is_taken(const struct rule_file *files, size_t count, const struct rule_file *file, const char *name,

@@ -51,16 +51,37 @@ static int history(struct client *client, char *const *arguments)
     return EXIT_OK;
 }
 
-/* Returns the newest earlier version that was not rolled back, or 0 if there is none. */
-static uint64_t previous_version(const struct json *history)
+/* Returns the newest version before `current` that was not rolled back, or 0 if there is none. */
+static uint64_t previous_version(const struct json *history, uint64_t current)
 {
-    uint64_t current = json_u64_or(history, "current", 0), previous = 0;
+    uint64_t previous = 0;
     for (const struct json *v = json_first(json_get(history, "versions")); v != NULL; v = json_next(v)) {
         uint64_t version = json_u64_or(v, "version", 0);
         bool has_run = strcmp(json_text_or(v, "state", ""), "rolled_back") != 0;
         if (has_run && version < current && version > previous) previous = version;
     }
     return previous;
+}
+
+/* Sets *version to the newest earlier version that differs from the current one, or to 0. A rollback keeps the names of
+ * renamed files, so it would change nothing after a rename. */
+static int find_default_version(struct client *client, const char *group, uint64_t *version)
+{
+    OWNED(client_response) versions = {0};
+    OWNED(text_builder) path = {0};
+    int exit_code = get_versions(client, group, &versions);
+    text_append_cstr(&path, "/pipeline-groups/");
+    client_append_segment(&path, group);
+    text_append_cstr(&path, "/rollback?dry_run=true");
+    *version = json_u64_or(versions.json, "current", 0);
+    while (exit_code == EXIT_OK && (*version = previous_version(versions.json, *version)) != 0) {
+        OWNED(client_response) plan = {0};
+        OWNED(text_builder) body = {0};
+        text_append_format(&body, "{\"version\":%llu}", (unsigned long long)*version);
+        exit_code = client_call(client, HTTP_POST, text_builder_cstr(&path), text_builder_cstr(&body), &plan);
+        if (json_bool_or(plan.json, "changes", true)) break;
+    }
+    return exit_code;
 }
 
 /* Previews the rollback that `body` requests for the group at `group_path`, and returns EXIT_OK if it may proceed. */
@@ -78,11 +99,11 @@ static int confirm_rollback(struct client *client, const char *group, const char
 static int rollback(struct client *client, char *const *arguments)
 {
     uint64_t version = container_of(client->options, struct rollback_options, client)->version;
-    OWNED(client_response) versions = {0}, response = {0};
+    OWNED(client_response) response = {0};
     OWNED(text_builder) path = {0}, body = {0};
-    int exit_code = version > 0 ? EXIT_OK : get_versions(client, arguments[0], &versions);
+    int exit_code = version > 0 ? EXIT_OK : find_default_version(client, arguments[0], &version);
     if (exit_code != EXIT_OK) return exit_code;
-    if (version == 0 && (version = previous_version(versions.json)) == 0) {
+    if (version == 0) {
         fprintf(stderr, "perun rollback: group %s has no previous version\n", arguments[0]);
         return EXIT_FAILED;
     }

@@ -16,6 +16,7 @@
 #include "common/base/limits.h"
 
 #define PIPELINE_KEY "pipeline "
+#define CONNECTOR_KEY "connector "
 
 struct pass {
     struct reconciler *r;
@@ -55,15 +56,33 @@ static bool load_record(struct pass *pass)
     return is_moved;
 }
 
-static bool save_record(const struct pass *pass)
+static bool save_record(struct pass *pass, const struct file_record *record)
 {
     OWNED(text_builder) text = {0};
-    file_record_write(&text, &pass->after);
-    if (text_equal(text_builder_view(&text), text_builder_view(&pass->stored)) ||
-        file_replace(pass->r->record_path, text_builder_view(&text)) == 0)
-        return true;
-    supervisor_print("error: cannot write %s: %s", pass->r->record_path, strerror(errno));
-    return false;
+    file_record_write(&text, record);
+    if (text_equal(text_builder_view(&text), text_builder_view(&pass->stored))) return true;
+    if (file_replace(pass->r->record_path, text_builder_view(&text)) != 0) {
+        supervisor_print("error: cannot write %s: %s", pass->r->record_path, strerror(errno));
+        return false;
+    }
+    text_builder_clear(&pass->stored);
+    text_append(&pass->stored, text_builder_view(&text));
+    return true;
+}
+
+/* Records the due parts before they are sent. After a crash, their writes could otherwise look like changes that were
+ * made through the API. */
+static void save_due_parts(struct pass *pass)
+{
+    OWNED(file_record) record = {.has_compared = pass->before.has_compared};
+    MAP_EACH (group, &pass->before.versions) map_put_cstr(&record.versions, group->key, group->value);
+    MAP_EACH (entry, &pass->before.entries) map_put_cstr(&record.entries, entry->key, entry->value);
+    MAP_EACH (e, &pass->after.entries) {
+        const struct file_entry *entry = e->value, *before = file_record_get(&pass->before, e->key);
+        if (entry->state == FILE_DUE && entry->content != 0 && entry->content != before->content)
+            map_put_cstr(&record.entries, e->key, e->value);
+    }
+    (void)save_record(pass, &record);
 }
 
 /* ---- Deciding ---- */
@@ -74,20 +93,23 @@ static void append_key(struct text_builder *out, const struct spec_item *item, c
     if (part->kind == PART_FILE)
         text_append_format(out, "file %s", part->path);
     else if (part->kind == PART_CONNECTOR || part->kind == PART_SETTINGS)
-        text_append_format(out, "%s %s", item->is_connector ? "connector" : "group", item->name);
+        text_append_format(out, "%s%s", item->is_connector ? CONNECTOR_KEY : "group ", item->name);
     else
         text_append_format(out, PIPELINE_KEY "%s/%s", item->name, part->name);
 }
 
-/* A rule whose pipeline was deleted has no pipeline to match, so its renamed file is found by its content. */
+/* A rule whose pipeline was deleted has no pipeline to match. If its file was renamed before or after the deletion, its
+ * entry has another key, and is found by its content. */
 static const struct file_entry *previous_entry(const struct pass *pass, const char *key, const struct part *part)
 {
-    if (part->kind == PART_RULE && part->deployed_hash == 0 && map_get_cstr(&pass->before.entries, key) == NULL) {
-        uint64_t content = part_hash(part);
+    uint64_t content = part_hash(part);
+    if (part->kind == PART_RULE && part->deployed_hash == 0 &&
+        file_record_get(&pass->before, key)->accepted != content) {
         MAP_EACH (other, &pass->before.entries) {
             const struct file_entry *entry = other->value;
-            if (entry->state == FILE_OVERRIDDEN && entry->deployed == 0 && entry->accepted == content &&
-                access(entry->file, F_OK) != 0)
+            bool was_deleted = entry->state == FILE_OVERRIDDEN && entry->deployed == 0;
+            if (content != 0 && entry->accepted == content &&
+                (strcmp(entry->file, part->path) == 0 || (was_deleted && access(entry->file, F_OK) != 0)))
                 return entry;
         }
     }
@@ -160,13 +182,17 @@ static int decide_part(struct pass *pass, const struct spec_item *item, struct p
 
 static int read_and_decide(struct pass *pass)
 {
-    OWNED(map) accepted = {0};
+    OWNED(map) known = {0};
     struct option_list paths = {.items = (char *[]){(char *)(uintptr_t)pass->r->path}, .count = 1};
-    MAP_EACH (entry, &pass->before.entries)
-        if (text_starts_with(text_of(entry->key), PIPELINE_KEY))
-            map_put_cstr(&accepted, entry->key + strlen(PIPELINE_KEY), &((struct file_entry *)entry->value)->accepted);
+    MAP_EACH (e, &pass->before.entries) {
+        const struct file_entry *entry = e->value;
+        if (!text_starts_with(text_of(e->key), PIPELINE_KEY)) continue;
+        struct rule_hashes *hashes = arena_alloc(&pass->before.arena, sizeof *hashes);
+        *hashes = (struct rule_hashes){.accepted = entry->accepted, .last_read = entry->content};
+        map_put_cstr(&known, e->key + strlen(PIPELINE_KEY), hashes);
+    }
     int exit_code =
-        folders_read(&pass->items, pass->r->client, (struct folders_options){.paths = &paths, .accepted = &accepted});
+        folders_read(&pass->items, pass->r->client, (struct folders_options){.paths = &paths, .known = &known});
     for (size_t i = 0; i < pass->items.count && exit_code == EXIT_OK; i++) {
         const struct spec_item *item = &pass->items.items[i];
         exit_code = rules_compare(pass->r->client, item);
@@ -232,12 +258,17 @@ static void record_part(struct pass *pass, const struct spec_item *item, const s
     if (part->kind == PART_ORPHAN && part->status == PART_STORED) (void)map_remove_cstr(&pass->after.entries, key.data);
 }
 
-/* Keeps what is known about objects whose files could not be read. */
+/* Keeps what is known about objects whose files could not be read, and about connectors whose files are gone. Such a
+ * file often returns unchanged, for example during a checkout, and must not undo a change of its connector then. */
 static void keep_unread_entries(struct pass *pass)
 {
     MAP_EACH (old, &pass->before.entries) {
         struct file_entry entry = *(const struct file_entry *)old->value;
         entry.cause = NULL;
+        if (pass->items.failed_files.count == 0) {
+            if (!text_starts_with(text_of(old->key), CONNECTOR_KEY)) continue;
+            entry = (struct file_entry){.state = FILE_MISSING, .accepted = entry.accepted, .file = entry.file};
+        }
         if (entry.accepted != 0 && map_get_cstr(&pass->after.entries, old->key) == NULL)
             file_record_put(&pass->after, old->key, entry);
     }
@@ -245,7 +276,7 @@ static void keep_unread_entries(struct pass *pass)
 
 static void record_parts(struct pass *pass)
 {
-    if (pass->items.failed_files.count > 0) keep_unread_entries(pass);
+    keep_unread_entries(pass);
     PARTS_EACH (part, &pass->items.failed_files) record_part(pass, NULL, part);
     for (size_t i = 0; i < pass->items.count; i++)
         PARTS_EACH (part, &pass->items.items[i].parts) record_part(pass, &pass->items.items[i], part);
@@ -307,6 +338,7 @@ static struct reconciliation run_pass(struct pass *pass)
     if (result.exit_code != EXIT_OK) {
         abandon(pass, *errors != '\0' ? errors : "the coordinator is not ready");
     } else {
+        if (pass->has_work) save_due_parts(pass);
         if (pass->is_save || pass->has_work) result.exit_code = apply_items(pass->r->client, &pass->items);
         result.is_complete = record_groups(pass) == EXIT_OK;
     }
@@ -339,7 +371,7 @@ struct reconciliation reconcile(struct reconciler *r, bool is_save, bool is_verb
     if (!is_verbose) capture_begin(&capture, r->client);
     struct reconciliation result = run_pass(&pass);
     const char *output = is_verbose ? "" : capture_end(&capture);
-    result.must_retry |= !save_record(&pass);
+    result.must_retry |= !save_record(&pass, &pass.after);
     if (pass.has_new_outcome) fputs(output, stderr);
     print_overrides(&pass, is_verbose);
     return result;

@@ -9,9 +9,13 @@ enum file_state file_decide(const struct file_entry *before, struct file_facts f
 {
     bool is_unchanged = facts.content == before->content;
     bool has_returned = before->state == FILE_MISSING && facts.deployed == 0; /* After its pipeline was pruned. */
+    /* The cluster may have stored a due save without a response, so a return to the accepted content is an edit too. */
+    bool is_pending =
+        before->content != 0 && (before->state == FILE_DUE || (before->state == FILE_REJECTED && is_unchanged));
     if (facts.is_deployed) return FILE_IN_EFFECT;
     if (facts.content == 0) return FILE_REJECTED;
-    if (facts.was_deployed || (facts.content == before->accepted && !has_returned)) return FILE_OVERRIDDEN;
+    if (facts.was_deployed || (facts.content == before->accepted && !has_returned && !is_pending))
+        return FILE_OVERRIDDEN;
     /* A save that was not accepted yet must not undo a change that came after it. */
     if (is_unchanged && facts.deployed != before->deployed) return FILE_OVERRIDDEN;
     if (facts.is_save) return FILE_DUE;

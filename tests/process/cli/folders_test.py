@@ -384,6 +384,33 @@ def test_a_copy_does_not_take_the_pipeline_of_an_edited_rule(cluster, site):
     assert deployed(cluster) == {"site": {"high": rule("high"), "low": rule("low", 2), "backup": rule("low")}}
 
 
+def test_renaming_the_only_rule_of_a_folder_keeps_it_in_that_folder(cluster, site):
+    (site / "high.vpl").unlink()
+    apply(cluster, site)
+    apply(cluster, write(site, {"low.vpl": rule("low", 2)}))
+    apply(cluster, (site / "low.vpl").rename(site / "lower.vpl"))
+    assert perun(cluster, "rollback", "site").returncode == 0  # It undoes the edit, and not the rename.
+    assert deployed(cluster) == {"site": {"low": rule("low")}}
+    apply(cluster, write(site, {"lower.vpl": rule("low", 3)}))
+    assert deployed(cluster) == {"site": {"low": rule("low", 3)}}
+
+
+def test_rules_with_the_same_topics_keep_their_pipelines(cluster, tmp_path):
+    def programs(**limits):
+        return {name: rule("alarm", limit) for name, limit in limits.items()}
+
+    def apply_only(**limits):
+        shutil.rmtree(tmp_path / "site", ignore_errors=True)
+        files = {f"{name}.vpl": text for name, text in programs(**limits).items()}
+        apply(cluster, write(tmp_path / "site", files), "--prune", "--yes")
+        return deployed(cluster)["site"]
+
+    assert apply_only(a=1, b=2, c=3) == programs(a=1, b=2, c=3)
+    assert apply_only(a=2, b=3, c=4) == programs(a=2, b=3, c=4)  # Three edits.
+    assert apply_only(b=2, c=3, d=4) == programs(a=2, b=3, c=4)  # Three renames.
+    assert apply_only(c=2, b=3, d=4) == programs(a=2, b=3, c=4)  # Two files swap their names.
+
+
 def test_a_rule_that_is_now_listed_or_imported_does_not_run_twice(cluster, site):
     apply(cluster, site)
     write(site, {"g.json": {"name": "g", "pipelines": [{"name": "p", "source_file": "low.vpl"}]}})

@@ -259,6 +259,38 @@ def test_other_changes_stay_until_the_file_changes_or_is_applied(tmp_path, plant
         assert pipelines() == ["hot", "total"]
 
 
+def test_a_file_that_is_reverted_after_a_crash_during_its_save_is_applied(tmp_path, plant):
+    with Site(tmp_path, "site", "--watch") as site:
+        assert plant.add_one() == 1
+        plant.broker.stop()  # The site then waits for the edit to run before it records the outcome.
+        wait_until(lambda: site.api.get("conditions").json["health"] != "healthy", 60, "the outage")
+        (plant.site / "total.vpl").write_text(scaled(10))
+        wait_until(lambda: site.api.get("pipeline-groups/site").json["version"] == 2, 60, "the stored edit")
+        site.kill()
+    (plant.site / "total.vpl").write_text(TOTAL)
+    plant.broker.start()
+    with site:
+        assert site.api.get("pipeline-groups/site").json["sources"]["total"] == TOTAL
+
+
+def test_a_file_that_is_moved_changes_nothing(tmp_path, plant):
+    connectors, rule = plant.site / "connectors.yaml", plant.site / "total.vpl"
+    with Site(tmp_path, "site", "--watch") as site:
+        site.api.put("connectors/plant", site.api.get("connectors/plant").json | {"description": "x"}).require_success()
+        save(site, rule, TOTAL.replace("sum", "total"), "does not compile")
+        expect_files(site, ("site/connectors.yaml", "file_overridden"), ("site/total.vpl", "file_not_applied"))
+        connectors.rename(tmp_path / "away")
+        rule.rename(plant.site / "sum.vpl")
+        expect_files(site, ("site/sum.vpl", "file_not_applied"))
+        (tmp_path / "away").rename(connectors)
+        expect_files(site, ("site/connectors.yaml", "file_overridden"), ("site/sum.vpl", "file_not_applied"))
+        assert sorted(site.api.get("pipeline-groups/site").json["sources"]) == ["too-hot", "total"]
+        save(site, plant.site / "sum.vpl", scaled(10), "pipeline total: updated")
+        assert perun(tmp_path, "delete", "pipeline", "site/total", "--server", site.url).returncode == 0
+        expect_files(site, ("site/connectors.yaml", "file_overridden"), ("site/sum.vpl", "file_overridden"))
+        assert list(site.api.get("pipeline-groups/site").json["sources"]) == ["too-hot"]
+
+
 def test_a_rule_that_crashes_the_worker_is_quarantined(tmp_path, plant):
     (plant.site / "bad.vpl").write_text(
         'stream S = E.from(plant, topic: "bad").where(sin(x) > 0).to(plant, topic: "o")'
