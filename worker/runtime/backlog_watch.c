@@ -139,9 +139,10 @@ static bool is_almost_full(const struct instance *instance, const struct candida
            (has_trend && backlog->full_in_ms < (is_active ? RELIEVED_MS : ALMOST_FULL_MS));
 }
 
-/* A pause, and catching up after it, are no problem. */
-static bool is_engine_behind(const struct candidate *inputs)
+/* A pause, and catching up after it, are no problem. A member that waits for a connector has a condition for that. */
+static bool is_engine_behind(const struct instance *instance, const struct candidate *inputs)
 {
+    if (instance->is_member && instance->handoff.input_gate != GATE_OPEN) return false;
     return !inputs->is_stopped && inputs->backlog.records > 0 && inputs->watch->trend.samples >= SUSTAINED_CHECKS &&
            inputs->watch->is_sustained && inputs->backlog.caught_up_in_ms == 0;
 }
@@ -241,6 +242,6 @@ bool backlogs_check(struct instance *instance)
         observe(instance, CONDITION_BUFFER_FULL, &largest);
     else if (worst_sink.watch != NULL)
         observe(instance, CONDITION_SINK_BACKLOG, &worst_sink);
-    if (!is_full && is_engine_behind(&inputs)) observe(instance, CONDITION_FALLING_BEHIND, &inputs);
+    if (!is_full && is_engine_behind(instance, &inputs)) observe(instance, CONDITION_FALLING_BEHIND, &inputs);
     return is_full && largest.backlog.buffer_percent == 100;
 }
