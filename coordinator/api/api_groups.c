@@ -18,6 +18,9 @@
 #include "coordinator/sessions/telemetry.h"
 
 #define PENDING_DELETION "Pipeline '%s' is deleted, but stays until its sinks have received `removed` for its alarms"
+#define REPORT_DELAY_MS 7000u /* The time in which a new assignment reports its backlogs, with default heartbeats. */
+#define REPORT_POLL_MS 200u
+#define REPORT_LEFT_MS_MIN 2000u /* A deletion waits for such a report while this much time is left. */
 #define MASK_SLICE_BYTES (256u << 10) /* Source text that a list request masks in one loop iteration. */
 
 /* ---- Reading groups ---- */
@@ -396,8 +399,25 @@ static bool check_shard_changes(struct request *req, const struct put *put, cons
     return true;
 }
 
-/* Responds with an error and returns false if a pipeline that `next` does not have would lose its backlog. `next` is
- * NULL if the group is deleted. */
+/* True if the replicated state suggests a backlog whose size is unknown. Sizes come with heartbeats, so they are
+ * missing without a worker and after a restart of the coordinator. The first heartbeats after a takeover omit them. */
+static bool has_unreported_backlog(const struct request *req, const struct instance *instance)
+{
+    static const enum condition_type signs[] = {CONDITION_SINK_BACKLOG, CONDITION_BUFFER_FULL,
+                                                CONDITION_FALLING_BEHIND};
+    if (!instance->has_run || !instance_is_stateful(instance)) return false;
+    bool has_report = telemetry_row(req->backend->telemetry, instance) != NULL;
+    bool is_new = clock_wall_ms() < instance->assigned_at_ms + REPORT_DELAY_MS;
+    for (size_t i = 0; i < ARRAY_COUNT(signs); i++) {
+        const struct condition_record *record = health_record(instance, signs[i]);
+        if (record == NULL || !record->is_active) continue;
+        if (!has_report || (is_new && record->since_ms < instance->assigned_at_ms)) return true;
+    }
+    return !has_report && instance_must_pause(instance);
+}
+
+/* Returns false if a pipeline that `next` does not have could lose its backlog. It then responds with an error, or
+ * restarts the request to wait for a report. `next` is NULL if the group is deleted. */
 static bool check_backlogs(struct request *req, const struct group *group, const struct spec *next)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
@@ -406,12 +426,20 @@ static bool check_backlogs(struct request *req, const struct group *group, const
         if (next != NULL && spec_pipeline_find(next, text_of(instance_spec(instance)->name)) != NULL) continue;
         uint64_t records = telemetry_backlog_records(req->backend->telemetry, instance, NULL);
         /* A quarantined instance may have no worker that reports its backlog. */
-        if (records == 0 && !(instance_is_quarantined(instance) && instance_is_stateful(instance))) continue;
+        bool is_quarantined = instance_is_quarantined(instance) && instance_is_stateful(instance);
+        if (records == 0 && !is_quarantined) {
+            if (!has_unreported_backlog(req, instance)) continue;
+            if (instance->current.worker != NULL && request_left_ms(req) > REPORT_LEFT_MS_MIN) {
+                request_restart(req, REPORT_POLL_MS);
+                return false;
+            }
+        }
         OWNED(text_builder) backlog = {0};
         if (records > 0)
             text_append_format(&backlog, "has a backlog of %" PRIu64 " records", records);
         else
-            text_append_cstr(&backlog, "is quarantined and may have a backlog");
+            text_append_format(&backlog, "%s and may have a backlog",
+                               is_quarantined ? "is quarantined" : "has no report from a worker");
         request_fail(req, 409, "confirmation_required",
                      "Pipeline '%s' %s, which would be lost. Let it catch up" DISCARD_FIX, instance->name,
                      text_builder_cstr(&backlog));
@@ -426,7 +454,7 @@ static bool check_deletions(struct request *req, const struct group *group, cons
 {
     if (!api_query_bool(req, "discard_backlog", may_discard)) return false;
     return group == NULL ||
-           ((*may_discard || check_backlogs(req, group, next)) && api_check_alarms(req, group, next, *may_discard));
+           (api_check_alarms(req, group, next, *may_discard) && (*may_discard || check_backlogs(req, group, next)));
 }
 
 /* Responds with an error and returns false if `next` needs a name that a deletion still uses. `group` may be NULL. */

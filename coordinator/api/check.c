@@ -198,12 +198,6 @@ static bool is_worker_gone(const struct check_call *call)
     return worker == NULL || worker_is_lost(worker);
 }
 
-static bool poll_restart(struct request *req, bool is_late UNUSED)
-{
-    request_to_leader(req);
-    return true;
-}
-
 /* Runs the handler again, or fails the request. The error of a lost worker is ignored, because the next run selects
  * other workers. */
 static void on_calls_ended(struct request *req)
@@ -219,7 +213,7 @@ static void on_calls_ended(struct request *req)
     if (error == NULL)
         request_to_leader(req);
     else if (request_left_ms(req) > RETRY_LEFT_MS_MIN && !req->api->is_stopping)
-        request_retry(req, RETRY_MS, req->deadline_ms, poll_restart);
+        request_restart(req, RETRY_MS);
     else
         request_fail(req, 503, "check_unavailable",
                      "Nothing was changed, because worker '%s' did not check the edit: %s. Try again, and verify that "

@@ -500,6 +500,17 @@ void request_to_leader(struct request *req)
         request_wait(req, leader_deadline_ms(req), poll_leader);
 }
 
+static bool poll_restart(struct request *req, bool is_late UNUSED)
+{
+    request_to_leader(req);
+    return true;
+}
+
+void request_restart(struct request *req, uint64_t after_ms)
+{
+    request_retry(req, after_ms, req->deadline_ms, poll_restart);
+}
+
 /* Retries a request that had no effect because this node has lost or is transferring leadership. The retry is delayed,
  * because immediate retries could be rejected in an endless loop. */
 static void on_refused(struct request *req)

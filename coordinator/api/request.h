@@ -193,6 +193,7 @@ void request_start_over(struct request *req);
 /* Runs the handler if this node is the leader, and otherwise forwards the request. Responds with 421 if no leader is
  * available within LIMIT_LEADER_WAIT_MS of the request's arrival. */
 void request_to_leader(struct request *req);
+void request_restart(struct request *req, uint64_t after_ms); /* Calls request_to_leader after a delay. */
 
 /* Sends complete server-sent events on an open stream. As in responses, viewers get no restricted details. */
 void request_send_chunk(struct request *req, struct text chunk);

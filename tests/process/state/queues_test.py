@@ -402,6 +402,35 @@ def test_deleting_a_backlog_needs_confirmation(scene):
     assert perun(scene.cluster, "delete", "group", "h", "--discard-backlog").returncode == 0
 
 
+@pytest.mark.parametrize("scene", [2], indirect=True)
+def test_deleting_a_backlog_needs_confirmation_without_a_recent_report(scene):
+    hook, cluster, api = Hook(scene), scene.cluster, scene.cluster.api()
+    cluster.deploy("g", {"p": READ + ECHO + hook.to})
+    cluster.deploy("paused", {"p": READ + ".aggregate(n: count())"})
+    api.post("pipeline-groups/paused/pause").require_success()
+    scene.publish(100)
+    wait_until(lambda: api.get("metrics").body.count(b'"records":100,') == 2, 30, "both backlogs")
+    wait_until(lambda: b"100 outputs" in api.get("conditions").body, 30, "the condition")
+
+    def expect_refusals(reason):
+        for group in ("g", "paused"):
+            response = cluster.api().delete(f"pipeline-groups/{group}")
+            assert response.status == 409 and reason in response.json["error"], response
+
+    cluster.coordinators[0].process.kill()
+    cluster.coordinators[0].start()
+    wait_until(lambda: cluster.api().get("pipeline-groups/g?consistency=strong").status == 200, 30, "a leader")
+    expect_refusals("a backlog")
+    wait_in_sync(cluster)
+    scene.kill_primary()
+    expect_refusals("a backlog")
+    for worker in cluster.workers:
+        if worker.is_alive():
+            worker.kill()
+    wait_until(lambda: b'"records":' not in cluster.api().get("metrics").body, 30, "the loss of the workers")
+    expect_refusals("may have a backlog")
+
+
 # ---- Expiry ----
 
 
