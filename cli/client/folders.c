@@ -475,9 +475,10 @@ int folders_read(struct spec_items *items, struct client *client, struct folders
     int exit_code = list_paths(&r);
     if (exit_code == EXIT_OK) exit_code = read_specs(&r);
     for (size_t i = 0; i < r.files.count; i++) has_programs |= is_program(r.files.items[i].path);
-    if (exit_code == EXIT_OK && has_programs) exit_code = deployed_read(&r.deployed, client);
     if (exit_code != EXIT_OK) return exit_code;
-    read_rules(&r);
+    if (has_programs) exit_code = deployed_read(&r.deployed, client);
+    read_rules(&r); /* Prints the errors of the files even if the cluster is unreachable. */
+    if (exit_code != EXIT_OK) return options.known == NULL && spec_items_have_failed(items) ? EXIT_FAILED : exit_code;
     assign_rules(&r);
     refuse_former_rules(&r);
     return EXIT_OK;
