@@ -58,6 +58,7 @@ def known():
         else:
             found.update({f"{name}_bucket": {*labels, "le"}, f"{name}_sum": set(labels), f"{name}_count": set(labels)})
     found["perun_cluster_condition"].add("connector")  # See tests/process/health/health_test.py.
+    found["perun_cluster_condition"].add("file")  # See tests/process/cli/run_test.py.
     for name, expression in rules():
         if ":" in name:
             found[name] = set(re.findall(r"\w+", re.search(r"by \(([^)]*)\)", expression)[1])) - {"le"}

@@ -44,7 +44,8 @@ def test_apply_waits_for_group_and_connector_rollouts(single):
     late = Broker(single.folder, name="late")
     deploy_filters(single, 1)
     connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(late.port)}}
-    assert run_blocked(single, ["apply", "-"], "pipeline-groups/", late.start, {"connectors": [connector]}) == (
+    apply = ["apply", "-", "--skip-check", "--allow-duplicates"]
+    assert run_blocked(single, apply, "pipeline-groups/", late.start, {"connectors": [connector]}) == (
         0,
         "connector mq: updated\n",
     )
