@@ -48,6 +48,8 @@ def alert_rule(c):
     if c.name == "broker_drops":
         labels += ", connector"
         subject = "{{ if $labels.connector }}connector {{ $labels.connector }}{{ else }}" + subject + "{{ end }}"
+    if c.name == "update_blocked":  # Ordinary updates raise it briefly.
+        is_counted = False
     if c.name == "file_not_applied":
         labels, subject = "file", "{{ $labels.file }}"
     summary = c.problem if len(causes_of(c)) == 1 else f"{c.name}; `perun doctor` shows the cause"

@@ -246,7 +246,7 @@ groups:
           runbook: docs/operations/runbooks.md#peruntableincomplete
       - alert: PerunUpdateBlocked
         expr: max by (group, pipeline) (perun_cluster_condition{type="update_blocked"}) > 0
-        for: 0s
+        for: 60s
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: update_blocked; `perun doctor` shows the cause."
