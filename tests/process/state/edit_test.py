@@ -211,7 +211,8 @@ def test_disconnected_pipeline_keeps_and_replaces_its_standby_after_an_edit(stac
     if outage == "source":
         scene.source.stop().wait_acked()
         assert scene.sums.wait_distinct(scene.source.sent)
-        scene.cluster.broker.stop()
+        scene.sums.wait_acknowledged()
+        scene.cluster.broker.process.terminate()  # Saves the sessions, so the test's subscriber misses nothing.
         scene.put(revision(1), wait=0)
     else:
         scene.put(revision(1) + 'stream Copy = In.where(seq < 0).to(away, topic: "copy")', 0, "&skip_check=true")
