@@ -66,7 +66,8 @@ def change_client_id(test, random):
         yield from test.quiesce(pipeline)
         pipeline.oracle.may_repeat_retained = True
     yield from test.update_connector(connector, "&allow_duplicates=true")
-    yield from test.wait(test.cluster_problem)
+    # The update of a direct pipeline waits for its sink, and cluster_problem accepts that during an outage.
+    yield from test.wait(lambda: "a server is stopped" if test.stopped_servers else test.cluster_problem())
     for pipeline in users:
         pipeline.group.is_idle = False
     yield from test.verify()
