@@ -1,4 +1,4 @@
-perun_library(common_base base LTO m PkgConfig::CRYPTO PkgConfig::PCRE2)
+perun_library(common_base base LTO m PkgConfig::CRYPTO PkgConfig::PCRE2 Threads::Threads)
 perun_library(common_json json HOT common_base PkgConfig::CJSON)
 perun_library(common_catalog catalog common_json)
 add_subdirectory(codec)

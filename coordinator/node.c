@@ -555,6 +555,7 @@ static void configure_log(const struct node_config *config)
     INVARIANT(log_level_parse(config->options->log_level, &log.level) &&
               log_format_parse(config->options->log_format, &log.format));
     log_configure(&log);
+    log_start_console();
 }
 
 /* Raises the scheduling priority if the system permits it. A coordinator that is starved of CPU would miss heartbeats

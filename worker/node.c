@@ -145,6 +145,7 @@ static int configure_log(const struct node *node)
     if (!log_level_parse(node->options->log_level, &log.level))
         return usage("--log-level must be error, warn, info or debug", node->options->log_level);
     log_configure(&log);
+    log_start_console();
     return 0;
 }
 

@@ -345,6 +345,7 @@ static int run_apply(void *arg)
     add(&arguments, "--server=", text_builder_cstr(&site->url));
     add(&arguments, "--api-key=", o->api_key);
     stdout = stderr;
+    log_start_console();
     return client_run(&command, &applier, arguments.count, arguments.items);
 }
 

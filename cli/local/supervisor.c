@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "common/base/clock.h"
+#include "common/base/log.h"
 
 #define STABLE_MS 10000u /* A daemon that exits sooner after its start is restarted with a longer delay. */
 #define RESTART_MS 100u
@@ -88,6 +89,7 @@ bool supervisor_open(struct supervisor *supervisor)
     (void)sigprocmask(SIG_BLOCK, &signals, NULL);
     (void)signal(SIGCHLD, SIG_DFL);
     (void)signal(SIGPIPE, SIG_IGN);
+    log_start_console();
     *supervisor = (struct supervisor){.signal_fd = signalfd(-1, &signals, SFD_NONBLOCK | SFD_CLOEXEC)};
     if (supervisor->signal_fd >= 0 && pipe2(supervisor->log_pipe, O_CLOEXEC) == 0 &&
         fcntl(supervisor->log_pipe[0], F_SETFL, O_NONBLOCK) == 0)

@@ -9,6 +9,7 @@
 #include <unistd.h>
 #include <wchar.h>
 
+#include "common/base/console.h"
 #include "common/base/file.h"
 #include "common/base/mem.h"
 #include "common/base/utf8.h"
@@ -101,31 +102,39 @@ static size_t unfinished_bytes(struct text text)
     return 0;
 }
 
+/* Commands check standard output for write errors. Standard error must not block `perun run` or a daemon. */
+static bool write_text(int fd, struct text text)
+{
+    if (fd == STDOUT_FILENO) return file_write(fd, text.data, text.length);
+    console_print(fd, text);
+    return true;
+}
+
 static ssize_t write_sanitized(void *arg, const char *data, size_t length)
 {
     struct sanitizer *sanitizer = arg;
-    /* `perun test` redirects the descriptor after the wrapper is installed. */
-    if (!isatty(sanitizer->fd)) return file_write(sanitizer->fd, data, length) ? (ssize_t)length : 0;
+    /* `perun test` and `perun run` redirect the descriptor after the wrapper is installed. */
+    if (!isatty(sanitizer->fd)) return write_text(sanitizer->fd, text_slice(data, length)) ? (ssize_t)length : 0;
     OWNED(text_builder) all = sanitizer->pending, shown = {0};
     text_append(&all, text_slice(data, length));
     size_t whole = all.length - unfinished_bytes(text_builder_view(&all));
     sanitizer->pending = (struct text_builder){0};
     if (whole < all.length) text_append(&sanitizer->pending, text_slice(all.data + whole, all.length - whole));
     append_sanitized(&shown, text_slice(all.data, whole), true);
-    return file_write(sanitizer->fd, shown.data, shown.length) ? (ssize_t)length : 0;
+    return write_text(sanitizer->fd, text_builder_view(&shown)) ? (ssize_t)length : 0;
 }
 
 static void wrap_stream(struct sanitizer *sanitizer, FILE **file, int buffering)
 {
-    if (!isatty(sanitizer->fd)) return;
-    *file = sanitizer->file = fopencookie(sanitizer, "w", (cookie_io_functions_t){.write = write_sanitized});
+    *file = fopencookie(sanitizer, "w", (cookie_io_functions_t){.write = write_sanitized});
     INVARIANT(*file != NULL);
+    if (isatty(sanitizer->fd)) sanitizer->file = *file;
     (void)setvbuf(*file, NULL, buffering, 0);
 }
 
 void screen_install_sanitizer(void)
 {
-    wrap_stream(&sanitizers[0], &stdout, _IOLBF);
+    if (isatty(STDOUT_FILENO)) wrap_stream(&sanitizers[0], &stdout, _IOLBF);
     wrap_stream(&sanitizers[1], &stderr, _IONBF);
 }
 
@@ -139,7 +148,7 @@ void screen_write_raw(const char *text, FILE *out)
     if (!screen_is_terminal(out))
         fputs(text, out);
     else if (fflush(out) == 0)
-        (void)!file_write(sanitizers[out == sanitizers[1].file].fd, text, strlen(text));
+        (void)write_text(sanitizers[out == sanitizers[1].file].fd, text_of(text));
 }
 
 size_t screen_width(struct text text)

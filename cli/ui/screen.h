@@ -22,7 +22,7 @@ void screen_append_truncated(struct text_builder *out, struct text text, size_t 
  * UTF-8 become "?". Unicode control characters become escapes such as "\u202e". */
 void screen_sanitize(struct text_builder *line);
 /* Wraps stdout and stderr so that all further terminal output is sanitized, except for tabs and line endings. Output to
- * files and pipes is unchanged. */
+ * files and pipes is unchanged. Standard error then prints through common/base/console.h. */
 void screen_install_sanitizer(void);
 bool screen_is_terminal(FILE *out);
 /* Writes `text` without sanitizing it, for colours and cursor movement. Any untrusted parts must already be

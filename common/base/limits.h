@@ -232,4 +232,5 @@
 /* Reserve that lets each stream emit one payload after LIMIT_OUTPUT_BYTES_MAX is used up, so that a runaway stream
  * cannot suppress the others. */
 #define LIMIT_OUTPUT_RESERVE_BYTES (16u << 20)
+#define LIMIT_CONSOLE_QUEUE_BYTES (4u << 20) /* Text that waits for the reader of stdout, and again of stderr. */
 #define LIMIT_LOG_LINES_PER_S 100u /* Lines from .print and .log, per pipeline. */

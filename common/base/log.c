@@ -1,10 +1,13 @@
 /* Formats log events as text or JSON lines. */
 #include "common/base/log.h"
 
+#include <errno.h>
+#include <inttypes.h>
 #include <stdio.h>
+#include <unistd.h>
 
 #include "common/base/clock.h"
-#include "common/base/file.h"
+#include "common/base/console.h"
 #include "common/base/text.h"
 #include "common/base/utf8.h"
 
@@ -38,6 +41,17 @@ void log_configure(const struct log_options *options)
     settings.level = options->level;
     settings.fd = options->fd;
     snprintf(settings.node, sizeof settings.node, "%s", options->node == NULL ? "-" : options->node);
+}
+
+static void log_skipped_lines(int fd, uint64_t total, int error)
+{
+    log_event(EVENT_LINES_SKIPPED, "stream=%s total=%" PRIu64 " cause=%s", fd == STDOUT_FILENO ? "stdout" : "stderr",
+              total, log_quote(error == EAGAIN ? "the terminal or pipe is not reading fast enough" : strerror(error)));
+}
+
+void log_start_console(void)
+{
+    console_start(log_skipped_lines);
 }
 
 bool log_is_on(enum log_level level)
@@ -139,7 +153,7 @@ static void write_line(enum log_level level, enum event event, const char *all)
         line[length++] = '}';
     }
     line[length++] = '\n';
-    (void)!file_write(settings.fd, line, length); /* A logging failure must not stop the process. */
+    console_print(settings.fd, text_slice(line, length));
 }
 
 void log_event(enum event event, const char *format, ...)

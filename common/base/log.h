@@ -24,6 +24,8 @@ struct log_options {
 };
 
 void log_configure(const struct log_options *options);
+/* Calls console_start, so that printing never blocks. Skipped lines are logged. For processes that run for long. */
+void log_start_console(void);
 bool log_is_on(enum log_level level);
 /* Logs an event. `format` must produce zero or more space-separated `key=value` pairs. Pass values through log_quote if
  * they may contain spaces, quotes, "=" or control characters. Text before a tab is appended to the event's message, as

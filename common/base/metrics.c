@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "common/base/map.h"
+#include "common/base/console.h"
 #include "common/base/mem.h"
 
 #define BUCKETS_MAX 10
@@ -282,6 +283,8 @@ void metrics_collect_process(struct metrics *metrics)
                    (double)(usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6;
     metric_set(metrics_gauge(metrics, "process_resident_memory_bytes", "Resident memory.", ""), resident_bytes());
     metric_set(metrics_counter(metrics, "process_cpu_seconds_total", "CPU time used.", ""), cpu_s);
+    metric_set(metrics_counter(metrics, "perun_lines_skipped_total", "Lines that could not be printed.", ""),
+               (double)console_skipped_lines());
     metric_set(metrics_gauge(metrics, "process_open_fds", "Open file descriptors.", ""), open_fds());
     metric_set(metrics_gauge(metrics, "process_max_fds", "Maximum number of open file descriptors.", ""),
                (double)limit.rlim_cur);

@@ -13,6 +13,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "common/base/console.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
@@ -136,6 +137,7 @@ static void on_ping(struct thread_task *task)
 static void abort_process(void *arg UNUSED)
 {
     fputs("perun: aborting because a data thread made no progress within --watchdog-timeout\n", stderr);
+    console_flush();
     abort();
 }
 

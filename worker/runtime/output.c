@@ -1,9 +1,8 @@
 /* The data path from the engine to the sinks. Once buffers have grown, it makes no allocation, lock or system call per
  * event. */
-#include <errno.h>
 #include <unistd.h>
 
-#include "common/base/file.h"
+#include "common/base/console.h"
 #include "common/base/log.h"
 #include "common/engine/store/key.h"
 #include "worker/runtime/runtime.h"
@@ -57,11 +56,7 @@ static void instance_print(struct instance *instance, struct bytes json)
     for (size_t i = 0; i < json.length; i++)
         if (json.data[i] != '\n' && json.data[i] != '\r') text_append_char(&line, (char)json.data[i]);
     text_append_char(&line, '\n');
-    bool had_failed = instance->data->has_print_failed;
-    instance->data->has_print_failed = !file_write(STDOUT_FILENO, line.data, line.length);
-    if (instance->data->has_print_failed && !had_failed)
-        log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=stdout cause=%s", log_quote(instance->label),
-                  log_quote(strerror(errno)));
+    console_print(STDOUT_FILENO, text_builder_view(&line));
 }
 static void instance_capture(struct injection *injection, const struct pipeline_output *output)
 {

@@ -364,7 +364,6 @@ struct instance_data {
     void (*on_caught_up)(struct instance *instance); /* Called when the input backlog becomes empty. */
     void (*on_fetched)(struct instance *instance); /* Called when a fetch of retained messages has ended. */
     struct output_id last_output_id;
-    bool has_print_failed; /* The last event of a terminal stream could not be printed. */
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
     struct listening listening;

@@ -1,7 +1,10 @@
 """Tests `perun init` and the site that `perun run` supervises: its state, its files and its processes."""
+import contextlib
+import fcntl
 import json
 import os
 import pathlib
+import re
 import signal
 import socket
 import subprocess
@@ -329,6 +332,41 @@ def test_text_has_imports_files_a_budget_and_a_key_and_stdout_has_only_results(t
         assert "1MiB" in perun(tmp_path, "export", "--server", site.url, "--api-key", "k").stdout
         wait_until((tmp_path / "stdout").read_text, what="a result")
     assert {json.loads(line)["name"] for line in (tmp_path / "stdout").read_text().splitlines()} == {"one"}
+
+
+def test_a_blocked_pipe_stops_no_rule_and_every_line_is_printed_or_counted(plant, tmp_path):
+    """The pipe is both standard output and standard error, and is full before the site starts."""
+    source, count = 'stream S = E.from(plant, topic: "in").where(pad != null)', 120
+    (plant.site / "printer.vpl").write_text(f"{source}.emit(printed: pad)")
+    (plant.site / "sink.vpl").write_text(f"connector tty = console()\n{source}.emit(sunk: i).print(i).to(tty)")
+    os.mkfifo(tmp_path / "pipe")
+    pipe, received = os.open(tmp_path / "pipe", os.O_RDWR | os.O_NONBLOCK), bytearray()
+    os.write(pipe, b"\n" * fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ))
+    site = Site(tmp_path, "site", "--watch")
+    site.argv = ["sh", "-c", 'exec "$@" >pipe 2>&1', "sh", *site.argv]
+
+    def has_all_lines():
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                received.extend(os.read(pipe, 1 << 20))
+        totals = re.findall(rb"stream=stdout total=(\d+)", received)
+        is_counted = totals and received.count(b'"printed"') + int(totals[-1]) == count
+        return is_counted and b'"sunk":%d}' % (count - 1) in received
+
+    try:
+        site.start()
+        wait_until(lambda: site.api.get("pipeline-groups/site").json["status"] == "running", what="the rules")
+        os.kill(site.worker_pid, signal.SIGKILL)  # The supervisor prints a warning, and must restart the worker.
+        for i in range(count):
+            assert plant.exchange(v=1, i=i, pad="x" * 50000)["n"] == i + 1
+        (plant.site / "total.vpl").write_text(TOTAL.replace(".to(", ".emit(n: -n).to("))
+        wait_until(lambda: plant.exchange(v=0)["n"] == -count, what="the saved file to be applied")
+        wait_until(has_all_lines, what="the lines and their count")
+        assert re.findall(rb'"sunk":(\d+)', received) == [b"%d" % i for i in range(count)]
+        assert received.count(b'"printed"') < count and b"the worker was killed by signal 9" in received
+    finally:
+        site.stop()
+        os.close(pipe)
 
 
 def test_a_site_without_a_rule_exits(tmp_path):

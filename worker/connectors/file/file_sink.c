@@ -1,19 +1,24 @@
-/* The console and file sinks for local runs. They write one output per line, with one write call per batch. The write
- * blocks on a full pipe, as is usual for command-line tools. After a write error, the outputs stay queued, and
- * the next connection attempt continues at the first unwritten byte. */
+/* The console and file sinks for local runs. They write one output per line, with one write call per batch. After a
+ * write error, the outputs stay queued, and the next connection attempt continues at the first unwritten byte. A
+ * terminal or a pipe on standard output is written by the console's thread, and the outputs stay queued until it has
+ * done so. */
 #include <errno.h>
 #include <fcntl.h>
 #include <unistd.h>
 
+#include "common/base/console.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "worker/connectors/api/sink_queue.h"
 #include "worker/connectors/file/file_sink.h"
 
+#define CONSOLE_POLL_MS 10
+
 enum file_phase {
     FILE_IDLE,
     FILE_CONNECTING, /* The next wake-up opens the file and writes the queued outputs. */
     FILE_UP,
+    FILE_DRAINING, /* A close waits for the console until `drain_until_ms`. */
     FILE_FAILED, /* The next wake-up reports `error`. */
     FILE_CLOSED, /* The next wake-up frees the sink. */
 };
@@ -26,6 +31,10 @@ struct sink {
     int error; /* The errno of the last failure. */
     struct bytes_buffer lines; /* The payloads in the outbox, each followed by a line break. */
     size_t written; /* Bytes of `lines` that are already in the file. */
+    uint64_t ticket; /* Of the text that the console is printing, or 0. */
+    size_t printing; /* The length of that text, which follows the written bytes. */
+    uv_timer_t timer; /* Polls the console while it has to print. */
+    uint64_t drain_until_ms;
 };
 
 static struct sink *sink_of(struct connection *connection)
@@ -77,8 +86,24 @@ static int sink_publish(struct connection *connection, const struct connection_p
     sink_queue_append(&sink->queue, &line);
     return 0;
 }
-/* Writes as much as possible, and settles the outputs whose lines are complete. */
-static void sink_write(struct sink *sink)
+static void on_timer(uv_timer_t *timer)
+{
+    sink_queue_wake(&container_of(timer, struct sink, timer)->queue);
+}
+static void write_to_console(struct sink *sink)
+{
+    int status = sink->ticket == 0 ? EAGAIN : console_status(sink->fd, sink->ticket);
+    if (status == 0) sink->written += sink->printing;
+    if (status != EAGAIN) sink->ticket = 0;
+    if (status != EAGAIN && status != 0) sink_fail(sink, status);
+    if (sink->written == sink->lines.length || sink->phase == FILE_FAILED) return;
+    if (sink->ticket == 0) {
+        sink->printing = sink->lines.length - sink->written;
+        sink->ticket = console_submit(sink->fd, text_slice((char *)sink->lines.data + sink->written, sink->printing));
+    }
+    if (!uv_is_active((uv_handle_t *)&sink->timer)) (void)uv_timer_start(&sink->timer, on_timer, CONSOLE_POLL_MS, 0);
+}
+static void write_to_file(struct sink *sink)
 {
     while (sink->written < sink->lines.length && sink->phase != FILE_FAILED) {
         ssize_t count = write(sink->fd, sink->lines.data + sink->written, sink->lines.length - sink->written);
@@ -87,6 +112,14 @@ static void sink_write(struct sink *sink)
         else if (count == 0 || errno != EINTR)
             sink_fail(sink, count == 0 ? EIO : errno);
     }
+}
+/* Writes as much as possible, and settles the outputs whose lines are complete. */
+static void sink_write(struct sink *sink)
+{
+    if (sink->path == NULL && console_is_queued(sink->fd))
+        write_to_console(sink);
+    else
+        write_to_file(sink);
     size_t complete = 0;
     struct outbox_item item;
     while (outbox_peek(&sink->queue.outbox, &item) && complete + item.payload.length < sink->written) {
@@ -132,17 +165,34 @@ static void sink_report_failure(struct sink *sink)
     sink->phase = FILE_IDLE;
     sink_queue_retry(&sink->queue, sink->fd < 0 ? CONNECTION_REFUSED : CONNECTION_BUSY, text_builder_cstr(&reason));
 }
-static void on_close(struct sink_queue *queue)
+static void on_timer_closed(uv_handle_t *timer)
 {
-    struct sink *sink = sink_of(&queue->base);
+    struct sink *sink = container_of((uv_timer_t *)timer, struct sink, timer);
     if (sink->path != NULL && sink->fd >= 0) (void)close(sink->fd);
     bytes_buffer_free(&sink->lines);
-    sink_queue_free(queue, sink);
+    sink_queue_free(&sink->queue, sink);
+}
+static void on_close(struct sink_queue *queue)
+{
+    uv_close((uv_handle_t *)&sink_of(&queue->base)->timer, on_timer_closed);
+}
+static void sink_finish(struct sink *sink)
+{
+    sink->phase = FILE_CLOSED;
+    sink_queue_close(&sink->queue);
+}
+static void sink_drain(struct sink *sink)
+{
+    sink_write(sink);
+    bool can_continue = sink->phase == FILE_DRAINING && uv_now(sink->timer.loop) < sink->drain_until_ms;
+    if (sink->lines.length == 0 || !can_continue) sink_finish(sink);
 }
 static void on_wake(struct sink_queue *queue)
 {
     struct sink *sink = sink_of(&queue->base);
     if (sink->phase == FILE_CONNECTING) sink_try_connect(sink);
+    if (sink->phase == FILE_UP) sink_write(sink);
+    if (sink->phase == FILE_DRAINING) sink_drain(sink);
     if (sink->phase == FILE_FAILED) sink_report_failure(sink);
 }
 static const struct sink_queue_ops queue_ops = {.waiting_max = 1000, .on_wake = on_wake, .on_close = on_close};
@@ -152,6 +202,7 @@ static struct connection *sink_new(const struct connection_options *options, con
     struct sink *sink = mem_zalloc(sizeof *sink);
     sink_queue_init(&sink->queue, path == NULL ? &console_class : &file_class, options, &queue_ops);
     sink->path = path;
+    (void)uv_timer_init(&options->thread->loop, &sink->timer);
     sink->fd = path == NULL ? STDOUT_FILENO : -1;
     return &sink->queue.base;
 }
@@ -191,11 +242,16 @@ static void sink_disconnect(struct connection *connection)
 {
     sink_of(connection)->phase = FILE_IDLE;
 }
-static void sink_close(struct connection *connection, enum connection_close how, uint32_t timeout_ms UNUSED)
+static void sink_close(struct connection *connection, enum connection_close how, uint32_t timeout_ms)
 {
-    if (how != CONNECTION_ABANDON) sink_flush(connection);
-    sink_of(connection)->phase = FILE_CLOSED;
-    sink_queue_close(&sink_of(connection)->queue);
+    struct sink *sink = sink_of(connection);
+    if (how == CONNECTION_ABANDON || sink->phase != FILE_UP) {
+        sink_finish(sink);
+        return;
+    }
+    sink->phase = FILE_DRAINING;
+    sink->drain_until_ms = uv_now(sink->timer.loop) + timeout_ms;
+    sink_drain(sink);
 }
 
 static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sink_queue_is_full, .flush = sink_flush};
