@@ -392,6 +392,7 @@ static void read_sequence_number(const struct pipeline *p, struct pipeline_resul
 }
 
 #define BYTE_ORDER_MARK "\xef\xbb\xbf"
+#define CONTEXT_BYTES_MAX (32u << 20) /* The topic and headers of a message, multiplied by its number of events. */
 
 static void read_original_noinline(struct pipeline *p, struct text source, struct text payload,
                                    struct pipeline_result *result);
@@ -488,6 +489,12 @@ static void read_element(struct pipeline *p, struct pipeline_result *result)
     result->has_more = has_more;
 }
 
+/* Every event can copy the topic and headers into an output, a dead letter or the state. */
+static bool is_context_too_large(const struct pipeline *p, uint32_t events_count)
+{
+    return events_count * stream_context_bytes(p) > CONTEXT_BYTES_MAX;
+}
+
 /* Prepares to read an array of objects as one event per element. Returns SCAN_NOT_OBJECT if the text is not such an
  * array. */
 static enum scan_status open_array(struct pipeline *p, struct text source)
@@ -501,6 +508,7 @@ static enum scan_status open_array(struct pipeline *p, struct text source)
         if (count == LIMIT_PAYLOAD_EVENTS_MAX) return SCAN_TOO_LARGE;
         bytes_buffer_append(&p->input.elements, &(struct element){.json = element.text}, sizeof(struct element));
     }
+    if (is_context_too_large(p, count)) return SCAN_TOO_LARGE;
     p->input.pending.format = FORMAT_NATIVE;
     p->input.pending.elements_count = count;
     return SCAN_OK;
@@ -716,8 +724,10 @@ static void select_format(struct pipeline *p, uint32_t format)
 /* Decodes a payload in p->input.format and prepares to read its elements. */
 static void open_decoded(struct pipeline *p, struct text payload, bool may_publish)
 {
-    const struct codec_output *out = p->formats.decoded;
+    struct codec_output *out = p->formats.decoded;
     formats_decode(p, p->input.format, payload, may_publish);
+    if (is_context_too_large(p, out->count))
+        codec_reject(out, CODEC_TOO_LARGE, "the topic and headers are too long for %u events", out->count);
     p->input.elements.length = 0;
     struct element *elements = (void *)bytes_buffer_reserve(&p->input.elements, out->count * sizeof *elements);
     for (uint32_t i = 0; i < out->count; i++) {

@@ -144,6 +144,7 @@ static bool finish_payload(struct pipeline *p, bool is_written, struct bytes *pa
 {
     if (UNLIKELY(p->current.is_incomplete) && is_written && !mark_incomplete(p, payload)) return false;
     if (LIKELY(is_written && work_charge_output(&p->vm.work, p->program->streams_count, payload->length))) return true;
+    work_record_reread(&p->vm.work, is_written ? payload->length : p->output.payload.length);
     p->counters.outputs_dropped_size++;
     return drop_output(p, "output is too large", PROGRAM_NONE);
 }
@@ -223,8 +224,10 @@ __attribute__((noinline)) static void report_invalid_output(struct pipeline *p, 
     struct bytes payload = {0};
     if (p->options.on_invalid_output == NULL) return;
     if (!write_payload(p, event, &payload) ||
-        !work_charge_output(&p->vm.work, p->program->streams_count, payload.length))
+        !work_charge_output(&p->vm.work, p->program->streams_count, payload.length)) {
+        work_record_reread(&p->vm.work, event->kind == EVENT_ORIGINAL ? 0 : p->output.payload.length);
         payload = bytes_of("", 0);
+    }
     p->options.on_invalid_output(p->options.self, output->connector, output->topic, payload,
                                  reason_format_failure(p, false));
 }

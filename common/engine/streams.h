@@ -504,6 +504,12 @@ static inline void stream_begin(struct pipeline *p, uint32_t stream)
     p->vm.work.stream = stream;
     p->current.key.length = 0;
 }
+/* Returns the size of the topic and headers, which every event of a message can read. */
+static inline uint64_t stream_context_bytes(const struct pipeline *p)
+{
+    bool has_headers = p->program->reads_metadata && p->vm.metadata != NULL;
+    return (p->vm.topic == NULL ? 0 : p->vm.topic->length) + (has_headers ? p->vm.metadata->headers.length : 0);
+}
 /* Marks the stage's results if a limit has interrupted it. Call it after updating state and before building a result.
  * work.is_interrupted must be cleared whenever control passes to an operator. */
 static inline void stage_check_interrupt(struct pipeline *p, struct stage *stage)

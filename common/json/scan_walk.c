@@ -9,28 +9,24 @@ static const char *skip_whitespace(const char *at, const char *end)
     return at;
 }
 
-/* Returns the position of a string's closing quote. `at` points just after the opening quote. */
-static const char *string_end(const char *at, const char *end, bool *has_escapes)
+/* Returns the position of a string's closing quote. `at` points just after the opening quote. A quote is escaped if an
+ * odd number of backslashes precedes it. */
+static const char *string_end(const char *at, const char *end)
 {
-    *has_escapes = false;
-    for (;; at++) {
-        const char *quote = memchr(at, '"', (size_t)(end - at));
-        if (quote == NULL) return end; /* Cannot happen for validated input, but stay within bounds anyway. */
-        const char *backslash = memchr(at, '\\', (size_t)(quote - at));
-        if (backslash == NULL) return quote;
-        *has_escapes = true;
-        at = backslash + 1;
-        if (at >= end) return end;
+    for (const char *quote; (quote = memchr(at, '"', (size_t)(end - at))) != NULL; at = quote + 1) {
+        const char *backslashes = quote;
+        while (backslashes > at && backslashes[-1] == '\\') backslashes--;
+        if ((quote - backslashes) % 2 == 0) return quote;
     }
+    return end; /* Cannot happen for validated input, but stay within bounds anyway. */
 }
 
 static const char *container_end(const char *at, const char *end)
 {
     uint32_t depth = 0;
-    bool has_escapes;
     for (; at < end; at++) {
         if (*at == '"')
-            at = string_end(at + 1, end, &has_escapes);
+            at = string_end(at + 1, end);
         else if (*at == '{' || *at == '[')
             depth++;
         else if ((*at == '}' || *at == ']') && --depth == 0)
@@ -44,10 +40,9 @@ static const char *read_value(const char *at, const char *end, struct scan_value
     const char *start = at;
     if (at == end) return NULL;
     if (*at == '"') {
-        bool has_escapes;
-        at = string_end(at + 1, end, &has_escapes);
-        out->kind = has_escapes ? SCAN_ESCAPED : SCAN_STRING;
+        at = string_end(at + 1, end);
         out->text = text_slice(start + 1, (size_t)(at - start - 1));
+        out->kind = memchr(out->text.data, '\\', out->text.length) != NULL ? SCAN_ESCAPED : SCAN_STRING;
         return at + (at < end);
     }
     if (*at == '{' || *at == '[') {

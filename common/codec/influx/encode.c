@@ -10,8 +10,17 @@
 
 #define FLATTENED_ELEMENTS_MAX 64u /* A longer array is a series of samples, which should not become fields. */
 
+struct key_tags { /* The components of the key that were written as tags. */
+    struct key_tag {
+        struct text name;
+        struct scan_value value;
+    } items[LIMIT_VPL_ITEMS_MAX];
+    uint32_t count;
+};
+
 struct writer {
     const struct codec_event *event;
+    struct key_tags *key_tags;
     struct text_builder *out, *why;
     struct text_builder *path; /* The name of the current field, such as "meter.watts". */
     char separator; /* Precedes the next field. */
@@ -114,8 +123,11 @@ static bool put_key_tags(const struct writer *w, uint64_t *series)
     struct scan_value name, value;
     if (w->event->key.length == 0) return true;
     for (struct scan_cursor cursor = scan_cursor_of(w->event->key); scan_next_member(&cursor, &name, &value);) {
-        has_all &= can_be_tag(w, name.text, &value) && put_key(w, ',', name.text) &&
-                   put_name(w, plain_text(w, &value), INFLUX_NAME_SPECIALS);
+        bool is_tag = can_be_tag(w, name.text, &value) && put_key(w, ',', name.text) &&
+                      put_name(w, plain_text(w, &value), INFLUX_NAME_SPECIALS);
+        if (is_tag && w->key_tags->count < ARRAY_COUNT(w->key_tags->items))
+            w->key_tags->items[w->key_tags->count++] = (struct key_tag){name.text, value};
+        has_all &= is_tag;
         *series += hash_written(w->out, &hashed);
     }
     return has_all;
@@ -131,8 +143,9 @@ static bool is_same_value(struct scan_value a, struct scan_value b)
 
 static bool repeats_key_tag(const struct writer *w, struct text name, const struct scan_value *value)
 {
-    struct scan_value tag = scan_member(w->event->key, name);
-    return is_same_value(tag, *value) && can_be_tag(w, name, &tag);
+    for (const struct key_tag *tag = w->key_tags->items; tag < w->key_tags->items + w->key_tags->count; tag++)
+        if (text_equal(tag->name, name)) return is_same_value(tag->value, *value);
+    return false;
 }
 
 /* ---- Fields ---- */
@@ -288,7 +301,9 @@ static bool put_source(const struct writer *w)
 
 bool influx_encode(const struct codec_event *event, struct text_builder *out, struct text_builder *why)
 {
-    struct writer w = {event, out, why, event->path, ' ', event->key.length > 0, false};
+    struct key_tags key_tags;
+    key_tags.count = 0; /* An initializer would zero the whole array for every point. */
+    struct writer w = {event, &key_tags, out, why, event->path, ' ', event->key.length > 0, false};
     size_t hashed = out->length;
     if (event->source.length > 0) return put_source(&w);
     if (!text_starts_with(event->json, "{")) return fail(&w, "the argument", TEXT("payload"), "must be a map");

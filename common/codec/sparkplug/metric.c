@@ -388,14 +388,16 @@ static bool complete_metric(struct spb_reader *r, Spb__Metric *metric, uint64_t 
 {
     struct resolved resolved;
     if (!resolve(r, metric, parent, &resolved)) return true;
+    if (resolved.name.length > CODEC_RESOLVED_BYTES_MAX) return false;
     metric->name = (ProtobufCBinaryData){resolved.name.length, (uint8_t *)(uintptr_t)resolved.name.data};
     metric->datatype = (uint32_t)resolved.datatype;
     metric->has_name = metric->has_datatype = true;
     if (metric->value_case != SPB__METRIC__VALUE_STRUCTURE) return true;
     Spb__Template *template = unpack_nested(r, &spb__template__descriptor, metric->structure, depth);
     if (template == NULL) return true;
+    uint64_t path = path_of(&resolved);
     for (size_t i = 0; i < template->n_members; i++)
-        if (!complete_metric(r, template->members[i], path_of(&resolved), depth + 1)) return false;
+        if (!complete_metric(r, template->members[i], path, depth + 1)) return false;
     return pack(r, &template->base, &metric->structure);
 }
 

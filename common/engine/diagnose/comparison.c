@@ -6,6 +6,7 @@
 #include "common/base/mem.h"
 #include "common/base/payload_text.h"
 #include "common/engine/streams.h"
+#include "common/engine/value/sort.h"
 #include "common/json/scan.h"
 
 #define EXAMPLES_MAX 3u /* For each row and kind of difference. */
@@ -150,13 +151,40 @@ static struct text as_json(struct scan_value value)
     return is_string ? text_slice(value.text.data - 1, value.text.length + 2) : value.text;
 }
 
-/* Returns the field whose name is written like `key`. */
-static struct scan_value member_like(struct text object, struct scan_value key)
+struct member {
+    struct text name; /* As it is written, with its escapes. */
+    struct scan_value value;
+};
+
+static bool is_name_before(const void *a, const void *b)
 {
-    struct scan_value name, value, found = {.kind = SCAN_MISSING};
+    return text_compare(((const struct member *)a)->name, ((const struct member *)b)->name) < 0;
+}
+
+/* Fills `members` with an array of struct member that is sorted by name. */
+static void sort_members(struct text object, struct bytes_buffer *members)
+{
+    struct scan_value name, value;
     for (struct scan_cursor cursor = scan_cursor_of(object); scan_next_member(&cursor, &name, &value);)
-        if (text_equal(name.text, key.text)) found = value;
-    return found;
+        bytes_buffer_append(members, &(struct member){name.text, value}, sizeof(struct member));
+    void *scratch = bytes_buffer_reserve(members, members->length + 1);
+    sort_stable(members->data, scratch, members->length / sizeof(struct member), sizeof(struct member), is_name_before);
+}
+
+/* Returns the last field that has this name. */
+static struct scan_value find_member(const struct bytes_buffer *members, struct text name)
+{
+    const struct member *items = (const void *)members->data;
+    size_t low = 0, high = members->length / sizeof *items;
+    while (low < high) {
+        size_t middle = (low + high) / 2;
+        if (text_compare(items[middle].name, name) <= 0)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    bool is_found = low > 0 && text_equal(items[low - 1].name, name);
+    return is_found ? items[low - 1].value : (struct scan_value){.kind = SCAN_MISSING};
 }
 
 static void compare_objects(struct changes *changes, struct text old, struct text new);
@@ -175,11 +203,17 @@ static void compare_fields(struct changes *changes, struct text name, struct sca
 
 static void compare_objects(struct changes *changes, struct text old, struct text new)
 {
+    OWNED(bytes_buffer) old_members = {0}, new_members = {0};
     struct scan_value key, value, missing = {.kind = SCAN_MISSING};
-    for (struct scan_cursor cursor = scan_cursor_of(old); scan_next_member(&cursor, &key, &value);)
-        compare_fields(changes, key.text, value, member_like(new, key));
+    if (text_equal(old, new)) return;
+    sort_members(old, &old_members);
+    sort_members(new, &new_members);
+    for (struct scan_cursor cursor = scan_cursor_of(old); scan_next_member(&cursor, &key, &value);) {
+        bool is_overridden = find_member(&old_members, key.text).text.data != value.text.data;
+        if (!is_overridden) compare_fields(changes, key.text, value, find_member(&new_members, key.text));
+    }
     for (struct scan_cursor cursor = scan_cursor_of(new); scan_next_member(&cursor, &key, &value);)
-        if (member_like(old, key).kind == SCAN_MISSING) compare_fields(changes, key.text, missing, value);
+        if (find_member(&old_members, key.text).kind == SCAN_MISSING) compare_fields(changes, key.text, missing, value);
 }
 
 static bool read_object(struct text payload, struct text *object)

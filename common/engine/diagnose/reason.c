@@ -92,6 +92,7 @@ static void report_clauses(struct pipeline *p, uint32_t stream, const struct pro
     struct work *work = &p->vm.work;
     bool was_interrupted = work->is_interrupted;
     uint64_t steps_left = work->steps_left, faults = work->faults, stream_faults = work->budgets[stream].faults;
+    uint64_t steps_granted = work->steps_granted, reread_bytes = work->reread_bytes;
     uint32_t reported_branch = PROGRAM_NONE;
     void (*on_print)(void *self, const struct value *args, uint32_t args_count) = p->vm.on_print;
     work->mistyped = NULL; /* The first evaluation has already counted the values. */
@@ -106,6 +107,8 @@ static void report_clauses(struct pipeline *p, uint32_t stream, const struct pro
                                                                          : "the condition is not true")});
     p->vm.on_print = on_print;
     work->steps_left = steps_left;
+    work->steps_granted = steps_granted;
+    work->reread_bytes = reread_bytes;
     work->faults = faults;
     work->is_interrupted = was_interrupted;
     work->budgets[stream].faults = stream_faults;

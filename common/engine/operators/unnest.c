@@ -4,6 +4,10 @@
 #include "common/engine/time/time_field.h"
 
 #define COMPARISONS_PER_STEP 8u
+#define FIELD_BYTES 8u /* The cost of inheriting a field, in bytes read. */
+/* The elements may reread these multiples of the remaining output budget and of their own size. */
+#define REREADS_PER_OUTPUT_BYTE 4u
+#define REREADS_PER_ARRAY_BYTE 64u
 
 struct fields {
     const struct value_member *items;
@@ -41,7 +45,7 @@ static struct fields without_path(struct pipeline *p, struct fields fields, uint
 static struct fields inherited_fields(struct pipeline *p, const struct program_operator *op, const struct event *parent)
 {
     struct fields fields;
-    fields.items = event_fields(&p->vm.work, parent, &fields.count);
+    fields.items = event_share_fields(&p->vm.work, parent, &fields.count);
     fields = without_path(p, fields, op->path);
     if (op->element_time == NULL) return fields;
     return without(&p->vm.work, without_path(p, fields, op->element_time->value.path), &TEXT("timestamp"), 1);
@@ -146,6 +150,15 @@ static void run_element(struct pipeline *p, struct stage *stage, struct event *e
     p->current.window_end_ms = window_end_ms;
 }
 
+/* Returns the value of work->reread_bytes at which the elements of `container` have used up their allowance. All events
+ * of a message share the output budget, so their allowances do not multiply with their outputs. */
+static uint64_t reread_limit(const struct work *work, struct value container)
+{
+    uint64_t left = work->output_bytes_left;
+    left = left > LIMIT_OUTPUT_RESERVE_BYTES ? left - LIMIT_OUTPUT_RESERVE_BYTES : 0;
+    return work->reread_bytes + REREADS_PER_OUTPUT_BYTE * left + REREADS_PER_ARRAY_BYTE * value_size_bytes(container);
+}
+
 void unnest_run(struct pipeline *p, struct stage *stage, const struct event *parent)
 {
     struct work *work = &p->vm.work;
@@ -162,7 +175,8 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
     struct fields inherited = inherited_fields(p, stage->op, parent);
     stage_check_event(p, stage);
     struct key key = p->current.key;
-    uint64_t event_number = p->current.number;
+    uint64_t event_number = p->current.number, limit = reread_limit(work, container);
+    uint64_t context_bytes = key.length + stream_context_bytes(p) + (uint64_t)inherited.count * FIELD_BYTES;
     struct work_mark floor = work->floor;
     work->floor = work_mark(work); /* Protects the elements while temporary data is freed between them. */
     for (uint32_t i = 0; i < count; i++) {
@@ -174,9 +188,17 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
         p->current.number++; /* Sequences must treat the elements as different events. */
         event_init(&event, parent->type, parent->time_ms);
         event.has_parts = parent->kind == EVENT_BUILT && parent->has_parts;
+        event.is_unnested = true;
         event.lookups = parent->lookups;
         work->mistyped = &stage->mistyped;
         work->is_interrupted = false;
+        if (work->reread_bytes > limit) {
+            work_fault(work,
+                       "the elements of unnest read too much inherited data; drop large fields with .select first");
+            stage_check_event(p, stage);
+            break;
+        }
+        work_record_reread(work, context_bytes);
         struct value element = elements != NULL ? elements[i] : element_of_field(work, &members[i]);
         for (uint32_t k = 0; p->partition.is_active && k < stage->op->key_names.count; k++)
             check_partition_key(p, element, stage->op->key_names.items[k]);

@@ -15,6 +15,17 @@ const char *value_kind_name(enum value_kind kind)
     return names[kind];
 }
 
+uint64_t value_size_bytes(struct value v)
+{
+    if (v.kind != VALUE_ARRAY && v.kind != VALUE_MAP) return v.kind == VALUE_STRING ? v.count : sizeof v.integer;
+    if (v.is_source) return v.source->text.length;
+    uint64_t bytes = sizeof v.integer;
+    for (uint32_t i = 0; i < v.count && bytes <= LIMIT_OUTPUT_BYTES_MAX; i++)
+        bytes += v.kind == VALUE_ARRAY ? value_size_bytes(v.items[i]) + 1
+                                       : v.members[i].key.length + value_size_bytes(v.members[i].value) + 1;
+    return bytes;
+}
+
 /* ---- Ordering ---- */
 #define TWO_63 9223372036854775808.0
 

@@ -185,6 +185,8 @@ static inline uint64_t value_short_text(struct value v)
     return number_load_word(v.string, v.count) >> 8 * (8 - v.count);
 }
 const char *value_kind_name(enum value_kind kind); /* Returns the name that type_of() reports, such as "int". */
+/* Estimates the size of a value as JSON, without parsing it. Stops counting at about LIMIT_OUTPUT_BYTES_MAX. */
+uint64_t value_size_bytes(struct value v);
 double value_as_double(struct value number); /* Converts an int or float to the nearest double. */
 /* Return the elements of an array or the fields of a map, parsing JSON text on first access. If the container is empty
  * or the budget is exhausted, *count is 0 and the result may be NULL. */

@@ -112,6 +112,7 @@ const struct value *value_items(struct work *work, struct value array, uint32_t 
 struct key_index {
     uint32_t *slots; /* Each slot holds a field index plus 1. NULL selects the linear search. */
     uint32_t mask;
+    uint32_t probes;
 };
 #define KEYS_SEARCHED_MAX 12u
 
@@ -128,7 +129,8 @@ static bool key_index_init(struct key_index *index, struct work *work, uint32_t 
 }
 
 /* Returns the index of `key`, or `count` if the key is new. Each probe costs a step so that colliding keys cannot block
- * the thread. The index is arbitrary once the budget is exhausted. */
+ * the thread. The same limit applies to one object while step accounting is suspended. The index is arbitrary once the
+ * budget is exhausted. */
 static uint32_t key_index_add(struct key_index *index, struct work *work, const struct value_member *members,
                               uint32_t count, struct text key)
 {
@@ -139,9 +141,10 @@ static uint32_t key_index_add(struct key_index *index, struct work *work, const 
     }
     uint64_t hash = bytes_hash(BYTES_HASH_SEED, key.data, key.length);
     uint32_t slot = (uint32_t)(hash ^ hash >> 32) & index->mask;
-    for (; index->slots[slot] != 0 && work_charge(work, 1); slot = (slot + 1) & index->mask)
+    for (; index->slots[slot] != 0; slot = (slot + 1) & index->mask) {
+        if (!work_charge(work, ++index->probes < LIMIT_EVALUATION_STEPS_MAX ? 1 : UINT64_MAX)) return 0;
         if (text_equal(members[index->slots[slot] - 1].key, key)) return index->slots[slot] - 1;
-    if (index->slots[slot] != 0) return 0;
+    }
     index->slots[slot] = count + 1;
     return count;
 }

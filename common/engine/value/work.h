@@ -26,6 +26,7 @@
 /* Arena size limit. Enough for four chained streams that spend all their steps on memory. */
 #define WORK_BYTES_MAX (256u << 20)
 #define WORK_RECLAIM_BYTES (256u << 10) /* Temporary data in the arena is freed once it exceeds this size. */
+#define WORK_REREAD_BYTES_FREE 256u /* The part of each read that work_record_reread() ignores. */
 #define WORK_NO_STREAM UINT32_MAX /* Stream index used outside any stream, such as for globals and routing. */
 
 struct work_mark { /* A position in the arena. A zeroed mark is the start. */
@@ -58,6 +59,7 @@ struct work {
     uint64_t bytes_used; /* Bytes allocated from the arena. */
     struct work_mark floor; /* Allocations above this mark may be freed when the next stream starts. */
     uint64_t output_bytes_left;
+    uint64_t reread_bytes; /* The total of work_record_reread() since the pipeline started. */
     bool has_raised_output_budget; /* The output budget has been raised because this input releases buffered events. */
     /* Set whenever a limit prevents work, even if the fault was counted earlier. See stage_check_interrupt(). */
     bool is_interrupted;
@@ -127,6 +129,15 @@ static inline bool work_charge(struct work *work, uint64_t steps)
 static inline void work_record(struct work *work, uint64_t steps)
 {
     work->steps_granted += steps;
+}
+/* Records that an element of `.unnest` reads data that the other elements can read too. Without a limit on these bytes,
+ * the cost would be the product of the array's length and the size of the rest of the message. The output budget
+ * limits outputs, so only those that are dropped count. */
+static inline void work_record_reread(struct work *work, uint64_t bytes)
+{
+    if (bytes <= WORK_REREAD_BYTES_FREE) return;
+    work->reread_bytes += bytes - WORK_REREAD_BYTES_FREE;
+    work_record(work, bytes / WORK_BYTES_PER_STEP);
 }
 /* Tops up the step budget for an event emitted by a stateful operator or by `.process`. */
 static inline void work_refill(struct work *work)

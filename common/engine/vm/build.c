@@ -160,8 +160,9 @@ __attribute__((noinline)) static bool run_all(const struct build *build, struct 
 {
     const struct event *event = vm->event;
     uint64_t steps_left = work_suspend(&vm->work);
-    built->fields = event_fields(&vm->work, event, &built->fields_count);
+    built->fields = event_share_fields(&vm->work, event, &built->fields_count);
     built->has_parts = event->kind == EVENT_BUILT && event->has_parts;
+    built->is_unnested = event->kind == EVENT_BUILT && event->is_unnested;
     bool is_out_of_memory = work_is_exhausted(&vm->work);
     work_resume(&vm->work, steps_left);
     return !is_out_of_memory && (build->op->items_count == 0 || add_items(build, vm, built));

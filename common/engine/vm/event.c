@@ -130,8 +130,9 @@ __attribute__((noinline)) static struct value find_path(struct work *work, const
     const struct program_path *path = &program->paths[index];
     if (event->kind != EVENT_BUILT) return event->cache[index] = read_path(work, event, path, event->nested[index]);
     if (event->has_parts && event->captures != NULL) return read_number(event_captured(work, event, index));
-    return event->has_parts ? part_path(work, event, path)
-                            : follow_path(work, built_field(event, path->segments[0]), path);
+    struct value found = event->has_parts ? part_path(work, event, path) : built_field(event, path->segments[0]);
+    if (UNLIKELY(event->is_unnested)) work_record_reread(work, value_size_bytes(found));
+    return event->has_parts ? found : follow_path(work, found, path);
 }
 
 __attribute__((noinline)) static struct value read_long_number(struct text text, struct value *cached)
@@ -223,11 +224,19 @@ static const struct value_member *scanned_fields(struct work *work, const struct
     return fields;
 }
 
-const struct value_member *event_fields(struct work *work, const struct event *event, uint32_t *count)
+const struct value_member *event_share_fields(struct work *work, const struct event *event, uint32_t *count)
 {
     if (event->kind != EVENT_BUILT) return scanned_fields(work, event, count);
     *count = event->fields_count;
     return event->fields;
+}
+
+const struct value_member *event_fields(struct work *work, const struct event *event, uint32_t *count)
+{
+    if (UNLIKELY(event->kind == EVENT_BUILT && event->is_unnested))
+        work_record_reread(work, value_size_bytes((struct value){
+                                     .kind = VALUE_MAP, .count = event->fields_count, .members = event->fields}));
+    return event_share_fields(work, event, count);
 }
 
 /* ---- Serialization ---- */
@@ -360,7 +369,7 @@ __attribute__((noinline)) static bool append_built(struct work *work, const stru
 {
     uint32_t count;
     uint64_t steps_left = work_suspend(work);
-    const struct value_member *fields = event_fields(work, event, &count);
+    const struct value_member *fields = event_share_fields(work, event, &count);
     const struct value *timestamp = find_timestamp(fields, count);
     size_t length_max = out->length + LIMIT_PAYLOAD_BYTES_MAX;
     bool is_ok = true;
@@ -395,7 +404,7 @@ bool event_append_fields(struct work *work, const struct event *event, struct te
 {
     uint32_t count;
     uint64_t steps_left = work_suspend(work);
-    const struct value_member *fields = event_fields(work, event, &count);
+    const struct value_member *fields = event_share_fields(work, event, &count);
     size_t length_max = out->length + LIMIT_PAYLOAD_BYTES_MAX;
     bool is_ok = true;
     text_append_char(out, '{');

@@ -54,6 +54,7 @@ struct event { /* An event owns no memory. Its pointers are valid at most until 
     const struct value_member *fields; /* Numbers may still be unparsed (VALUE_UNSET). */
     uint32_t fields_count;
     bool has_parts; /* True for a join or match result, whose fields ("parts") are events or arrays of events. */
+    bool is_unnested; /* The event shares fields with the other elements of an array. See work_record_reread(). */
     /* Replaces `fields` in a join or match result if the program reads only individual fields. Otherwise NULL. */
     const struct event_captures *captures;
     const struct event_template *json_template; /* NULL selects the generic serializer. */
@@ -69,7 +70,7 @@ static inline void event_init(struct event *event, struct text type, int64_t tim
     event->lookups = NULL;
     event->fields = NULL;
     event->fields_count = 0;
-    event->has_parts = false;
+    event->has_parts = event->is_unnested = false;
     event->captures = NULL;
     event->json_template = NULL;
 }
@@ -112,6 +113,9 @@ struct value event_as_part(struct work *work, const struct event *event);
 /* Returns all fields except `event_type`, in order and without duplicates. Null fields are included, and numbers may be
  * unparsed (VALUE_UNSET). Sets *count to 0 and may return NULL if there are no fields or the budget is exhausted. */
 const struct value_member *event_fields(struct work *work, const struct event *event, uint32_t *count);
+/* Like event_fields(), but does not call work_record_reread(). Use it to pass the fields on without reading their
+ * content, and where a read must not affect the results. */
+const struct value_member *event_share_fields(struct work *work, const struct event *event, uint32_t *count);
 /* Appends the payload to publish. An original event is copied unchanged. Other events are serialized as
  * {"event_type":...,"timestamp":...,fields}. Returns false if the event is too large or too deeply nested. */
 bool event_append_json(struct work *work, const struct event *event, struct text_builder *out);

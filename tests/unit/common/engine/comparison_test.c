@@ -155,6 +155,13 @@ TEST(alarm_transitions_are_compared_without_reminders)
                  "raised 0/2/3/0 cleared 2/0/1/0 differs");
 }
 
+TEST(nested_fields_are_paired_by_name_in_any_order)
+{
+    check_report((struct scenario){FROM ".emit(m: {z: 1, a: n, gone: 1, k: 2})",
+                                   FROM ".emit(m: {k: 2, added: 1, a: n + 1, z: 1})", 2, 100, MUCH_MEMORY},
+                 "S 0/0/0/2 m.a=2 m.gone=2 m.added=2 differs");
+}
+
 TEST(the_nanoseconds_that_make_points_unique_are_no_difference)
 {
 #define POINTS ".emit(n).to(M, topic: \"x\", format: \"influx\")"

@@ -276,6 +276,22 @@ TEST(fields_and_elements_are_iterated_in_order)
     CHECK(!scan_next_element(&cursor, &value));
 }
 
+TEST(a_string_ends_at_the_first_quote_after_an_even_number_of_backslashes)
+{
+    static const char *const pieces[] = {"a", "\\\\", "\\\"", "\\n"};
+    for (uint32_t choice = 0; choice < 1024; choice++) {
+        OWNED(text_builder) content = {0}, json = {0};
+        struct scan_value value;
+        for (uint32_t shift = 0; shift < 10; shift += 2) text_append_cstr(&content, pieces[choice >> shift & 3]);
+        text_append_format(&json, "[[\"%s\"],\"%s\",7]", content.data, content.data);
+        struct scan_cursor cursor = scan_cursor_of(text_builder_view(&json));
+        CHECK(scan_next_element(&cursor, &value) && value.text.length == content.length + 4);
+        CHECK(scan_next_element(&cursor, &value) && value.kind == (choice == 0 ? SCAN_STRING : SCAN_ESCAPED));
+        CHECK_TEXT(value.text, content.data);
+        CHECK(scan_next_element(&cursor, &value) && value.kind == SCAN_NUMBER);
+    }
+}
+
 TEST(escapes_are_resolved_and_lone_surrogates_replaced)
 {
     char out[64];
