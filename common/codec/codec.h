@@ -22,6 +22,7 @@ struct codec_input { /* Borrowed until the output has been consumed. */
     int64_t now_ms; /* The arrival time. */
     uint64_t state_bytes_max; /* A stateful codec does not grow beyond this size. */
     bool may_reply; /* The caller publishes the reply in the output. */
+    bool has_all_messages; /* A filter without a reply_problem matches, so no message of the sender is left out. */
 };
 
 struct codec_layout { /* The fields that play each role in a point. Borrows its memory. */
@@ -61,6 +62,8 @@ struct codec_state_ops {
     /* Appends an equivalent payload that can be decoded without the state. Appends nothing if the message does not
      * depend on the state. Returns false if the result would exceed CODEC_RESOLVED_BYTES_MAX. */
     bool (*resolve)(const void *self, const struct codec_input *in, struct bytes_buffer *out);
+    /* Returns true and appends the cause if a missed message may have made the state of a sender outdated. */
+    bool (*describe_stale)(const void *self, struct text_builder *out);
 };
 
 struct codec_ops {

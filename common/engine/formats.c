@@ -31,6 +31,8 @@ void formats_open(struct pipeline *p)
     p->formats.count = FORMAT_NATIVE + 1;
     for (struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count; source++) {
         uint64_t id = id_of(p, source->from);
+        const struct codec_ops *ops = source->from->format.type->ops;
+        source->has_all_messages = ops->reply_problem != NULL && ops->reply_problem(source->from->topic) == NULL;
         source->declared_format = find_format(p, id);
         if (source->declared_format < p->formats.count) continue;
         OWNED(text_builder) why = {0};
@@ -71,6 +73,13 @@ static const struct source *replying_source(const struct pipeline *p, uint32_t f
     return NULL;
 }
 
+static bool has_all_messages(const struct pipeline *p, uint32_t format)
+{
+    for (uint32_t i = 0; i < p->matched.sources_count; i++)
+        if (p->matched.sources[i]->format == format && p->matched.sources[i]->has_all_messages) return true;
+    return false;
+}
+
 static void publish_reply(struct pipeline *p, const struct source *source)
 {
     struct text stream = p->program->streams[source->stream].name;
@@ -95,7 +104,8 @@ void formats_decode(struct pipeline *p, uint32_t index, struct text payload, boo
                                      .payload = bytes_of(payload.data, payload.length),
                                      .now_ms = (int64_t)p->counters.last_event_ms,
                                      .state_bytes_max = p->budget.limit_bytes / BUDGET_SHARE,
-                                     .may_reply = replying != NULL},
+                                     .may_reply = replying != NULL,
+                                     .has_all_messages = has_all_messages(p, index)},
                 p->formats.decoded);
     work_record(&p->vm.work, (payload.length + p->formats.decoded->payload.length + p->formats.decoded->json.length) /
                                  BYTES_PER_STEP);
@@ -115,6 +125,19 @@ bool pipeline_resolve_payload(struct pipeline *p, uint32_t route, struct text to
             return decoder_resolve(&format->decoder, (struct codec_input){.topic = topic, .payload = payload}, out);
     }
     return true;
+}
+
+bool pipeline_describe_stale_aliases(const struct pipeline *p, struct text_builder *cause, bool *may_reply)
+{
+    for (uint32_t i = 0; i < p->formats.count; i++) {
+        const struct format *format = &p->formats.items[i];
+        if (state_ops(format) == NULL || !state_ops(format)->describe_stale(format->decoder.codec, cause)) continue;
+        *may_reply = false;
+        for (uint32_t k = 0; k < p->routes.sources_count; k++)
+            *may_reply |= p->routes.sources[k].declared_format == i && p->routes.sources[k].from->may_reply;
+        return true;
+    }
+    return false;
 }
 
 /* ---- State ---- */

@@ -302,6 +302,9 @@ void pipeline_step_clock(struct pipeline *pipeline, uint64_t from_ms, uint64_t t
 /* ---- State and snapshots ---- */
 /* True once .unnest has processed an element that overrides the partition key with the key of another replica. */
 bool pipeline_has_foreign_element(const struct pipeline *pipeline);
+/* Returns true and appends the cause if a decoder may have missed a change of aliases. Then sets *may_reply to whether
+ * one of its sources requests rebirths. */
+bool pipeline_describe_stale_aliases(const struct pipeline *pipeline, struct text_builder *cause, bool *may_reply);
 /* pipeline_is_stateful() returns true if the program has stateful operators or formats. pipeline_has_state() returns
  * true if an operator or decoder currently holds state. */
 bool pipeline_is_stateful(const struct pipeline *pipeline);

@@ -361,6 +361,7 @@ struct source {
     uint32_t stream;
     uint32_t type;
     uint32_t declared_format; /* Index into pipeline.formats.items. */
+    bool has_all_messages; /* See codec_input.has_all_messages. */
     uint32_t format; /* The format of the current message, if the source matches it. */
     uint32_t time_field; /* Index of the field if `time:` is a top-level field, otherwise PROGRAM_NONE. */
     uint64_t id; /* Hash of the subscription. Stable across program versions. */

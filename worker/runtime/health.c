@@ -338,6 +338,18 @@ static void check_silence(struct instance *instance)
         condition_observe(instance, CONDITION_SOURCE_SILENT, NULL, "%s", text_builder_cstr(&source));
 }
 
+static void check_aliases(struct instance *instance)
+{
+    OWNED(text_builder) cause = {0};
+    bool may_reply;
+    if (pipeline_describe_stale_aliases(instance->pipeline, &cause, &may_reply))
+        condition_observe(instance, CONDITION_ALIASES_UNCONFIRMED,
+                          may_reply ? "if the node ignores the requests of `rebirth: true`, allow perun to publish to "
+                                      "its NCMD topic, or restart the node"
+                                    : NULL,
+                          "%s", text_builder_cstr(&cause));
+}
+
 static void check_fields(struct instance *instance)
 {
     static const enum condition_type types[FIELD_PROBLEMS] = {[FIELD_VANISHED] = CONDITION_FIELD_MISMATCH,
@@ -566,6 +578,7 @@ static void on_check(uv_timer_t *timer)
     check_type_change(instance, now);
     if (!instance->is_carrier) check_silence(instance);
     check_fields(instance);
+    check_aliases(instance);
     check_mistyped(instance);
     (void)condition_count(instance, CONDITION_EVALUATION_FAILED, now->errors_eval - health->counters.errors_eval);
     if (!instance->is_member) check_copies(instance);

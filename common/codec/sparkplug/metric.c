@@ -303,6 +303,7 @@ static bool resolve(struct spb_reader *r, const Spb__Metric *metric, uint64_t pa
     if (known == NULL)
         return (has_name && !needs_datatype(metric)) || fail(r, CODEC_UNKNOWN_ALIAS, "no birth message has defined it");
     if (!has_name) out->name = spb_name_of(r->known, known);
+    r->has_used_alias |= !has_name;
     if (metric->datatype == TYPE_UNKNOWN) out->datatype = known->datatype;
     return true;
 }

@@ -13,6 +13,7 @@ struct spb_reader { /* The context of one message. All pointers are borrowed. */
     size_t arena_bytes;
     const struct spb_birth *known; /* Resolves the aliases and data types of a data message. May be NULL. */
     struct spb_birth *defined; /* Receives the metrics of a birth message. Otherwise NULL. */
+    bool has_used_alias; /* A metric has taken its name from `known`. */
     /* The most recent failure. `problem` is a static string. */
     enum codec_status status;
     const char *problem;

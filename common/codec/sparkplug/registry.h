@@ -26,6 +26,11 @@ static inline struct bytes spb_name_of(const struct spb_birth *birth, const stru
     return bytes_of(birth->names.data + definition->name_offset, definition->name_length);
 }
 
+/* Observations since the last NBIRTH. With both, values may have been given wrong names. */
+enum spb_since_birth {
+    SPB_HAD_GAP = 1, /* A message was missed, which may have been a birth. */
+    SPB_USED_ALIAS = 2,
+};
 struct spb_session { /* Saved as raw bytes, so it has no padding and every bit pattern is valid. */
     uint64_t birth_hash; /* Recognizes a repeated NBIRTH. */
     uint64_t bd_seq; /* Pairs the NBIRTH with its NDEATH. */
@@ -34,7 +39,7 @@ struct spb_session { /* Saved as raw bytes, so it has no padding and every bit p
     uint8_t has_seq, has_bd_seq, has_requested, is_online;
     uint8_t needs_rebirth;
     uint8_t is_over_limit; /* A birth did not fit, so a rebirth would not help. */
-    uint8_t unused;
+    uint8_t since_birth; /* A set of enum spb_since_birth. */
 };
 struct spb_node {
     struct spb_session session;

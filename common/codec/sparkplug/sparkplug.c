@@ -293,8 +293,12 @@ static void read_device_death(const struct message *m)
 static void check_sequence(const struct message *m)
 {
     struct spb_session *session = &m->node->session;
+    if (m->reader.has_used_alias) session->since_birth |= SPB_USED_ALIAS;
     if (!m->payload->has_seq) return;
-    if (session->has_seq && (uint8_t)(m->payload->seq - session->seq) > 1) session->needs_rebirth = true;
+    if (session->has_seq && (uint8_t)(m->payload->seq - session->seq) > 1) {
+        session->needs_rebirth = true;
+        if (m->in->has_all_messages) session->since_birth |= SPB_HAD_GAP;
+    }
     session->seq = (uint8_t)m->payload->seq;
     session->has_seq = true;
 }
@@ -422,6 +426,21 @@ static bool resolve(const void *self, const struct codec_input *in, struct bytes
     return true;
 }
 
-static const struct codec_state_ops state_ops = {size_bytes, save, load, resolve};
+static bool describe_stale(const void *self, struct text_builder *out)
+{
+    const struct map_entry *first = NULL;
+    size_t count = 0;
+    MAP_EACH (entry, &((const struct sparkplug *)self)->registry.nodes)
+        if (((const struct spb_node *)entry->value)->session.since_birth == (SPB_HAD_GAP | SPB_USED_ALIAS) &&
+            count++ == 0)
+            first = entry;
+    if (first == NULL) return false;
+    struct text name = text_prefix(after_namespace(text_slice(first->key, first->key_length)), NAME_BYTES_SHOWN);
+    text_append_format(out, "the sequence numbers of node %.*s have a gap", TEXT_ARGS(name));
+    if (count > 1) text_append_format(out, " (%zu nodes in total)", count);
+    return true;
+}
+
+static const struct codec_state_ops state_ops = {size_bytes, save, load, resolve, describe_stale};
 const struct codec_ops codec_sparkplug = {
     .open = open_codec, .close = close_codec, .decode = decode, .state = &state_ops, .reply_problem = reply_problem};

@@ -16,6 +16,7 @@ from tests.harness.kafka import MockKafka
 from tests.harness.load import new_client
 from tests.harness.logs import Record
 from tests.harness.nats import JetStream
+from tests.harness.payloads import sparkplug
 from tests.harness.preload import failing_sync, faulty_sin
 from tests.harness.process import ROOT, Process, free_port, wait_until
 
@@ -95,7 +96,7 @@ class Rule(contextlib.ExitStack):
             self.client.loop_start()
             self.callback(self.client.loop_stop)
             self.callback(self.client.disconnect)
-        payloads = [event if isinstance(event, str) else json.dumps(event) for event in events]
+        payloads = [event if isinstance(event, (str, bytes)) else json.dumps(event) for event in events]
         [self.client.publish(f"{self.name}/{topic}", payload, qos) for payload in payloads][-1].wait_for_publish(60)
 
     def cli(self, *words):
@@ -663,6 +664,41 @@ def slow_log_reader(rule):
     rule.expect_cleared("consumer_lag", "position_lost")
     rule.expect("position_reset", "recreated")
     rule.acknowledge("position_reset")
+
+
+@scenario
+def sparkplug_gap(rule):
+    """Only the node `a` has a gap, uses aliases and is read completely. Its gap spans a failover."""
+
+    def send(kind, node, seq, group="g", **metric):
+        if kind == "NBIRTH":
+            metric = {"name": "level", "alias": 1, "datatype": 3}
+        _, payload = sparkplug("", {"int": 5, **metric}, seq=seq)
+        rule.publish(payload, topic=f"spBv1.0/{group}/{kind}/{node}")
+
+    rule.own_broker()
+    rule.own_cluster(workers=2)
+    rule.deploy(
+        f'stream S = E.from(mq, topic: "@/spBv1.0/g/#", format: "sparkplug"){TO}\n'
+        f'stream T = F.from(mq, topic: "@/spBv1.0/narrow/+/+", format: "sparkplug"){TO}'
+    )
+    rule.wait_in_sync()
+    for group, node, seq, metric in (
+        ("g", "by_name", 7, {"name": "level"}),
+        ("g", "in_order", 1, {"alias": 1}),
+        ("narrow", "n", 7, {"alias": 1}),
+        ("g", "a", 1, {"alias": 1}),
+    ):
+        send("NBIRTH", node, 0, group)
+        send("NDATA", node, seq, group, **metric)
+    primary = rule.primary()
+    primary.kill()
+    send("NDATA", "a", 7, alias=1)
+    rule.expect("aliases_unconfirmed", "node g/a have a gap")
+    (found,) = [c for c in rule.placement()["conditions"] if c["type"] == "aliases_unconfirmed"]
+    assert found["cause"].endswith("have a gap") and "set `rebirth: true`" in found["fix"]
+    send("NBIRTH", "a", 0)
+    rule.expect_cleared("aliases_unconfirmed")
 
 
 @scenario
