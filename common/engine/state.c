@@ -549,6 +549,7 @@ int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipelin
     if (rc == 0) point_clock_merge(&p->output.encoding.clock, snapshot.point_clock);
     if (rc != 0 || !snapshot.keeps_clock) return rc;
     wall_clock_merge(p, &snapshot.clocks);
+    partitions_add(p, snapshot.partitions);
     p->scheduler.clock_ms = clock_earlier(p->scheduler.clock_ms, earliest_ms);
     return 0;
 }

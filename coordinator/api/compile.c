@@ -237,7 +237,17 @@ struct division_change { /* The effect of an update on the shards of a pipeline.
     bool has_feed, has_state; /* These describe the replaced instances. */
     enum shard_kind split_by; /* The kind of the new shards if one takes only some keys of an instance. */
     bool merges_filters; /* A new instance takes over several filter shards. */
+    bool merges_watermarks; /* A new instance takes over several instances that read different inputs. */
 };
+
+/* True if `next` continues the watermark of `old`, and has state other than lookup tables. */
+static bool continues_watermark(const struct program *old, const struct program *next)
+{
+    bool has_state = false;
+    for (uint32_t i = 0; i < next->manifest.count; i++) has_state |= !next->manifest.operators[i]->is_loaded_table;
+    return has_state && old->manifest.clock.members_count > 0 &&
+           state_manifest_keeps_clock(&old->manifest, &next->manifest);
+}
 
 /* Reports the effect of an update on each stateful operator of `old`. */
 static void put_state_changes(const struct loss_report *report, const struct program *old,
@@ -272,6 +282,11 @@ static void put_state_changes(const struct loss_report *report, const struct pro
     if (division->merges_filters && format != NULL && format->ops != NULL && format->ops->state != NULL)
         put_state_message(report, DIAG_WARNING, TEXT(""), NULL,
                           "the decoders of merged shards keep the state of only one of them");
+    /* The earliest watermark is no alternative, because it would reopen the windows that another shard has emitted. */
+    if (division->merges_watermarks && continues_watermark(old, report->program))
+        put_state_message(report, DIAG_WARNING, TEXT(""), NULL,
+                          "merged shards continue at the latest of their watermarks, so the windows of a slower shard "
+                          "close early and its next events can be dropped as late");
 }
 
 static const struct program_connector *source_of(const struct program *program)
@@ -294,6 +309,7 @@ static bool add_replaced(struct division_change *division, const struct loss_rep
         if (overlap == SHARD_DISJOINT) continue;
         if (overlap == SHARD_OVERLAPS && next->shards.count != 1) division->split_by = shard_kind_of(shard);
         division->merges_filters |= is_taken[i] && shard_kind_of(removed->shard) == SHARD_FILTER;
+        division->merges_watermarks |= is_taken[i] && shard_kind_of(removed->shard) != SHARD_HASH;
         is_replaced = is_taken[i] = true;
     }
     division->is_replaced |= is_replaced;

@@ -192,17 +192,24 @@ bool partitions_are_valid(struct bytes saved)
 
 void partitions_restore(struct pipeline *p, struct bytes saved)
 {
-    struct watermark *w = &p->watermark;
+    partitions_clear(&p->watermark);
+    partitions_add(p, saved);
+}
+
+void partitions_add(struct pipeline *p, struct bytes saved)
+{
     struct saved_log head;
     struct bytes items;
-    partitions_clear(w);
     /* A simulation can start from the snapshot of a worker, but its inputs have no partitions. */
     while (!p->options.has_virtual_clock && take_log(&saved, &head, &items)) {
         const struct source *source = p->routes.sources, *end = source + p->routes.sources_count;
         while (source < end && !(source->connection->id == head.connection_id && is_timed_log(source))) source++;
         if (source == end) continue;
-        source->log->items = memcpy(mem_realloc_array(source->log->items, items.length, 1), items.data, items.length);
-        source->log->count = (uint32_t)(items.length / sizeof *source->log->items);
-        find_slowest(w, source->log);
+        struct watermark_log *log = source->log;
+        uint32_t count = (uint32_t)(items.length / sizeof *log->items);
+        log->items = mem_realloc_array(log->items, log->count + count, sizeof *log->items);
+        memcpy(log->items + log->count, items.data, items.length);
+        log->count += count;
+        find_slowest(&p->watermark, log);
     }
 }

@@ -23,3 +23,6 @@ void partitions_write(const struct pipeline *p, struct bytes_buffer *out);
 bool partitions_are_valid(struct bytes saved);
 /* Replaces all partitions with valid saved ones. Those of connections that no longer exist are dropped. */
 void partitions_restore(struct pipeline *p, struct bytes saved);
+/* Like partitions_restore(), but keeps the present partitions. A new shard thus waits for the slowest partition of its
+ * predecessors, until the first report selects its own. */
+void partitions_add(struct pipeline *p, struct bytes saved);

@@ -154,6 +154,29 @@ def test_shards_read_each_record_once_even_from_an_added_partition(scene):
     assert f"reset-state {scene.name}" in scene.wait_condition("state_split")["fix"]
 
 
+def test_added_partition_is_no_problem_for_one_shard(scene):
+    scene.deploy_program(scene.source() + ".partition_by(message_key())" + COUNTER)
+    scene.log.add_partition(scene.name)
+    scene.log.produce(scene.name, [Record(b"not JSON", partition=3)])
+    scene.wait_condition("inputs_rejected")  # This is detected after the new partition.
+    assert "state_split" not in scene.conditions()
+
+
+@pytest.mark.parametrize("clock", ["", ", time: at"], ids=["arrival", "event"])
+def test_merge_needs_confirmation_only_on_event_time(scene, clock):
+    def losses(shards):
+        pipelines = [{"name": "p", "source": source, "shards": shards}]
+        plan = scene.api.put(f"pipeline-groups/{scene.name}?dry_run=true", {"pipelines": pipelines})
+        return plan.json["pipelines"][0].get("state_losses", [])
+
+    source = scene.source(f', start: "earliest"{clock}') + ".partition_by(message_key())" + COUNTER
+    scene.settings = {"shards": 3}
+    scene.deploy_program(source)
+    scene.send(3, at=1_700_000_000)
+    wait_until(lambda: losses(2), 30, "state that a split would reset", every=0.1)
+    assert ["latest of their watermarks" in loss for loss in losses(1)] == ([True] if clock else [])
+
+
 @needs_mock
 def test_fixes_for_a_topic_with_fewer_partitions_skip_no_record(scene):
     def wait_causes(*parts):

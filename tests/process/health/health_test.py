@@ -704,12 +704,13 @@ def sparkplug_gap(rule):
 @scenario
 def added_partition(rule):
     log = rule.enter_context(MockKafka(rule.folder, brokers=1))
-    log.create("s", partitions=1)
+    log.create("s", partitions=2)
     rule.declarations = f'connector log = kafka(brokers: "{log.params()["brokers"]}")\n'
-    rule.deploy(f'stream S = E.from(log, topic: "s").window(1000).aggregate(n: count()){TO}')
+    counts = ".partition_by(message_key()).window(1000).aggregate(n: count())"
+    rule.instance = "p#0"
+    rule.deploy(f'stream S = E.from(log, topic: "s"){counts}{TO}', shards=2)
     log.add_partition("s")
-    rule.expect("partitions_changed", "now has 2 partitions")
-    assert "no state is affected" in str(rule.placement()["conditions"])
+    rule.expect("partitions_changed", "now has 3 partitions")
     rule.acknowledge("partitions_changed")
 
 

@@ -14,7 +14,6 @@
 
 #define LINGER_MS 5u
 #define LINGER_RECORDS_MAX 256u /* A larger batch already amortizes its wakeups. */
-#define UNAFFECTED_FIX "no state is affected, so acknowledge this condition"
 #define RETENTION_FIX "raise the retention limits of the log, and purge it only while its readers have no lag"
 
 struct log {
@@ -215,10 +214,9 @@ static void report_seek(const struct connection *connection, const struct log_re
     bool splits_state = false;
     for (uint32_t i = 0; i < reader->request.session.filters_count; i++)
         splits_state |= connection->options.is_stateful && reader->request.session.filters[i].shards > 1;
-    if (reader->is_started && seek->change.length > 0)
-        connection_report(connection, (struct connection_problem){.type = CONDITION_PARTITIONS_CHANGED,
-                                                                  .cause = seek->change.data,
-                                                                  .fix = splits_state ? NULL : UNAFFECTED_FIX});
+    if (reader->is_started && splits_state && seek->change.length > 0)
+        connection_report(
+            connection, (struct connection_problem){.type = CONDITION_PARTITIONS_CHANGED, .cause = seek->change.data});
 }
 
 static void report_removals(const struct connection *connection, struct log_partitions partitions)

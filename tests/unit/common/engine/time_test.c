@@ -163,6 +163,28 @@ TEST(the_slowest_partition_holds_the_watermark_until_it_is_idle)
     EXPECT("W@30{\"n\":2} ", SEND, 2102, 0, 31, 1);
 }
 
+TEST(a_new_shard_waits_for_the_slowest_partition_before_its_first_report)
+{
+    OWNED(twins) t = {0};
+    OWNED(bytes_buffer) state = {0};
+    OWNED(text_builder) reset = {0};
+    twins_open(&t, KAFKA("") "stream W = In" COUNT);
+    EXPECT("", REPORT, 1000, .partitions = "..");
+    EXPECT("", SEND, 1000, 0, 25, 0);
+    EXPECT("", SEND, 1000, 0, 5, 1);
+    pipeline_write_state(t.pipelines[0], &state);
+    for (uint32_t i = 0; i < 2; i++) {
+        create(&t, i);
+        CHECK_INT(pipeline_import_share(t.pipelines[i], bytes_buffer_view(&state), (struct pipeline_share){0}, &reset),
+                  0);
+        pipeline_finish_import(t.pipelines[i]);
+    }
+    EXPECT("", WAIT, 1001);
+    EXPECT("", REPORT, 1001, .partitions = "..");
+    EXPECT("", SEND, 1001, 0, 6, 1);
+    EXPECT("W@10{\"n\":2} ", SEND, 1001, 0, 15, 1);
+}
+
 TEST(added_partitions_and_backlogs_hold_the_watermark)
 {
     OWNED(twins) t = {0};
