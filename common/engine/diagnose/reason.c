@@ -18,6 +18,13 @@ static void report(const struct pipeline *p, uint32_t stream, struct pipeline_re
 static void append_value(struct text_builder *out, struct value value)
 {
     OWNED(text_builder) json = {0};
+    struct value_source head;
+    /* The limit applies only between values, and each element of `.unnest` can show the same large one. */
+    if (value.kind == VALUE_STRING) value = value_string(text_prefix(value_text(value), 2 * VALUE_BYTES_MAX));
+    if ((value.kind == VALUE_ARRAY || value.kind == VALUE_MAP) && value.is_source) {
+        head = (struct value_source){.text = text_prefix(value.source->text, 16 * VALUE_BYTES_MAX)};
+        value.source = &head;
+    }
     (void)value_append_json(&json, value,
                             (struct value_text_limits){.depth = LIMIT_JSON_DEPTH_MAX, .length = VALUE_BYTES_MAX});
     struct text shown = text_prefix(text_builder_view(&json), VALUE_BYTES_MAX);
