@@ -205,7 +205,7 @@ static void load_savepoint(struct state_job *job)
     replication->copy.generation = head->generation;
     replication->copy.version = head->version;
     job->instance->handoff.is_state_outdated = head->is_reset;
-    if (job->is_claim) savepoint_write(job->savepoint, job->instance, job->instance->pipeline_id);
+    if (job->is_claim) job->rc = savepoint_write(job->savepoint, job->instance, &job->why);
 }
 
 static void on_loaded(struct state_job *job)
@@ -213,8 +213,9 @@ static void on_loaded(struct state_job *job)
     static const char unreadable[] = "the state cannot be read";
     struct pipeline_slot *slot = job->slot;
     struct stored_copy *own = slot_copy(slot);
-    if (job->rc == ERR_OBSOLETE) {
+    if (job->rc == ERR_OBSOLETE)
         text_append_cstr(&job->why, "; let perun 0.3.0 run all pipelines of the group, and upgrade from a new backup");
+    if (job->rc == ERR_OBSOLETE || job->rc == ERR_FULL) {
         return_next(job);
         if (is_current(job)) fail(slot, text_builder_cstr(&job->why));
         return;
@@ -293,7 +294,7 @@ static void save_imported(struct state_job *job)
                 text_builder_view(reshard->failure.length > 0 ? &reshard->failure : &reshard->reset_streams));
     if (instance->is_member) return;
     job->savepoint = savepoint_take(instance);
-    savepoint_write(job->savepoint, instance, instance->pipeline_id);
+    job->rc = savepoint_write(job->savepoint, instance, &job->why);
     instance->handoff.is_state_new = true;
 }
 

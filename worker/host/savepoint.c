@@ -122,24 +122,32 @@ static struct journal_file *store(const struct savepoint *savepoint, const struc
     return file;
 }
 
-static void install(struct journal_file *file, const char *label, const char *state_dir)
+/* Returns false and sets errno on failure. */
+static bool install(struct journal_file *file, const char *label, const char *state_dir)
 {
-    if (!journal_file_install(file, true))
-        log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=%s", log_quote(label),
-                  log_quote(state_dir), log_quote(strerror(errno)),
-                  log_quote("free disk space or repair the disk; this copy is kept only in memory"));
+    if (journal_file_install(file, true)) return true;
+    int error = errno;
+    log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=%s", log_quote(label), log_quote(state_dir),
+              log_quote(strerror(error)),
+              log_quote("free disk space or repair the disk; this copy is kept only in memory"));
+    errno = error;
+    return false;
 }
 
-void savepoint_write(const struct savepoint *savepoint, const struct instance *instance, const char *name)
+int savepoint_write(const struct savepoint *savepoint, const struct instance *instance, struct text_builder *why)
 {
     const struct replication *replication = instance->replication;
     OWNED(arena) arena = {0};
     struct run_assignment assignment;
-    if (replication->state_dir == NULL) return;
+    if (replication->state_dir == NULL) return 0;
     INVARIANT(copy_program_read(&assignment, &arena, bytes_buffer_view(&instance->assignment)));
-    struct journal_file *file = store(savepoint, &assignment, replication->state_dir, name);
-    install(file, instance->label, replication->state_dir);
+    struct journal_file *file = store(savepoint, &assignment, replication->state_dir, instance->pipeline_id);
+    bool is_installed = install(file, instance->label, replication->state_dir);
     journal_file_free(file);
+    if (is_installed || !replication->is_state_synced) return 0;
+    text_builder_clear(why);
+    (void)journal_describe_obstacle(why, replication->state_dir, instance->pipeline_id, JOURNAL_IO_ERROR, errno);
+    return ERR_FULL;
 }
 
 struct reading {
@@ -184,13 +192,14 @@ static void replay(struct reading *r, struct instance_spec environment, struct b
     feed_discard(feed);
 }
 
-/* Sets the damaged journal aside, and stores the savepoint in its place. */
+/* Sets the damaged journal aside, and stores the savepoint in its place. A full disk postpones both. */
 static void salvage(struct reading *r)
 {
     savepoint_head(r->savepoint)->verdict = JOURNAL_SALVAGED;
     struct journal_file *file = store(r->savepoint, &r->assignment, r->state_dir, r->name);
-    if (journal_set_aside(r->state_dir, r->name, journal_verdict_text(r->verdict))) {
-        install(file, r->assignment.name, r->state_dir);
+    errno = file->error;
+    if (file->error == 0 && journal_set_aside(r->state_dir, r->name, journal_verdict_text(r->verdict))) {
+        (void)install(file, r->assignment.name, r->state_dir);
     } else {
         r->error = errno;
         r->verdict = JOURNAL_IO_ERROR;

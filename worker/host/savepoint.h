@@ -35,9 +35,10 @@ bool savepoint_is_valid(const struct savepoint *savepoint); /* Verifies the chec
 struct savepoint *savepoint_take(struct instance *instance);
 /* Fills the empty *out with the bytes of a savepoint. Also accepts an open instance, on its data thread. */
 void savepoint_serialize(const struct instance *instance, struct bytes_buffer *out);
-/* Durably replaces the journal called `name` with the savepoint. Logs a failure. Does nothing if the instance's state
- * is not stored on disk. */
-void savepoint_write(const struct savepoint *savepoint, const struct instance *instance, const char *name);
+/* Durably replaces the instance's journal with the savepoint, unless its state is not stored on disk. Logs a failure.
+ * In sync mode, a failure also replaces *why and returns ERR_FULL. */
+MUST_CHECK int savepoint_write(const struct savepoint *savepoint, const struct instance *instance,
+                               struct text_builder *why);
 /* Reads the journal called `name`, replaying it with the program that wrote it. `environment` supplies everything but
  * the assignment. *why stays empty only if the journal is intact. If it is damaged after its snapshot, the file is set
  * aside and the usable part takes its place. Returns ERR_CORRUPT if the journal is missing or has no usable part.

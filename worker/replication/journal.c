@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <unistd.h>
 
+#include "common/base/clock.h"
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
@@ -13,8 +14,12 @@
 #include "worker/replication/fork_snapshot.h"
 #include "worker/replication/standby.h"
 
-#define RETRY_MS 60000u /* Retry interval after a write error, such as a full disk. */
-#define STALLED_RETRY_MS 1000u /* The first retry interval of a stalled pipeline. It doubles up to RETRY_MS. */
+/* A retry after a write error blocks the thread, so the pause is RETRY_FACTOR times its duration, within these limits.
+ */
+#define RETRY_MIN_MS 1000u
+#define RETRY_MAX_MS 10000u
+#define RETRY_FACTOR 10u
+#define LOG_INTERVAL_MS 60000u /* For a write error that persists. */
 /* A journal is compacted once it is COMPACT_FACTOR times as large as its snapshot and has a minimum size. The size
  * includes the obsolete segment files. The minimum is higher between ticks, which limits how often a busy pipeline
  * compacts. */
@@ -27,7 +32,9 @@ struct journal {
     struct journal_file *file; /* NULL after a write error. */
     struct bytes_buffer block; /* The block being assembled. */
     uv_timer_t timer; /* The next tick, or the next retry after a write error. */
-    uint32_t retry_ms; /* The last retry interval, or 0 if the last write succeeded. */
+    uint64_t rewrite_ms; /* The duration of the last rewrite. */
+    uint64_t compact_at_ms; /* Loop time before which a failed compaction is not repeated. */
+    uint64_t log_at_ms; /* Loop time before which the same error is not logged again. */
     bool is_marked; /* The file on disk is durably marked as incomplete. */
     struct sync_job *sync; /* The periodic sync in progress, or NULL. */
     bool is_rename_unsynced; /* The directory has not been synced since the last compaction. */
@@ -107,6 +114,17 @@ static void record_failure(struct replication *replication)
 {
     replication->journal_errno = errno != 0 ? errno : EIO;
 }
+/* Logs the recorded failure, and returns the pause before the next attempt. */
+static uint64_t back_off(struct journal *j, const char *consequence)
+{
+    uint64_t now_ms = uv_now(j->timer.loop), pause_ms = RETRY_FACTOR * j->rewrite_ms;
+    if (now_ms >= j->log_at_ms) {
+        errno = j->replication->journal_errno;
+        log_failure(j->replication, consequence);
+        j->log_at_ms = now_ms + LOG_INTERVAL_MS;
+    }
+    return pause_ms < RETRY_MIN_MS ? RETRY_MIN_MS : pause_ms > RETRY_MAX_MS ? RETRY_MAX_MS : pause_ms;
+}
 static void cancel_background_work(struct journal *j)
 {
     if (j->compaction != NULL) fork_snapshot_cancel(j->compaction->snapshot);
@@ -137,45 +155,51 @@ static bool mark_incomplete(const struct journal *j)
     return j->file != NULL ? journal_file_abandon(j->file)
                            : journal_abandon(j->replication->state_dir, j->replication->pipeline_id);
 }
-/* Marks the file on disk as incomplete or stalls the pipeline, before the caller can commit another record. */
+/* Closes the file and schedules a rewrite. Before the caller can commit another record, it stalls the pipeline or,
+ * outside sync mode, marks the file on disk as incomplete. */
 static void abandon(struct journal *j)
 {
     struct replication *replication = j->replication;
     record_failure(replication);
     cancel_background_work(j);
-    j->is_marked = j->is_marked || mark_incomplete(j);
+    if (j->file != NULL) j->log_at_ms = 0;
+    j->is_marked = j->is_marked || (!replication->is_state_synced && mark_incomplete(j));
     set_stalled(replication, !j->is_marked);
-    errno = replication->journal_errno;
-    log_failure(replication, j->is_marked ? "the write is retried every minute"
-                                          : "the pipeline stalls until the journal is written or marked as incomplete");
     set_file(j, NULL);
     bytes_buffer_free(&j->block);
-    j->retry_ms = j->retry_ms == 0 ? STALLED_RETRY_MS : 2 * j->retry_ms;
-    if (j->is_marked || j->retry_ms > RETRY_MS) j->retry_ms = RETRY_MS;
-    (void)uv_timer_start(&j->timer, on_timer, j->retry_ms, 0);
+    uint64_t pause_ms = back_off(j, j->is_marked ? "until then, a crash loses the pipeline's state"
+                                                 : "the pipeline stalls until then, and loses no state");
+    (void)uv_timer_start(&j->timer, on_timer, pause_ms, 0);
     if (replication->standby != NULL) replication_notify(replication, STANDBY_DISK_FAILED);
 }
-/* Replaces the journal with a snapshot, and blocks until that is durable. */
+/* Replaces the journal with a snapshot, and blocks until that is durable. A file that still works stays in use if its
+ * replacement fails. */
 static void rewrite(struct journal *j)
 {
     if (replication_is_converting(j->replication)) {
+        if (j->file == NULL) set_stalled(j->replication, !j->is_marked);
         schedule_tick(j);
         return;
     }
+    uint64_t started_ms = clock_monotonic_ms();
     thread_activity.is_writing_snapshot = true;
     struct journal_file *file = journal_prepare(j->replication);
     thread_activity.is_writing_snapshot = false;
-    j->block.length = 0;
-    if (!journal_file_install(file, false)) {
-        journal_file_free(file);
+    j->rewrite_ms = clock_monotonic_ms() - started_ms;
+    if (journal_file_install(file, false)) {
+        j->block.length = 0;
+        set_file(j, file);
+        if (!file_sync_parent_directory(file->path.data)) abandon(j);
+        return;
+    }
+    journal_file_free(file);
+    if (j->file == NULL) {
         abandon(j);
         return;
     }
-    set_file(j, file);
-    if (file_sync_parent_directory(file->path.data))
-        j->retry_ms = 0;
-    else
-        abandon(j);
+    record_failure(j->replication);
+    j->compact_at_ms = uv_now(j->timer.loop) + back_off(j, "until then, the journal cannot be compacted");
+    schedule_tick(j);
 }
 
 /* ---- Compaction. Inputs are appended to the old file until the new one is ready. ---- */
@@ -212,6 +236,7 @@ static void compact_if_larger(struct journal *j, uint64_t bytes_min)
     uint64_t bytes = j->file->status.committed_bytes;
     uint64_t freed_bytes = bytes + j->replication->buffer.obsolete_bytes;
     if (freed_bytes < bytes_min || freed_bytes / COMPACT_FACTOR < j->file->snapshot_bytes) return;
+    if (uv_now(j->timer.loop) < j->compact_at_ms) return;
     if (j->compaction != NULL || j->block.length > 0) return; /* Buffered records would be applied twice. */
     if (replication_is_converting(j->replication)) return;
     struct compaction *compaction = j->compaction = mem_zalloc(sizeof *compaction);
@@ -271,6 +296,7 @@ static void on_timer(uv_timer_t *timer)
     }
     journal_flush(j->replication); /* An open group would prevent the compaction. */
     if (j->file == NULL) return;
+    if (j->replication->journal_errno != 0) schedule_tick(j); /* Until the compaction succeeds. */
     start_sync(j);
     compact_if_larger(j, COMPACT_AT_TICK_BYTES);
 }

@@ -2,9 +2,9 @@
  * its outputs are sent, so a process crash loses nothing. A power failure loses the inputs of one sync interval, or
  * none with --state-sync. A new file replaces the previous journal only after its snapshot is synced.
  *
- * After a failed write or sync, the journal is marked as abandoned and the pipeline continues in memory. If that mark
- * cannot be written either, the journal would later pass for intact, so it must not become outdated. The pipeline then
- * stalls (replication.is_journal_stalled) until a retry writes the mark or a new journal.
+ * After a failed write or sync, a new journal is attempted every few seconds. Until then, the file on disk passes for
+ * intact, so it must not become outdated: the pipeline stalls (replication.is_journal_stalled). Outside sync mode, the
+ * pipeline instead continues in memory if the file can be marked as abandoned.
  *
  * Recovery replays the records like a standby (see standby.h). A standby journals records before it acknowledges them,
  * so the state survives a simultaneous crash of both workers. */

@@ -67,6 +67,7 @@ bool journal_describe_obstacle(struct text_builder *out, const char *state_dir, 
     const char *fix = error == EACCES || error == EPERM
                           ? "let the worker's user read and write the file and its directory"
                       : error == EMFILE || error == ENFILE ? "raise the limit on open files"
+                      : error == ENOSPC || error == EDQUOT ? "free disk space"
                       : error == ENOMEM                    ? "give the worker more memory"
                                                            : "check the file and its disk";
     (void)journal_path(out, state_dir, pipeline_id);

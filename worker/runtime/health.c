@@ -204,9 +204,10 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
 {
     const struct instance_data *data = instance->data;
     const char *cause = NULL, *fix = NULL;
-    if (instance->replication->is_journal_stalled)
-        cause = "the journal can be neither written nor marked as incomplete; repair the disk or add a worker";
-    else if (data->loads.is_active)
+    if (instance->replication->is_journal_stalled) {
+        cause = "the journal cannot be written, so no input is acknowledged and no result is sent";
+        fix = "free space in the worker's state directory, repair the disk, or add a worker";
+    } else if (data->loads.is_active)
         cause = "lookup tables are loading";
     else if (data->is_frozen)
         cause = "waiting for the replaced shards to deliver their outputs and stop";
@@ -231,7 +232,8 @@ static void check_progress(struct instance *instance, const struct flow *flow, u
     bool has_progress = growth(&health->steps, instance_steps(instance)) + inputs + flow->settled > 0;
     bool is_deferring = instance->feed->deferred.count > 0 && !instance->is_member;
     bool is_blocked = flow->is_buffer_full && !instance_queues_have_capacity(instance); /* See buffer_full. */
-    if ((!has_progress && ((flow->has_waiting_inputs && !is_blocked) || is_deferring)) ||
+    if (instance->replication->is_journal_stalled ||
+        (!has_progress && ((flow->has_waiting_inputs && !is_blocked) || is_deferring)) ||
         (is_deferring && primary_phase(instance->replication) == REPLICATION_LOST))
         observe_bottleneck(instance, CONDITION_STALLED, flow);
     health->backlog_samples =
@@ -435,8 +437,9 @@ static void check_copies(struct instance *instance)
     if (sync_problem != NULL)
         condition_observe(instance, CONDITION_STANDBY_MISSING, NULL, "the standby is not in sync: %s", sync_problem);
     if (replication->journal_errno != 0)
-        condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)",
-                          strerror(replication->journal_errno), instance->worker_id);
+        condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)%s",
+                          strerror(replication->journal_errno), instance->worker_id,
+                          replication->is_journal_stalled ? "; the pipeline is stalled until the write succeeds" : "");
     if (replication->buffer.error != 0 &&
         replication->buffer.memory_bytes > (3 + replication->buffer.members) * (uint64_t)SEGMENT_BYTES)
         condition_observe(instance, CONDITION_JOURNAL_FAILED,

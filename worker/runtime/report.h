@@ -30,7 +30,7 @@ enum report_kind {
     REPORT_INPUT_WAITING, /* The first input has arrived while the input gate is closed. */
     REPORT_PAUSED, /* instance_pause has taken effect. */
     REPORT_RESUMED, /* instance_resume has taken effect. */
-    REPORT_STALLED, /* The journal can be neither written nor marked as incomplete. */
+    REPORT_STALLED, /* Nothing is committed until the journal can be written. See journal.h. */
     REPORT_UNSTALLED, /* The stalled journal was written or marked as incomplete. */
     /* `condition` appeared or changed. `number` is its count. `text` has the cause and the fix, one per line. */
     REPORT_CONDITION,

@@ -778,7 +778,6 @@ def broken_disk(rule):
     rule.expect("journal_failed", "worker w1")
     for fault in faults:
         fault.unlink()
-    rule.deploy(COUNTS.replace("/out", "/other"))  # Rewrites the journal without waiting a minute for the retry.
     rule.expect("no_input")
     rule.expect_cleared("journal_failed")
 

@@ -14,7 +14,7 @@ import pytest
 
 from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.load import Sink, Source
-from tests.harness.preload import failing_sync, slow_disk
+from tests.harness.preload import failing_sync, full_disk, slow_disk
 from tests.harness.process import Process, free_port, wait_until
 from tests.harness.stateful import (
     LONG,
@@ -30,6 +30,7 @@ from tests.harness.stateful import (
     placement_field,
     placement_of,
     wait_moved,
+    with_state_dirs,
 )
 
 MOVES = int(os.environ.get("PERUN_MOVES", "12"))
@@ -258,7 +259,8 @@ def test_failed_background_sync_marks_the_journal_or_stalls_the_pipeline(tmp_pat
         assert "Input/output error" in single.process.wait_line(" journal_failed ")
         source.publish(2)
         if not can_mark:
-            single.process.wait_line("the pipeline stalls", since=len(single.process.lines))  # A retry.
+            single.process.wait_line("the pipeline stalls")
+            results.wait_quiet()
             assert results.distinct() == 0
             (tmp_path / "fsync").unlink()
         assert results.wait_distinct(1)
@@ -267,6 +269,54 @@ def test_failed_background_sync_marks_the_journal_or_stalls_the_pipeline(tmp_pat
         assert "the journal could not be written" in wait_until(single.state_losses, what="the loss")[0]
         source.close()
         results.close()
+
+
+@pytest.mark.parametrize("fault", ["state.full", "fdatasync"])
+def test_synced_pipeline_stalls_and_keeps_its_journal_while_the_disk_fails(tmp_path, fault):
+    env = full_disk() if fault == "state.full" else failing_sync(tmp_path)
+    with Single(tmp_path, env, ["--state-sync"]) as single:
+        results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"]).publish(13)
+        assert results.wait_distinct(2)
+        for is_killed in (None, True, False):
+            single.wait_settled()
+            before, since = results.distinct(), len(single.process.lines)
+            (tmp_path / fault).touch()
+            source.publish(10)
+            single.process.wait_line("the pipeline stalls", since=since)
+            if is_killed is not None:
+                single.stop_worker(is_killed)
+                since = len(single.process.lines)
+                single.workers[0].start()
+                single.process.wait_line("the pipeline stalls", since=since)
+            results.wait_quiet()
+            assert results.distinct() == before
+            (tmp_path / fault).unlink()
+            assert results.wait_distinct(before + 2)
+        single.wait_settled()
+        single.stop_worker()
+        single.start_worker()
+        expected = finish(source.publish(7), results)
+        assert differences(results.results, expected) == [] and single.state_losses() == []
+
+
+def test_synced_pipeline_loses_nothing_if_all_disks_are_full_and_all_workers_crash(tmp_path):
+    with with_state_dirs(Cluster(coordinators=1, workers=2, env=full_disk()), tmp_path / "disk") as cluster:
+        deploy(cluster, PROGRAM.replace(")\n", ", qos: 2)\n"), state={"disk": "sync"})
+        primary, _ = pair(cluster)
+        results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"]).publish(13)
+        assert results.wait_distinct(2)
+        (tmp_path / "disk.full").touch()
+        source.publish(20)
+        primary.process.wait_line("the pipeline stalls")
+        wait_until(lambda: "is stalled" in cluster.api().get("conditions").body.decode(), 30, "the condition")
+        assert results.distinct() == 2
+        for worker in cluster.workers:
+            worker.kill()
+        (tmp_path / "disk.full").unlink()
+        for worker in cluster.workers:
+            worker.start()
+        expected = finish(source.publish(7), results)
+        assert differences(results.results, expected) == [] and cluster.events_of("state_lost") == []
 
 
 def limit_file_size(worker, limit):
