@@ -164,6 +164,11 @@ static void on_journal_read(struct state_job *job)
     uint64_t now_ms = clock_monotonic_ms();
     copy->is_reading = false;
     if (job->rc == 0) {
+        /* The reset to a copy that was listed as incomplete has not reported the damage that only a replay finds. */
+        bool is_worse =
+            copy->problem != NULL && job->why.length > 0 && !text_is(text_builder_view(&job->why), copy->problem);
+        if (is_worse && job->slot->next != NULL)
+            slot_record_loss(job->slot, job->slot->next, text_builder_cstr(&job->why));
         copy->is_journal_known = false;
         stored_copy_set(copy, job->savepoint);
     } else if (job->rc == ERR_CORRUPT) {

@@ -20,6 +20,7 @@
 #define RETRY_MAX_MS 10000u
 #define RETRY_FACTOR 10u
 #define LOG_INTERVAL_MS 60000u /* For a write error that persists. */
+#define SYNCED_TICK_MAX_MS 1000u /* In sync mode, only the blocks of this last period can be zeroed unnoticed. */
 /* A journal is compacted once it is COMPACT_FACTOR times as large as its snapshot and has a minimum size. The size
  * includes the obsolete segment files. The minimum is higher between ticks, which limits how often a busy pipeline
  * compacts. */
@@ -49,6 +50,7 @@ struct sync_job {
     uv_work_t work;
     struct journal *journal; /* NULL once the result is irrelevant. */
     int fd; /* A duplicate descriptor, because compaction may close the original. */
+    struct journal_status status;
     char *renamed_path; /* If not NULL, its directory is synced too. */
     char *segments; /* The directory of `obsolete`. */
     struct bytes_buffer obsolete; /* Segment files to delete after the sync. */
@@ -60,8 +62,10 @@ static void on_timer(uv_timer_t *timer);
 /* A tick syncs the file and checks its size. */
 static void schedule_tick(struct journal *j)
 {
-    if (!uv_is_active((uv_handle_t *)&j->timer))
-        (void)uv_timer_start(&j->timer, on_timer, j->replication->thread->sync_interval_ms, 0);
+    if (uv_is_active((uv_handle_t *)&j->timer)) return;
+    uint32_t interval_ms = j->replication->thread->sync_interval_ms;
+    if (j->replication->is_state_synced && interval_ms > SYNCED_TICK_MAX_MS) interval_ms = SYNCED_TICK_MAX_MS;
+    (void)uv_timer_start(&j->timer, on_timer, interval_ms, 0);
 }
 
 /* ---- Snapshot files ---- */
@@ -251,7 +255,8 @@ static void compact_if_larger(struct journal *j, uint64_t bytes_min)
 static void on_sync(uv_work_t *work)
 {
     struct sync_job *job = container_of(work, struct sync_job, work);
-    if (fdatasync(job->fd) != 0 || (job->renamed_path != NULL && !file_sync_parent_directory(job->renamed_path)))
+    if (!journal_sync_blocks(job->fd, &job->status) ||
+        (job->renamed_path != NULL && !file_sync_parent_directory(job->renamed_path)))
         job->error = errno;
     (void)close(job->fd);
     if (job->error == 0) segment_files_remove(job->segments, bytes_buffer_view(&job->obsolete));
@@ -269,7 +274,7 @@ static void on_synced(uv_work_t *work, int status UNUSED)
     bytes_buffer_free(&job->obsolete);
     free(job);
 }
-/* In sync mode, only the trailer of the last block remains to be synced. */
+/* In sync mode, only the last trailer and the synced length remain to be synced. */
 static void start_sync(struct journal *j)
 {
     int fd = j->sync != NULL ? -1 : fcntl(j->file->fd, F_DUPFD_CLOEXEC, 0);
@@ -278,7 +283,7 @@ static void start_sync(struct journal *j)
         return;
     }
     j->sync = mem_zalloc(sizeof *j->sync);
-    *j->sync = (struct sync_job){.journal = j, .fd = fd};
+    *j->sync = (struct sync_job){.journal = j, .fd = fd, .status = j->file->status};
     if (j->is_rename_unsynced) mem_replace(&j->sync->renamed_path, j->file->path.data);
     j->is_rename_unsynced = false;
     if (j->file->obsolete.length > 0) mem_replace(&j->sync->segments, j->file->segments.data);

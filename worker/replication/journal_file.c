@@ -20,13 +20,14 @@
 #define SUFFIX ".journal"
 #define TEMP_SUFFIX ".new-"
 #define ASIDE_SUFFIX ".aside-"
-#define BOOT_BYTES 48u
+#define BOOT_BYTES 40u
 #define EXTENT_BYTES (64u << 10) /* A file grows in steps of this size. */
 #define MARK_BYTES 4096u /* Extra padding that marks a file as abandoned. One file system block. */
 
 struct preamble {
     uint64_t magic, format;
     char boot[BOOT_BYTES]; /* Empty if the boot id is unknown. */
+    uint64_t synced_bytes; /* The blocks up to this offset have reached the disk. 0 in release 0.3.0. */
 };
 struct block_head {
     uint32_t length;
@@ -198,6 +199,16 @@ bool journal_file_sync(const struct journal_file *file)
 {
     return write_header(file->fd, &file->status) && fsync(file->fd) == 0;
 }
+static bool write_synced_bytes(int fd, uint64_t bytes)
+{
+    return pwrite(fd, &bytes, sizeof bytes, offsetof(struct preamble, synced_bytes)) == sizeof bytes;
+}
+/* The length must not reach the disk before its blocks. In sync mode they are there already, so this sync covers it. */
+bool journal_sync_blocks(int fd, const struct journal_status *status)
+{
+    if (status->is_synced) return write_synced_bytes(fd, status->committed_bytes) && fdatasync(fd) == 0;
+    return fdatasync(fd) == 0 && write_synced_bytes(fd, status->committed_bytes);
+}
 /* A full copy-on-write file system refuses to overwrite the header, but a longer padding needs no data block. */
 bool journal_file_abandon(struct journal_file *file)
 {
@@ -227,7 +238,7 @@ void journal_file_free(struct journal_file *file)
 /* ---- Reading ---- */
 struct reader {
     FILE *file;
-    uint64_t offset, size;
+    uint64_t offset, size, synced_bytes;
     int error; /* The errno of a failed system call, or 0. */
 };
 static void reader_free(struct reader *reader)
@@ -321,6 +332,7 @@ static int reader_open_path(struct reader *reader, const char *path, struct jour
     if (is_journal && !is_known) out->status.verdict = JOURNAL_OTHER_FORMAT;
     if (!is_known || !read_exactly(reader, &block, sizeof block) || !read_block(reader, &out->program))
         return reader->error != 0 ? fail_with(reader, reader->error, out) : ERR_CORRUPT;
+    reader->synced_bytes = preamble.synced_bytes;
     struct block_head expected = head_of(bytes_of(&block.status, sizeof block.status));
     if (block.head.length != expected.length || block.head.crc != expected.crc) {
         /* The records may still be usable. With the lowest version, any other copy is preferred. */
@@ -360,7 +372,8 @@ bool journal_scan(const char *state_dir, const char *pipeline_id, bool (*apply)(
     while (is_applied && read_block(&reader, &content))
         is_applied = apply(arg, bytes_buffer_view(&content)) && skip_trailer(&reader);
     bool is_complete = is_applied && reader.offset >= out->committed_bytes;
-    if (!is_complete && out->verdict == JOURNAL_INTACT) out->verdict = JOURNAL_DAMAGED;
+    if (reader.offset < reader.synced_bytes || (!is_complete && out->verdict == JOURNAL_INTACT))
+        out->verdict = JOURNAL_DAMAGED;
     if (reader.error != 0) out->verdict = JOURNAL_IO_ERROR;
     return true;
 }
@@ -386,8 +399,9 @@ struct bytes journal_reader_program(const struct journal_reader *reader)
 int journal_reader_next(struct journal_reader *reader, struct bytes_buffer *content, uint64_t *index)
 {
     struct status_block trailer;
-    if (!read_block(&reader->in, content))
-        return reader->in.offset < reader->info.status.committed_bytes ? ERR_CORRUPT : ERR_NOT_FOUND;
+    bool is_expected =
+        reader->in.offset < reader->info.status.committed_bytes || reader->in.offset < reader->in.synced_bytes;
+    if (!read_block(&reader->in, content)) return is_expected ? ERR_CORRUPT : ERR_NOT_FOUND;
     if (read_exactly(&reader->in, &trailer, sizeof trailer) && trailer.head.length > 0)
         *index = trailer.status.version.index;
     reader->in.offset += sizeof trailer;

@@ -1,15 +1,16 @@
 /* The journal's file format, and blocking access to journal files from any thread.
  *
- * A file starts with a 64-byte preamble, which holds the format version and the kernel's boot id. The rest is a series
- * of blocks, each with a length and a CRC-32C: the header, the program, a snapshot, and then one block per batch of
- * records. The snapshot and each batch are followed by a trailer. The header and the trailers contain the status at the
- * time of their write. All numbers are little-endian.
+ * A file starts with a 64-byte preamble, which holds the format version, the kernel's boot id and the synced length.
+ * The rest is a series of blocks, each with a length and a CRC-32C: the header, the program, a snapshot, and then one
+ * block per batch of records. The snapshot and each batch are followed by a trailer. The header and the trailers
+ * contain the status at the time of their write. All numbers are little-endian.
  *
  * The file is padded with zeros to a multiple of 64 KiB, and the header implies that size. A shorter file was therefore
- * truncated. An invalid block is damaged if a trailer follows it, and is otherwise a torn write.
+ * truncated. An invalid block is damaged if it is within the synced length or a trailer follows it, and is otherwise a
+ * torn write.
  *
- * Only the header is ever overwritten: when the file grows, is sealed or is marked. It lies within the first sector, so
- * that write is atomic. Other appends and syncs write only the end of the data. */
+ * Only the first sector is ever overwritten, so that write is atomic. The header changes when the file grows, is sealed
+ * or is marked, and the synced length with each periodic sync. Other appends write only the end of the data. */
 #pragma once
 
 #include "common/base/err.h"
@@ -115,5 +116,7 @@ MUST_CHECK bool journal_file_install(struct journal_file *file, bool should_sync
 /* Appends a block. Its first JOURNAL_BLOCK_HEAD_BYTES bytes are reserved for this function. */
 MUST_CHECK bool journal_file_append(struct journal_file *file, struct bytes_buffer *block);
 MUST_CHECK bool journal_file_sync(const struct journal_file *file); /* Writes the header and syncs the whole file. */
+/* Syncs a file that has all blocks of `status`, and records that length. May run beside appends to the file. */
+MUST_CHECK bool journal_sync_blocks(int fd, const struct journal_status *status);
 MUST_CHECK bool journal_file_abandon(struct journal_file *file); /* Durably ends the file's claim to be intact. */
 void journal_file_free(struct journal_file *file); /* Deletes a file that was never installed. Accepts NULL. */

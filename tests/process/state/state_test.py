@@ -193,6 +193,29 @@ def test_journal_damage_is_logged(tmp_path, damage, why):
         results.close()
 
 
+@pytest.mark.parametrize("flags", [[], ["--state-sync"]])
+def test_zeroed_tail_is_reported_and_set_aside_after_a_power_cut(tmp_path, flags):
+    with Single(tmp_path, flags=flags) as single:
+        Source(single.broker.port, ["in/0"]).publish(10).close()
+        journal = next((tmp_path / "state").glob("*.journal"))
+
+        def has_synced():
+            content = journal.read_bytes()
+            return 0 < content.find(b'"seq": 9') < int.from_bytes(content[56:64], "little")
+
+        wait_until(has_synced, what="the periodic sync")
+        single.stop_worker()
+        cut_power(journal)
+        content = journal.read_bytes()
+        content = content[: content.index(b'"seq": 7')].ljust(len(content), b"\0")
+        journal.write_bytes(content)
+        single.start_worker()
+        wait_until(
+            lambda: any(" c1 " in line and "is damaged" in line for line in single.state_losses()), what="the loss"
+        )
+        assert [path.read_bytes() for path in journal.parent.glob("*.aside-*")] == [content]
+
+
 @pytest.mark.parametrize(
     "replace, error",
     [
@@ -300,6 +323,7 @@ def test_synced_pipeline_stalls_and_keeps_its_journal_while_the_disk_fails(tmp_p
 
 
 def test_synced_pipeline_loses_nothing_if_all_disks_are_full_and_all_workers_crash(tmp_path):
+    (tmp_path / "disk").mkdir()
     with with_state_dirs(Cluster(coordinators=1, workers=2, env=full_disk()), tmp_path / "disk") as cluster:
         deploy(cluster, PROGRAM.replace(")\n", ", qos: 2)\n"), state={"disk": "sync"})
         primary, _ = pair(cluster)

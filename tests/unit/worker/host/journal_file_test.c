@@ -10,6 +10,7 @@
 #include "worker/replication/journal_file.h"
 
 #define BOOT_ID_AT 16
+#define SYNCED_AT 56
 #define STATUS_AT 64
 #define STATUS_BYTES 56
 #define BLOCK_BYTES 15
@@ -90,9 +91,10 @@ TEST(journal_survives_a_torn_append_but_no_flipped_bit_in_a_block)
     CHECK(write(file->fd, "\x20\0\0\0crc.torn", 12) == 12);
     for (off_t at = 0; at < (off_t)file->status.committed_bytes + STATUS_BYTES; at++) {
         bool is_trailer = at >= snapshot_end && (at - snapshot_end) % (STATUS_BYTES + BLOCK_BYTES) < STATUS_BYTES;
+        bool is_lower_length = at == SYNCED_AT || at == SYNCED_AT + 1;
         CHECK_INT(intact_blocks(directory), 3);
         flip_bit(file, at);
-        CHECK_INT(intact_blocks(directory), is_trailer ? 3 : -1);
+        CHECK_INT(intact_blocks(directory), is_trailer || is_lower_length ? 3 : -1);
         flip_bit(file, at);
     }
     destroy(file, directory);
@@ -107,6 +109,31 @@ TEST(truncated_journal_is_not_intact)
     for (off_t size = 2 * EXTENT_BYTES - 1; size >= 0; size -= size % EXTENT_BYTES > 1023 ? 1024 : 1)
         CHECK(ftruncate(file->fd, size) == 0 && stat_of(directory).verdict != JOURNAL_INTACT);
     destroy(file, directory);
+}
+
+static void zero_from(const struct journal_file *file, uint64_t offset)
+{
+    INVARIANT(ftruncate(file->fd, (off_t)offset) == 0 && ftruncate(file->fd, EXTENT_BYTES) == 0);
+}
+TEST(zeros_are_damage_only_within_the_synced_length)
+{
+    for (uint32_t mode = 0; mode < 4; mode++) {
+        char directory[] = "/tmp/perun-journal-XXXXXX";
+        struct journal_file *file = create(directory);
+        bool is_synced = mode & 1, has_rebooted = mode & 2;
+        file->status.is_synced = is_synced;
+        CHECK(journal_file_sync(file));
+        if (has_rebooted) flip_bit(file, BOOT_ID_AT);
+        CHECK(append(file, BLOCK_BYTES) && journal_sync_blocks(file->fd, &file->status));
+        uint64_t synced = file->status.committed_bytes;
+        CHECK(append(file, BLOCK_BYTES));
+        uint32_t undamaged = has_rebooted && !is_synced ? JOURNAL_UNSYNCED : JOURNAL_INTACT;
+        for (uint64_t end = file->status.committed_bytes; end >= file->snapshot_bytes; end--) {
+            zero_from(file, end);
+            CHECK_INT(verdict_of(directory), end < synced ? JOURNAL_DAMAGED : undamaged);
+        }
+        destroy(file, directory);
+    }
 }
 
 TEST(append_updates_the_status_but_rewrites_the_header_only_when_the_file_grows)
