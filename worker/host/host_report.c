@@ -229,6 +229,7 @@ void host_on_report(struct thread_task *task)
     case REPORT_CONVERTING: report->instance->status.is_converting = true; break;
     case REPORT_STALLED:
     case REPORT_UNSTALLED:
+        slot->needs_report |= report->kind == REPORT_UNSTALLED;
         report->instance->status.is_stalled = report->kind == REPORT_STALLED;
         slot_refresh_state(slot);
         break;

@@ -37,7 +37,7 @@ void copies_reported(struct change *change, struct instance *instance, const str
     if (is_running && copy_role_is(&instance->copies.primary, worker->id)) {
         /* An update may have changed whether the state is on disk, and has made the worker's older copies stale. */
         (void)holders_add(instance, worker);
-        instance->copies.primary.epoch = report->epoch;
+        if (report->claim != RUN_CLAIM_UNSTORED) instance->copies.primary.epoch = report->epoch;
         if (is_processing) instance->processing_epoch = report->epoch;
         instance->is_sink_down = is_processing;
     }

@@ -300,17 +300,18 @@ def test_synced_pipeline_stalls_and_keeps_its_journal_while_the_disk_fails(tmp_p
     with Single(tmp_path, env, ["--state-sync"]) as single:
         results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"]).publish(13)
         assert results.wait_distinct(2)
-        for is_killed in (None, True, False):
+        for stops in ([], [False, True, True]):
             single.wait_settled()
             before, since = results.distinct(), len(single.process.lines)
             (tmp_path / fault).touch()
             source.publish(10)
             single.process.wait_line("the pipeline stalls", since=since)
-            if is_killed is not None:
+            for is_killed in stops:
                 single.stop_worker(is_killed)
                 since = len(single.process.lines)
                 single.workers[0].start()
                 single.process.wait_line("the pipeline stalls", since=since)
+                single.wait_running()
             results.wait_quiet()
             assert results.distinct() == before
             (tmp_path / fault).unlink()
