@@ -10,7 +10,7 @@ import ssl
 import pytest
 
 from tests.harness.broker import Broker, kind
-from tests.harness.broker_emulator import PROFILES, Emulator, Rules
+from tests.harness.broker_emulator import PROFILES, PUBLISH, PUBREL, Emulator, Rules
 from tests.harness.certificates import ADDRESS, create_ca, sign
 from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
@@ -121,6 +121,7 @@ def check_promise(site, guarantee):
         ("event_grid", {"no_qos_2"}, REPEATS),
         ("flashmq", {"omits_dup"}, EXACT),
         ("hivemq", set(), EXACT),
+        ("mochi", {"reorders"}, REPEATS),
         ("vernemq", {"repeats_qos_2"}, REPEATS),
     ],
 )
@@ -128,6 +129,69 @@ def test_promise_holds_on_an_emulated_broker(cluster, profile, traits, guarantee
     with Site(cluster, PROFILES[profile]) as site:
         assert set(site.probe()["traits"]) == traits
         check_promise(site, guarantee)
+
+
+@emulated
+@pytest.mark.parametrize(
+    "profile, traits, guarantee",
+    [("aedes", {"hides_redelivery"}, REPEATS), ("aedes_0_51", {"hides_redelivery", "stalls_qos_2"}, LOSES)],
+)
+def test_rising_packet_ids_and_unknown_releases_do_not_pass_the_probe(cluster, profile, traits, guarantee):
+    with Site(cluster, PROFILES[profile]) as site:
+        assert set(site.probe()["traits"]) == traits
+        assert site.promise()["guarantee"] == guarantee
+
+
+@emulated
+def test_probed_broker_with_qos_2_gets_no_evicting_connection(cluster):
+    with Site(cluster, PROFILES["moquette"]) as site:
+        assert set(site.probe()["traits"]) == {"no_redelivery", "stalls_qos_2"}
+        site.deploy(site.program.replace("qos: 2", "qos: 1"))
+        site.emulator.mute()
+        site.emulator.cut()
+
+        def connections():
+            return sum("probe" not in client_id and version == 4 for client_id, version in site.emulator.connects)
+
+        wait_until(lambda: connections() >= 2, 30, "the reconnect")
+        site.publish([1])
+        site.wait_for([1])
+        assert connections() == 2
+
+
+@emulated
+def test_results_continue_once_each_although_open_pubrecs_are_repeated(cluster):
+    with Site(cluster, Rules(repeats_pubrecs=True)) as site:
+        site.deploy()
+        site.publish([0])
+        site.wait_for([0])
+        site.emulator.mute(at=PUBREL)
+        site.publish([1])
+        wait_until(lambda: any(link.is_mute for link in list(site.emulator.links)), 30, "a lost PUBREL")
+        site.emulator.cut()
+        site.publish([2, 3])
+        site.wait_for(range(4))
+        assert [result["n"] for result in site.results] == [1, 2, 3, 4] and site.emulator.counts["repeated PUBREC"]
+
+
+@emulated
+@pytest.mark.parametrize("qos", [1, 2])
+def test_repeated_acknowledgement_confirms_no_other_output(cluster, qos):
+    with Site(cluster, Rules(repeats_acks=True)) as site:
+        result = site.probe()
+        assert result["verified"] and result["traits"] == {}
+        site.deploy(site.program.replace("qos: 2", f"qos: {qos}"))
+        for seq in range(3):
+            site.publish([seq])
+            site.wait_for([seq])
+        assert sum("probe" not in client_id for client_id, _ in site.emulator.connects) == 1
+        site.emulator.mute(at=PUBLISH)
+        site.publish([3])
+        wait_until(lambda: any(link.is_mute for link in list(site.emulator.links)), 30, "a lost output")
+        site.emulator.cut()
+        site.publish([4])
+        site.wait_for([4])
+        assert list(dict.fromkeys(result["n"] for result in site.results)) == [1, 2, 3, 4, 5]
 
 
 @pytest.mark.parametrize("version", ["5", "3.1.1"])

@@ -1,6 +1,7 @@
-/* Runs the steps of the capability test. Each step sends at most one packet and waits for its response. */
+/* Runs the steps of the capability test. Each step sends its packets and waits for their responses. */
 #include "worker/connectors/mqtt/capabilities.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 
 #include "common/catalog/broker_traits.h"
@@ -8,10 +9,13 @@
 #include "worker/connectors/mqtt/shared_ops.h"
 
 #define SUBSCRIBE_ID 100u
+#define FIRST_ID 1024u /* The packet id of message 0. Mochi confuses these ids with those of its own deliveries. */
 #define REASON_ID_IN_USE 0x91
-#define PAYLOAD_BYTES 400u
+#define PAYLOAD_BYTES 96u
+#define QUEUE_LENGTH 20 /* A broker that shuffles this many messages does not keep their order by chance. */
 
-/* A message is published with its number plus 1 as the packet id. */
+/* The test breaks two connections. The first leaves only a few messages unacknowledged, because a full window would
+ * keep a newer message from overtaking them. The second leaves a long queue. */
 enum message {
     ACKED, /* Frees a packet id that the broker could reuse. */
     UNACKED_1,
@@ -20,40 +24,50 @@ enum message {
     RELEASED, /* QoS 2. The second connection only releases it. */
     REPEATED, /* QoS 2. The second connection publishes it again, as after a failover. */
     NEWER, /* Must arrive after the redeliveries. */
-    LAST, /* Shows whether packet ids start again on a connection without redeliveries. */
+    QUEUE_FIRST,
+    LAST = QUEUE_FIRST + QUEUE_LENGTH, /* Shows whether packet ids continue on a connection without redeliveries. */
+    UNKNOWN, /* Is released without a publication, as after a failover. */
 };
+_Static_assert(UNKNOWN == CAPABILITIES_MESSAGES && UNKNOWN < 32, "a set of messages has 32 bits");
 #define SET_OF(message) (1u << (message))
 #define UNACKED (SET_OF(UNACKED_1) | SET_OF(UNACKED_2) | SET_OF(UNACKED_3))
-#define QOS_2 (SET_OF(RELEASED) | SET_OF(REPEATED))
+#define QOS_2 (SET_OF(RELEASED) | SET_OF(REPEATED) | SET_OF(UNKNOWN))
+#define QUEUE (SET_OF(LAST) - SET_OF(QUEUE_FIRST))
 
 static const struct step {
     enum { CONNECT, SUBSCRIBE, PUBLISH, RELEASE, RECEIVE, RECEIVE_AGAIN, PING, END } kind;
-    enum message message; /* For PUBLISH and RELEASE. */
-    uint32_t awaited; /* The set of messages for RECEIVE and RECEIVE_AGAIN. */
+    uint32_t messages; /* The set that the step concerns, if any. The step is skipped if all of them are. */
     uint32_t timeout_trait; /* What a timeout proves, or 0 if it leaves the test incomplete. */
 } steps[] = {
     {.kind = CONNECT},
     {.kind = SUBSCRIBE},
-    {PUBLISH, .message = ACKED},
-    {RECEIVE, .awaited = SET_OF(ACKED)},
-    {PUBLISH, .message = UNACKED_1},
-    {PUBLISH, .message = UNACKED_2},
-    {PUBLISH, .message = UNACKED_3},
-    {RECEIVE, .awaited = SET_OF(UNACKED_1)}, /* Some brokers send only one message at a time. */
-    {PUBLISH, .message = RELEASED},
-    {PUBLISH, .message = REPEATED},
+    {PUBLISH, .messages = SET_OF(ACKED)},
+    {RECEIVE, .messages = SET_OF(ACKED)},
+    {PUBLISH, .messages = UNACKED},
+    {RECEIVE, .messages = SET_OF(UNACKED_1)}, /* Some brokers send only one message at a time. */
+    {PUBLISH, .messages = SET_OF(RELEASED) | SET_OF(REPEATED)},
+
     {.kind = CONNECT},
-    {RELEASE, .message = RELEASED},
-    {PUBLISH, .message = REPEATED},
-    {RELEASE, .message = REPEATED},
-    {PUBLISH, .message = NEWER},
-    {RECEIVE, .awaited = SET_OF(NEWER)},
-    {RECEIVE, .awaited = QOS_2, .timeout_trait = BROKER_LOSES_QOS_2},
-    {RECEIVE_AGAIN, .awaited = UNACKED, .timeout_trait = BROKER_NO_REDELIVERY},
+    {RELEASE, SET_OF(RELEASED), BROKER_STALLS_QOS_2},
+    {PUBLISH, SET_OF(REPEATED), BROKER_STALLS_QOS_2},
+    {RELEASE, SET_OF(REPEATED), BROKER_STALLS_QOS_2},
+    {PUBLISH, .messages = SET_OF(NEWER)},
+    {RECEIVE, .messages = SET_OF(NEWER)},
+    {RECEIVE, SET_OF(RELEASED) | SET_OF(REPEATED), BROKER_LOSES_QOS_2},
+    {RECEIVE_AGAIN, UNACKED, BROKER_NO_REDELIVERY},
+    {PUBLISH, .messages = QUEUE},
+    {RECEIVE, .messages = SET_OF(QUEUE_FIRST)},
     {.kind = PING},
-    {.kind = CONNECT},
-    {PUBLISH, .message = LAST},
-    {RECEIVE, .awaited = SET_OF(LAST)},
+
+    {CONNECT, .messages = QUEUE},
+    {RECEIVE_AGAIN, QUEUE, BROKER_NO_REDELIVERY},
+    {PING, .messages = SET_OF(LAST)},
+
+    {CONNECT, .messages = SET_OF(LAST)},
+    {PUBLISH, .messages = SET_OF(LAST)},
+    {RECEIVE, .messages = SET_OF(LAST)},
+
+    {RELEASE, SET_OF(UNKNOWN), BROKER_STALLS_QOS_2}, /* Comes last, because Aedes 0.51 closes the connection. */
     {.kind = END},
 };
 
@@ -61,50 +75,70 @@ static const struct step {
 
 static struct bytes payload_of(const struct capabilities *c, uint32_t message, char buffer[PAYLOAD_BYTES])
 {
-    (void)snprintf(buffer, PAYLOAD_BYTES, MQTT_PROBE_PREFIX "\"client_id\":\"%s\",\"number\":%u}", c->client_id,
+    (void)snprintf(buffer, PAYLOAD_BYTES, MQTT_PROBE_PREFIX "\"run\":\"%016" PRIx64 "\",\"number\":%u}", c->run,
                    message);
     return bytes_of(buffer, strlen(buffer));
 }
 
-/* Unreleased messages count against the broker's Receive Maximum. */
+/* Returns the messages whose deliveries the test leaves unacknowledged on a connection, counted from 1. */
+static uint32_t abandoned_on(uint32_t connection)
+{
+    return connection == 1 ? UNACKED | QOS_2 : connection == 2 ? QUEUE : 0;
+}
+
+/* Returns the messages that the broker does not support, or that cannot change the verdict. */
 static uint32_t skipped_messages(const struct capabilities *c)
 {
-    if (c->traits & BROKER_NO_QOS_2) return QOS_2;
-    return c->announced.receive_max == 1 ? SET_OF(RELEASED) : 0;
+    uint32_t skipped = c->omits_dup ? 0 : SET_OF(LAST);
+    if (c->announced.receive_max == 1) skipped |= SET_OF(RELEASED); /* Unreleased messages count against it. */
+    if (c->traits & (BROKER_NO_QOS_2 | BROKER_STALLS_QOS_2)) skipped |= QOS_2;
+    if (c->traits & BROKER_NO_REDELIVERY) skipped |= UNACKED;
+    if (c->traits & (BROKER_NO_REDELIVERY | BROKER_REORDERS)) skipped |= QUEUE | SET_OF(LAST);
+    return skipped;
 }
 
+/* True if the step concerns messages, and has nothing more to wait for. */
 static bool is_complete(const struct capabilities *c, const struct step *step)
 {
-    if (step->kind == PUBLISH || step->kind == RELEASE) return (SET_OF(step->message) & skipped_messages(c)) != 0;
-    if (step->kind != RECEIVE && step->kind != RECEIVE_AGAIN) return false;
-    return (step->awaited & ~skipped_messages(c) & ~(step->kind == RECEIVE ? c->received : c->redelivered)) == 0;
+    uint32_t done = step->kind == RECEIVE ? c->received : step->kind == RECEIVE_AGAIN ? c->settled : c->acknowledged;
+    return step->messages != 0 && (step->messages & ~skipped_messages(c) & ~done) == 0;
 }
 
-static void write_request(const struct capabilities *c, const struct step *step, struct bytes_buffer *out)
+/* Publishes or releases as many of the step's messages as the broker's Receive Maximum allows. */
+static void write_messages(struct capabilities *c, const struct step *step, struct bytes_buffer *out)
 {
     char buffer[PAYLOAD_BYTES];
-    struct mqtt_filter filter = {.filter = c->topic, .qos = c->announced.qos_max, .has_read_retained = true};
-    struct mqtt_publish publish = {.topic = text_of(c->topic),
-                                   .payload = payload_of(c, step->message, buffer),
-                                   .id = (uint16_t)(step->message + 1),
-                                   .qos = SET_OF(step->message) & QOS_2 ? 2 : 1,
-                                   .is_duplicate = step->message == REPEATED && c->connections == 2};
-    if (step->kind == SUBSCRIBE)
-        mqtt_subscribe_write(out, &(struct mqtt_subscribe){.id = SUBSCRIBE_ID, .filters = &filter, .count = 1},
-                             c->is_v5);
-    if (step->kind == PUBLISH) mqtt_publish_write(out, &publish, c->is_v5);
-    if (step->kind == RELEASE) mqtt_ack_write(out, MQTT_PUBREL, publish.id);
-    if (step->kind == PING) mqtt_pingreq_write(out);
+    for (enum message message = ACKED; message <= UNKNOWN; message++) {
+        if (!(SET_OF(message) & step->messages & ~skipped_messages(c) & ~c->sent)) continue;
+        if ((uint32_t)__builtin_popcount(c->sent & ~c->acknowledged) >= c->announced.receive_max) return;
+        struct mqtt_publish publish = {.topic = text_of(c->topic),
+                                       .payload = payload_of(c, message, buffer),
+                                       .id = (uint16_t)(FIRST_ID + message),
+                                       .qos = SET_OF(message) & QOS_2 ? 2 : 1,
+                                       .is_duplicate = message == REPEATED && c->connections == 2};
+        if (step->kind == PUBLISH)
+            mqtt_publish_write(out, &publish, c->is_v5);
+        else
+            mqtt_ack_write(out, MQTT_PUBREL, publish.id);
+        c->sent |= SET_OF(message);
+    }
 }
 
 static enum capabilities_action next_step(struct capabilities *c, struct bytes_buffer *out)
 {
     if (c->traits & (BROKER_NO_QOS_1 | BROKER_LOSES_SESSIONS)) return CAPABILITIES_DONE;
+    c->progress++;
+    c->sent = c->acknowledged = 0;
+    c->is_overdue = false;
     while (is_complete(c, &steps[++c->step])) continue;
     const struct step *step = &steps[c->step];
-    if (step->kind == CONNECT) return c->connections == 1 || c->omits_dup ? CAPABILITIES_RECONNECT : CAPABILITIES_DONE;
-    write_request(c, step, out);
-    return step->kind == END ? CAPABILITIES_DONE : CAPABILITIES_WAIT;
+    struct mqtt_filter filter = {.filter = c->topic, .qos = c->announced.qos_max, .has_read_retained = true};
+    if (step->kind == SUBSCRIBE)
+        mqtt_subscribe_write(out, &(struct mqtt_subscribe){.id = SUBSCRIBE_ID, .filters = &filter, .count = 1},
+                             c->is_v5);
+    if (step->kind == PUBLISH || step->kind == RELEASE) write_messages(c, step, out);
+    if (step->kind == PING) mqtt_pingreq_write(out);
+    return step->kind == CONNECT ? CAPABILITIES_RECONNECT : step->kind == END ? CAPABILITIES_DONE : CAPABILITIES_WAIT;
 }
 
 static enum capabilities_action give_up(struct capabilities *c, const char *problem)
@@ -113,30 +147,49 @@ static enum capabilities_action give_up(struct capabilities *c, const char *prob
     return CAPABILITIES_DONE;
 }
 
+/* A timeout proves nothing unless the broker still responds to a ping. */
 enum capabilities_action capabilities_on_timeout(struct capabilities *c, struct bytes_buffer *out)
 {
     const struct step *step = &steps[c->step];
-    if (step->timeout_trait == 0)
+    if (step->timeout_trait == 0 || c->is_overdue)
         return give_up(c, step->kind == RECEIVE ? "a test message did not arrive" : "no response");
-    c->traits |= step->timeout_trait;
-    return next_step(c, out);
+    c->is_overdue = true;
+    mqtt_pingreq_write(out);
+    return CAPABILITIES_WAIT;
+}
+
+static void note_timeout(struct capabilities *c)
+{
+    c->traits |= steps[c->step].timeout_trait;
+    /* The redeliveries are overdue too. Moquette would send them during a later step. */
+    if (!(c->settled & UNACKED)) c->traits |= BROKER_NO_REDELIVERY;
+}
+
+void capabilities_on_close(struct capabilities *c, const char *reason)
+{
+    if (steps[c->step].messages == SET_OF(UNKNOWN))
+        c->traits |= BROKER_STALLS_QOS_2;
+    else
+        c->problem = reason;
 }
 
 /* ---- Packets ---- */
 
 static void observe_delivery(struct capabilities *c, enum message message, const struct mqtt_publish *publish)
 {
-    uint32_t bit = SET_OF(message);
-    if (c->connections == 2 && (bit & UNACKED)) {
-        if (c->redelivered & ~QOS_2 & ~(2 * bit - 1)) c->traits |= BROKER_REORDERS;
+    uint32_t bit = SET_OF(message), resumed = bit & abandoned_on(c->connections - 1);
+    if (resumed & ~QOS_2) {
+        if (c->settled & ~QOS_2 & ~(2 * bit - 1)) c->traits |= BROKER_REORDERS;
         if ((c->received & bit) && publish->id != c->ids[message]) c->traits |= BROKER_RENUMBERS;
         c->omits_dup |= (c->received & bit) && !publish->is_duplicate;
     }
-    if (c->connections == 2 && (c->redelivered & bit & QOS_2)) c->traits |= BROKER_REPEATS_QOS_2;
-    if (c->connections == 2) c->redelivered |= bit;
+    if (resumed & QOS_2 & c->settled) c->traits |= BROKER_REPEATS_QOS_2;
+    if (!(bit & abandoned_on(c->connections))) c->settled |= bit;
+    c->progress++;
     if (c->received & bit) return;
-    c->reuses_ids |= c->received != 0 && publish->id <= c->newest_id;
-    c->ids[message] = c->newest_id = publish->id;
+    for (enum message other = ACKED; other <= LAST; other++) c->reuses_ids |= c->ids[other] == publish->id;
+    c->skips_ids |= publish->id != c->counted_id;
+    c->ids[message] = publish->id;
     c->received |= bit;
 }
 
@@ -144,14 +197,15 @@ static void observe_delivery(struct capabilities *c, enum message message, const
 static void on_publish(struct capabilities *c, const struct mqtt_publish *publish, struct bytes_buffer *out)
 {
     char buffer[PAYLOAD_BYTES];
-    bool is_left_unacked = false;
+    bool is_abandoned = false;
+    if (c->counted_id == 0 || publish->id == c->counted_id % UINT16_MAX + 1) c->counted_id = publish->id;
     for (enum message message = ACKED; message <= LAST; message++) {
         struct bytes own = payload_of(c, message, buffer);
         if (own.length != publish->payload.length || memcmp(own.data, publish->payload.data, own.length) != 0) continue;
         observe_delivery(c, message, publish);
-        is_left_unacked = c->connections == 1 && message != ACKED;
+        is_abandoned = (SET_OF(message) & abandoned_on(c->connections)) != 0;
     }
-    if (publish->qos > 0 && !is_left_unacked)
+    if (publish->qos > 0 && !is_abandoned)
         mqtt_ack_write(out, publish->qos == 1 ? MQTT_PUBACK : MQTT_PUBREC, publish->id);
 }
 
@@ -179,24 +233,48 @@ static int read_suback(struct capabilities *c, struct bytes body)
     return 0;
 }
 
+/* Ignores an acknowledgement that the current step does not await. */
 static int read_ack(struct capabilities *c, enum mqtt_type type, struct bytes body)
 {
     uint16_t id;
     uint8_t code;
     if (mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return -1;
-    if (type == MQTT_PUBACK && (SET_OF(steps[c->step].message) & QOS_2)) c->traits |= BROKER_NO_QOS_2;
+    uint32_t awaited = id - FIRST_ID <= UNKNOWN ? SET_OF(id - FIRST_ID) & c->sent & ~c->acknowledged : 0;
+    if (awaited == 0 || (type == MQTT_PUBCOMP) != (steps[c->step].kind == RELEASE)) return 0;
+    if (type == MQTT_PUBACK && (awaited & QOS_2)) c->traits |= BROKER_NO_QOS_2;
+    c->acknowledged |= awaited;
+    c->progress++;
     /* A broker that has forgotten a packet id refuses its release. The deliveries show the consequence. */
     return type == MQTT_PUBCOMP || code < 0x80 || code == REASON_ID_IN_USE ? 0 : code;
 }
 
-static int read_response(struct capabilities *c, enum mqtt_type type, struct bytes body)
+/* Returns the same as the functions above. Sets *is_done if the packet ends the current step. */
+static int read_packet(struct capabilities *c, const struct mqtt_frame *frame, struct bytes body, bool *is_done,
+                       struct bytes_buffer *out)
 {
-    switch (steps[c->step].kind) {
-    case CONNECT: return type == MQTT_CONNACK ? read_connack(c, body) : -1;
-    case SUBSCRIBE: return type == MQTT_SUBACK ? read_suback(c, body) : -1;
-    case PUBLISH: return type == MQTT_PUBACK || type == MQTT_PUBREC ? read_ack(c, type, body) : -1;
-    case RELEASE: return type == MQTT_PUBCOMP ? read_ack(c, type, body) : -1;
-    case PING: return type == MQTT_PINGRESP ? 0 : -1;
+    const struct step *step = &steps[c->step];
+    struct mqtt_publish publish;
+    uint16_t id;
+    uint8_t code;
+    switch ((int)mqtt_frame_type(frame)) {
+    case MQTT_CONNACK: return (*is_done = step->kind == CONNECT) ? read_connack(c, body) : -1;
+    case MQTT_SUBACK: return (*is_done = step->kind == SUBSCRIBE) ? read_suback(c, body) : 0;
+    case MQTT_PINGRESP:
+        if (c->is_overdue) note_timeout(c);
+        *is_done = step->kind == PING || c->is_overdue;
+        return 0;
+    case MQTT_UNSUBACK: return 0;
+    case MQTT_PUBACK:
+    case MQTT_PUBREC:
+    case MQTT_PUBCOMP: return read_ack(c, mqtt_frame_type(frame), body);
+    case MQTT_PUBLISH:
+        if (mqtt_publish_read(frame->first, body, c->is_v5, &publish) != 0) return -1;
+        on_publish(c, &publish, out);
+        return 0;
+    case MQTT_PUBREL:
+        if (mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return -1;
+        mqtt_ack_write(out, MQTT_PUBCOMP, id);
+        return 0;
     default: return -1;
     }
 }
@@ -204,23 +282,18 @@ static int read_response(struct capabilities *c, enum mqtt_type type, struct byt
 enum capabilities_action capabilities_on_packet(struct capabilities *c, const struct mqtt_frame *frame,
                                                 struct bytes body, struct bytes_buffer *out)
 {
-    enum mqtt_type type = mqtt_frame_type(frame);
-    struct mqtt_publish publish;
-    uint16_t id;
+    const struct step *step = &steps[c->step];
+    bool is_done = false;
     uint8_t code;
-    if (type == MQTT_PUBLISH && mqtt_publish_read(frame->first, body, c->is_v5, &publish) == 0) {
-        on_publish(c, &publish, out);
-        return is_complete(c, &steps[c->step]) ? next_step(c, out) : CAPABILITIES_WAIT;
+    if (mqtt_frame_type(frame) == MQTT_DISCONNECT && mqtt_disconnect_read(body, &code) == 0) {
+        capabilities_on_close(c, mqtt_reason_text(code));
+        return CAPABILITIES_DONE;
     }
-    if (type == MQTT_PUBREL && mqtt_ack_read(body, c->is_v5, &id, &code) == 0) {
-        mqtt_ack_write(out, MQTT_PUBCOMP, id);
-        return CAPABILITIES_WAIT;
-    }
-    if (type == MQTT_PUBREC && steps[c->step].kind == RELEASE) return CAPABILITIES_WAIT; /* Mosquitto resends these. */
-    if (type == MQTT_DISCONNECT && mqtt_disconnect_read(body, &code) == 0) return give_up(c, mqtt_reason_text(code));
-    int result = read_response(c, type, body);
+    int result = read_packet(c, frame, body, &is_done, out);
     if (result != 0) return give_up(c, result < 0 ? "protocol error" : mqtt_reason_text(result));
-    return next_step(c, out);
+    if (is_done || is_complete(c, step)) return next_step(c, out);
+    if (step->kind == PUBLISH) write_messages(c, step, out);
+    return CAPABILITIES_WAIT;
 }
 
 /* ---- The result ---- */
@@ -234,7 +307,7 @@ void capabilities_write(const struct capabilities *c, const char *problem, struc
 {
     struct json_writer w = json_writer_of(out);
     uint32_t traits = c->traits | (problem == NULL ? BROKER_VERIFIED : 0);
-    bool has_stable_ids = !c->reuses_ids && !(traits & (BROKER_RENUMBERS | BROKER_REORDERS | BROKER_NO_REDELIVERY));
+    bool has_stable_ids = !c->skips_ids && !(traits & (BROKER_RENUMBERS | BROKER_REORDERS | BROKER_NO_REDELIVERY));
     if (c->omits_dup && !has_stable_ids) traits |= BROKER_HIDES_REDELIVERY;
     if (c->reuses_ids && !c->omits_dup && !(traits & BROKER_RENUMBERS)) traits |= BROKER_REUSES_IDS;
     if (c->omits_dup && has_stable_ids && (c->received & SET_OF(LAST))) traits |= BROKER_OMITS_DUP;

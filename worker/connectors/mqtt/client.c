@@ -55,7 +55,7 @@ static bool client_awaits_commit(const struct mqtt_client *c)
 /* QoS 1 and QoS 2 share one send quota (MQTT 5, section 4.9). */
 static bool client_has_send_capacity(const struct mqtt_client *c)
 {
-    uint32_t in_flight = c->outputs.window - c->outputs.free_ids_count + c->qos2.in_flight;
+    uint32_t in_flight = c->outputs.slots_used + c->qos2.in_flight;
     /* A new connection can have a lower quota. Unreleased outputs may then fill it while they wait for an earlier
      * output. They were sent on the previous connection, so the broker does not count them. */
     bool is_deadlocked = !client_awaits_commit(c) && c->qos2.leftovers == 0;
@@ -80,12 +80,19 @@ static void client_skip_expired(struct mqtt_client *c, uint64_t position)
     c->outputs.written++;
     c->batch.settled++;
 }
+/* Returns the packet id for a QoS 1 publication. Requires a free slot. */
+static uint16_t client_take_slot(struct mqtt_client *c, uint64_t position)
+{
+    uint16_t id = c->outputs.last_id;
+    do id = id < QOS2_END_ID || id == UINT16_MAX ? QOS2_END_ID : (uint16_t)(id + 1);
+    while (client_slot(c, id)->id != 0);
+    *client_slot(c, id) = (struct client_slot){position, id};
+    c->outputs.slots_used++;
+    return c->outputs.last_id = id;
+}
 static void client_write_item(struct mqtt_client *c, const struct outbox_item *item, struct mqtt_publish *publish)
 {
-    if (publish->qos == 1) {
-        publish->id = c->outputs.free_ids[--c->outputs.free_ids_count];
-        c->outputs.positions[publish->id - 1] = item->position;
-    }
+    if (publish->qos == 1) publish->id = client_take_slot(c, item->position);
     if (publish->qos == 2) qos2_on_sent(&c->qos2, publish->id, item->position);
     mqtt_publish_write(net_stream_out(c->link), publish, c->is_v5);
     uint64_t position = item->position;
@@ -362,7 +369,8 @@ static void client_drop_link(struct mqtt_client *c)
     spill_free(&c->buffer.spill);
     c->buffer.overflow_error = 0;
     c->buffer.skip_bytes = 0;
-    c->subscriptions.is_subscribing = c->subscriptions.is_unsubscribing = c->liveness.is_last_check = false;
+    c->subscriptions.requests = c->subscriptions.subscribe_id = c->subscriptions.unsubscribe_id = 0;
+    c->liveness.is_last_check = false;
     c->liveness.pings = c->liveness.blocked_pings = 0;
     c->outputs.deferred_response = (struct client_response){0};
     c->drain = (struct client_drain){0};
@@ -646,7 +654,8 @@ static void client_open_link(struct mqtt_client *c)
     c->has_connack = false;
     c->liveness.sent_ms = 0;
     c->liveness.read_ms = client_now_ms(c);
-    for (uint32_t i = 0; i < c->outputs.window; i++) c->outputs.positions[i] = UINT64_MAX;
+    memset(c->outputs.slots, 0, c->outputs.window * sizeof *c->outputs.slots);
+    c->outputs.slots_used = 0;
     struct net_stream_target target = mqtt_link_target(&c->mqtt, c->tls);
     c->link = net_stream_open(&c->base.options.thread->loop, &target, &link_events, c);
     (void)uv_timer_start(&c->liveness.timer, on_timer, c->mqtt.response_timeout_ms, 0);
@@ -658,10 +667,12 @@ static void client_connect(struct connection *connection)
     c->phase = CLIENT_CONNECTING;
     client_open_link(c);
 }
-/* RabbitMQ cannot be identified at this point, so eviction applies to every broker that refused MQTT 5. */
+/* RabbitMQ cannot be identified at this point, so eviction applies to every broker that refused MQTT 5, unless a probe
+ * has found QoS 2, which RabbitMQ lacks. Moquette loses the messages that it sends to the evicting connection. */
 bool client_evict(struct mqtt_client *c)
 {
     if (!c->base.options.is_stateful || !c->mqtt.is_v5 || c->is_v5 || c->eviction.phase == EVICTION_DONE) return false;
+    if ((c->base.probed_traits & (BROKER_VERIFIED | BROKER_NO_QOS_2)) == BROKER_VERIFIED) return false;
     c->eviction = (struct client_eviction){.phase = EVICTION_WAITING};
     (void)uv_timer_start(&c->liveness.timer, on_timer, EVICTION_WAIT_MS, 0);
     return true;
@@ -714,14 +725,18 @@ static struct mqtt_filter filter_of(const struct connection_filter *filter)
                                 .skips_retained = filter->skips_stored,
                                 .has_read_retained = filter->has_read_stored};
 }
+static uint16_t client_request_id(struct mqtt_client *c)
+{
+    return (uint16_t)(CLIENT_SUBSCRIBE_ID - c->subscriptions.requests++ % CLIENT_SUBSCRIBE_ID);
+}
 void client_send_requests(struct mqtt_client *c)
 {
     struct client_subscriptions *s = &c->subscriptions;
     struct mqtt_frame frame;
     while (!s->awaits_exchange && mqtt_frame_read(bytes_buffer_view(&s->unsent), &frame) == 0) {
-        bool *is_pending = mqtt_frame_type(&frame) == MQTT_SUBSCRIBE ? &s->is_subscribing : &s->is_unsubscribing;
-        if (*is_pending) return;
-        *is_pending = true;
+        uint16_t *awaited_id = mqtt_frame_type(&frame) == MQTT_SUBSCRIBE ? &s->subscribe_id : &s->unsubscribe_id;
+        if (*awaited_id != 0) return;
+        *awaited_id = (uint16_t)(s->unsent.data[frame.head_bytes] << 8 | s->unsent.data[frame.head_bytes + 1]);
         bytes_buffer_append(net_stream_out(c->link), s->unsent.data, frame.head_bytes + frame.body_bytes);
         bytes_buffer_consume(&s->unsent, frame.head_bytes + frame.body_bytes);
         c->liveness.awaiting_since_ms = 0; /* Restart the response timeout for this request. */
@@ -742,7 +757,7 @@ static void client_queue_subscribe(struct mqtt_client *c, const struct connectio
     if (c->subscriptions.is_probing_qos_2) list[count++] = (struct mqtt_filter){.filter = QOS_2_FILTER, .qos = 2};
     for (size_t at = 0; at < count; at += MQTT_FILTERS_PER_REQUEST) {
         struct mqtt_subscribe request = {
-            .id = CLIENT_SUBSCRIBE_ID, .filters = list + at, .count = mqtt_request_size(count - at)};
+            .id = client_request_id(c), .filters = list + at, .count = mqtt_request_size(count - at)};
         mqtt_subscribe_write(&c->subscriptions.unsent, &request, c->is_v5);
     }
     free(list);
@@ -792,7 +807,7 @@ static void client_subscribe(struct connection *connection, const struct connect
     c->base.has_exchanged_filters = client_write_exchange(c, filters);
     if (filters->count > 0 && !c->base.has_exchanged_filters) client_queue_subscribe(c, filters->items, filters->count);
     for (size_t at = 0; at < filters->previous_count; at += MQTT_FILTERS_PER_REQUEST)
-        mqtt_unsubscribe_write(&c->subscriptions.unsent, CLIENT_UNSUBSCRIBE_ID,
+        mqtt_unsubscribe_write(&c->subscriptions.unsent, client_request_id(c),
                                (const char *const *)filters->previous + at,
                                mqtt_request_size(filters->previous_count - at), c->is_v5);
     if (c->base.has_exchanged_filters) client_queue_subscribe(c, filters->items, filters->count);
@@ -888,8 +903,7 @@ static void on_timers_closed(uv_handle_t *handle)
     qos2_free(&c->qos2);
     mqtt_options_free(&c->mqtt);
     tls_context_close(c->tls);
-    free(c->outputs.positions);
-    free(c->outputs.free_ids);
+    free(c->outputs.slots);
     free(c);
     events->on_closed(self);
 }
@@ -939,8 +953,9 @@ static int client_open(struct connection **out, const struct connection_options 
         .class = &mqtt_native_class, .address = c->mqtt.address, .outbox = &c->outbox, .options = *options};
     c->is_v5 = c->mqtt.is_v5;
     c->outputs.window = connector_param(options->params, "window", NULL) == NULL ? WINDOW_DEFAULT : c->mqtt.window;
-    c->outputs.positions = mem_zalloc_array(c->outputs.window, sizeof *c->outputs.positions);
-    c->outputs.free_ids = mem_zalloc_array(c->outputs.window, sizeof *c->outputs.free_ids);
+    c->outputs.slots = mem_zalloc_array(c->outputs.window, sizeof *c->outputs.slots);
+    /* The broker may repeat an acknowledgement that was meant for a previous owner of the session. */
+    c->outputs.last_id = (uint16_t)(QOS2_END_ID + rng_below(&options->thread->rng, UINT16_MAX - QOS2_END_ID));
     if (options->has_exactly_once_sink) qos2_open(&c->qos2);
     c->base.awaits_responses = options->has_dead_letters && !options->saves_outputs;
     if (connector_param(options->params, "inflight", NULL) == NULL)

@@ -21,10 +21,11 @@
  * See client_is_read_blocked. */
 #define CLIENT_PAUSED_BYTES_MAX (32u << 20)
 #define CLIENT_MEMORY_BYTES_MAX (2u << 20) /* Buffered inputs beyond this size go to the spill queue. */
-/* Packet ids of subscription requests. Publications use ids up to 1000 and from QOS2_FIRST_ID. RabbitMQ numbers its own
- * messages starting at the SUBSCRIBE id. After the highest id it wraps to 1, even if that id is in flight. */
+/* Packet ids are reused as late as possible, so that a repeated acknowledgement does not match a newer packet.
+ *
+ * Subscription requests count downwards from this id. RabbitMQ numbers its own messages starting at the highest
+ * SUBSCRIBE id. After 65,535 it wraps to 1, even if that id is in flight. */
 #define CLIENT_SUBSCRIBE_ID 1001u
-#define CLIENT_UNSUBSCRIBE_ID 1002u
 #define CLIENT_EXCHANGE_ID 1003u
 
 enum client_phase {
@@ -85,15 +86,15 @@ struct client_eviction {
      * connection flags them as duplicates. RabbitMQ sends 10. */
     uint64_t fresh[32];
 };
-/* The latest source_ops.subscribe. It is split into requests of MQTT_FILTERS_PER_REQUEST filters. Requests of one kind
- * share a packet id, so each waits for the response to the previous one. */
+/* The latest source_ops.subscribe. It is split into requests of MQTT_FILTERS_PER_REQUEST filters. Each request waits
+ * for the response to the previous one of its kind. */
 struct client_subscriptions {
     struct bytes_buffer unsent; /* Encoded SUBSCRIBE and UNSUBSCRIBE packets. */
     struct bytes_buffer codes; /* The reason codes of the SUBACKs so far. */
     bool is_long_exchange; /* A filter exchange exceeds the size of a request, and is not complete. */
     bool awaits_exchange; /* The requests wait for the SUBACK of that long exchange. */
-    bool is_subscribing; /* A SUBACK is expected. */
-    bool is_unsubscribing; /* An UNSUBACK is expected. */
+    uint16_t subscribe_id, unsubscribe_id; /* The packet ids of the expected SUBACK and UNSUBACK, or 0. */
+    uint32_t requests; /* Number of requests that were queued on this connection. */
     uint8_t refused; /* First failure code in the SUBACK, or 0. */
     uint32_t filters_count; /* Number of reason codes expected in all SUBACKs. */
     uint8_t qos_requested; /* Highest QoS among the requested filters. */
@@ -140,11 +141,15 @@ struct client_acks { /* Acknowledgements of inputs. */
     uint32_t unsent; /* Acknowledgements that are buffered but not yet flushed. */
     struct bytes_buffer waiting; /* Array of struct waiting_ack, oldest first. */
 };
+struct client_slot { /* A QoS 1 publication in flight. */
+    uint64_t position; /* In the outbox. */
+    uint16_t id; /* 0 if the slot is free. */
+};
 struct client_outputs { /* The send window. */
     uint32_t window; /* Maximum number of publications in flight. */
-    uint64_t *positions; /* Outbox positions of QoS 1 publications, indexed by packet id - 1. */
-    uint16_t *free_ids;
-    uint32_t free_ids_count;
+    struct client_slot *slots; /* Indexed by packet id modulo `window`. */
+    uint32_t slots_used;
+    uint16_t last_id; /* QoS 1 publications cycle through the ids from QOS2_END_ID on. */
     uint64_t written; /* Publications written since connecting. */
     uint64_t pinged; /* Value of `written` at the last ping. */
     /* The acknowledgement of a rejected or isolated output. The broker may still disconnect because of that output, so
@@ -221,7 +226,12 @@ static inline bool client_is_up(const struct mqtt_client *c)
 /* True while a SUBACK or UNSUBACK is expected. */
 static inline bool client_is_subscription_pending(const struct mqtt_client *c)
 {
-    return c->subscriptions.is_subscribing || c->subscriptions.is_unsubscribing || c->subscriptions.awaits_exchange;
+    const struct client_subscriptions *s = &c->subscriptions;
+    return s->subscribe_id != 0 || s->unsubscribe_id != 0 || s->awaits_exchange;
+}
+static inline struct client_slot *client_slot(const struct mqtt_client *c, uint16_t id)
+{
+    return &c->outputs.slots[id % c->outputs.window];
 }
 static inline uint64_t client_now_ms(const struct mqtt_client *c)
 {

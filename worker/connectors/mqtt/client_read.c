@@ -12,12 +12,6 @@
 #define BUFFERED_PACKET_BYTES_MAX (LIMIT_PAYLOAD_BYTES_MAX + (128u << 10))
 
 /* ---- Packet handlers ---- */
-static void client_reset_ids(struct mqtt_client *c)
-{
-    c->outputs.free_ids_count = 0;
-    for (uint32_t id = c->outputs.window; id >= 1; id--)
-        c->outputs.free_ids[c->outputs.free_ids_count++] = (uint16_t)id;
-}
 static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *connack)
 {
     c->has_connack = true;
@@ -49,7 +43,6 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
         broker_traits_of_expiry(connack->session_expiry_s, c->mqtt.is_clean ? 0 : c->mqtt.session_expiry_s);
     c->inputs.infers_duplicates =
         connack->has_session && c->base.options.is_stateful && c->base.options.progress != NULL;
-    client_reset_ids(c);
     c->commits.has_recovered |= !connack->has_session;
     if (!connack->has_session) mqtt_outbox_requeue_released(&c->outbox);
     if (connack->has_session && !c->base.options.is_stateful)
@@ -115,10 +108,10 @@ static void client_on_granted(struct mqtt_client *c, struct bytes codes)
     c->base.announced_traits |= broker_traits_of_qos(c->publish_limits.broker.qos_max);
 }
 /* The reason codes are ignored. All filters are considered unsubscribed. */
-static int client_take_unsuback(struct mqtt_client *c)
+static int client_take_unsuback(struct mqtt_client *c, uint16_t id)
 {
-    if (!c->subscriptions.is_unsubscribing) return 0;
-    c->subscriptions.is_unsubscribing = false;
+    if (id != c->subscriptions.unsubscribe_id) return 0;
+    c->subscriptions.unsubscribe_id = 0;
     client_continue_subscribing(c);
     return 0;
 }
@@ -141,9 +134,9 @@ static int client_take_suback(struct mqtt_client *c, struct bytes body)
     if (suback.id == CLIENT_EXCHANGE_ID) return client_take_exchange(c, suback.codes);
     struct client_subscriptions *s = &c->subscriptions;
     size_t left = s->filters_count - s->codes.length;
-    if (suback.id != CLIENT_SUBSCRIBE_ID || !s->is_subscribing || suback.codes.length != mqtt_request_size(left))
-        return ERR_PROTOCOL;
-    s->is_subscribing = false;
+    if (suback.id != s->subscribe_id) return 0;
+    if (suback.codes.length != mqtt_request_size(left)) return ERR_PROTOCOL;
+    s->subscribe_id = 0;
     bytes_buffer_append(&s->codes, suback.codes.data, suback.codes.length);
     if (s->codes.length == s->filters_count) client_on_granted(c, bytes_buffer_view(&s->codes));
     client_continue_subscribing(c);
@@ -152,7 +145,7 @@ static int client_take_suback(struct mqtt_client *c, struct bytes body)
 /* Returns the outbox position of the unacknowledged publication with this packet id, or UINT64_MAX. */
 static inline uint64_t client_position(const struct mqtt_client *c, uint16_t id)
 {
-    if (id <= c->outputs.window) return c->outputs.positions[id - 1];
+    if (!qos2_is_id(id)) return client_slot(c, id)->id == id ? client_slot(c, id)->position : UINT64_MAX;
     const struct qos2_output *output = qos2_output(&c->qos2, id);
     return output == NULL || output->phase != QOS2_PUBLISHED ? UINT64_MAX : output->position;
 }
@@ -162,8 +155,8 @@ static void client_free_id(struct mqtt_client *c, uint16_t id)
         qos2_on_refused(&c->qos2, id);
         return;
     }
-    c->outputs.positions[id - 1] = UINT64_MAX;
-    c->outputs.free_ids[c->outputs.free_ids_count++] = id;
+    client_slot(c, id)->id = 0;
+    c->outputs.slots_used--;
 }
 /* Applies a PUBACK or PUBREC. A QoS 1 publication is then complete, while a QoS 2 publication still needs PUBREL. */
 static void client_settle(struct mqtt_client *c, struct client_response response)
@@ -221,11 +214,12 @@ static void client_settle_deferred(struct mqtt_client *c)
     publish_limits_on_survived(&c->publish_limits);
     if (response.id != 0) client_settle(c, response);
 }
-/* Handles PUBACK and PUBREC. */
+/* Handles PUBACK and PUBREC, and ignores those that no publication awaits. Mochi repeats its open PUBRECs after
+ * CONNACK. Such a PUBREC must not be answered, because only qos2_recover knows which ids may be released. */
 static int client_on_response(struct mqtt_client *c, struct client_response response)
 {
-    if (client_position(c, response.id) == UINT64_MAX || response.id == c->outputs.deferred_response.id)
-        return ERR_PROTOCOL;
+    if (client_position(c, response.id) == UINT64_MAX || response.id == c->outputs.deferred_response.id) return 0;
+    if (!response.is_puback && !qos2_is_id(response.id)) return 0;
     if (response.code == REASON_ID_IN_USE)
         response.code = 0; /* The broker already has this retransmitted publication. */
     client_settle_deferred(c);
@@ -411,7 +405,6 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
     case MQTT_PUBACK:
     case MQTT_PUBREC:
         if (!is_up || mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return ERR_PROTOCOL;
-        if (!qos2_is_id(id) && mqtt_frame_type(frame) == MQTT_PUBREC) return ERR_PROTOCOL;
         return client_on_response(c, (struct client_response){id, code, mqtt_frame_type(frame) == MQTT_PUBACK});
     case MQTT_PUBREL:
     case MQTT_PUBCOMP:
@@ -422,7 +415,8 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
             client_on_complete(c, id);
         return 0;
     case MQTT_SUBACK: return is_up ? client_take_suback(c, body) : ERR_PROTOCOL;
-    case MQTT_UNSUBACK: return is_up ? client_take_unsuback(c) : ERR_PROTOCOL;
+    case MQTT_UNSUBACK:
+        return is_up && mqtt_ack_read(body, false, &id, &code) == 0 ? client_take_unsuback(c, id) : ERR_PROTOCOL;
     case MQTT_PINGRESP:
         c->liveness.blocked_pings -= c->liveness.blocked_pings > 0;
         if (c->liveness.pings > 0 && --c->liveness.pings == 0) publish_limits_on_pingresp(&c->publish_limits);

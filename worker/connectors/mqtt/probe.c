@@ -46,7 +46,7 @@ struct mqtt_probe {
     char *scratch_topic; /* See probe_request, which also describes the next two fields. */
     struct probe_item *items;
     uint32_t items_count;
-    uint32_t subacks; /* Received on the current connection. */
+    bool *has_suback; /* For each item, on the current connection. */
     bool is_subscribing;
     bool was_dropped; /* The broker has closed a connection while the probe was subscribing. */
     uv_timer_t timer;
@@ -106,16 +106,16 @@ static void on_test_timeout(uv_timer_t *timer)
 {
     end_test(container_of(timer, struct mqtt_probe, timer), "the broker is too slow");
 }
-static void continue_test(struct mqtt_probe *probe, enum capabilities_action action, bool is_new_step)
+static void continue_test(struct mqtt_probe *probe, enum capabilities_action action, bool has_progressed)
 {
     uint64_t left_ms = timer_wait_ms(probe->started_ms + TEST_TIMEOUT_MS, uv_now(probe->timer.loop));
     net_stream_flush(probe->link);
     if (action == CAPABILITIES_RECONNECT) probe_connect(probe);
     if (action == CAPABILITIES_DONE)
         end_test(probe, probe->capabilities.problem);
-    else if (left_ms < STEP_TIMEOUT_MS && is_new_step)
+    else if (left_ms < STEP_TIMEOUT_MS && has_progressed)
         (void)uv_timer_start(&probe->timer, on_test_timeout, left_ms, 0);
-    else if (is_new_step)
+    else if (has_progressed)
         (void)uv_timer_start(&probe->timer, on_step_timeout, STEP_TIMEOUT_MS, 0);
 }
 static void on_step_timeout(uv_timer_t *timer)
@@ -128,7 +128,7 @@ static void start_test(struct mqtt_probe *probe)
     probe->phase = PROBE_TESTING;
     probe->capabilities =
         (struct capabilities){.topic = probe->scratch_topic,
-                              .client_id = probe->client_id,
+                              .run = text_hash(BYTES_HASH_SEED, text_of(probe->client_id)),
                               .is_v5 = probe->is_v5,
                               .session_expiry_s = probe->mqtt.session_expiry_s,
                               .traits = probe->comparisons == COMPARISONS ? BROKER_IGNORES_MQTT_5 : 0};
@@ -160,7 +160,8 @@ static void on_end(void *self, const char *reason)
     struct mqtt_probe *probe = self;
     if (probe->on_result == NULL) return;
     if (probe->phase == PROBE_TESTING) {
-        end_test(probe, reason);
+        capabilities_on_close(&probe->capabilities, reason);
+        end_test(probe, probe->capabilities.problem);
     } else if (probe->phase == PROBE_REACHING && probe->awaits_connack && probe->is_v5) {
         probe->is_v5 = false;
         probe_connect(probe);
@@ -178,15 +179,16 @@ static void on_end(void *self, const char *reason)
 static void probe_on_suback(struct mqtt_probe *probe, struct bytes body)
 {
     struct mqtt_suback suback;
-    if (mqtt_suback_read(body, probe->is_v5, &suback) != 0 || suback.codes.length != 1 ||
-        suback.id > probe->items_count) {
+    if (mqtt_suback_read(body, probe->is_v5, &suback) != 0 || suback.codes.length != 1) {
         probe_finish(probe, "protocol error");
         return;
     }
+    if (suback.id > probe->items_count) return;
+    probe->has_suback[suback.id - 1] = true;
     const char *refusal = suback.codes.data[0] < 0x80 ? NULL : mqtt_reason_text(suback.codes.data[0]);
     bool is_temporary = mqtt_is_overload(suback.codes.data[0]);
     probe->items[suback.id - 1].refusal = is_temporary ? NULL : refusal;
-    if (!is_temporary && ++probe->subacks < probe->items_count) return;
+    if (!is_temporary && memchr(probe->has_suback, false, probe->items_count) != NULL) return;
     probe_disconnect(probe);
     probe_finish(probe, is_temporary ? refusal : NULL);
 }
@@ -229,10 +231,10 @@ static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
 static void probe_on_packet(struct mqtt_probe *probe, const struct mqtt_frame *frame, struct bytes body)
 {
     if (probe->phase == PROBE_TESTING) {
-        uint32_t step = probe->capabilities.step;
+        uint32_t progress = probe->capabilities.progress;
         enum capabilities_action action =
             capabilities_on_packet(&probe->capabilities, frame, body, net_stream_out(probe->link));
-        continue_test(probe, action, probe->capabilities.step != step);
+        continue_test(probe, action, probe->capabilities.progress != progress);
     } else if (probe->phase == PROBE_CLEANING) {
         probe_disconnect(probe); /* The broker then closes the socket. */
     } else if (mqtt_frame_type(frame) == MQTT_CONNACK) {
@@ -275,7 +277,7 @@ static void probe_connect(struct mqtt_probe *probe)
     static const struct net_stream_events events = {.on_open = on_open, .on_bytes = on_bytes, .on_end = on_end};
     net_stream_drop(probe->link);
     probe->awaits_connack = probe->is_subscribing = false;
-    probe->subacks = 0;
+    memset(probe->has_suback, false, probe->items_count);
     probe->rx.length = 0;
     struct net_stream_target target = mqtt_link_target(&probe->mqtt, probe->tls);
     probe->link = net_stream_open(probe->timer.loop, &target, &events, probe);
@@ -338,6 +340,7 @@ static void on_timer_closed(uv_handle_t *handle)
     mqtt_options_free(&probe->mqtt);
     tls_context_close(probe->tls);
     free(probe->scratch_topic);
+    free(probe->has_suback);
     free(probe);
 }
 
@@ -370,6 +373,7 @@ static struct mqtt_probe *probe_create(const struct probe_request *request)
                                  .started_ms = uv_now(request->loop),
                                  .on_result = request->on_result,
                                  .self = request->self};
+    probe->has_suback = mem_zalloc_array(probe->items_count + 1, sizeof *probe->has_suback);
     mem_replace(&probe->scratch_topic, request->scratch_topic);
     (void)snprintf(probe->client_id, sizeof probe->client_id, "%s-probe", request->session_id);
     (void)uv_timer_init(request->loop, &probe->timer);

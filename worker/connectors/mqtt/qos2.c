@@ -157,13 +157,16 @@ uint16_t qos2_sendable(const struct qos2 *qos2, uint16_t id)
 {
     if (qos2->is_recovering) return 0;
     if (id != 0) return qos2_output(qos2, id)->phase == QOS2_FREE ? id : 0;
-    for (uint32_t slot = 0; slot < QOS2_SLOTS; slot++)
-        if (qos2_output(qos2, id_at(0, slot))->phase == QOS2_FREE) return id_at(0, slot);
+    for (uint32_t i = 0; i < QOS2_SLOTS; i++) {
+        id = id_at(0, (qos2->next_slot + i) % QOS2_SLOTS);
+        if (qos2_output(qos2, id)->phase == QOS2_FREE) return id;
+    }
     return 0;
 }
 void qos2_on_sent(struct qos2 *qos2, uint16_t id, uint64_t position)
 {
     *qos2_output(qos2, id) = (struct qos2_output){.position = position, .phase = QOS2_PUBLISHED};
+    if (!qos2_is_numbered(id)) qos2->next_slot = id - QOS2_FIRST_ID + 1;
     qos2->in_flight++;
 }
 void qos2_on_refused(struct qos2 *qos2, uint16_t id)

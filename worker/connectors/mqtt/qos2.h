@@ -22,7 +22,8 @@
 
 #define QOS2_SLOTS 32u /* The narrow window, and the number of ids for unnumbered outputs. */
 #define QOS2_WIDE_SLOTS 1024u
-#define QOS2_FIRST_ID 1024u /* QoS 1 publications use lower ids. */
+#define QOS2_FIRST_ID 1024u
+#define QOS2_END_ID 4096u /* QoS 1 publications use the ids from this one on. */
 /* In-flight limit for MQTT 3.1.1, which has no Receive Maximum. Matches the Mosquitto default. */
 #define QOS2_QUOTA_V3 20u
 
@@ -44,6 +45,7 @@ struct qos2 { /* Per-connection state. Stays zeroed if there are no QoS 2 output
     uint32_t ids; /* Length of `outputs`. */
     uint64_t wide_from; /* The first output number that uses the wide window, or 0 if there is none. */
     uint64_t received_from; /* No output with a lower number is in QOS2_RECEIVED. */
+    uint32_t next_slot; /* Unnumbered outputs use their ids in turn, so that a repeated PUBREC matches no newer one. */
     uint32_t quota; /* Maximum number of publications in flight, for QoS 1 and QoS 2 together. */
     uint32_t in_flight; /* Ids in use. Each counts against the quota until PUBCOMP. Includes `leftovers`. */
     /* Released ids that await PUBCOMP and have no outbox record, such as those of a previous owner. */
@@ -56,7 +58,7 @@ void qos2_open(struct qos2 *qos2); /* Allocates the ids, unless they exist. */
 void qos2_free(struct qos2 *qos2);
 static inline bool qos2_is_id(uint16_t id)
 {
-    return id >= QOS2_FIRST_ID;
+    return id >= QOS2_FIRST_ID && id < QOS2_END_ID;
 }
 /* Call after connecting. Returns true if recovery is needed. In that case, nothing may be published before
  * qos2_recover. */

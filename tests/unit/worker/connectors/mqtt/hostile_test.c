@@ -44,20 +44,15 @@ static const struct {
     {SCRIPT_BYTES, BYTES(0x30, 5, 0, 1, 'a', 0, 'x')}, /* PUBLISH before CONNACK. */
     {SCRIPT_BYTES, BYTES('H', 'T', 'T', 'P', '/', '1', '.', '1', ' ', '4', '0', '0')},
     {SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x20, 3, 0, 0, 0)}, /* A second CONNACK. */
-    {SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x90, 4, 0xff, 0xff, 0, 1, 0x90, 4, 0xff, 0xff, 0, 1)},
     /* SUBACK with more reason codes than filters. */
-    {SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x90, 5, 0xff, 0xff, 0, 1, 1)},
-    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0, 1)}, /* PUBACK for an unknown packet id. */
+    {SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x90, 5, 0x03, 0xe9, 0, 1, 1)},
     {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0, 0)},
-    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0xff, 0xff)},
     {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x36, 6, 0, 1, 'a', 0, 1, 0)}, /* PUBLISH with QoS 3. */
     {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x32, 6, 0, 1, 'a', 0, 0, 0)}, /* PUBLISH with packet id 0. */
     {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 4, 0xff, 0xff, 'a', 0)}, /* The topic length exceeds the packet size. */
     {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 5, 0, 2, 0xc3, 0x28, 0)}, /* The topic is not valid UTF-8. */
     {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 4, 0, 1, 0, 0)},
     {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 3, 0, 0, 0)}, /* Empty topic, although topic aliases are disabled. */
-    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x50, 2, 0, 1)}, /* PUBREC for an unknown packet id. */
-    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x50, 2, 4, 0)},
     {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x62, 2, 0, 0)},
     {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x70, 1, 4)},
     {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0xf0, 0)},
@@ -165,6 +160,28 @@ TEST(output_is_resent_only_if_its_input_is_not_redelivered)
         rig_close(&rig);
         script_broker_close(&script);
     }
+}
+TEST(acknowledgements_for_unknown_packet_ids_are_ignored)
+{
+    static const uint8_t types[] = {0x40, 0x50, 0x70, 0x90, 0xb0};
+    static const uint16_t ids[] = {1, 1001, 1003, 1024, 1060, 4095, 4096, UINT16_MAX};
+    OWNED(bytes_buffer) bytes = {0};
+    struct script_broker script;
+    struct rig rig;
+    for (const uint8_t *type = types; type < types + ARRAY_COUNT(types); type++)
+        for (const uint16_t *id = ids; id < ids + ARRAY_COUNT(ids); id++)
+            bytes_buffer_append(&bytes, (const uint8_t[]){*type, 4, (uint8_t)(*id >> 8), (uint8_t)*id, 0, 0}, 6);
+    bytes_buffer_append(&bytes, input_1, sizeof input_1);
+    rig_client = "native";
+    script_broker_open(&script);
+    script_broker_set(&script, SCRIPT_BYTES_AFTER_SUBACK, bytes_buffer_view(&bytes), false);
+    rig_open_owner(&rig);
+    CHECK_INT(start(&rig, &script, 1), 0);
+    CHECK(until_published(&rig, &script, 1));
+    CHECK_INT(atomic_load(&script.connections), 1);
+    CHECK_INT(atomic_load(&script.releases), 0);
+    rig_close(&rig);
+    script_broker_close(&script);
 }
 static bool has_settled(struct rig *rig, void *arg)
 {
