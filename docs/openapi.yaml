@@ -869,7 +869,8 @@ schemas:
       operators_total: [integer, "null"]
       operators: [{items: Operator}, "null"]
       backlogs: {items: Backlog}
-    optional: [shard, pause_pending, backlogs]
+      client_ids: {items: string}
+    optional: [shard, pause_pending, backlogs, client_ids]
   Operator:
     properties:
       stream: string
@@ -1269,8 +1270,10 @@ schemas:
       events_late: integer
       errors: integer
       dead_lettered: integer
+      client_ids: {items: string}
       operators_total: integer
       operators: {items: Operator}
+    optional: [client_ids]
   Export:
     properties:
       {pipeline_id: string, parts: integer, epoch: integer, index: integer, taken_at_ms: integer, events_processed: integer}

@@ -15,22 +15,35 @@ void api_topology(struct request *req)
 }
 
 /* ---- Placement and operator metrics of one pipeline ---- */
+static struct json *parse_metrics(const struct http_response *response)
+{
+    struct json *metrics;
+    struct json_error why;
+    bool is_ok = response != NULL && response->error == 0 && response->status == 200;
+    return is_ok && json_parse(&metrics, response->body, &why) == 0 ? metrics : NULL;
+}
+
+static void copy_field(struct json_writer *w, const struct json *from, const char *name)
+{
+    json_put_key(w, name);
+    json_put_value(w, json_get(from, name));
+}
+
+static void put_operators(struct json_writer *w, const struct json *metrics)
+{
+    copy_field(w, metrics, "events_late");
+    copy_field(w, metrics, "operators_total");
+    copy_field(w, metrics, "operators");
+}
+
 void api_put_operators(struct json_writer *w, const struct http_response *response)
 {
-    struct json *metrics = NULL;
-    struct json_error why;
-    if (response != NULL && response->error == 0 && response->status == 200 &&
-        json_parse(&metrics, response->body, &why) != 0)
-        metrics = NULL;
-    static const char *const fields[] = {"events_late", "operators_total", "operators"};
-    for (size_t i = 0; i < ARRAY_COUNT(fields); i++) {
-        json_put_key(w, fields[i]);
-        json_put_value(w, json_get(metrics, fields[i]));
-    }
+    struct json *metrics = parse_metrics(response);
+    put_operators(w, metrics);
     json_free(metrics);
 }
 
-/* `response` holds the worker's metrics. It is NULL if no worker runs the pipeline. */
+/* `response` holds the worker's metrics. It is NULL if the pipeline has no worker. */
 static void respond_pipeline(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
@@ -41,7 +54,10 @@ static void respond_pipeline(void *arg, const struct http_response *response)
     json_field_cstr(w, "group", instance->group->name);
     view_placement(w, backend_control(req->backend), instance);
     telemetry_put_backlogs(w, req->backend->telemetry, instance);
-    api_put_operators(w, response);
+    struct json *metrics = parse_metrics(response);
+    if (json_get(metrics, "client_ids") != NULL) copy_field(w, metrics, "client_ids");
+    put_operators(w, instance_accepts_requests(instance) ? metrics : NULL);
+    json_free(metrics);
     json_end_object(w);
     request_respond_json(req, 200);
 }
@@ -50,8 +66,9 @@ void api_pipeline_get(struct request *req)
 {
     const struct instance *instance = api_find_instance(req);
     if (instance == NULL) return;
-    const struct worker *worker = inject_runner(instance);
-    if (worker == NULL)
+    /* The client ids are also shown while the pipeline cannot connect. */
+    const struct worker *worker = instance->current.worker;
+    if (worker == NULL || worker->address == NULL || worker_is_lost(worker))
         respond_pipeline(req, NULL);
     else
         inject_call(req, worker, instance->pipeline_id, "metrics", TEXT(""), respond_pipeline, req);

@@ -138,6 +138,11 @@ void worker_api_pipeline_metrics(struct call *call)
     json_field_u64(w, "events_late", pipeline.counts.events_late);
     json_field_u64(w, "errors", host_errors(&pipeline.counts));
     json_field_u64(w, "dead_lettered", pipeline.counts.events_dead_lettered);
+    if (pipeline.client_ids_count > 0) {
+        json_field_array(w, "client_ids");
+        for (uint32_t i = 0; i < pipeline.client_ids_count; i++) json_put_cstr(w, pipeline.client_ids[i]);
+        json_end_array(w);
+    }
     put_operators(w, &pipeline);
     json_end_object(w);
     call_respond_json(call, 200);

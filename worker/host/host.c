@@ -49,6 +49,7 @@ static void host_free(struct host *host)
     free(host->threads);
     free(host->loads);
     free(host->views);
+    free((void *)host->client_ids);
     free(host->worker_id);
     free(host->workdir);
     free(host->secrets_dir);

@@ -182,6 +182,8 @@ struct host_view { /* Valid during the host_each callback, or after host_get unt
     struct host_counts counts;
     const struct host_connection_view *connections;
     size_t connections_count;
+    const char *const *client_ids; /* Of all connections, including those of the pipeline's shared feed. */
+    uint32_t client_ids_count;
     const struct backlog *backlogs;
     uint32_t backlogs_count;
     const struct pipeline *pipeline; /* For use with pipeline_operator. NULL until the instance is open. */

@@ -127,7 +127,7 @@ static bool may_be_shared(const struct probe_item *item)
 
 static struct server *server_of(struct check *check, const struct channel *channel)
 {
-    static const char *const ignored[] = {PROGRAM_TOPIC_PARAMS, "client_id", NULL};
+    static const char *const ignored[] = {PROGRAM_TOPIC_PARAMS, NULL};
     for (uint32_t i = 0; i < check->servers_count; i++)
         if (check->servers[i]->class == channel->class &&
             connector_params_equal(&check->servers[i]->params, &channel->params, ignored))

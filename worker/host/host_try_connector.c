@@ -1,8 +1,5 @@
 /* Tests a connector or samples its messages. Each attempt has a random session id and a thread of its own, so it
  * neither takes over a pipeline's session nor delays its data thread. */
-#include <inttypes.h>
-#include <stdio.h>
-
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
@@ -43,7 +40,7 @@ struct attempt { /* Belongs to its thread from on_start until on_result. */
     struct data_thread *thread;
     const struct connection_class *class;
     struct connector_params params;
-    char session_id[24];
+    struct text_builder session_id;
     struct probe *probe;
     char *scratch_topic, *capabilities; /* See probe.h. Both may be NULL. */
     struct sample sample;
@@ -95,6 +92,7 @@ static void attempt_free(struct attempt *attempt)
     free(attempt->scratch_topic);
     free(attempt->capabilities);
     connector_params_free(&attempt->params);
+    text_builder_free(&attempt->session_id);
     text_builder_free(&attempt->error);
     free(attempt);
 }
@@ -195,7 +193,7 @@ static void start_sample(struct attempt *attempt)
     const char *hint = NULL;
     struct connection like = {
         .class = attempt->class,
-        .options = {.thread = attempt->thread, .params = &attempt->params, .session_id = attempt->session_id}};
+        .options = {.thread = attempt->thread, .params = &attempt->params, .session_id = attempt->session_id.data}};
     struct load_request request = {.connection = &like,
                                    .filters = &filter,
                                    .filters_count = 1,
@@ -226,7 +224,7 @@ static void start_probe(struct attempt *attempt)
     attempt->probe = attempt->class->probe->open(&(struct probe_request){.class = attempt->class,
                                                                          .loop = &attempt->thread->loop,
                                                                          .params = &attempt->params,
-                                                                         .session_id = attempt->session_id,
+                                                                         .session_id = attempt->session_id.data,
                                                                          .timeout_ms = PROBE_TIMEOUT_MS,
                                                                          .must_authenticate = true,
                                                                          .scratch_topic = attempt->scratch_topic,
@@ -288,9 +286,8 @@ int host_try_connector(struct host *host, const struct json *request, bool may_u
     mem_replace(&attempt->sample.filter, json_text_or(request, "topic", NULL));
     const char *scratch_topic = json_text_or(request, "scratch_topic", "");
     if (topic_is_valid(text_of(scratch_topic))) attempt->scratch_topic = mem_strdup(scratch_topic);
-    (void)snprintf(attempt->session_id, sizeof attempt->session_id, "perun-%08" PRIx32,
-                   (uint32_t)rng_seed_from_system());
     resolve_connector(attempt, json_get(request, "connector"), may_use_secrets);
+    if (attempt->class != NULL) session_append_random_id(&attempt->session_id, attempt->class, &attempt->params);
     host->connector_attempts++;
     host->jobs++;
     data_thread_post(thread, &attempt->task);

@@ -44,6 +44,17 @@ static struct host_connection_view channel_view(const struct instance *instance,
             channel_add_to(instance->channels[i], &view);
     return view;
 }
+static void add_client_ids(const struct pipeline_slot *slot, struct host_view *out)
+{
+    if (slot == NULL || slot->instance == NULL) return;
+    const struct instance *instance = slot->instance;
+    const char **ids = slot->host->client_ids = mem_realloc_array(
+        (void *)slot->host->client_ids, out->client_ids_count + instance->channels_count + 1, sizeof *ids);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (channel_client_id(instance->channels[i]) != NULL)
+            ids[out->client_ids_count++] = channel_client_id(instance->channels[i]);
+    out->client_ids = ids;
+}
 static enum run_state shown_state(const struct pipeline_slot *slot)
 {
     return slot_is_sink_down(slot) ? RUN_RUNNING : slot->state;
@@ -75,6 +86,8 @@ static void slot_view(struct pipeline_slot *slot, struct host_view *out)
         shared.connector_name = instance->program->connectors[i].name.data;
         host->views[out->connections_count++] = shared;
     }
+    add_client_ids(slot_carrier(slot), out);
+    add_client_ids(slot, out);
     out->pipeline = instance->pipeline;
     out->streams_count = instance->program->streams_count;
     out->sessions_lost = instance_sessions_lost(instance);

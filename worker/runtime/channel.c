@@ -442,6 +442,10 @@ const struct source_session *channel_session(const struct channel *channel)
 {
     return &channel->data->session;
 }
+const char *channel_client_id(const struct channel *channel)
+{
+    return !channel->is_fed && connection_has_client_id(channel->class) ? channel->data->session.id : NULL;
+}
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request)
 {
     request.class = channel->class;

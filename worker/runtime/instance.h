@@ -233,6 +233,8 @@ void instance_make_stateful(struct instance *instance);
 bool instance_is_editable(const struct instance *instance);
 /* Returns the id and the filters of the channel. Call it only before the instance opens. */
 const struct source_session *channel_session(const struct channel *channel);
+/* Returns the client id with which the channel connects, or NULL if it has none. It is constant. */
+const char *channel_client_id(const struct channel *channel);
 /* Starts a probe of the channel's peer. Fills in the parameters and the session id. Requires class->probe. */
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request);
 /* Returns the number of times that a broker session was missing on connect. Thread-safe. */

@@ -5,6 +5,7 @@ import collections
 import contextlib
 import itertools
 import json
+import re
 import ssl
 
 import pytest
@@ -118,7 +119,7 @@ def check_promise(site, guarantee):
     "profile, traits, guarantee",
     [
         ("aws_iot", {"no_qos_2", "reorders"}, REPEATS),
-        ("event_grid", {"no_qos_2"}, REPEATS),
+        ("event_grid", {"no_qos_2", "one_connection"}, LOSES),
         ("flashmq", {"omits_dup"}, EXACT),
         ("hivemq", set(), EXACT),
         ("mochi", {"reorders"}, REPEATS),
@@ -325,6 +326,47 @@ def test_many_filters_are_split_into_requests(cluster, client):
         assert set(collections.Counter(result["seq"] for result in site.results).values()) == {1}
         # Only the exchange of overlapping filters cannot be split, and the native client tries it once.
         assert site.emulator.counts["too many filters"] == (client == "native")
+
+
+@emulated
+@pytest.mark.parametrize("version", ["5", "3.1.1"])
+def test_broker_with_one_connection_per_user_gets_no_promise(cluster, version):
+    broker = Broker(cluster.folder, extra="use_username_as_clientid true", name=f"single{version}").start()
+    with Site(cluster, Rules(), username="plant", version=version) as site:
+        site.callback(broker.stop)
+        site.emulator.broker_port = broker.port
+        assert set(site.probe()["traits"]) == {"one_connection"}
+        assert "use_username_as_clientid" in site.deploy()[0]
+        for _ in range(3):  # The running pipeline now competes for the connection.
+            output = perun(cluster, "probe", "mq").stdout
+            assert "only one connection per user" in output and EXACT not in output, output
+        assert site.promise()["guarantee"] == LOSES
+
+
+@emulated
+def test_every_connection_has_the_prefix_and_describe_lists_the_ids(cluster):
+    def described():
+        return set(re.findall(r"- (plant7-\S+)", perun(cluster, "describe", "g/p").stdout))
+
+    with Site(cluster, Rules(client_id_prefix="plant7-"), client_id="plant7") as site:
+        assert site.probe()["verified"]
+        assert site.api.post("connectors/mq/sample", {"topic": "none", "seconds": 1}).json["ok"]
+        site.emulator.connects.clear()
+        spec = {"pipelines": [{"name": "p", "source": site.program.replace("qos: 2", "qos: 1"), "feed": "shared"}]}
+        site.api.put("pipeline-groups/g?wait=9", spec).require_success()
+        site.publish([0])
+        site.wait_for([0])
+        assert site.emulator.counts["client id refused"] == 0
+        connected = {link.client_id for link in list(site.emulator.links) if link.is_persistent}
+        assert len(connected) == 2 and described() == connected
+
+        site.emulator.rules = Rules(client_id_prefix="other")
+        site.emulator.mute()
+        site.emulator.cut()
+        wait_until(lambda: site.api.get("pipelines/g/p").json["status"] != "Running", 30, "the refusal")
+        wait_until(lambda: described() == connected, 30, "the refused ids")
+        wait_until(lambda: "not authorized (client id plant7-" in perun(cluster, "describe", "g/p").stdout)
+        site.emulator.rules = Rules()
 
 
 @emulated

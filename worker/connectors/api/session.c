@@ -1,7 +1,11 @@
-/* Maintains the filter lists of a session. */
+/* Maintains the filter lists of a session, and names temporary sessions. */
 #include "worker/connectors/api/session.h"
 
+#include <inttypes.h>
+
 #include "common/base/mem.h"
+#include "common/base/rng.h"
+#include "worker/connectors/api/connector.h"
 
 void source_session_add_filter(struct source_session *session, struct connection_filter filter)
 {
@@ -66,4 +70,17 @@ void source_session_free(struct source_session *session)
     free(session->previous_filters);
     free(session->readers);
     free(session->id);
+}
+
+bool connection_has_client_id(const struct connection_class *class)
+{
+    return class->source != NULL && class->source->sessions != NULL &&
+           class->source->sessions->client_id_prefix != NULL;
+}
+
+void session_append_random_id(struct text_builder *out, const struct connection_class *class,
+                              const struct connector_params *params)
+{
+    const char *prefix = connection_has_client_id(class) ? class->source->sessions->client_id_prefix(params) : "perun";
+    text_append_format(out, "%s-%08" PRIx32, prefix, (uint32_t)rng_seed_from_system());
 }

@@ -59,4 +59,12 @@ struct session_ops {
     /* Sets id, address, broker and is_persistent. Receives all channels of an instance after their filters are added.
      */
     void (*identify)(const struct session_request *requests, uint32_t count, const char *pipeline_id, bool keeps_ids);
+    /* Returns the start of every session id, which borrows from `params`. NULL unless the ids are client ids. */
+    const char *(*client_id_prefix)(const struct connector_params *params);
 };
+
+bool connection_has_client_id(const struct connection_class *class);
+/* Appends a random session id for a connection that belongs to no pipeline. A peer may admit only ids with the
+ * connector's prefix. */
+void session_append_random_id(struct text_builder *out, const struct connection_class *class,
+                              const struct connector_params *params);

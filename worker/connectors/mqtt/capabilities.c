@@ -126,7 +126,7 @@ static void write_messages(struct capabilities *c, const struct step *step, stru
 
 static enum capabilities_action next_step(struct capabilities *c, struct bytes_buffer *out)
 {
-    if (c->traits & (BROKER_NO_QOS_1 | BROKER_LOSES_SESSIONS)) return CAPABILITIES_DONE;
+    if (c->traits & (BROKER_NO_QOS_1 | BROKER_ONE_CONNECTION | BROKER_LOSES_SESSIONS)) return CAPABILITIES_DONE;
     c->progress++;
     c->sent = c->acknowledged = 0;
     c->is_overdue = false;

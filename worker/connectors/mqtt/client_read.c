@@ -21,7 +21,11 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     if (connack->code != 0) {
         bool is_version = mqtt_is_version_refusal(connack->code);
         if (is_version && client_try_other_version(c)) return;
-        client_end(c, is_version ? CONNECTION_BUSY : mqtt_connack_end(connack->code), mqtt_reason_text(connack->code));
+        enum connection_end end = is_version ? CONNECTION_BUSY : mqtt_connack_end(connack->code);
+        OWNED(text_builder) why = {0};
+        text_append_cstr(&why, mqtt_reason_text(connack->code));
+        if (end == CONNECTION_REFUSED) text_append_format(&why, " (client id %s)", c->base.options.session_id);
+        client_end(c, end, why.data);
         return;
     }
     if (c->phase == CLIENT_DELETING_SESSION) { /* The clean start has deleted the session. */

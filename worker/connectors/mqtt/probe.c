@@ -7,8 +7,8 @@
  * probe therefore compares the versions. It falls back only if the broker responds to MQTT 3.1.1, then leaves a new
  * MQTT 5 connection unanswered, and then responds to MQTT 3.1.1 again.
  *
- * With a scratch topic, the probe continues with the test in capabilities.h, and then deletes its session. */
-#include <stdio.h>
+ * With a scratch topic, the probe opens a second connection beside the first, continues with the test in
+ * capabilities.h, and then deletes its session. */
 #include <stdlib.h>
 
 #include "common/base/limits.h"
@@ -33,13 +33,13 @@
 
 struct mqtt_probe {
     struct probe base;
-    enum { PROBE_REACHING, PROBE_TESTING, PROBE_CLEANING } phase;
+    enum { PROBE_REACHING, PROBE_PAIRING, PROBE_TESTING, PROBE_CLEANING } phase;
     struct mqtt_options mqtt;
     const struct connector_params *params;
     struct tls_context *tls; /* NULL for plain TCP. */
     struct net_stream *link; /* May be NULL. */
     struct bytes_buffer rx;
-    char client_id[320];
+    char *client_id;
     bool is_v5; /* The current attempt uses MQTT 5. */
     bool awaits_connack; /* CONNECT was sent. */
     bool must_authenticate;
@@ -52,8 +52,9 @@ struct mqtt_probe {
     uv_timer_t timer;
     int ticks, ticks_max; /* `ticks` is negative before the first attempt. */
     uint64_t started_ms;
-    struct probe *comparison; /* A running probe with MQTT 3.1.1, or NULL. */
-    uint32_t comparisons; /* The number of those that reached the broker. */
+    struct probe *other; /* A running probe under another client id, or NULL. */
+    uint32_t comparisons; /* The number of other probes that reached the broker with MQTT 3.1.1. */
+    bool was_closed, was_other_refused; /* What happened to the two connections of PROBE_PAIRING. */
     struct capabilities capabilities;
     struct text_builder report; /* The storage of probe.capabilities. */
     void (*on_result)(void *self, const char *error); /* NULL once called. */
@@ -63,6 +64,8 @@ struct mqtt_probe {
 };
 
 static void probe_connect(struct mqtt_probe *probe);
+static struct mqtt_probe *probe_create(const struct probe_request *request);
+static void probe_start(struct mqtt_probe *probe, uint32_t timeout_ms);
 
 static void probe_finish(struct mqtt_probe *probe, const char *error)
 {
@@ -85,6 +88,26 @@ static void probe_disconnect(const struct mqtt_probe *probe)
     mqtt_disconnect_write(net_stream_out(probe->link), probe->is_v5, true);
     net_stream_flush(probe->link);
 }
+static void drop_other(struct mqtt_probe *probe)
+{
+    probe_drop(probe->other);
+    probe->other = NULL;
+}
+static void start_other(struct mqtt_probe *probe, bool is_v5, uint32_t timeout_ms,
+                        void (*on_result)(void *self, const char *error))
+{
+    struct mqtt_probe *other = probe_create(&(struct probe_request){.loop = probe->timer.loop,
+                                                                    .params = probe->params,
+                                                                    .session_id = probe->client_id,
+                                                                    .must_authenticate = probe->phase == PROBE_PAIRING,
+                                                                    .on_result = on_result,
+                                                                    .self = probe});
+    drop_other(probe);
+    if (other == NULL) return;
+    other->is_v5 = is_v5;
+    probe->other = &other->base;
+    probe_start(other, timeout_ms);
+}
 
 /* ---- The capability test ---- */
 static void on_cleanup_timeout(uv_timer_t *timer)
@@ -97,6 +120,7 @@ static void end_test(struct mqtt_probe *probe, const char *problem)
     capabilities_write(&probe->capabilities, problem, &probe->report);
     probe->base.capabilities = text_builder_cstr(&probe->report);
     probe->phase = PROBE_CLEANING;
+    drop_other(probe);
     probe_connect(probe);
     (void)uv_timer_start(&probe->timer, on_cleanup_timeout, CLEANUP_TIMEOUT_MS, 0);
 }
@@ -106,9 +130,13 @@ static void on_test_timeout(uv_timer_t *timer)
 {
     end_test(container_of(timer, struct mqtt_probe, timer), "the broker is too slow");
 }
+static uint64_t time_left_ms(const struct mqtt_probe *probe)
+{
+    return timer_wait_ms(probe->started_ms + TEST_TIMEOUT_MS, uv_now(probe->timer.loop));
+}
 static void continue_test(struct mqtt_probe *probe, enum capabilities_action action, bool has_progressed)
 {
-    uint64_t left_ms = timer_wait_ms(probe->started_ms + TEST_TIMEOUT_MS, uv_now(probe->timer.loop));
+    uint64_t left_ms = time_left_ms(probe);
     net_stream_flush(probe->link);
     if (action == CAPABILITIES_RECONNECT) probe_connect(probe);
     if (action == CAPABILITIES_DONE)
@@ -123,16 +151,43 @@ static void on_step_timeout(uv_timer_t *timer)
     struct mqtt_probe *probe = container_of(timer, struct mqtt_probe, timer);
     continue_test(probe, capabilities_on_timeout(&probe->capabilities, net_stream_out(probe->link)), true);
 }
+/* A broker that allows one connection per user either refuses the second or closes the first. An outage does both. */
+static void end_pairing(struct mqtt_probe *probe)
+{
+    if (probe->was_closed && probe->was_other_refused) {
+        end_test(probe, "the broker closed the connection");
+        return;
+    }
+    if (probe->was_closed || probe->was_other_refused) probe->capabilities.traits |= BROKER_ONE_CONNECTION;
+    if (!probe->was_closed) probe_disconnect(probe);
+    probe->phase = PROBE_TESTING;
+    probe_connect(probe);
+    continue_test(probe, CAPABILITIES_WAIT, true);
+}
+/* The response to the ping shows that the first connection has outlived the start of the second. */
+static void on_paired(void *self, const char *error)
+{
+    struct mqtt_probe *probe = self;
+    probe->was_other_refused = error != NULL;
+    drop_other(probe);
+    if (probe->was_closed) {
+        end_pairing(probe);
+        return;
+    }
+    mqtt_pingreq_write(net_stream_out(probe->link));
+    net_stream_flush(probe->link);
+}
 static void start_test(struct mqtt_probe *probe)
 {
-    probe->phase = PROBE_TESTING;
+    probe->phase = PROBE_PAIRING;
     probe->capabilities =
         (struct capabilities){.topic = probe->scratch_topic,
                               .run = text_hash(BYTES_HASH_SEED, text_of(probe->client_id)),
                               .is_v5 = probe->is_v5,
                               .session_expiry_s = probe->mqtt.session_expiry_s,
                               .traits = probe->comparisons == COMPARISONS ? BROKER_IGNORES_MQTT_5 : 0};
-    continue_test(probe, CAPABILITIES_RECONNECT, true);
+    start_other(probe, probe->is_v5, 2 * TEST_TIMEOUT_MS, on_paired); /* Silence must not count as a refusal. */
+    (void)uv_timer_start(&probe->timer, on_test_timeout, time_left_ms(probe), 0);
 }
 
 /* ---- Handshake ---- */
@@ -162,6 +217,9 @@ static void on_end(void *self, const char *reason)
     if (probe->phase == PROBE_TESTING) {
         capabilities_on_close(&probe->capabilities, reason);
         end_test(probe, probe->capabilities.problem);
+    } else if (probe->phase == PROBE_PAIRING) {
+        probe->was_closed = true;
+        if (probe->other == NULL) end_pairing(probe);
     } else if (probe->phase == PROBE_REACHING && probe->awaits_connack && probe->is_v5) {
         probe->is_v5 = false;
         probe_connect(probe);
@@ -217,7 +275,7 @@ static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
         probe_subscribe(probe);
         return;
     }
-    if (connack.code == 0) probe_disconnect(probe);
+    if (connack.code == 0 && probe->scratch_topic == NULL) probe_disconnect(probe);
     bool is_ok = connack.code == 0 || (!probe->must_authenticate && mqtt_connack_end(connack.code) != CONNECTION_BUSY);
     if (connack.code == 0 && probe->scratch_topic != NULL)
         start_test(probe);
@@ -235,6 +293,8 @@ static void probe_on_packet(struct mqtt_probe *probe, const struct mqtt_frame *f
         enum capabilities_action action =
             capabilities_on_packet(&probe->capabilities, frame, body, net_stream_out(probe->link));
         continue_test(probe, action, probe->capabilities.progress != progress);
+    } else if (probe->phase == PROBE_PAIRING) {
+        if (mqtt_frame_type(frame) == MQTT_PINGRESP && probe->other == NULL) end_pairing(probe);
     } else if (probe->phase == PROBE_CLEANING) {
         probe_disconnect(probe); /* The broker then closes the socket. */
     } else if (mqtt_frame_type(frame) == MQTT_CONNACK) {
@@ -251,12 +311,12 @@ static bool read_packet(struct mqtt_probe *probe)
     struct bytes all = bytes_buffer_view(&probe->rx);
     int rc = mqtt_frame_read(all, &frame);
     if (rc == ERR_BUSY) return false;
-    if (probe->phase == PROBE_TESTING && (rc != 0 || frame.body_bytes > LIMIT_PAYLOAD_BYTES_MAX)) {
+    bool is_testing = probe->phase == PROBE_PAIRING || probe->phase == PROBE_TESTING;
+    if (is_testing && (rc != 0 || frame.body_bytes > LIMIT_PAYLOAD_BYTES_MAX)) {
         end_test(probe, "protocol error");
         return false;
     }
-    if (rc != 0 ||
-        (probe->phase != PROBE_TESTING && mqtt_frame_type(&frame) != MQTT_CONNACK && !probe->is_subscribing)) {
+    if (rc != 0 || (!is_testing && mqtt_frame_type(&frame) != MQTT_CONNACK && !probe->is_subscribing)) {
         probe_finish(probe, "protocol error");
         return false;
     }
@@ -284,9 +344,6 @@ static void probe_connect(struct mqtt_probe *probe)
 }
 
 /* ---- A broker that is silent ---- */
-static struct mqtt_probe *probe_create(const struct probe_request *request);
-static void probe_start(struct mqtt_probe *probe, uint32_t timeout_ms);
-
 static bool is_v5_unanswered(const struct mqtt_probe *probe)
 {
     return probe->on_result != NULL && probe->phase == PROBE_REACHING && probe->is_v5 && probe->awaits_connack;
@@ -294,8 +351,7 @@ static bool is_v5_unanswered(const struct mqtt_probe *probe)
 static void on_compared(void *self, const char *error)
 {
     struct mqtt_probe *probe = self;
-    probe_drop(probe->comparison);
-    probe->comparison = NULL;
+    drop_other(probe);
     if (error != NULL || !is_v5_unanswered(probe)) return;
     probe->is_v5 = ++probe->comparisons < COMPARISONS;
     if (probe->connection != NULL) probe->connection->is_negotiating = true;
@@ -303,18 +359,6 @@ static void on_compared(void *self, const char *error)
         probe->on_ignored(probe->connection);
     else
         probe_connect(probe);
-}
-static void compare(struct mqtt_probe *probe, uint32_t timeout_ms)
-{
-    struct mqtt_probe *other = probe_create(&(struct probe_request){.loop = probe->timer.loop,
-                                                                    .params = probe->params,
-                                                                    .session_id = probe->client_id,
-                                                                    .on_result = on_compared,
-                                                                    .self = probe});
-    if (other == NULL) return;
-    other->is_v5 = false;
-    probe->comparison = &other->base;
-    probe_start(other, timeout_ms);
 }
 static void on_tick(uv_timer_t *timer)
 {
@@ -327,8 +371,8 @@ static void on_tick(uv_timer_t *timer)
     else if (probe->ticks == probe->ticks_max)
         probe_finish(probe, "no response");
     else if ((probe->ticks == 2 || probe->ticks == probe->ticks_max * 4 / 5) && is_v5_unanswered(probe) &&
-             probe->comparison == NULL)
-        compare(probe, tick_ms * (uint32_t)probe->ticks_max / TICKS);
+             probe->other == NULL)
+        start_other(probe, false, tick_ms * (uint32_t)probe->ticks_max / TICKS, on_compared);
 }
 
 /* ---- Lifecycle ---- */
@@ -339,6 +383,7 @@ static void on_timer_closed(uv_handle_t *handle)
     text_builder_free(&probe->report);
     mqtt_options_free(&probe->mqtt);
     tls_context_close(probe->tls);
+    free(probe->client_id);
     free(probe->scratch_topic);
     free(probe->has_suback);
     free(probe);
@@ -349,7 +394,7 @@ static void drop(struct probe *base)
     struct mqtt_probe *probe = container_of(base, struct mqtt_probe, base);
     probe->on_result = NULL;
     if (probe->connection != NULL) probe->connection->is_negotiating = false;
-    probe_drop(probe->comparison);
+    drop_other(probe);
     net_stream_drop(probe->link);
     probe->link = NULL;
     uv_close((uv_handle_t *)&probe->timer, on_timer_closed);
@@ -375,7 +420,9 @@ static struct mqtt_probe *probe_create(const struct probe_request *request)
                                  .self = request->self};
     probe->has_suback = mem_zalloc_array(probe->items_count + 1, sizeof *probe->has_suback);
     mem_replace(&probe->scratch_topic, request->scratch_topic);
-    (void)snprintf(probe->client_id, sizeof probe->client_id, "%s-probe", request->session_id);
+    struct text_builder id = {0};
+    text_append_format(&id, "%s-probe", request->session_id);
+    probe->client_id = text_builder_take(&id);
     (void)uv_timer_init(request->loop, &probe->timer);
     return probe;
 }

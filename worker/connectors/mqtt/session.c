@@ -44,6 +44,11 @@ static bool has_persistent_session(const struct session_request *request)
     return has_acknowledged && is_known && !is_clean;
 }
 
+static const char *client_id_prefix(const struct connector_params *params)
+{
+    return connector_param_or_default(params, "mqtt", "client_id");
+}
+
 static uint32_t count_with_prefix(const struct session_request *requests, uint32_t count, const char *prefix)
 {
     uint32_t found = 0;
@@ -61,7 +66,7 @@ static void identify(const struct session_request *requests, uint32_t count, con
         struct source_session *session = requests[i].session;
         if (session == NULL) continue;
         struct text_builder id = {0};
-        const char *prefix = connector_param_or_default(requests[i].params, "mqtt", "client_id");
+        const char *prefix = client_id_prefix(requests[i].params);
         bool is_given = keeps_ids && connector_param(requests[i].params, "client_id", NULL) != NULL;
         bool needs_suffix = !is_given || count_with_prefix(requests, count, prefix) > 1;
         text_append_cstr(&id, prefix);
@@ -76,5 +81,8 @@ static void identify(const struct session_request *requests, uint32_t count, con
 
 /* Overlapping filters need separate connections. If a message matches several filters, a broker may send one copy or
  * one per filter, without always identifying the filter (MQTT 3.1.1 and 5, section 3.3.4). */
-const struct session_ops mqtt_session_ops = {
-    .filters_conflict = topic_filters_overlap, .add_filter = add_filter, .locate = locate, .identify = identify};
+const struct session_ops mqtt_session_ops = {.filters_conflict = topic_filters_overlap,
+                                             .add_filter = add_filter,
+                                             .locate = locate,
+                                             .identify = identify,
+                                             .client_id_prefix = client_id_prefix};

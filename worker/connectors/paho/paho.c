@@ -220,12 +220,12 @@ static void paho_finish(struct paho *paho)
 static void paho_open_final_connection(struct paho *paho)
 {
     bool deletes_session = paho->how == CONNECTION_DELETE_SESSION;
-    char client_id[320];
-    (void)snprintf(client_id, sizeof client_id, "%s%s", paho->base.options.session_id, deletes_session ? "" : "-bye");
+    OWNED(text_builder) client_id = {0};
+    text_append_format(&client_id, "%s%s", paho->base.options.session_id, deletes_session ? "" : "-bye");
     paho->phase = PHASE_FINAL_CONNECTION;
-    paho_link_connect(
-        &paho->link,
-        &(struct paho_connect){.mqtt = &paho->mqtt, .client_id = client_id, .is_v5 = paho->is_v5, .is_clean = true});
+    paho_link_connect(&paho->link,
+                      &(struct paho_connect){
+                          .mqtt = &paho->mqtt, .client_id = client_id.data, .is_v5 = paho->is_v5, .is_clean = true});
 }
 
 /* Handles a disconnect during a close. Remaining outputs are sent on a new connection after the next tick. */
