@@ -254,7 +254,7 @@ def test_identical_inputs_count_once_while_a_filter_is_widened_and_narrowed():
                 sent[-1].wait_for_publish()
 
         def publish_before_unsubscribe(data):
-            unsubscribe = re.search(rb"\xa2.\x03\xea", data, re.DOTALL)
+            unsubscribe = re.search(rb"\xa2.\x03.", data, re.DOTALL)
             if not unsubscribe:
                 return data
             _, upstream = bridge.pairs[-1]
