@@ -20,6 +20,7 @@ static void on_confirm(void *self, const struct run_assignment *assignment)
     }
     host_set_paused(node->host, assignment);
     host_set_members(node->host, assignment);
+    host_set_output_readers(node->host, assignment);
     host_set_sessions(node->host, assignment);
     host_set_coverage(node->host, assignment->pipeline_id, assignment->epoch, assignment->history);
     host_set_origin(node->host, assignment->pipeline_id, assignment->epoch, &assignment->origin);

@@ -161,6 +161,9 @@ struct run_assignment {
     /* The results of probing those connectors, as a broker list (common/catalog/broker_traits.h). Optional. It can
      * change within an epoch. */
     const char *brokers;
+    /* The subscriptions of the group that can receive this pipeline's outputs, from feedback_list_readers. Optional. It
+     * can change within an epoch. */
+    const char *output_readers;
     const char *partition_key; /* Optional. */
     const char *shard; /* See common/catalog/shard.h. Optional. It never changes for a pipeline_id. */
     struct run_reshard reshard;

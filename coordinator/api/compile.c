@@ -752,9 +752,16 @@ static int check_shard_numbers(const struct control *control, const struct spec 
     return 0;
 }
 
+#define READERS_BYTES_MAX 1024u /* Of one pipeline's list. A worker compares each output with all its items. */
+
+/* The lists of readers prevent the loss of messages, so they get their space first. */
 static void collect_outlines(struct compiled *out, struct program *const *programs)
 {
-    size_t left_bytes = LIMIT_GROUP_OUTLINE_BYTES_MAX;
+    size_t left_bytes = LIMIT_GROUP_OUTLINE_BYTES_MAX, share_bytes = left_bytes / (out->pipelines_count + 1) - 1;
+    struct text_builder *readers = mem_zalloc_array(out->pipelines_count + 1, sizeof *readers);
+    feedback_list_readers((const struct program *const *)programs, out->pipelines_count,
+                          share_bytes < READERS_BYTES_MAX ? share_bytes : READERS_BYTES_MAX, readers);
+    for (uint32_t i = 0; i < out->pipelines_count; i++) left_bytes -= readers[i].length + 1;
     out->outlines = arena_alloc(&out->arena, (out->pipelines_count + 1) * sizeof *out->outlines);
     struct text_builder *lists = mem_zalloc_array(out->pipelines_count + 1, sizeof *lists);
     feedback_list_expected_types((const struct program *const *)programs, out->pipelines_count, lists);
@@ -764,10 +771,13 @@ static void collect_outlines(struct compiled *out, struct program *const *progra
         if (text->length > 0) text_append_char(text, '\n');
         if (out->uses[i].count > 0)
             text_append_cstr(text, outline_write(&out->arena, programs[i], left_bytes - text->length));
-        out->outlines[i] = arena_text(&out->arena, text_builder_view(text)).data;
         left_bytes -= text->length;
+        if (readers[i].length > 0) text_append_format(text, "\t%s", readers[i].data);
+        out->outlines[i] = arena_text(&out->arena, text_builder_view(text)).data;
         text_builder_free(text);
+        text_builder_free(&readers[i]);
     }
+    free(readers);
     free(lists);
 }
 

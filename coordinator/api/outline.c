@@ -242,7 +242,8 @@ static const struct program_feed *take_feeds(struct reader *r, uint32_t *count)
 const struct program *outline_read(struct arena *arena, struct text outline, const struct vpl_options *options)
 {
     struct json *values = NULL;
-    struct text expected_types, rest;
+    struct text expected_types, readers, rest;
+    (void)text_cut(outline, '\t', &outline, &readers);
     if (text_cut(outline, '\n', &expected_types, &rest)) outline = rest;
     if (json_parse_trusted(&values, outline) != 0) return NULL;
     struct program *program = arena_zalloc(arena, sizeof *program);

@@ -2,8 +2,9 @@
  * deployment, so that later deployments can check for feedback loops (common/vpl/program/feedback.h) without compiling
  * other groups. Connector secrets are masked.
  *
- * A stored outline may start with a line from feedback_list_expected_types(), which the health model reads. The rest is
- * empty if the pipeline uses no cluster connector. */
+ * A stored outline may start with a line from feedback_list_expected_types(), which the health model reads. It may end
+ * with a tab and a list from feedback_list_readers(), which the workers receive. The rest is empty if the pipeline uses
+ * no cluster connector. */
 #pragma once
 
 #include "common/vpl/program/program.h"

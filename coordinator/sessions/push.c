@@ -18,7 +18,7 @@ struct role {
     uint64_t epoch;
     uint64_t standby, target; /* The epochs in run_assignment.standby and run_assignment.target. */
     uint64_t coverage_version; /* The version of the group that run_assignment.history describes, or 0. */
-    uint64_t sessions_hash, members_hash, brokers_hash;
+    uint64_t sessions_hash, members_hash, brokers_hash, readers_hash;
     bool has_standby_url, is_local, is_primary, is_standby, is_paused, is_draining, is_group_paused, must_reach;
     bool may_lack_journal, is_standby_renewed, is_confirmed_standby, is_deleted;
 };
@@ -85,6 +85,12 @@ static struct role placement_role(const struct instance *instance, const struct 
     return role;
 }
 
+static const char *output_readers_of(const struct instance *instance)
+{
+    const char *tab = strchr(instance_outline(instance), '\t');
+    return tab == NULL ? NULL : tab + 1;
+}
+
 static struct role role_of(const struct control *control, const struct instance *instance, const struct worker *worker,
                            uint64_t epoch)
 {
@@ -93,6 +99,7 @@ static struct role role_of(const struct control *control, const struct instance 
     role.is_deleted = instance->deletion == DELETION_STARTED;
     program_list_brokers(control, instance_program_at(instance, epoch), &brokers);
     role.brokers_hash = text_hash(0, text_builder_view(&brokers));
+    role.readers_hash = text_hash(0, text_of(output_readers_of(instance)));
     return role;
 }
 
@@ -105,7 +112,7 @@ static bool is_same(const struct role *a, const struct role *b)
            a->is_group_paused == b->is_group_paused && a->must_reach == b->must_reach &&
            a->may_lack_journal == b->may_lack_journal && a->sessions_hash == b->sessions_hash &&
            a->members_hash == b->members_hash && a->is_standby_renewed == b->is_standby_renewed &&
-           a->brokers_hash == b->brokers_hash;
+           a->brokers_hash == b->brokers_hash && a->readers_hash == b->readers_hash;
 }
 
 /* Appends the URL on `worker` for transferring the pipeline's state from epoch `from` to epoch `to`. */
@@ -263,6 +270,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
     assignment.epoch = epoch;
     assignment.version = program.version;
     assignment.brokers = brokers.length == 0 ? NULL : arena_text(arena, text_builder_view(&brokers)).data;
+    assignment.output_readers = output_readers_of(instance);
     assignment.shard = instance->shard;
     assignment.reshard = reshard_of(control, instance, epoch, arena);
     assignment.history = history_of(instance, arena);

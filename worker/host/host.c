@@ -7,6 +7,7 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "worker/connectors/api/send_window.h"
 #include "worker/host/host_internal.h"
 #include "worker/runtime/copy_program.h"
 #include "worker/runtime/tail.h"
@@ -26,6 +27,7 @@ static void slot_free(struct pipeline_slot *slot)
     arena_free(&slot->coverage_arena);
     free(slot->cluster_id);
     free(slot->brokers);
+    free(slot->output_readers);
     free(slot->carrier_id);
     free(slot->members);
     free(slot->assigned_standby_url);
@@ -41,6 +43,7 @@ static void host_free(struct host *host)
 {
     host_expire_exports(host, UINT64_MAX);
     for (uint32_t i = 0; i < host->threads_count; i++) data_thread_join(host->threads[i]);
+    send_windows_free(host->send_windows);
     MAP_EACH (at, &host->slots) slot_free(at->value);
     host_free_conditions(host);
     map_free(&host->slots);
@@ -60,10 +63,12 @@ static int host_start_threads(struct host *host, uint32_t count)
 {
     host->threads = mem_zalloc_array(count, sizeof *host->threads);
     host->loads = mem_zalloc_array(count, sizeof *host->loads);
+    host->send_windows = send_windows_create();
     for (; host->threads_count < count; host->threads_count++) {
         int rc = data_thread_start(&host->threads[host->threads_count]);
         if (rc != 0) return rc;
         host->threads[host->threads_count]->spill_dir = host->state_dir;
+        host->threads[host->threads_count]->send_windows = host->send_windows;
     }
     return 0;
 }
@@ -243,6 +248,7 @@ static struct instance *slot_take_next(struct pipeline_slot *slot, struct slot_m
     instance->handoff.cleared_before = slot->origin.cleared_before;
     instance->handoff.sessions_reported = slot->sessions_reported;
     mem_replace(&instance->handoff.members, slot->members);
+    mem_replace(&instance->handoff.output_readers, slot->output_readers);
     instance->handoff.has_started = slot->origin.epoch != 0;
     instance->status.is_gated =
         instance->is_member && !instance->handoff.has_started && instance_writes_tables(instance);
@@ -623,6 +629,35 @@ void host_set_brokers(struct host *host, const struct run_assignment *spec)
     if (slot->instance != NULL && slot->instance->epoch == slot->epoch)
         instance_set_brokers(slot->instance, slot->brokers);
 }
+struct readers_task {
+    struct thread_task task;
+    struct instance *instance;
+    char *list;
+};
+static void on_readers_task(struct thread_task *task)
+{
+    struct readers_task *request = container_of(task, struct readers_task, task);
+    free(request->instance->handoff.output_readers);
+    request->instance->handoff.output_readers = request->list;
+    free(request);
+}
+/* An instance that has left the group's spec gets no list, but still delivers its last outputs to the same readers. */
+static void slot_assign_readers(struct pipeline_slot *slot, const struct run_assignment *spec)
+{
+    if (spec->output_readers != NULL || !(spec->is_draining || spec->is_deleted))
+        mem_replace(&slot->output_readers, spec->output_readers);
+}
+void host_set_output_readers(struct host *host, const struct run_assignment *spec)
+{
+    struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
+    if (slot == NULL || slot->epoch != spec->epoch) return;
+    slot_assign_readers(slot, spec);
+    if (slot->instance == NULL || slot->is_instance_closing) return;
+    struct readers_task *request = mem_alloc(sizeof *request);
+    *request = (struct readers_task){.task.run = on_readers_task, .instance = slot->instance};
+    mem_replace(&request->list, slot->output_readers);
+    data_thread_post(slot->instance->thread, &request->task);
+}
 static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
     const struct instance *last = slot->instance != NULL ? slot->instance : slot->previous;
@@ -651,6 +686,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot_set_paused(slot, spec);
     slot_set_coverage(slot, spec->history);
     mem_replace(&slot->brokers, spec->brokers);
+    slot_assign_readers(slot, spec);
     slot->sessions_lost = 0;
     slot->has_state = slot->needs_report = false;
     mem_free_at(&slot->state_lost);

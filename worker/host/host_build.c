@@ -77,6 +77,7 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
                                  .publishes_exactly_once = from->feed.publishes_exactly_once};
     to->sessions = copy_cstr(arena, from->sessions);
     to->brokers = copy_cstr(arena, from->brokers);
+    to->output_readers = copy_cstr(arena, from->output_readers);
     to->source = copy_cstr(arena, from->source);
     to->files = file_bundle_copy(from->files, arena);
     to->connectors = copy_connectors(arena, from->connectors, from->connectors_count);

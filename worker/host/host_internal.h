@@ -49,6 +49,7 @@ struct host {
     uv_loop_t *control_loop;
     struct mailbox *mailbox; /* Receives messages from the data threads. */
     struct data_thread **threads;
+    struct send_windows *send_windows;
     uint32_t *loads; /* Number of pipelines pinned to each thread. */
     uint32_t threads_count;
     char *worker_id, *workdir, *secrets_dir, *state_dir;
@@ -149,7 +150,7 @@ struct pipeline_slot {
     enum run_reshard_phase reshard_phase;
     struct run_history coverage; /* Its strings are in coverage_arena. */
     struct arena coverage_arena;
-    char *brokers; /* See run_assignment. */
+    char *brokers, *output_readers; /* See run_assignment. */
     struct history_limits history; /* Zero before the first assignment. */
     enum run_state state;
     char *error;

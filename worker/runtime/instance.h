@@ -152,6 +152,7 @@ struct instance_handoff {
     bool is_handed_over; /* On close, the state and pending outputs pass to the next instance. */
     enum connection_close how;
     char *members; /* For a carrier, the ids in run_feed.members, separated by spaces. Owned. */
+    char *output_readers; /* See run_assignment. Owned. */
     bool has_started; /* For a member. An earlier epoch has run, so the retained messages are not fetched again. */
     /* A snapshot that a member imports when it opens, or that it has exported with REPORT_CLOSED. Usually empty. */
     struct bytes_buffer state;

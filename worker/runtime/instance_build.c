@@ -676,6 +676,7 @@ void instance_free(struct instance *instance)
     output_queues_free(instance);
     if (!instance->data->borrows_feed) feed_release(instance->feed);
     free(instance->handoff.members);
+    free(instance->handoff.output_readers);
     bytes_buffer_free(&instance->handoff.state);
     if (instance->dead_letters != NULL)
         for (uint32_t i = 0; i < instance->program->connectors_count; i++) free(instance->dead_letters[i].topic);

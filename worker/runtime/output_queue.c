@@ -70,7 +70,8 @@ bool pending_output_read(struct bytes *in, struct connection_publication *out)
                                            head.reason,
                                            head.traits,
                                            text_slice((const char *)headers.data, headers.length),
-                                           head.expires == 1 ? head.expires_at_ms : 0};
+                                           head.expires == 1 ? head.expires_at_ms : 0,
+                                           false};
     return true;
 }
 

@@ -647,7 +647,7 @@ void instance_start_series(struct instance *instance);
 void instance_on_output(void *self, const struct pipeline_output *output);
 void instance_publish(struct instance *instance, uint32_t channel_index, struct connection_publication *publication);
 /* Passes an output to the connection. */
-void channel_publish(struct channel *channel, const struct connection_publication *publication);
+void channel_publish(struct channel *channel, struct connection_publication *publication);
 void channel_send(struct channel *channel); /* Passes committed outputs from the queue until the connection is full. */
 void channel_settle_outputs(struct channel *channel); /* Logs the deliveries, and removes them from the queue. */
 /* Discards inputs or committed outputs if the buffer is full, and returns true if there were any. */

@@ -2,12 +2,34 @@
  * queues within the pipeline's buffer. Only this file decides on discards, and the standby follows its records. */
 #include <errno.h>
 
+#include "common/base/topic.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/trace_delivery.h"
 
-void channel_publish(struct channel *channel, const struct connection_publication *publication)
+static bool serves_connector(const struct channel *channel, struct text name)
+{
+    const struct instance *instance = channel->instance;
+    for (uint32_t i = 0; i < instance->program->connectors_count; i++)
+        if (instance->channel_of_connector[i] == channel->first &&
+            text_equal(instance->program->connectors[i].name, name))
+            return true;
+    return false;
+}
+
+static bool has_reader(const struct channel *channel, struct text topic)
+{
+    for (struct text rest = text_of(channel->instance->handoff.output_readers), item, name, filter; rest.length > 0;) {
+        (void)text_cut(rest, '\t', &item, &rest);
+        if (!text_cut(item, ' ', &name, &filter)) return true; /* The item is "*". */
+        if (topic_matches(filter, topic) && serves_connector(channel, name)) return true;
+    }
+    return false;
+}
+
+void channel_publish(struct channel *channel, struct connection_publication *publication)
 {
     struct instance *instance = channel->instance;
+    publication->has_reader = instance->handoff.output_readers != NULL && has_reader(channel, publication->topic);
     if (UNLIKELY(instance->data->deliveries != NULL)) trace_delivery_on_publish(channel, publication);
     int rc = channel->data->connection == NULL ? ERR_CLOSED
                                                : channel->class->sink->publish(channel->data->connection, publication);

@@ -1,4 +1,4 @@
-/* Searches the graph of streams for feedback loops and event type mismatches. */
+/* Searches the graph of streams for feedback loops, event type mismatches and the readers of outputs. */
 #include "common/vpl/program/feedback.h"
 
 #include "common/base/limits.h"
@@ -628,4 +628,54 @@ void feedback_describe_mismatch(const struct feedback_mismatch *found, const cha
                        TEXT_ARGS(reader), reader_place, TEXT_ARGS(found->link.stream->name), producer_place,
                        TEXT_ARGS(found->published), TEXT_ARGS(found->expected));
     program_append_type_fix(hint, reader, found->published);
+}
+
+/* ---- Readers of outputs ---- */
+
+static void add_readers(struct graph *graph, const struct publication *sent, struct map *seen, struct text_builder *out)
+{
+    if (!text_is(sent->connector->kind, "mqtt") || sent->filter.length == 0) return;
+    for (uint32_t i = 0; i < graph->nodes_count && !is_over_budget(graph); i++, graph->steps++) {
+        const struct program_input *input = graph->nodes[i].stream->inputs;
+        if (!receives(graph, graph->programs[graph->nodes[i].program], input, sent)) continue;
+        OWNED(text_builder) item = {0};
+        text_append_format(&item, "%.*s %.*s", TEXT_ARGS(sent->connector->name), TEXT_ARGS(input->from.topic));
+        if (map_put(seen, text_builder_view(&item), out) == NULL)
+            text_append_format(out, "%s%s", out->length == 0 ? "" : "\t", item.data);
+    }
+}
+
+static void add_stream_readers(struct graph *graph, const struct program *program, const struct program_stream *stream,
+                               struct map *seen, struct text_builder *out)
+{
+    const struct program_from *from = &stream->inputs->from;
+    if (stream->inputs->kind == PROGRAM_INPUT_FROM) {
+        struct publication sent = {.connector = &program->connectors[from->connector], .filter = from->dead_letter};
+        add_readers(graph, &sent, seen, out);
+    }
+    for (const struct program_operator *op = stream->operators; op < stream->operators + stream->operators_count;
+         op++) {
+        if (op->kind != OPERATOR_TO) continue;
+        OWNED(text_builder) filter = {0};
+        feedback_append_filter(&filter, program, &op->sink);
+        struct publication sent = {.connector = &program->connectors[op->sink.connector],
+                                   .filter = text_builder_view(&filter),
+                                   .last_level = last_level_of_sink(program, &op->sink)};
+        add_readers(graph, &sent, seen, out);
+    }
+}
+
+void feedback_list_readers(const struct program *const *programs, uint32_t programs_count, size_t bytes_max,
+                           struct text_builder *lists)
+{
+    struct graph graph = graph_of(programs, programs_count);
+    for (uint32_t i = 0; i < programs_count; i++) {
+        OWNED(map) seen = {0};
+        for (uint32_t k = 0; k < programs[i]->streams_count; k++)
+            add_stream_readers(&graph, programs[i], &programs[i]->streams[k], &seen, &lists[i]);
+        if (lists[i].length <= bytes_max && !is_over_budget(&graph)) continue;
+        text_builder_clear(&lists[i]);
+        text_append_char(&lists[i], '*');
+    }
+    graph_free(&graph);
 }

@@ -45,6 +45,13 @@ void feedback_describe_mismatch(const struct feedback_mismatch *found, const cha
 void feedback_list_expected_types(const struct program *const *programs, uint32_t programs_count,
                                   struct text_builder *lists);
 
+/* Lists the sources that can receive a program's outputs or dead letters through a broker, whatever their event type.
+ * `lists` has one empty builder per program. Each item is a connector of that program, a space and the source's topic
+ * filter. Tabs separate the items. The list "*" stands for all outputs. It is used instead of a list that exceeds
+ * bytes_max, and after LIMIT_FEEDBACK_STEPS_MAX steps. */
+void feedback_list_readers(const struct program *const *programs, uint32_t programs_count, size_t bytes_max,
+                           struct text_builder *lists);
+
 /* Returns the event types that the `.to` at index `at` publishes. An empty name means any type. The caller frees the
  * array. */
 struct text *feedback_sink_types(const struct program *program, const struct program_stream *stream, uint32_t at,

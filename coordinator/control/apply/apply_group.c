@@ -332,6 +332,7 @@ static void execute(struct put *put)
     add_event(put->change, kind_of(put, is_update), put->group);
     match_instances(put);
     shard_history_update(put->change, put->group);
+    group_mark_desired_changed(put->change, put->group); /* An unchanged pipeline may have other readers now. */
     if (is_update) rollout_begin(put->change, put->group);
     reshard_advance(put->change, put->group);
     deletion_advance(put->change, put->group);

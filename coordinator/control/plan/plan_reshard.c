@@ -55,7 +55,10 @@ static void copy_derived(struct command *cmd, const struct group *group, uint32_
         copy_list(cmd, &put->alarm_pipelines, &version->alarm_pipelines, 1);
     }
     if (strcmp(old->source, group->spec->pipelines.items[at].source) == 0) return;
-    if (at < put->outlines.count) put->outlines.items[at][0] = '\0';
+    if (at < put->outlines.count) { /* The readers remain, because the workers match them with each output's topic. */
+        char *outline = put->outlines.items[at], *readers = strchrnul(outline, '\t');
+        memmove(outline, readers, strlen(readers) + 1);
+    }
     if (had_alarms && !text_list_has(&put->alarm_pipelines, old->name))
         put->alarm_pipelines.items[put->alarm_pipelines.count++] = command_text(cmd, text_of(old->name));
 }

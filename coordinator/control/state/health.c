@@ -250,27 +250,15 @@ static bool is_expected_type(struct text list, struct text stream, struct text t
     return false;
 }
 
-/* Gets the first line of the pipeline's outline (coordinator/api/outline.h). Returns false if it has no such line. */
-static bool find_expected_types(const struct instance *instance, struct text *list)
-{
-    const struct group *group = instance->group;
-    struct text rest;
-    for (uint32_t i = 0; i < group->versions.count; i++) {
-        const struct text_list *outlines = &group->versions.items[i].outlines;
-        if (group->versions.items[i].version == group->version && instance->pipeline < outlines->count)
-            return text_cut(text_of(outlines->items[instance->pipeline]), '\n', list, &rest);
-    }
-    return false;
-}
-
 /* A worker reports all types that its sources drop. Only those that the rest of the group does not read are lost. */
 static void excuse_expected_types(struct instance_health *health, const struct instance *instance)
 {
     struct health_condition *ignored = &health->conditions[CONDITION_INPUTS_IGNORED];
-    struct text expected, dropped = text_of(ignored->cause), stream = {0}, type;
+    struct text expected, rest, dropped = text_of(ignored->cause), stream = {0}, type;
     if (!ignored->is_present) return;
     ignored->is_present = false;
-    if (health->conditions[CONDITION_INPUTS_UNROUTED].is_present || !find_expected_types(instance, &expected)) return;
+    if (health->conditions[CONDITION_INPUTS_UNROUTED].is_present) return;
+    if (!text_cut(text_of(instance_outline(instance)), '\n', &expected, &rest)) return;
     while (!ignored->is_present && next_type(&dropped, &stream, &type))
         ignored->is_present = !is_expected_type(expected, stream, type);
     if (!ignored->is_present) return;

@@ -299,6 +299,17 @@ uint32_t control_broker_traits(const struct control *c, const struct connector *
     return traits;
 }
 
+const char *instance_outline(const struct instance *instance)
+{
+    const struct group *group = instance->group;
+    for (uint32_t i = 0; i < group->versions.count; i++) {
+        const struct text_list *outlines = &group->versions.items[i].outlines;
+        if (group->versions.items[i].version == group->version && instance->pipeline < outlines->count)
+            return outlines->items[instance->pipeline];
+    }
+    return "";
+}
+
 bool instance_is_draining(const struct instance *instance)
 {
     return instance->is_unsubscribed;

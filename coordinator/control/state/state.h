@@ -605,6 +605,8 @@ bool instance_is_draining(const struct instance *instance);
  * appears once, with a separate dead letter connector last. `out` may be NULL. */
 uint32_t program_connectors(const struct control *c, struct program_view program, const struct connector_spec **out,
                             uint32_t out_max);
+/* Returns the outline (coordinator/api/outline.h) of the pipeline in the group's active version, or "". */
+const char *instance_outline(const struct instance *instance);
 /* Appends the broker list with the probe results that apply to the program's settings of its connectors. */
 void program_list_brokers(const struct control *c, struct program_view program, struct text_builder *list);
 /* Returns what a probe has found and what the broker has announced to the pipelines that use the connector. */

@@ -27,6 +27,7 @@ struct data_thread {
     struct mailbox *mailbox;
     struct rng rng; /* Source of jitter. Data thread only. */
     const char *spill_dir; /* Directory for spill_push, or NULL. Borrowed, and set before the first task is posted. */
+    struct send_windows *send_windows; /* See send_window.h. Borrowed, and set before the first task is posted. */
     bool watches_drops; /* See source_ops.drops_topic. Set before the first task is posted. */
     uint32_t sync_interval_ms; /* The delay from a journal write to its sync. Set before the first task is posted. */
     struct list connect_queue; /* List of struct connect_permit. */

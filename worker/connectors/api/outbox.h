@@ -30,6 +30,7 @@ struct outbox_item { /* Valid until the next call on the outbox. */
     struct text headers;
     uint8_t delivery, reason;
     bool retain;
+    bool has_reader; /* See connection_publication.has_reader. */
     bool was_sent; /* Already sent on an earlier connection, so it may arrive twice. */
     uint64_t number; /* See connection_publication.number. */
     uint64_t expires_at_ms; /* See connection_publication.expires_at_ms. */

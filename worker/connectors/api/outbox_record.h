@@ -14,6 +14,7 @@ struct outbox_record {
     uint16_t topic_bytes;
     uint8_t delivery, reason;
     bool retain;
+    bool has_reader;
     bool was_sent;
     bool is_done;
     bool is_withheld;

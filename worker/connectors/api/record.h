@@ -62,4 +62,5 @@ struct connection_publication { /* Valid only during the call. */
     struct output_traits traits;
     struct text headers; /* See metadata.h. Only outputs to a log or a database have headers. */
     uint64_t expires_at_ms; /* The wall-clock time from which the output must not be sent, or 0. */
+    bool has_reader; /* A pipeline of the same group subscribes to the topic. See send_window.h. */
 };

@@ -52,14 +52,17 @@ static bool client_awaits_commit(const struct mqtt_client *c)
 {
     return c->outbox.sent > 0 || c->outbox.settled_number > c->commits.released;
 }
+static uint32_t client_ids_in_use(const struct mqtt_client *c)
+{
+    return c->outputs.slots_used + c->qos2.in_flight;
+}
 /* QoS 1 and QoS 2 share one send quota (MQTT 5, section 4.9). */
 static bool client_has_send_capacity(const struct mqtt_client *c)
 {
-    uint32_t in_flight = c->outputs.slots_used + c->qos2.in_flight;
     /* A new connection can have a lower quota. Unreleased outputs may then fill it while they wait for an earlier
      * output. They were sent on the previous connection, so the broker does not count them. */
     bool is_deadlocked = !client_awaits_commit(c) && c->qos2.leftovers == 0;
-    return c->outbox.sent < c->outputs.window && (in_flight < c->qos2.quota || is_deadlocked);
+    return c->outbox.sent < c->outputs.window && (client_ids_in_use(c) < c->qos2.quota || is_deadlocked);
 }
 /* Discards the next unsent output and reports it as refused. */
 static void client_discard(struct mqtt_client *c, const struct outbox_item *item)
@@ -94,6 +97,7 @@ static void client_write_item(struct mqtt_client *c, const struct outbox_item *i
 {
     if (publish->qos == 1) publish->id = client_take_slot(c, item->position);
     if (publish->qos == 2) qos2_on_sent(&c->qos2, publish->id, item->position);
+    if (publish->qos > 0) send_share_on_sent(&c->share, item);
     mqtt_publish_write(net_stream_out(c->link), publish, c->is_v5);
     uint64_t position = item->position;
     mqtt_outbox_sent(&c->outbox, publish->qos == 2 && !qos2_is_numbered(publish->id) ? publish->id : 0);
@@ -160,6 +164,7 @@ static bool client_write_publication(struct mqtt_client *c, struct outbox_item *
         client_discard(c, item);
         return true;
     }
+    if (send_share_applies(item) && !send_share_admits(&c->share, client_ids_in_use(c))) return false;
     publish_limits_on_sent(&c->publish_limits, item, bytes, verdict == PUBLISH_LIMITS_SEND_ALONE, client_now_ms(c));
     client_write_item(c, item, &publish);
     return true;
@@ -204,6 +209,7 @@ static void client_send_waiting(struct mqtt_client *c)
     while (client_is_up(c) && throttle_admits(&c->throttle, &c->outbox, client_now_ms(c)) && !c->base.is_muted &&
            client_has_send_capacity(c) && outbox_peek(&c->outbox, &item))
         if (!client_write_publication(c, &item)) break;
+    send_share_update(&c->share, client_ids_in_use(c));
     if (client_is_up(c) && c->acks.waiting.length > 0) client_release_acks(c);
     atomic_store_explicit(&c->base.options.stats->inflight_messages, c->outbox.sent, memory_order_relaxed);
 }
@@ -385,6 +391,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->buffer.is_paused = false;
     outbox_rewind(&c->outbox);
     c->throttle.refused = 0;
+    send_share_update(&c->share, 0);
     c->base.responded = 0;
     qos2_on_down(&c->qos2);
     c->base.recovery_hint = 0; /* The broker may restart with an older state. */
@@ -917,6 +924,7 @@ static void on_wake(struct thread_task *task)
     struct mqtt_client *c = container_of(task, struct mqtt_client, wake);
     c->is_awake = c->phase == CLIENT_CLOSED; /* Prevent further wake-ups while the client is being freed. */
     if (c->phase == CLIENT_CLOSED) {
+        send_share_close(&c->share);
         uv_close((uv_handle_t *)&c->liveness.timer, on_timer_closed);
         return;
     }

@@ -6,6 +6,7 @@
 
 #include "common/catalog/broker_traits.h"
 #include "worker/connectors/api/connector.h"
+#include "worker/connectors/api/send_window.h"
 #include "worker/connectors/mqtt/mqtt_outbox.h"
 #include "worker/connectors/api/spill.h"
 #include "common/net/stream.h"
@@ -202,6 +203,7 @@ struct mqtt_client {
     struct client_outputs outputs;
     struct publish_limits publish_limits;
     struct throttle throttle;
+    struct send_share share;
     struct qos2 qos2;
     struct client_commits commits;
 

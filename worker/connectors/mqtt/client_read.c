@@ -56,6 +56,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     c->outputs.written = c->outputs.pinged = 0;
     c->phase = CLIENT_UP;
     uint32_t quota = c->is_v5 || c->qos2.outputs == NULL ? connack->receive_max : QOS2_QUOTA_V3;
+    send_share_on_up(&c->share, &c->base, c->outputs.window, c->is_v5 ? connack->receive_max : QOS2_QUOTA_V3);
     if (qos2_on_up(&c->qos2, connack->has_session, quota)) client_ping(c);
     client_arm_timer(c);
     c->base.options.events->on_connected(c->base.options.self, connack->has_session);

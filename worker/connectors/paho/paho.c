@@ -9,7 +9,9 @@
 #include "common/base/mem.h"
 #include "common/catalog/broker_traits.h"
 #include "common/net/stream.h"
+#include "worker/connectors/api/send_window.h"
 #include "worker/connectors/mqtt/publish_limits.h"
+#include "worker/connectors/mqtt/qos2.h"
 #include "worker/connectors/mqtt/throttle.h"
 #include "worker/connectors/mqtt/codec.h"
 #include "worker/connectors/mqtt/options.h"
@@ -45,6 +47,7 @@ struct paho {
     struct outbox outbox;
     struct publish_limits publish_limits;
     struct throttle throttle;
+    struct send_share share;
     enum paho_phase phase;
     bool is_v5; /* The next attempt uses MQTT 5. */
     bool has_spoken_v5; /* The broker has accepted an MQTT 5 CONNECT of this client. */
@@ -119,10 +122,13 @@ static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
         paho_refused(paho, item, paho->publish_limits.reason);
         return PAHO_SEND_NEVER;
     }
+    if (send_share_applies(item) && !send_share_admits(&paho->share, paho->outbox.sent)) return PAHO_SEND_LATER;
     enum paho_send sent = paho_link_send(&paho->link, item);
-    if (sent == PAHO_SENT)
+    if (sent == PAHO_SENT) {
+        send_share_on_sent(&paho->share, item);
         publish_limits_on_sent(&paho->publish_limits, item, bytes, verdict == PUBLISH_LIMITS_SEND_ALONE,
                                paho_now_ms(paho));
+    }
     if (sent == PAHO_SEND_NEVER) paho_refused(paho, item, "rejected by the Paho client library");
     return sent;
 }
@@ -151,6 +157,7 @@ static void paho_send_waiting(struct paho *paho)
         paho->failed += !is_expired;
         paho->expired += is_expired;
     }
+    send_share_update(&paho->share, paho->outbox.sent);
     paho_await_resume(paho);
     paho_set_inflight(paho);
     if (paho->failed + paho->expired > 0) paho_wake(paho);
@@ -201,6 +208,7 @@ static void paho_link_down(struct paho *paho)
     if (paho->link.slots != NULL) paho_link_slots_reset(&paho->link);
     outbox_rewind(&paho->outbox);
     paho->throttle.refused = 0;
+    send_share_update(&paho->share, 0);
     paho_set_inflight(paho);
 }
 static void on_v5_ignored(struct connection *connection)
@@ -249,6 +257,8 @@ static void paho_on_connected(struct paho *paho, const struct paho_event *event)
     paho->has_spoken_v5 |= paho->is_v5;
     paho->window = paho->mqtt.window;
     if (event->receive_max > 0 && event->receive_max < paho->window) paho->window = event->receive_max;
+    uint32_t receive_max = !paho->link.is_v5 ? QOS2_QUOTA_V3 : event->receive_max > 0 ? event->receive_max : UINT16_MAX;
+    send_share_on_up(&paho->share, &paho->base, paho->window, receive_max);
     publish_limits_on_up(&paho->publish_limits, &event->limits, paho_now_ms(paho));
     if (paho->phase == PHASE_FINAL_CONNECTION) {
         paho->is_final_connection_up = true;
@@ -600,7 +610,10 @@ static void on_wake(struct thread_task *task)
     bool is_last = paho->phase == PHASE_CLOSED;
     atomic_store(&paho->is_awake, is_last); /* Prevent further wake-ups while the connection is being freed. */
     paho_drain_events(paho);
-    if (is_last) uv_close((uv_handle_t *)&paho->timer, on_timer_closed);
+    if (is_last) {
+        send_share_close(&paho->share);
+        uv_close((uv_handle_t *)&paho->timer, on_timer_closed);
+    }
     if (paho->phase == PHASE_CLOSED) return;
     paho_send_waiting(paho);
     if (paho->was_full && !paho_is_full(&paho->base)) {
