@@ -10,6 +10,7 @@
 struct segment {
     uint32_t references;
     uint32_t size; /* In bytes, including the records that were removed from the queue. */
+    uint32_t large_bytes; /* The part of `size` in large records. After a restore, it is estimated. */
     uint64_t id; /* Names the file. 0 while the segment is in memory. */
     uint32_t crc; /* CRC-32C of the file. */
     struct bytes_buffer data; /* Empty if the segment is on disk. */

@@ -4,6 +4,7 @@
 #include "common/base/mem.h"
 
 #define MEMORY_SPANS 2u /* The oldest spans are about to be read, so they are not written to disk. */
+#define LARGE_RECORD_BYTES (SEGMENT_BYTES / 8)
 
 struct __attribute__((packed)) record_head {
     uint64_t time_ms;
@@ -83,9 +84,23 @@ static void close_last_span(struct queue *queue)
 
 /* ---- Appending and removing ---- */
 
+static bool has_only_large_records(const struct queue_span *span)
+{
+    return span->segment->large_bytes == span->segment->size;
+}
+
+/* In a backlog, large records do not share a segment with small ones, so that they can be discarded separately. */
+static bool fits_last_span(const struct queue *queue, bool is_large)
+{
+    const struct queue_span *span = &queue->spans[queue->spans_count - 1];
+    if (span->segment->size >= SEGMENT_BYTES) return false;
+    return queue->spans_count <= MEMORY_SPANS || span->count == 0 || has_only_large_records(span) == is_large;
+}
+
 uint8_t *queue_append(struct queue *queue, uint64_t time_ms, uint32_t length)
 {
-    if (UNLIKELY(!queue->is_open || queue->spans[queue->spans_count - 1].segment->size >= SEGMENT_BYTES)) {
+    bool is_large = length > LARGE_RECORD_BYTES;
+    if (UNLIKELY(!queue->is_open || !fits_last_span(queue, is_large))) {
         insert_span(queue, queue->spans_count, (struct queue_span){.segment = segment_new()});
         queue->is_open = true;
         store_spans(queue);
@@ -94,6 +109,7 @@ uint8_t *queue_append(struct queue *queue, uint64_t time_ms, uint32_t length)
     struct record_head head = {time_ms, length};
     uint8_t *record = segment_extend(queue->buffer, span->segment, (uint32_t)sizeof head + length);
     memcpy(record, &head, sizeof head);
+    if (is_large) span->segment->large_bytes += (uint32_t)sizeof head + length;
     if (span->count++ == 0) span->time_ms = time_ms;
     queue->count++;
     return record + sizeof head;
@@ -110,7 +126,7 @@ static void on_span_emptied(struct queue *queue, uint32_t at)
     }
     if (queue->reader.segment == span->segment) reset_reader(queue);
     segment_clear(queue->buffer, span->segment);
-    span->first = 0;
+    span->first = span->segment->large_bytes = 0;
 }
 
 void queue_remove(struct queue *queue, uint64_t index, uint64_t count)
@@ -182,13 +198,25 @@ struct queue_range queue_rest_of_span(const struct queue *queue, uint64_t index)
     return (struct queue_range){index, queue->spans[at].count - skipped};
 }
 
-struct queue_range queue_find_evictable(const struct queue *queue, uint64_t index, bool must_free_memory)
+struct queue_range queue_find_evictable(const struct queue *queue, uint64_t index, unsigned filters)
 {
     uint64_t start = 0;
-    for (uint32_t at = 0; at + queue->is_open < queue->spans_count; start += queue->spans[at++].count)
-        if (start >= index && (!must_free_memory || queue->spans[at].segment->id == 0))
-            return (struct queue_range){start, queue->spans[at].count};
+    for (uint32_t at = 0; at + queue->is_open < queue->spans_count; start += queue->spans[at++].count) {
+        const struct queue_span *span = &queue->spans[at];
+        if (start >= index && (!(filters & QUEUE_IN_MEMORY) || span->segment->id == 0) &&
+            (!(filters & QUEUE_LARGE_RECORDS) || has_only_large_records(span)))
+            return (struct queue_range){start, span->count};
+    }
     return (struct queue_range){0};
+}
+
+uint64_t queue_large_record_bytes(const struct queue *queue)
+{
+    uint64_t bytes = 0;
+    for (uint32_t at = 0; at < queue->spans_count; at++)
+        if (at == 0 || queue->spans[at].segment != queue->spans[at - 1].segment)
+            bytes += queue->spans[at].segment->large_bytes;
+    return bytes;
 }
 
 uint64_t queue_bytes(const struct queue *queue)
@@ -263,6 +291,7 @@ bool queue_load(struct queue *queue, struct bytes in)
             is_shared ? queue->spans[queue->spans_count - 1].segment : load_segment(queue, &head, &in);
         if (segment == NULL) return false;
         segment->references += is_shared;
+        segment->large_bytes = segment->size / (head.first + head.count) > LARGE_RECORD_BYTES ? segment->size : 0;
         insert_span(queue, queue->spans_count, (struct queue_span){segment, head.first, head.count, head.time_ms});
         queue->count += head.count;
     }

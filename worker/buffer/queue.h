@@ -46,9 +46,10 @@ struct queue_range {
 };
 /* Returns the records that share a span with the record at `index`, starting with that record. */
 struct queue_range queue_rest_of_span(const struct queue *queue, uint64_t index);
-/* Returns the oldest complete span at or after `index` whose removal frees memory or, unless `must_free_memory`, disk
- * space. The count is 0 if there is none. */
-struct queue_range queue_find_evictable(const struct queue *queue, uint64_t index, bool must_free_memory);
+enum queue_filter { QUEUE_IN_MEMORY = 1, QUEUE_LARGE_RECORDS = 2 }; /* A record is large above 32 KiB. */
+/* Returns the oldest complete span at or after `index` that passes all `filters`. The count is 0 if there is none. */
+struct queue_range queue_find_evictable(const struct queue *queue, uint64_t index, unsigned filters);
+uint64_t queue_large_record_bytes(const struct queue *queue);
 
 uint64_t queue_bytes(const struct queue *queue); /* The size of its segments. Linear in their number. */
 /* Like queue_bytes, but without the estimated size of the records that were removed from the oldest segment. */

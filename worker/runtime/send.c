@@ -81,29 +81,51 @@ struct victim { /* A segment that may be discarded. */
     const struct output_queue *queue;
     struct queue_range range;
     uint64_t queue_bytes;
+    bool is_large; /* The range consists of large outputs. */
+    uint64_t large_bytes; /* The size of the large outputs in all queues. */
 };
+
+static unsigned victim_filter(const struct instance *instance)
+{
+    return is_memory_full(instance) ? QUEUE_IN_MEMORY : 0;
+}
 
 static void find_victim(struct instance *instance, struct victim *victim)
 {
     const struct output_queues *all = &instance->data->queues;
     for (const struct output_queue *queue = all->items; queue < all->items + all->count; queue++) {
-        struct queue_range range = queue_find_evictable(
-            &queue->records, queue->sent > SEND_WINDOW ? queue->sent : SEND_WINDOW, is_memory_full(instance));
+        uint64_t first = queue->sent > SEND_WINDOW ? queue->sent : SEND_WINDOW;
+        struct queue_range large =
+            queue_find_evictable(&queue->records, first, victim_filter(instance) | QUEUE_LARGE_RECORDS);
+        struct queue_range range =
+            large.count > 0 ? large : queue_find_evictable(&queue->records, first, victim_filter(instance));
+        victim->large_bytes += queue_large_record_bytes(&queue->records);
         uint64_t bytes = range.count == 0 ? 0 : queue_bytes(&queue->records);
         if (range.index + range.count <= committed_count(queue) && bytes > victim->queue_bytes)
-            *victim = (struct victim){instance, queue, range, bytes};
+            *victim = (struct victim){instance, queue, range, bytes, large.count > 0, victim->large_bytes};
     }
 }
 
-/* Discards the oldest segment outside the send window from the largest queue, which may be the input backlog.
- * Returns false if there is none. */
+/* Large outputs in a send window cannot be discarded. They may exceed the buffer instead of displacing small outputs,
+ * but not by so much that instance_queues_have_capacity() stops the inputs. */
+static bool is_excess_tolerated(const struct feed *feed, uint64_t large_bytes)
+{
+    const struct buffer *buffer = &feed->replication.buffer;
+    uint64_t excess_max = buffer_memory_limit(buffer) / 2;
+    return !is_memory_full(feed->instance) &&
+           buffer->memory_bytes + buffer->disk_bytes <=
+               feed->instance->buffer_bytes + (large_bytes < excess_max ? large_bytes : excess_max);
+}
+
+/* Discards the oldest segment outside the send window from the largest queue, which may be the input backlog. Large
+ * outputs go before small ones. Returns false if there is no such segment. */
 static bool evict(struct feed *feed)
 {
     struct victim victim = {0};
     EACH_MEMBER (member, feed)
         if (member->instance != NULL) find_victim(member->instance, &victim);
     const struct queue *inputs = &feed->backlog.records;
-    struct queue_range oldest = queue_find_evictable(inputs, 0, is_memory_full(feed->instance));
+    struct queue_range oldest = queue_find_evictable(inputs, 0, victim_filter(feed->instance));
     if (oldest.count > 0 && queue_bytes(inputs) > victim.queue_bytes) {
         backlog_discard(feed, oldest, "the buffer is full, so the oldest queued inputs were discarded",
                         "resume the pipeline, or raise its buffer");
@@ -111,8 +133,10 @@ static bool evict(struct feed *feed)
     }
     /* A sink that keeps up frees the space of a burst soon. instance_queues_have_capacity limits the excess. */
     if (victim.queue == NULL || (instance_is_open(victim.instance) && !victim.queue->watch.is_overdue)) return false;
+    if (!victim.is_large && is_excess_tolerated(feed, victim.large_bytes)) return false;
     discard(victim.instance, victim.queue, victim.range,
-            "the buffer is full, so the oldest queued outputs were discarded",
+            victim.is_large ? "the buffer is full, so the oldest large outputs were discarded"
+                            : "the buffer is full, so the oldest queued outputs were discarded",
             "restore the sink, or raise the pipeline's buffer");
     return true;
 }

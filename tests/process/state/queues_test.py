@@ -225,6 +225,20 @@ def test_full_buffer_counts_every_discarded_output_across_a_takeover(scene, kind
     assert slow.received()[:1024] == list(range(1024))
 
 
+def test_large_outputs_do_not_displace_small_ones(scene):
+    hook = Hook(scene)
+    wide = "if seq % 25 == 0 then range(10000) else null"  # About 48 KiB. The send window alone exceeds the buffer.
+    scene.deploy(READ + f".emit(seq, wide: {wide})" + ECHO + hook.to, buffer="1MiB")
+    wait_in_sync(scene.cluster)
+    scene.publish(2000)
+    wait_until(lambda: scene.metric("perun_pipeline_lost_total"), 30, "a discard")
+    scene.kill_primary()
+    scene.publish(500)
+    hook.recover()
+    wait_until(lambda: len(hook.received()) + scene.lost() == 2500, 60, "delivered + discarded = produced", every=0.1)
+    assert scene.lost() > 0 and [seq for seq in hook.received() if seq % 25] == [n for n in range(2500) if n % 25]
+
+
 def test_burst_that_exceeds_the_buffer_costs_a_healthy_sink_nothing(scene):
     burst = f'.select(parts: range(2500)).unnest(parts).emit(seq: value, n: prev(value), padding: "{"x" * 2000}")'
     scene.deploy(READ + burst + ECHO, buffer="1MiB")

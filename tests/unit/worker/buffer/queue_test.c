@@ -147,9 +147,9 @@ TEST(backlog_is_on_disk_and_an_empty_queue_needs_no_file)
     CHECK_INT(w.buffer.last_serial, 0);
     fill(&w, 20000);
     CHECK(w.buffer.memory_bytes < 5 * SEGMENT_BYTES && w.buffer.disk_bytes > 50 * SEGMENT_BYTES);
-    struct queue_range oldest = queue_find_evictable(&w.queue, 1024, false);
+    struct queue_range oldest = queue_find_evictable(&w.queue, 1024, 0);
     CHECK(oldest.index >= 1024 && oldest.index < 1500 && oldest.count > 0);
-    CHECK_INT(queue_find_evictable(&w.queue, 1024, true).count, 0);
+    CHECK_INT(queue_find_evictable(&w.queue, 1024, QUEUE_IN_MEMORY).count, 0);
     worker_close(&w);
 }
 
