@@ -204,6 +204,10 @@
 /* The state budget, which all operators of a pipeline replica share. */
 #define LIMIT_STATE_BYTES_DEFAULT (256u << 20)
 #define LIMIT_STATE_BYTES_MAX (2u << 30)
+/* A larger event can be reduced to the fields that the program names. An alarm always does that. */
+#define LIMIT_STORED_EVENT_BYTES_MAX (64u << 10)
+/* Near the state budget, larger keys are rejected first, and larger stored values are evicted. */
+#define LIMIT_STATE_VALUE_BYTES_SMALL (4u << 10)
 /* Size of a snapshot. It must exceed the largest state, which is 110% of the budget, and fit into 32 bits. */
 #define LIMIT_STATE_SERIALIZED_BYTES_MAX (3u << 30)
 /* Operators listed in one API response for a pipeline, and in the metrics of one worker. */

@@ -133,32 +133,52 @@ static void mark_cell(const struct stage *stage, struct cell *cell, int64_t unti
     cell->incomplete_until_ms = until_ms;
     cell->renewals_left = effect_of(stage->op).renewals;
 }
+struct walk { /* A traversal of the operators downstream of a loss. */
+    struct pipeline *p;
+    bool is_trial; /* The walk marks nothing, and only computes `is_harmful`. */
+    bool is_harmful; /* A mark would cover keys that have lost nothing, or might never end. */
+    int64_t lost_ms[LIMIT_VPL_STREAMS_MAX]; /* The latest loss passed on to each stream's consumers. */
+};
+static struct walk *begin_walk(struct walk *walk, struct pipeline *p)
+{
+    walk->p = p;
+    walk->is_trial = walk->is_harmful = false;
+    for (uint32_t i = 0; i < p->program->streams_count; i++) walk->lost_ms[i] = LOSSES_NONE;
+    return walk;
+}
+static struct walk *begin_trial(struct walk *walk, struct pipeline *p)
+{
+    begin_walk(walk, p)->is_trial = true;
+    return walk;
+}
+
+static bool has_several_keys(const struct pipeline *p, const struct stage *stage)
+{
+    for (const struct program_operator *op = p->program->streams[stage->stream].operators; op < stage->op; op++)
+        if (op->kind == OPERATOR_PARTITION_BY || (op->kind == OPERATOR_MATCH && op->code.count > 0) ||
+            (op->kind == OPERATOR_WINDOW && op->window->group.code.count > 0))
+            return true;
+    return !is_keyed_by_partition(stage->op);
+}
 /* Records that the stage misses input up to `lost_ms`, for one key or, if `key` is NULL, for all keys. Returns the time
  * until which its results are affected. */
-static int64_t mark_stage(struct stage *stage, const struct key *key, int64_t lost_ms)
+static int64_t mark_stage(struct walk *walk, struct stage *stage, const struct key *key, int64_t lost_ms)
 {
-    struct losses *losses = losses_get_or_create(&stage->store.losses);
     int64_t until_ms = affected_until_ms(stage, lost_ms);
-    if (key == NULL) {
+    if (walk->is_trial) {
+        walk->is_harmful |= until_ms == FOREVER_MS || effect_of(stage->op).ends_when_idle ||
+                            (key == NULL && has_several_keys(walk->p, stage));
+    } else if (key == NULL) {
+        struct losses *losses = losses_get_or_create(&stage->store.losses);
         if (until_ms > losses->all_until_ms) losses->all_until_ms = until_ms;
     } else {
         struct cell *cell = store_find(&stage->store, *key);
         if (cell != NULL) mark_cell(stage, cell, until_ms);
-        losses_add(losses, *key, until_ms);
+        losses_add(losses_get_or_create(&stage->store.losses), *key, until_ms);
     }
     /* A missing value would have caused results for as long as it was held. */
     if (!stage->timing.holds_values || lost_ms > CLOCK_MS_MAX) return until_ms;
     return affected_until_ms(stage, lost_ms + stage->op->window->hold);
-}
-
-struct walk { /* A traversal of the operators downstream of a loss. */
-    struct pipeline *p;
-    int64_t lost_ms[LIMIT_VPL_STREAMS_MAX]; /* The latest loss passed on to each stream's consumers. */
-};
-static void begin_walk(struct walk *walk, struct pipeline *p)
-{
-    walk->p = p;
-    for (uint32_t i = 0; i < p->program->streams_count; i++) walk->lost_ms[i] = LOSSES_NONE;
 }
 static void mark_feed(struct walk *walk, struct program_feed feed, int64_t lost_ms);
 
@@ -170,7 +190,7 @@ static void mark_operators(struct walk *walk, uint32_t index, uint32_t first, co
         if (stage->op->kind == OPERATOR_PARTITION_BY) key = NULL;
         if (stage->class == NULL || stage->op->kind == OPERATOR_LOOKUP) continue;
         if (!is_keyed_by_partition(stage->op)) key = NULL;
-        lost_ms = mark_stage(stage, key, uncounted_until_ms(stage, lost_ms));
+        lost_ms = mark_stage(walk, stage, key, uncounted_until_ms(stage, lost_ms));
     }
     if (lost_ms <= walk->lost_ms[index]) return;
     walk->lost_ms[index] = lost_ms;
@@ -181,7 +201,7 @@ static void mark_feed(struct walk *walk, struct program_feed feed, int64_t lost_
     const struct program_stream *stream = &walk->p->program->streams[feed.stream];
     uint32_t entry = stream->inputs[feed.input].entry_operator;
     if (program_is_table_input(stream, feed.input))
-        (void)mark_stage(&walk->p->stages.by_stream[feed.stream][entry], NULL, lost_ms);
+        (void)mark_stage(walk, &walk->p->stages.by_stream[feed.stream][entry], NULL, lost_ms);
     else
         mark_operators(walk, feed.stream, entry, NULL, lost_ms);
 }
@@ -192,19 +212,31 @@ __attribute__((noinline)) static void mark_downstream(struct pipeline *p, const 
                                                       const struct key *key, int64_t lost_ms)
 {
     struct walk walk;
-    begin_walk(&walk, p);
-    mark_operators(&walk, stage->stream, stage->index + 1, is_keyed_by_partition(stage->op) ? key : NULL, lost_ms);
+    mark_operators(begin_walk(&walk, p), stage->stream, stage->index + 1, is_keyed_by_partition(stage->op) ? key : NULL,
+                   lost_ms);
 }
 
 /* Like mark_stage(), but also marks all operators that depend on the stage. */
-static void record_loss(struct pipeline *p, struct stage *stage, const struct key *key, int64_t lost_ms)
+static void mark_loss(struct walk *walk, struct stage *stage, const struct key *key, int64_t lost_ms)
 {
     /* A match of a .once() pattern ends the runs of all alternatives. The others are downstream of the first. */
     if (stage->op->kind == OPERATOR_MATCH && stage->op->match->is_once && stage->index > 0) {
         lost_ms = affected_until_ms(stage, lost_ms);
-        stage = p->stages.by_stream[stage->stream];
+        stage = walk->p->stages.by_stream[stage->stream];
     }
-    mark_downstream(p, stage, key, mark_stage(stage, key, lost_ms));
+    lost_ms = mark_stage(walk, stage, key, lost_ms);
+    mark_operators(walk, stage->stream, stage->index + 1, is_keyed_by_partition(stage->op) ? key : NULL, lost_ms);
+}
+static void record_loss(struct pipeline *p, struct stage *stage, const struct key *key, int64_t lost_ms)
+{
+    struct walk walk;
+    mark_loss(begin_walk(&walk, p), stage, key, lost_ms);
+}
+static bool is_loss_harmful(struct pipeline *p, struct stage *stage, const struct key *key, int64_t lost_ms)
+{
+    struct walk walk;
+    mark_loss(begin_trial(&walk, p), stage, key, lost_ms);
+    return walk.is_harmful;
 }
 
 static void reject(struct pipeline *p, struct stage *stage, struct key key, int64_t lost_ms)
@@ -216,57 +248,111 @@ static void reject(struct pipeline *p, struct stage *stage, struct key key, int6
     p->outcome.drop_path = PROGRAM_NONE;
     record_loss(p, stage, &key, lost_ms);
 }
-void stage_reject(struct pipeline *p, struct stage *stage, struct key key)
+static void stage_reject(struct pipeline *p, struct stage *stage, struct key key)
 {
     reject(p, stage, key, uncounted_until_ms(stage, p->vm.now_ms));
+}
+
+/* ---- Evaluation limits ---- */
+/* Rejects the current event because of a limit, and returns false. The result of a stateful operator continues instead,
+ * because it is the only copy of its data. */
+static bool reject_input(struct pipeline *p, const char *cause)
+{
+    p->vm.work.is_interrupted = false;
+    if (p->current.is_result) return true;
+    /* An event from a reorder buffer is not the current input. */
+    if (p->scheduler.timers_firing == 0 && p->input.rows_only == TABLES_NONE)
+        p->outcome.rejection = (struct work_fault){cause, p->vm.work.stream};
+    return false;
+}
+/* Marks the operators of a stream from `first` on, for an event that a limit may have dropped or changed. Marks nothing
+ * and returns false if the marks would be harmful. */
+static bool try_mark(struct pipeline *p, uint32_t stream, uint32_t first, const struct key *key)
+{
+    struct walk walk;
+    p->vm.work.is_interrupted = false;
+    mark_operators(begin_trial(&walk, p), stream, first, key, p->vm.now_ms);
+    if (walk.is_harmful) return false;
+    mark_operators(begin_walk(&walk, p), stream, first, key, p->vm.now_ms);
+    return true;
 }
 
 static struct cell *selected_cell(const struct stage *stage)
 {
     return stage->selected < stage->store.cells_used ? stage->store.cells[stage->selected] : NULL;
 }
-/* Returns true if an interruption can affect only the selected cell. Other operators may have computed a wrong key. */
-static bool has_reliable_key(const struct program_operator *op)
+/* Returns `out` after setting it to the only key that an interruption can affect. Returns NULL if the operator may have
+ * computed a wrong key. */
+static const struct key *interrupted_key(const struct pipeline *p, const struct stage *stage, struct key *out)
 {
-    if (op->kind == OPERATOR_MATCH) return op->code.count > 0 && op->path != PROGRAM_NONE;
-    return op->kind == OPERATOR_LOOKUP || is_keyed_by_partition(op);
+    const struct program_operator *op = stage->op;
+    bool has_plain_key = op->kind == OPERATOR_MATCH && op->code.count > 0 && op->path != PROGRAM_NONE;
+    bool is_reliable = has_plain_key || op->kind == OPERATOR_LOOKUP || is_keyed_by_partition(op);
+    const struct cell *cell = is_reliable ? selected_cell(stage) : NULL;
+    *out = cell != NULL ? cell_key(&stage->store, cell) : p->current.key;
+    return cell != NULL || (is_keyed_by_partition(op) && key_is_set(*out)) ? out : NULL;
+}
+__attribute__((noinline)) bool stage_survives_interrupt(struct pipeline *p, struct stage *stage)
+{
+    struct key key;
+    return p->current.is_result || !is_loss_harmful(p, stage, interrupted_key(p, stage, &key), p->vm.now_ms) ||
+           reject_input(p, p->vm.work.fault.cause);
 }
 __attribute__((noinline)) void stage_mark_interrupted(struct pipeline *p, struct stage *stage)
 {
+    struct key memory;
     p->vm.work.is_interrupted = false;
     if (stage->op == NULL || stage->owner != NULL) return; /* Internal stages never record losses. */
-    const struct cell *cell = has_reliable_key(stage->op) ? selected_cell(stage) : NULL;
-    struct key key = cell != NULL ? cell_key(&stage->store, cell) : (struct key){0};
+    const struct key *key = interrupted_key(p, stage, &memory);
     stage->is_incomplete = true;
-    record_loss(p, stage, cell != NULL ? &key : NULL, p->vm.now_ms);
+    if (!is_loss_harmful(p, stage, key, p->vm.now_ms)) record_loss(p, stage, key, p->vm.now_ms);
 }
 
 void stage_mark_result(struct pipeline *p, struct stage *stage, struct key key)
 {
-    p->vm.work.is_interrupted = false;
     stage->is_incomplete = true;
-    mark_downstream(p, stage, &key, p->vm.now_ms);
+    (void)try_mark(p, stage->stream, stage->index + 1, is_keyed_by_partition(stage->op) ? &key : NULL);
 }
 
-__attribute__((noinline)) void stage_mark_event(struct pipeline *p, const struct stage *stage, struct key key)
+__attribute__((noinline)) bool stage_mark_event(struct pipeline *p, const struct stage *stage, struct key key)
 {
-    struct walk walk;
-    p->vm.work.is_interrupted = false;
-    if (p->stages.stateful_count == 0) return;
     bool has_key = key_is_set(key) && stage->op->kind != OPERATOR_PARTITION_BY;
-    begin_walk(&walk, p);
-    mark_operators(&walk, stage->stream, stage->index + 1, has_key ? &key : NULL, p->vm.now_ms);
+    bool is_own_result = stage->op->kind == OPERATOR_WINDOW;
+    return try_mark(p, stage->stream, stage->index + 1, has_key ? &key : NULL) || is_own_result ||
+           reject_input(p, p->vm.work.fault.cause);
 }
 
-__attribute__((noinline)) void budget_mark_input(struct pipeline *p, uint32_t stream, uint32_t input)
+__attribute__((noinline)) bool budget_mark_input(struct pipeline *p, uint32_t index, uint32_t input)
+{
+    const struct program_stream *stream = &p->program->streams[index];
+    return (!program_is_table_input(stream, input) && try_mark(p, index, stream->inputs[input].entry_operator, NULL)) ||
+           reject_input(p, p->vm.work.fault.cause);
+}
+
+/* ---- Large events and keys ---- */
+void stage_lose_large_event(struct pipeline *p, struct stage *stage, struct key key)
 {
     struct walk walk;
-    p->vm.work.is_interrupted = false;
-    if (p->stages.stateful_count == 0) return;
-    begin_walk(&walk, p);
-    mark_feed(&walk, (struct program_feed){.stream = stream, .input = input}, p->vm.now_ms);
+    struct effect effect = effect_of(stage->op);
+    int64_t lost_ms = clock_later(p->scheduler.clock_ms, p->event_time != NULL ? p->event_time->newest_ms : 0);
+    stage->store.rejected++;
+    if (!is_loss_harmful(p, stage, &key, lost_ms))
+        record_loss(p, stage, &key, lost_ms);
+    else if (effect.renewals == 0 && !effect.ends_when_idle) /* Such marks would later spread downstream. */
+        (void)mark_stage(begin_walk(&walk, p), stage, &key, lost_ms);
+}
+/* An input with a large key leaves no mark, because many of them would fill the filter of keys. */
+void stage_reject_key(struct pipeline *p, struct stage *stage, struct key key, struct key marked)
+{
+    if (key.length <= LIMIT_STATE_VALUE_BYTES_SMALL)
+        stage_reject(p, stage, marked);
+    else if (reject_input(p, "the key is too large for the rest of the state budget"))
+        stage_lose_large_event(p, stage, marked);
+    else
+        stage->store.rejected++;
 }
 
+/* ---- Losses of all keys ---- */
 void budget_mark_forced(struct pipeline *p, int64_t to_ms)
 {
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
@@ -306,6 +392,36 @@ void pipeline_miss_inputs(struct pipeline *p, int64_t until_ms)
     }
 }
 
+/* ---- Reporting marks ---- */
+static struct pipeline_mark mark_of(const struct pipeline *p, const struct stage *stage, int64_t now_ms)
+{
+    const struct losses *losses = stage->store.losses;
+    struct pipeline_mark mark = {.stream = p->program->streams[stage->stream].name,
+                                 .name = stage->op->display_name,
+                                 .until_ms = losses_last_ms(losses),
+                                 .has_all_keys = losses->all_until_ms > now_ms || !has_several_keys(p, stage)};
+    /* No event renews a row that is missing from a table, or a value that `distinct` has not seen. */
+    bool is_never_renewed = stage->op->kind == OPERATOR_LOOKUP || stage->op->kind == OPERATOR_DISTINCT;
+    if (is_never_renewed && losses->all_until_ms != LOSSES_NONE) {
+        mark.until_ms = FOREVER_MS;
+        mark.has_all_keys = true;
+    }
+    return mark;
+}
+bool pipeline_find_mark(const struct pipeline *p, uint64_t wall_ms, struct pipeline_mark *out)
+{
+    int64_t now_ms = clock_later(p->scheduler.clock_ms, p->event_time == NULL ? (int64_t)wall_ms : 0);
+    struct pipeline_mark longest = {.until_ms = now_ms};
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        if (p->stages.stateful[i]->store.losses == NULL) continue;
+        struct pipeline_mark mark = mark_of(p, p->stages.stateful[i], now_ms);
+        bool is_wider = mark.until_ms == longest.until_ms && mark.has_all_keys && !longest.has_all_keys;
+        if (mark.until_ms > longest.until_ms || is_wider) longest = mark;
+    }
+    *out = longest;
+    return longest.until_ms > now_ms;
+}
+
 /* ---- Clock steps and paused timers ---- */
 /* Aligned windows do not move with the clock. An active mark must then cover the windows at the new time. */
 static void shift_mark(const struct stage *stage, int64_t *until_ms, int64_t from_ms, int64_t by_ms)
@@ -329,8 +445,7 @@ void stage_propagate_marks(struct pipeline *p, const struct stage *stage)
 {
     const struct losses *losses = stage->store.losses;
     if (losses == NULL || stage->op == NULL) return;
-    int64_t until_ms = losses->all_until_ms;
-    for (uint32_t i = 0; i < LOSSES_SLOTS; i++) until_ms = clock_later(until_ms, losses->until_ms[i]);
+    int64_t until_ms = losses_last_ms(losses);
     /* Permanent marks do not move, and they are already recorded downstream. */
     if (until_ms > p->scheduler.clock_ms && until_ms != FOREVER_MS) mark_downstream(p, stage, NULL, until_ms);
 }
@@ -365,8 +480,8 @@ static void inherit_losses(const struct pipeline *p, const struct stage *stage, 
 __attribute__((noinline)) static struct cell *admit_new_key(struct pipeline *p, struct stage *stage, struct key key)
 {
     /* An operator without partitions has a single cell, so it cannot be the cause of too many keys. */
-    if (UNLIKELY(!budget_admits_keys(&p->budget)) && key_is_set(key)) {
-        stage_reject(p, stage, key);
+    if (UNLIKELY(!budget_admits_key(&p->budget, key)) && key_is_set(key)) {
+        stage_reject_key(p, stage, key, key);
         return NULL;
     }
     struct cell *cell = store_create(&stage->store, key);
@@ -417,15 +532,19 @@ void stage_renew_sample(struct pipeline *p, struct stage *stage, struct cell *ce
     cell->incomplete_until_ms = affected_until_ms(stage, p->vm.now_ms);
     mark_downstream(p, stage, &key, cell->incomplete_until_ms);
 }
+void stage_discard_cell(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    if (stage->class->shed != NULL)
+        stage->class->shed(p, stage, cell);
+    else
+        store_remove(&stage->store, cell);
+}
 bool stage_shed(struct pipeline *p, struct stage *stage)
 {
     struct store *store = &stage->store;
     struct cell *cell = selected_cell(stage);
     if (cell == NULL || p->budget.used_bytes * 10 <= p->budget.limit_bytes * 11) return false;
     stage_reject(p, stage, cell_key(store, cell));
-    if (stage->class->shed != NULL)
-        stage->class->shed(p, stage, cell);
-    else
-        store_remove(store, cell);
+    stage_discard_cell(p, stage, cell);
     return true;
 }

@@ -2,6 +2,7 @@
  * to streams. */
 #include "common/base/partition.h"
 #include "common/codec/schema_registry.h"
+#include "common/engine/eviction.h"
 #include "common/engine/formats.h"
 #include "common/engine/diagnose/reason.h"
 #include "common/engine/value/sort.h"
@@ -32,6 +33,17 @@ static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipel
     *result = (struct pipeline_result){.outcome = PIPELINE_UNROUTED};
 }
 
+/* Other streams may have used the input, so it can have outputs. */
+__attribute__((noinline)) static void reject_at_limit(struct pipeline *p, struct pipeline_result *result)
+{
+    if (result->outcome != PIPELINE_REJECTED) {
+        input_reject(p, PIPELINE_REJECTED_LIMIT, p->input.original.payload, result);
+        p->vm.work.fault = p->outcome.rejection;
+        result->cause = reason_format_failure(p, true);
+    }
+    p->outcome.rejection.cause = NULL;
+}
+
 static inline void end_input(struct pipeline *p, struct pipeline_result *result)
 {
     result->outputs = p->outcome.outputs;
@@ -39,6 +51,8 @@ static inline void end_input(struct pipeline *p, struct pipeline_result *result)
     if (UNLIKELY(result->is_postponed)) return;
     if (p->event_time != NULL && UNLIKELY(p->event_time->is_unsettled || p->scheduler.due_ms <= p->scheduler.clock_ms))
         event_time_settle(p, result);
+    if (UNLIKELY(p->outcome.rejection.cause != NULL)) reject_at_limit(p, result);
+    eviction_check(p);
     p->counters.events_in++;
     p->counters.events_by_outcome[result->outcome]++;
     if (result->outcome == PIPELINE_PASSED && result->outputs == 0) p->counters.events_buffered++;
@@ -159,8 +173,7 @@ static inline bool deliver_to(struct pipeline *p, const struct event *event, con
         p->vm.work.mistyped = &p->stages.by_stream[feed->stream]->mistyped;
         p->vm.work.is_interrupted = false;
         bool is_true = predicate_is_true(p->predicates, &p->vm, feed->where);
-        stage_check_event(p, p->stages.by_stream[feed->stream]);
-        if (!is_true) return true;
+        if (!stage_passes_event(p, p->stages.by_stream[feed->stream]) || !is_true) return true;
         counter_add(&p->stages.by_stream[feed->stream]->events_out, 1);
     }
     stream_run(p, feed->stream, feed->first_operator, event);
@@ -869,6 +882,7 @@ static enum scan_status load_object(struct pipeline *p, enum table_scope scope, 
     work_begin(&p->vm.work);
     if (status == SCAN_OK) deliver_rows(p, scope, source, (int64_t)now_ms);
     evaluation_end(p);
+    eviction_check(p);
     return status;
 }
 

@@ -162,7 +162,8 @@ bool pipeline_is_subscribed(const struct pipeline *pipeline, uint32_t connector,
 enum pipeline_outcome {
     PIPELINE_PASSED, /* Produced an output, or was buffered by an operator such as a window, join or sequence. */
     PIPELINE_FILTERED, /* Was processed, but produced no output and was not buffered. */
-    PIPELINE_REJECTED, /* Is not a valid event. It goes to the dead letter topic, if there is one. */
+    /* Is not a valid event, or a stream rejected it at a limit. It goes to the dead letter topic, if there is one. */
+    PIPELINE_REJECTED,
     PIPELINE_UNROUTED, /* No stream reads this event type from this source. */
     PIPELINE_FAILED, /* Produced no output because of a limit or an invalid output topic. */
 };
@@ -187,7 +188,7 @@ struct pipeline_result {
      * the next input. */
     const char *reason;
     const struct text *decoded; /* The JSON that a codec produced, or NULL. Valid until the next input. */
-    const char *cause; /* Explains why a codec rejected the input, or is NULL. Valid until the next input. */
+    const char *cause; /* Explains a rejection by a codec or a limit, or is NULL. Valid until the next input. */
     /* At least one operator found the event late. Other operators may still have used it, so any outcome is possible.
      */
     bool is_late;
@@ -359,11 +360,12 @@ void pipeline_batch_end(struct pipeline *pipeline);
  * - events_filtered_total = events_filtered + events_unrouted
  * - dead_lettered_total = events_rejected, by reason
  * - errors_total{eval} = errors_eval */
-#define PIPELINE_REJECT_REASONS 9
+#define PIPELINE_REJECT_REASONS 10
 /* Indexes into pipeline_reject_reasons for an event time that is unreadable or too far in the future. */
 #define PIPELINE_REJECTED_NO_TIME 5
 #define PIPELINE_REJECTED_AHEAD 6
 #define PIPELINE_REJECTED_UNDECODABLE 7 /* The first of the reasons that only codecs report. */
+#define PIPELINE_REJECTED_LIMIT 9
 struct pipeline_counters {
     uint64_t events_in;
     union {
@@ -381,6 +383,7 @@ struct pipeline_counters {
     uint64_t last_late_by_ms; /* How far the most recent late event was behind the watermark. */
     uint64_t events_for_other_replicas; /* Events filtered because they belong to another replica. */
     uint64_t watermark_forced; /* Times that the watermark was moved forward to stay within the state budget. */
+    uint64_t events_reduced; /* Large stored events that lost the fields that the program does not name. */
     uint64_t values_expired; /* Held values other than zero that expired because their key was silent. */
     uint64_t timer_periods_skipped; /* Periods of timer() that did not fire. See LIMIT_TIMER_EVENTS_MAX. */
     uint64_t rejected_by_reason[PIPELINE_REJECT_REASONS]; /* Indexed like pipeline_reject_reasons. */
@@ -426,6 +429,14 @@ uint64_t pipeline_measure(struct pipeline *pipeline);
 /* Returns the size of the operator state, as charged to the state budget. */
 uint64_t pipeline_memory_bytes(const struct pipeline *pipeline);
 uint64_t pipeline_budget_bytes(const struct pipeline *pipeline); /* May be called from any thread. */
+struct pipeline_mark { /* An operator whose results are marked as incomplete. Borrows from the program. */
+    struct text stream;
+    const char *name;
+    int64_t until_ms; /* On the program clock. INT64_MAX if only a reset of the state ends the mark. */
+    bool has_all_keys;
+};
+/* Sets *out to the mark that lasts longest. Returns false if all marks have ended. */
+bool pipeline_find_mark(const struct pipeline *pipeline, uint64_t wall_ms, struct pipeline_mark *out);
 /* Returns the number of values that operators could not use because of their type. */
 uint64_t pipeline_mistyped(const struct pipeline *pipeline);
 /* A source that has received messages of other types and has accepted none. Valid until pipeline_free. */

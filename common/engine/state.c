@@ -1,10 +1,11 @@
 /* Writes operator state to snapshots, and validates and restores them.
  *
  * A snapshot consists of the clocks, the partitioning id, the program's state manifest and one section per store.
- * The decoders, the point clock, the outages and the partitions have further sections. */
+ * The decoders, the point clock, the outages, the partitions and the eviction have further sections. */
 
 #include "common/base/condition.h"
 #include "common/base/mem.h"
+#include "common/engine/eviction.h"
 #include "common/engine/formats.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/operators/tables.h"
@@ -22,7 +23,7 @@ static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
                       strlen(p->options.partition_key));
 }
 
-/* Distinguishes an operator's stage from its helper stages. The last four roles belong to no operator. */
+/* Distinguishes an operator's stage from its helper stages. The last five roles belong to no operator. */
 enum role {
     ROLE_OPERATOR = 0,
     ROLE_KEY_CLOCKS = 1,
@@ -30,7 +31,8 @@ enum role {
     ROLE_DECODERS = 3,
     ROLE_POINT_CLOCK = 4,
     ROLE_OUTAGES = 5,
-    ROLE_PARTITIONS = 6
+    ROLE_PARTITIONS = 6,
+    ROLE_EVICTION = 7
 };
 
 static enum role role_of(const struct stage *stage)
@@ -125,6 +127,13 @@ static void write_partitions(const struct pipeline *p, struct bytes_buffer *out)
     bytes_buffer_append(out, saved.data, saved.length);
 }
 
+static void write_eviction(const struct eviction_waits *waits, struct bytes_buffer *out)
+{
+    if (memcmp(waits, &(struct eviction_waits){0}, sizeof *waits) == 0) return;
+    bytes_buffer_append(out, &(struct section){.bytes = sizeof *waits, .role = ROLE_EVICTION}, sizeof(struct section));
+    bytes_buffer_append(out, waits, sizeof *waits);
+}
+
 static void write_state(const struct pipeline *p, bool has_stores, struct bytes_buffer *out)
 {
     size_t begin = out->length;
@@ -138,6 +147,7 @@ static void write_state(const struct pipeline *p, bool has_stores, struct bytes_
     write_point_clock(&p->output.encoding.clock, out);
     write_outages(p, out);
     write_partitions(p, out);
+    write_eviction(&p->budget.waits, out);
     bytes_buffer_append_crc(out, begin);
 }
 
@@ -214,6 +224,7 @@ struct snapshot { /* A snapshot that is being restored. */
     struct saved_clocks clocks;
     struct bytes point_clock, partitions;
     struct outages outages;
+    struct eviction_waits waits;
     uint64_t partitioning_id;
     struct state_manifest manifest;
     struct bytes sections;
@@ -353,6 +364,8 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, struct te
         return ERR_CORRUPT;
     if (section.role == ROLE_DECODERS) return read_decoders(p, snapshot, content, reset_reason);
     if (section.role == ROLE_OUTAGES) return outages_read(&snapshot->outages, content) ? 0 : ERR_CORRUPT;
+    if (section.role == ROLE_EVICTION)
+        return bytes_take(&content, &snapshot->waits, sizeof snapshot->waits) ? 0 : ERR_CORRUPT;
     if (section.role == ROLE_POINT_CLOCK) {
         snapshot->point_clock = content;
         return 0;
@@ -391,6 +404,7 @@ void pipeline_clear_state(struct pipeline *p)
 {
     formats_read_state(p, (struct bytes){0});
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) store_clear(&p->stages.stateful[i]->store);
+    p->budget.waits = (struct eviction_waits){0};
     alarm_request_match(p);
 }
 
@@ -402,6 +416,7 @@ static int restore(struct pipeline *p, struct bytes state, struct snapshot *snap
     point_clock_merge(&p->output.encoding.clock, snapshot->point_clock);
     if (rc == 0 && snapshot->keeps_clock) wall_clock_restore(p, &snapshot->clocks);
     if (rc == 0 && snapshot->keeps_clock) partitions_restore(p, snapshot->partitions);
+    if (rc == 0) eviction_restore(p, snapshot->waits);
     wall_clock_update_pauses(p);
     return rc;
 }
@@ -431,6 +446,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     OWNED(bytes_buffer) decoders = {0}, partitions = {0};
     struct point_clock point_clock = p->output.encoding.clock;
     struct outages outages = p->event_time == NULL ? (struct outages){0} : p->event_time->outages;
+    struct eviction_waits waits = p->budget.waits;
     p->output.encoding.clock = (struct point_clock){0};
     wall_clock_write(p, &written_clocks);
     formats_write_state(p, &decoders);
@@ -451,6 +467,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     point_clock_free(rc == 0 ? &point_clock : &p->output.encoding.clock);
     if (rc != 0) p->output.encoding.clock = point_clock;
     if (rc != 0 && p->event_time != NULL) p->event_time->outages = outages;
+    if (rc != 0) p->budget.waits = waits;
     if (rc != 0) formats_read_state(p, bytes_buffer_view(&decoders));
     if (rc != 0) partitions_restore(p, bytes_buffer_view(&partitions));
     struct bytes in = bytes_buffer_view(&written_clocks);

@@ -4,6 +4,7 @@
 
 #include "common/json/value.h"
 
+#include "common/engine/eviction.h"
 #include "common/engine/store/key_topic.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/diagnose/reason.h"
@@ -476,7 +477,7 @@ static inline bool run_where(struct pipeline *p, uint32_t stream, struct stage *
 {
     counter_add(&stage->events_in, 1);
     bool is_true = is_condition_true(p, event, &op->code, op->predicate);
-    stage_check_event(p, stage);
+    if (!stage_passes_event(p, stage)) return false;
     if (!is_true) {
         if (p->options.on_reason != NULL) reason_report_condition(p, stream, op, event);
         return false;
@@ -493,7 +494,7 @@ __attribute__((noinline)) bool stream_input_accepts(struct pipeline *p, uint32_t
     p->vm.work.mistyped = &p->stats.merges[stream].mistyped;
     p->vm.work.is_interrupted = false;
     bool is_accepted = is_condition_true(p, event, &input->code, input->predicate);
-    if (UNLIKELY(p->vm.work.is_interrupted)) budget_mark_input(p, stream, p->current.input);
+    if (UNLIKELY(p->vm.work.is_interrupted)) is_accepted &= budget_mark_input(p, stream, p->current.input);
     counter_add(&p->stats.merges[stream].events_in, 1);
     counter_add(&p->stats.merges[stream].events_out, is_accepted);
     return is_accepted;
@@ -532,9 +533,9 @@ __attribute__((noinline)) static void run_process(struct pipeline *p, uint32_t s
     p->current.emitted_end = &first;
     p->current.emitted = 0;
     (void)stage_read(p, event, &p->program->streams[stream].operators[at].code, PROGRAM_NONE);
-    stage_check_event(p, &p->stages.by_stream[stream][at]);
-    work->floor = work_mark(work);
     counter_add(&p->stages.by_stream[stream][at].events_in, 1);
+    if (!stage_passes_event(p, &p->stages.by_stream[stream][at])) return;
+    work->floor = work_mark(work);
     counter_add(&p->stages.by_stream[stream][at].events_out, p->current.emitted);
     for (const struct emission *result = first; result != NULL; result = result->next) {
         stream_begin(p, stream);
@@ -580,7 +581,7 @@ __attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, c
         stream_begin(p, feed->stream);
         p->current.input = feed->input;
         if (!work_charge(work, WORK_STEPS_PER_DELIVERY))
-            budget_mark_input(p, feed->stream, feed->input);
+            (void)budget_mark_input(p, feed->stream, feed->input);
         else if (LIKELY(input->code.count == 0) || stream_input_accepts(p, feed->stream, input, event))
             run_consumer(p, feed->stream, input->entry_operator, event);
         else if (p->options.on_reason != NULL)
@@ -611,14 +612,16 @@ void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const s
     work_refill_buffered(work);
     /* The event's original input is unknown here. Input 0 is safe because it never carries lookup rows. */
     p->current.input = 0;
-    bool was_incomplete = p->current.is_incomplete;
+    bool was_incomplete = p->current.is_incomplete, was_result = p->current.is_result;
     /* A lookup forwards the current event. The other operators emit from their state. */
     p->current.is_incomplete = stage->is_incomplete || (UNLIKELY(was_incomplete) && stage->op->kind == OPERATOR_LOOKUP);
+    p->current.is_result |= stage->op->kind != OPERATOR_LOOKUP;
     int64_t window_end_ms = p->current.window_end_ms;
     if (!stage->timing.forwards_window) p->current.window_end_ms = STORE_NEVER;
     stream_run(p, stage->stream, stage->index + 1, event);
     p->current.window_end_ms = window_end_ms;
     p->current.is_incomplete = was_incomplete;
+    p->current.is_result = was_result;
     stream_begin(p, stage->stream);
     work->is_interrupted = false;
     work->mistyped = &stage->mistyped;
@@ -666,6 +669,7 @@ __attribute__((always_inline)) static inline bool stage_process(struct pipeline 
     stage->is_incomplete = false;
     bool is_passed = stage->class->on_event(p, stage, event);
     stage_check_interrupt(p, stage);
+    eviction_count_growth(p, &stage->store, state_bytes);
     if (UNLIKELY(budget_is_full(&p->budget)) && stage->store.pool.logical_bytes > state_bytes && stage_shed(p, stage))
         is_passed = false;
     if (UNLIKELY(p->options.on_reason != NULL && !is_passed)) reason_report_stage(p, stage, events_out);
@@ -717,8 +721,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_EMIT: {
             struct event *result = &built[event == &built[0]];
             bool is_built = build_run(stages[i].build, &p->vm, event, result);
-            stage_check_event(p, &stages[i]);
-            if (!is_built) return;
+            if (!stage_passes_event(p, &stages[i]) || !is_built) return;
             event = result;
             break;
         }
@@ -730,7 +733,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_TAP: rule_metrics_update(p, op, event); break;
         case OPERATOR_PARTITION_BY:
             p->current.key = key_of(&p->vm.work, &stages[i].key, stage_read(p, event, &op->code, op->path));
-            stage_check_event(p, &stages[i]);
+            if (!stage_passes_event(p, &stages[i])) return;
             break;
         case OPERATOR_WINDOW:
         case OPERATOR_DISTINCT:

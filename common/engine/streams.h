@@ -155,6 +155,7 @@ struct current_event {
     uint32_t emitted; /* Number of events emitted by the running `.process`. */
     uint32_t input; /* Index of the stream input that delivered the event. */
     bool is_incomplete; /* The event is derived from state that may have missed an event. */
+    bool is_result; /* A stateful operator has emitted the event, or one from which it is derived. */
 };
 
 /* streams.c: what the current input has produced so far. */
@@ -164,6 +165,7 @@ struct input_outcome {
     bool is_buffered; /* An operator has stored the input and may produce a result from it later. */
     uint32_t drop_path; /* The path whose value caused the last output to be dropped, or PROGRAM_NONE. */
     struct work_fault drop; /* The reason for the most recently dropped output. */
+    struct work_fault rejection; /* The limit at which a stream rejected the input. Otherwise the cause is NULL. */
 };
 
 /* streams.c: scratch buffers and encoder state for outputs and log lines. */
@@ -517,10 +519,16 @@ static inline void stage_check_interrupt(struct pipeline *p, struct stage *stage
 {
     if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_interrupted(p, stage);
 }
-/* The equivalent for a stateless operator. Call it before the operator passes on or drops the current event. */
-static inline void stage_check_event(struct pipeline *p, const struct stage *stage)
+/* Returns false if a limit has rejected the current event. A stateful operator calls it after evaluating its
+ * expressions and before changing its state. */
+MUST_CHECK static inline bool stage_accepts_event(struct pipeline *p, struct stage *stage)
 {
-    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_event(p, stage, p->current.key);
+    return LIKELY(!p->vm.work.is_interrupted) || stage_survives_interrupt(p, stage);
+}
+/* The equivalent for a stateless operator. Call it before the operator passes on or drops the current event. */
+MUST_CHECK static inline bool stage_passes_event(struct pipeline *p, const struct stage *stage)
+{
+    return LIKELY(!p->vm.work.is_interrupted) || stage_mark_event(p, stage, p->current.key);
 }
 /* Cleans up after an input or a timer has been processed. */
 static inline void evaluation_end(struct pipeline *p)

@@ -216,6 +216,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: state_at_limit; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunstateatlimit
+      - alert: PerunResultsIncomplete
+        expr: max by (group, pipeline) (perun_cluster_condition{type="results_incomplete"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: an operator has missed events, so its results are marked as incomplete."
+          runbook: docs/operations/runbooks.md#perunresultsincomplete
       - alert: PerunStandbyMissing
         expr: max by (group, pipeline) (perun_cluster_condition{type="standby_missing"}) > 0
         for: 60s

@@ -91,6 +91,7 @@ struct slot_metrics {
     struct metric *backpressure, *output_age, *lag;
     struct metric *in_sync, *state_bytes, *state_budget, *state_lost; /* NULL for a stateless pipeline. */
     struct metric *invalid_times, *clock_steps, *listening_pauses, *not_listening, *watermark_forced, *periods_skipped;
+    struct metric *events_reduced;
     struct metric *errors[3], *dead_letters[HOST_DEAD_LETTERS];
     struct channel_metrics {
         struct metric *connected, *inflight, *reconnects, *takeovers, *sessions_lost, *window_exceeded;

@@ -214,6 +214,8 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
                              "Source connections that are pausing silence timers and the watermark");
     m->watermark_forced = counter(s, "perun_pipeline_watermark_forced_total",
                                   "Times that the watermark was moved forward to stay within the state budget");
+    m->events_reduced = counter(s, "perun_pipeline_events_reduced_total",
+                                "Large stored events that lost the fields that the program does not name");
     m->periods_skipped = counter(s, "perun_pipeline_timer_periods_skipped_total",
                                  "Timer periods that did not fire because too many were due at once");
     m->backpressure =
@@ -314,6 +316,7 @@ static void export_counts(const struct slot_metrics *m, const struct host_counts
     metric_set(m->listening_pauses, (double)c->listening_pauses);
     metric_set(m->not_listening, (double)c->sources_not_listening);
     metric_set(m->watermark_forced, (double)c->watermark_forced);
+    metric_set(m->events_reduced, (double)c->events_reduced);
     metric_set(m->periods_skipped, (double)c->timer_periods_skipped);
     metric_set(m->last_event, (double)c->last_event_wall_ms / 1e3);
     for (size_t i = 0; i < ARRAY_COUNT(errors); i++) metric_set(m->errors[i], (double)errors[i]);

@@ -37,6 +37,7 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                 .state_rejected = instance->data->rejected,
                                 .watermark_forced = c->watermark_forced,
                                 .timer_periods_skipped = c->timer_periods_skipped,
+                                .events_reduced = c->events_reduced,
                                 .clock_steps = instance->data->clock_steps,
                                 .listening_pauses = instance->is_member ? 0 : instance->feed->time.pauses,
                                 .errors_eval = c->errors_eval,
@@ -157,13 +158,14 @@ static void log_limits(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
     uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + c->watermark_forced +
-                       c->timer_periods_skipped;
+                       c->timer_periods_skipped + c->events_reduced;
     if (!should_log(instance, &instance->data->limits_log, reached)) return;
     log_event(EVENT_PIPELINE_ERROR,
               "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64
-              " watermark_forced=%" PRIu64 " timer_periods_skipped=%" PRIu64 " fix=%s",
+              " watermark_forced=%" PRIu64 " timer_periods_skipped=%" PRIu64 " events_reduced=%" PRIu64 " fix=%s",
               log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
-              c->watermark_forced, c->timer_periods_skipped, log_quote("run perun trace to inspect the inputs"));
+              c->watermark_forced, c->timer_periods_skipped, c->events_reduced,
+              log_quote("run perun trace to inspect the inputs"));
 }
 
 static void log_budget(struct instance *instance)

@@ -80,6 +80,8 @@ static void dead_letter_sample(struct instance *instance, const char *reason, st
 /* Returns NULL if the usual fix applies. */
 static const char *fix_of_rejection(const char *reason)
 {
+    if (strcmp(reason, "limit_exceeded") == 0)
+        return "correct the publisher, or shorten the value in the rule before it is used, as with substring()";
     if (strcmp(reason, "too_large") != 0) return NULL;
     return "split the message at the publisher; the fixed limits are 1 MiB, 1,024 fields and 10,000 events, and "
            "some formats have further limits";

@@ -480,6 +480,16 @@ static void check_state(struct instance *instance)
     }
 }
 
+static void check_marks(struct instance *instance)
+{
+    struct pipeline_mark mark;
+    char until[CLOCK_RFC3339_BYTES] = "the state is reset";
+    if (!pipeline_find_mark(instance->pipeline, clock_wall_ms(), &mark)) return;
+    if (mark.until_ms <= CLOCK_MS_MAX) clock_format_rfc3339(mark.until_ms, until);
+    condition_observe(instance, CONDITION_RESULTS_INCOMPLETE, NULL, "stream %.*s, %s: %s keys are marked until %s",
+                      TEXT_ARGS(mark.stream), mark.name, mark.has_all_keys ? "all" : "some", until);
+}
+
 static void count_discards(struct instance *instance, enum condition_type type, uint64_t total)
 {
     (void)condition_count(instance, type, growth(&instance->data->health.conditions[type].drops.latest, total));
@@ -587,6 +597,7 @@ static void on_check(uv_timer_t *timer)
     if (!instance->is_member) check_copies(instance);
     check_reads(instance);
     check_state(instance);
+    check_marks(instance);
     count_losses(instance, now);
     health->counters = *now;
     conditions_report(instance, inputs, flow.settled);

@@ -15,6 +15,7 @@ enum host_dead_letter { /* In the same order as pipeline_reject_reasons. */
                         HOST_TIME_AHEAD,
                         HOST_MALFORMED_PAYLOAD,
                         HOST_UNKNOWN_ALIAS,
+                        HOST_LIMIT_EXCEEDED,
                         HOST_DEAD_LETTERS
 };
 
@@ -46,7 +47,7 @@ struct host_counts {
     uint64_t input_restarts;
     uint64_t input_unnumbered;
     uint64_t invalid_times; /* Events with a missing, unreadable or implausible time. */
-    uint64_t clock_steps, watermark_forced, timer_periods_skipped;
+    uint64_t clock_steps, watermark_forced, timer_periods_skipped, events_reduced;
     uint64_t listening_pauses;
     uint64_t sources_not_listening; /* The current number, which can also decrease. */
     uint64_t last_event_wall_ms; /* 0 before the first event. */

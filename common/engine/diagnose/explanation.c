@@ -13,7 +13,8 @@ static const char *const reject_messages[PIPELINE_REJECT_REASONS] = {"invalid JS
                                                                      "missing or invalid event time",
                                                                      "event time is too far in the future",
                                                                      "cannot be decoded",
-                                                                     "unknown metric alias"};
+                                                                     "unknown metric alias",
+                                                                     "exceeded a limit"};
 
 void explanation_add_output(struct explanation *explanation, const struct pipeline_output *output)
 {

@@ -130,6 +130,8 @@ static struct cell *store_event(struct pipeline *p, struct stage *stage, struct 
         alarm_state_of(stage, cell)->start_ms = STORE_NEVER;
     }
     retained_event_set(p, stage, cell->head, event);
+    /* An active alarm has no time limit, and each of its outputs would carry the whole event to the sinks. */
+    (void)retained_event_reduce(p, stage, cell->head);
     return cell;
 }
 
@@ -181,7 +183,9 @@ static void on_condition(struct pipeline *p, struct stage *stage, const struct e
     struct cell *cell = stage_find(p, stage, p->current.key);
     bool is_active = cell != NULL && alarm_state_of(stage, cell)->is_active;
     enum program_truth leaves = is_active ? test_clear(p, stage, when, event) : when;
-    if (leaves == PROGRAM_UNKNOWN) {
+    if (!stage_accepts_event(p, stage)) {
+        explain(stage, "the condition exceeded a limit");
+    } else if (leaves == PROGRAM_UNKNOWN) {
         count_unknown(stage, "the condition is unknown, so the alarm does not change");
     } else if (cell != NULL && when != PROGRAM_TRUE && is_retained(p) && p->event_time == NULL) {
         explain(stage, RETAINED_EXPLANATION); /* On event time, the message's own time shows its age. */

@@ -61,6 +61,7 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
     p->vm.given = history->given;
     for (uint32_t i = 0; i < program->values_count; i++)
         now[i] = stage_read(p, event, &program->values[i].value.code, program->values[i].value.path);
+    if (!stage_accepts_event(p, stage)) return false;
     uint32_t stored = 0;
     for (uint32_t i = 0; i < program->values_count; i++) {
         if (value_is_null(now[i]) && !program->values[i].keeps_nulls) continue;
@@ -204,7 +205,7 @@ static bool changed_on_event(struct pipeline *p, struct stage *stage, const stru
         has_value = true;
         should_forward = should_forward || !is_same(p, changed, values[i], retained_get(&cell->head[i], work));
     }
-    if (!should_forward || !has_value) return false;
+    if (!stage_accepts_event(p, stage) || !should_forward || !has_value) return false;
     for (uint32_t i = 0; i < stage->store.layout.head.values; i++)
         if (!value_is_null(values[i])) retained_set(&stage->store.pool, &cell->head[i], work, values[i]);
     *forwarded = (struct forwarded){.at_ms = stage->now_ms, .is_set = true};
@@ -256,6 +257,7 @@ static bool distinct_on_event(struct pipeline *p, struct stage *stage, const str
     key_append(work, &stage->key, v);
     bytes_buffer_append(&stage->key, p->current.key.data, p->current.key.length);
     struct key seen = {.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
+    if (!stage_accepts_event(p, stage)) return false;
     uint32_t count = stage->store.count;
     struct cell *cell = stage_admit(p, stage, seen);
     if (cell != NULL) stage_renew(p, cell);

@@ -228,7 +228,7 @@ static bool join_on_event(struct pipeline *p, struct stage *stage, const struct 
     /* On event time, join_read_key() has already read the key. It passes events without one only for an outer join. */
     bool can_match =
         (stage->ordering != NULL && !join->is_outer) || read_join_key(p, stage, &join->sides[p->current.input], event);
-    if (!can_match && !(join->is_outer && p->current.input == 0)) return false;
+    if (!stage_accepts_event(p, stage) || (!can_match && !(join->is_outer && p->current.input == 0))) return false;
     struct cell *cell = stage_admit(p, stage, key_of_stage(stage));
     if (cell == NULL) return false;
     struct side *sides = cell_bytes(&stage->store, cell);
@@ -267,7 +267,7 @@ static bool join_read_key(struct pipeline *p, struct stage *stage, const struct 
 {
     bool can_match = read_join_key(p, stage, &stage->op->join->sides[p->current.input], event);
     *key = key_of_stage(stage);
-    return can_match || (stage->op->join->is_outer && p->current.input == 0);
+    return stage_accepts_event(p, stage) && (can_match || (stage->op->join->is_outer && p->current.input == 0));
 }
 static void join_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
 {

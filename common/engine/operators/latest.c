@@ -173,7 +173,7 @@ static void emit_total(struct pipeline *p, struct stage *stage, struct cell *tot
     stage_check_interrupt(p, stage);
     stage_select(p, stage, total);
     if (build_result(p, stage, total, &result)) {
-        if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_event(p, stage, partition_of(stage, total));
+        if (UNLIKELY(p->vm.work.is_interrupted)) (void)stage_mark_event(p, stage, partition_of(stage, total));
         stage_emit(p, stage, partition_of(stage, total), &result);
     }
     p->vm.now_ms = event_ms;
@@ -195,13 +195,18 @@ static struct key total_key_of(struct pipeline *p, struct stage *stage, struct k
     return key_with_prefix(&p->vm.work, &((struct latest *)stage->context)->total_key, value_null(), partition);
 }
 
-static void store_values(struct pipeline *p, struct stage *stage, struct retained *row, const struct event *event)
+static void read_values(struct pipeline *p, const struct latest *l, const struct event *event)
+{
+    for (uint32_t i = 0; i < l->program->arguments_count; i++)
+        l->values[i] = stage_read(p, event, &l->program->arguments[i].code, l->program->arguments[i].path);
+}
+
+static void store_values(struct pipeline *p, struct stage *stage, struct retained *row)
 {
     const struct latest *l = stage->context;
     for (uint32_t i = 0; i < l->program->arguments_count; i++) {
-        struct value v = stage_read(p, event, &l->program->arguments[i].code, l->program->arguments[i].path);
-        if (value_is_null(v)) continue;
-        v = operand_number(v);
+        if (value_is_null(l->values[i])) continue;
+        struct value v = operand_number(l->values[i]);
         if (l->usable_types[i] == ARG_ANY)
             retained_set(&stage->store.pool, &row[i], &p->vm.work, value_bool(true));
         else if (value_is_number(v) || (l->usable_types[i] >> v.kind & 1) != 0)
@@ -215,8 +220,8 @@ static void store_values(struct pipeline *p, struct stage *stage, struct retaine
 static bool admit(struct pipeline *p, struct stage *stage, struct key key, struct cell **id, struct cell **total)
 {
     struct key total_key = total_key_of(p, stage, p->current.key);
-    if (*id == NULL && !budget_admits_keys(&p->budget)) {
-        stage_reject(p, stage, total_key);
+    if (*id == NULL && !budget_admits_key(&p->budget, key)) {
+        stage_reject_key(p, stage, key, total_key);
         return false;
     }
     if ((*total = stage_admit(p, stage, total_key)) == NULL) return false;
@@ -232,6 +237,8 @@ static bool latest_on_event(struct pipeline *p, struct stage *stage, const struc
     if (store_may_be_due(&stage->store, stage->now_ms)) clock_fire_before_event(p, stage);
     struct value value = stage_read(p, event, &program->value.code, program->value.path);
     struct key key = key_with_prefix(&p->vm.work, &stage->key, value, p->current.key);
+    read_values(p, stage->context, event);
+    if (!stage_accepts_event(p, stage)) return false;
     if (key.data[0] == VALUE_NULL) {
         mistyped_count(&p->vm.work, NO_ID_FIX);
         return false;
@@ -252,7 +259,7 @@ static bool latest_on_event(struct pipeline *p, struct stage *stage, const struc
     *head_of(stage, id) = next;
     stage_set_due(p, stage, id, due_ms);
     cell_set_due(&stage->store, total, STORE_NEVER);
-    store_values(p, stage, cell_row(&stage->store, total, (uint32_t)next.row), event);
+    store_values(p, stage, cell_row(&stage->store, total, (uint32_t)next.row));
     update_path(p, stage, total, (uint32_t)next.row);
     emit_total(p, stage, total);
     return false;

@@ -117,8 +117,10 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
     p->vm.work.is_interrupted = false;
     struct key key =
         lookup->components != NULL ? expected_key(p, stage, p->current.key) : read_key(p, stage, lookup->values, event);
+    bool is_key_interrupted = p->vm.work.is_interrupted;
+    if (!stage_passes_event(p, stage)) return;
     const struct cell *cell = key_is_set(key) ? stage_find(p, table->stage, key) : NULL;
-    stage->is_incomplete = key_is_set(key) && table->stage->is_incomplete;
+    stage->is_incomplete = is_key_interrupted || (key_is_set(key) && table->stage->is_incomplete);
     if (cell != NULL) {
         lookup_read_row(p, stage, cell, &found);
         if (!found.has_parts) field_watch_offer_row(p, lookup->table->number, &found.row);
@@ -210,7 +212,7 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     struct table *table = stage->context;
     struct work *work = &p->vm.work;
     struct key key = read_key(p, stage, table->lookup->fields, event);
-    struct cell *cell = key_is_set(key) ? stage_admit(p, stage, key) : NULL;
+    struct cell *cell = stage_accepts_event(p, stage) && key_is_set(key) ? stage_admit(p, stage, key) : NULL;
     if (cell == NULL) return false;
     struct event row = *event;
     row.time_ms = row_time_ms(p, table, event->time_ms);

@@ -30,6 +30,7 @@ struct offer { /* An event being offered to the runs, with cached results that a
     bool is_consumed; /* A run added the event to its leading loop, so the event does not start a new run. */
     bool has_other_key; /* The event does not have the inferred key of `cell`. */
     bool is_late; /* A run of another key has already captured a later event. */
+    bool is_over_limit; /* An evaluation limit has rejected the event, so it satisfies no further condition. */
     bool is_rejected; /* The state budget has rejected the event for `cell`. */
     uint32_t first, end; /* Index range that contains all matched or finished runs. */
 };
@@ -218,14 +219,20 @@ static bool is_comparison_true(struct work *work, enum predicate_kind kind, stru
     if (kind == PREDICATE_NOT_EQUAL) return !value_equal(work, a, b);
     return (orders_of(kind) >> mistyped_compare(work, a, b) & 1) != 0;
 }
+static inline bool is_within_limits(struct offer *offer)
+{
+    if (UNLIKELY(!stage_accepts_event(offer->p, offer->stage))) offer->is_over_limit = true;
+    return !offer->is_over_limit;
+}
 static inline bool test_event(struct offer *offer, const struct program_condition *condition)
 {
     struct pipeline *p = offer->p;
     if (condition->code.count == 0) return true;
     p->vm.event = offer->event;
-    if (condition->predicate != PROGRAM_NONE)
-        return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, condition->predicate));
-    return mistyped_is_true(&p->vm.work, vm_evaluate(&p->vm, &condition->code));
+    bool is_true = condition->predicate != PROGRAM_NONE
+                       ? predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, condition->predicate))
+                       : mistyped_is_true(&p->vm.work, vm_evaluate(&p->vm, &condition->code));
+    return is_within_limits(offer) && is_true;
 }
 static inline struct value read_argument(const struct offer *offer, const struct program_argument *argument)
 {
@@ -243,7 +250,8 @@ static bool test_captures(struct offer *offer, const struct program_condition *c
     }
     if (is_true && condition->rest.count > 0) is_true = mistyped_is_true(work, evaluate(offer, &condition->rest, row));
     end_evaluation(offer, mark);
-    return is_true && work_may_continue(work);
+    is_true = is_true && work_may_continue(work);
+    return is_within_limits(offer) && is_true;
 }
 /* Tests the part of a condition that depends only on the event. The result is cached in the two bitmaps. */
 static inline bool test_cached(struct offer *offer, const struct program_condition *condition, uint64_t bit,
@@ -858,6 +866,7 @@ static void offer_event(struct pipeline *p, struct stage *stage, const struct ev
     struct offer offer = {.p = p, .stage = stage, .event = event, .input = p->current.input};
     const struct program_argument *lookup = program->key_count > 0 ? program->input_keys[offer.input] : NULL;
     struct key key = key_at(&offer, lookup);
+    if (!is_within_limits(&offer)) return;
     if (m->affects_runs[offer.input]) offer.cell = stage_find(p, stage, key);
     if (UNLIKELY(program->key_count > 0) && affects_other_keys(&offer)) offer_to_all_cells(&offer);
     if (LIKELY(offer.cell != NULL)) {
@@ -867,9 +876,11 @@ static void offer_event(struct pipeline *p, struct stage *stage, const struct ev
     }
     if (UNLIKELY(program->is_once)) offer.is_consumed |= first_alternative(p, stage)->completed_count > 0;
     uint32_t step = offer.is_consumed ? PROGRAM_NONE : first_step(&offer);
+    if (step != PROGRAM_NONE && lookup != program->key) key = key_at(&offer, program->key);
+    if (!is_within_limits(&offer)) step = PROGRAM_NONE;
     if (step != PROGRAM_NONE && (offer.cell == NULL || lookup != program->key)) {
         leave_cell(&offer);
-        enter_cell(&offer, stage_admit(p, stage, lookup == program->key ? key : key_at(&offer, program->key)));
+        enter_cell(&offer, stage_admit(p, stage, key));
     }
     if (step != PROGRAM_NONE && offer.cell != NULL) begin_run(&offer, step);
     leave_cell(&offer);
@@ -962,12 +973,12 @@ __attribute__((noinline)) static void offer_by_step(struct pipeline *p, struct s
     for (uint32_t step = program->steps_count - 1; step > 0; step--) {
         if (!step_may_accept(&offer, &program->steps[step], step)) continue;
         enter_cell(&offer, store_find(&stage->store, step_key(&offer, step, NULL)));
-        if (offer.cell == NULL) continue;
+        if (!is_within_limits(&offer) || offer.cell == NULL) continue;
         offer_to_runs(&offer, offer.cell);
         if (defer_matches(&offer, offer.first, offer.end)) emit_deferred(p, first, first->completed_count);
         move_runs(&offer, step);
     }
-    if (first_step(&offer) != PROGRAM_NONE) {
+    if (first_step(&offer) != PROGRAM_NONE && is_within_limits(&offer)) {
         /* The key depends on the captures, so a run starts in a temporary cell. */
         enter_cell(&offer, stage_admit(p, stage, (struct key){0}));
         if (may_grow(&offer)) (void)add_run(&offer, offer.cell, 0);
@@ -995,12 +1006,12 @@ static bool match_read_key(struct pipeline *p, struct stage *stage, const struct
     if (program->is_once && stage->index > 0) return false; /* The first alternative delivers the event. */
     if (LIKELY(stage->op->code.count > 0)) {
         *key = key_of(&p->vm.work, &stage->key, stage_read(p, event, &stage->op->code, stage->op->path));
-        return true;
+        return stage_accepts_event(p, stage);
     }
     const struct program_argument *components = program->key_count > 0 ? program->input_keys[p->current.input] : NULL;
     if (components == NULL && program->steps[0].input == p->current.input) components = program->key;
     *key = key_at(&(struct offer){.p = p, .stage = stage, .event = event}, components);
-    return true;
+    return stage_accepts_event(p, stage);
 }
 static void match_convert_cell(const struct conversion *c, struct cell *cell)
 {

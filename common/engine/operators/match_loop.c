@@ -127,6 +127,11 @@ static uint32_t entries_count(const struct retained *log)
 {
     return log[LOG_ENTRIES].length / (uint32_t)sizeof(struct entry);
 }
+uint32_t match_loop_entry_bytes(const struct match_loop *loop, const struct cell *cell)
+{
+    uint32_t count = match_loop_has_log(loop) ? entries_count(&cell->head[loop->log]) : 0;
+    return count == 0 ? 0 : cell->head[loop->log + LOG_DATA].length / count;
+}
 static struct entry *entry_at(const struct retained *log, uint32_t index)
 {
     return (struct entry *)retained_buffer(&log[LOG_ENTRIES]) + index;

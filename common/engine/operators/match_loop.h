@@ -45,3 +45,5 @@ bool match_loop_is_valid(const struct match_loop *loop, const struct store *stor
 void match_loop_describe(const struct match_loop *loop, struct schema *schema);
 void match_loop_convert(const struct match_loop *loop, const struct conversion *c, uint32_t area,
                         struct record_view old, struct record_view new);
+/* Returns the average size of the events in the cell's log, or 0. Accepts a NULL loop. */
+uint32_t match_loop_entry_bytes(const struct match_loop *loop, const struct cell *cell);

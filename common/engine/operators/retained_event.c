@@ -243,3 +243,98 @@ void retained_event_deliver(struct pipeline *p, struct stage *stage, struct key 
     p->vm.topic = topic_before;
     p->vm.metadata = metadata_before;
 }
+
+/* ---- Reducing large events ---- */
+enum naming { NAMING_NONE, NAMING_PARENT, NAMING_WHOLE }; /* A parent is named only on the path to a nested field. */
+
+static bool has_item(const struct program_operator *ops, uint32_t count, struct text name)
+{
+    for (const struct program_operator *op = ops; op < ops + count; op++)
+        for (uint32_t i = 0; i < op->items_count; i++)
+            if (text_equal(op->items[i].name, name)) return true;
+    return false;
+}
+/* Operators can move a field to another depth, so only its name is compared. */
+static enum naming naming_of(const struct program *program, struct text name)
+{
+    enum naming naming = NAMING_NONE;
+    for (const struct program_path *path = program->paths; path < program->paths + program->paths_count; path++)
+        for (uint32_t i = 0; i < path->segments_count; i++) {
+            if (!text_equal(path->segments[i], name)) continue;
+            if (i + 1 == path->segments_count) return NAMING_WHOLE;
+            naming = NAMING_PARENT;
+        }
+    for (uint32_t i = 0; i < program->streams_count; i++)
+        if (has_item(program->streams[i].operators, program->streams[i].operators_count, name)) return NAMING_WHOLE;
+    return has_item(program->emits, program->emits_count, name) || text_is(name, "timestamp") ? NAMING_WHOLE : naming;
+}
+/* True for an event within a match or a joined event, and for the events of a repeated step. */
+static bool is_part(struct value v)
+{
+    return v.has_time || (v.kind == VALUE_ARRAY && !v.is_source && v.count > 0 && v.items[0].has_time);
+}
+/* Returns `v` with only the named fields. Sets *has_lost if there were others. */
+static struct value named_fields(struct pipeline *p, struct value v, bool *has_lost)
+{
+    struct work *work = &p->vm.work;
+    uint32_t count, kept = 0;
+    if (v.kind == VALUE_ARRAY && is_part(v)) {
+        struct value *parts = work_alloc_uncharged(work, v.count * sizeof *parts);
+        for (uint32_t i = 0; parts != NULL && i < v.count; i++) parts[i] = named_fields(p, v.items[i], has_lost);
+        return parts == NULL ? v : value_array(parts, v.count);
+    }
+    const struct value_member *members = v.kind == VALUE_MAP ? value_members(work, v, &count) : NULL;
+    struct value_member *named = members == NULL ? NULL : work_alloc_uncharged(work, (count + 1) * sizeof *named);
+    if (named == NULL) return v;
+    for (uint32_t i = 0; i < count; i++) {
+        struct value_member member = members[i];
+        enum naming naming = naming_of(p->program, member.key);
+        if (naming == NAMING_NONE && is_part(member.value)) naming = NAMING_PARENT;
+        if (naming == NAMING_PARENT) member.value = named_fields(p, member.value, has_lost);
+        if (naming != NAMING_NONE) named[kept++] = member;
+    }
+    *has_lost |= kept < count;
+    if (v.has_time) named[kept] = members[count];
+    struct value reduced = value_map(named, kept);
+    reduced.has_time = v.has_time;
+    return reduced;
+}
+/* The stored form of a map can be larger than its JSON. */
+static bool is_large_as_json(struct work *work, struct value map)
+{
+    text_builder_clear(&work->text);
+    struct value_text_limits limits = {.depth = VALUE_DEPTH_MAX, .length = LIMIT_STORED_EVENT_BYTES_MAX};
+    return !value_append_json(&work->text, map, limits) || work->text.length > LIMIT_STORED_EVENT_BYTES_MAX;
+}
+static bool store_named_fields(struct pipeline *p, struct stage *stage, struct retained *stored, struct value map)
+{
+    bool has_lost = false;
+    if (stored->kind == VALUE_MAP && !is_large_as_json(&p->vm.work, map)) return false;
+    map = named_fields(p, map, &has_lost);
+    if (!has_lost || map.kind != VALUE_MAP) return false;
+    retained_set(&stage->store.pool, stored, &p->vm.work, map);
+    p->counters.events_reduced++;
+    return true;
+}
+bool retained_event_reduce_part(struct pipeline *p, struct stage *stage, struct retained *part)
+{
+    if (part->length <= LIMIT_STORED_EVENT_BYTES_MAX) return false;
+    uint64_t steps_left = work_suspend(&p->vm.work);
+    bool is_reduced = store_named_fields(p, stage, part, retained_get(part, &p->vm.work));
+    work_resume(&p->vm.work, steps_left);
+    return is_reduced;
+}
+bool retained_event_reduce(struct pipeline *p, struct stage *stage, struct retained *values)
+{
+    struct work *work = &p->vm.work;
+    struct event event;
+    uint32_t count;
+    if (LIKELY(values[RETAINED_EVENT_TEXT].length <= LIMIT_STORED_EVENT_BYTES_MAX)) return false;
+    uint64_t steps_left = work_suspend(work);
+    const struct value_member *fields = read_event(p, values, &event) ? event_fields(work, &event, &count) : NULL;
+    bool is_reduced =
+        fields != NULL && store_named_fields(p, stage, &values[RETAINED_EVENT_TEXT], value_map(fields, count));
+    if (is_reduced) retained_set(&stage->store.pool, &values[RETAINED_EVENT_SOURCE], work, value_bool(event.has_parts));
+    work_resume(work, steps_left);
+    return is_reduced;
+}

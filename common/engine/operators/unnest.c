@@ -139,13 +139,13 @@ static void run_element(struct pipeline *p, struct stage *stage, struct event *e
 {
     int64_t now_ms = p->vm.now_ms, window_end_ms = p->current.window_end_ms;
     bool has_time = stage->op->element_time == NULL || assign_time(p, stage->op->element_time, event);
-    stage_check_event(p, stage);
+    bool is_passed = stage_passes_event(p, stage);
     if (!has_time) {
         mistyped_count(&p->vm.work, "an element was dropped because its time is missing, invalid or beyond max_ahead");
         return;
     }
-    counter_add(&stage->events_out, 1);
-    stream_run(p, stage->stream, stage->index + 1, event);
+    counter_add(&stage->events_out, is_passed);
+    if (is_passed) stream_run(p, stage->stream, stage->index + 1, event);
     p->vm.now_ms = now_ms;
     p->current.window_end_ms = window_end_ms;
 }
@@ -164,7 +164,7 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
     struct work *work = &p->vm.work;
     struct value container = stage_read(p, parent, &stage->op->code, stage->op->path);
     counter_add(&stage->events_in, 1);
-    stage_check_event(p, stage);
+    if (!stage_passes_event(p, stage)) return;
     if (container.kind != VALUE_ARRAY && container.kind != VALUE_MAP) {
         if (!value_is_null(container)) mistyped_count(work, "unnest requires an array or an object");
         return;
@@ -173,7 +173,7 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
     const struct value *elements = container.kind == VALUE_ARRAY ? value_items(work, container, &count) : NULL;
     const struct value_member *members = container.kind == VALUE_MAP ? value_members(work, container, &count) : NULL;
     struct fields inherited = inherited_fields(p, stage->op, parent);
-    stage_check_event(p, stage);
+    if (!stage_passes_event(p, stage)) return;
     struct key key = p->current.key;
     uint64_t event_number = p->current.number, limit = reread_limit(work, container);
     uint64_t context_bytes = key.length + stream_context_bytes(p) + (uint64_t)inherited.count * FIELD_BYTES;
@@ -195,7 +195,7 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
         if (work->reread_bytes > limit) {
             work_fault(work,
                        "the elements of unnest read too much inherited data; drop large fields with .select first");
-            stage_check_event(p, stage);
+            (void)stage_mark_event(p, stage, key);
             break;
         }
         work_record_reread(work, context_bytes);
@@ -206,8 +206,8 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
         struct fields base = is_null ? without(work, inherited, &TEXT("value"), 1) : inherited;
         if (!work->is_interrupted && combine(work, base, element, &event))
             run_element(p, stage, &event);
-        else
-            stage_check_event(p, stage);
+        else if (work->is_interrupted)
+            (void)stage_mark_event(p, stage, key);
     }
     work->floor = floor;
     /* An enclosing .unnest continues the numbering. */

@@ -454,7 +454,7 @@ static void emit_result(struct pipeline *p, struct stage *stage, struct key key)
     if (!build_result(p, stage, key, w->current != NULL ? w->current : &base, &result)) return;
     result.time_ms = base.time_ms;
     /* As in `emit`, an item that exceeds a limit is null. The state is intact. */
-    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_event(p, stage, key);
+    if (UNLIKELY(p->vm.work.is_interrupted)) (void)stage_mark_event(p, stage, key);
     stage_emit(p, stage, key, &result);
 }
 /* Returns the time that the window ending at `end` covers. A window that is flushed ends at the current time. */
@@ -758,8 +758,11 @@ static void window_shift(struct pipeline *p, struct stage *stage, struct cell *c
 }
 
 /* ---- Event processing ---- */
-static void read_values(struct pipeline *p, const struct window *w, const struct event *event)
+/* Evaluates the aggregate arguments and the group into window.values. Returns false if a limit rejects the event. */
+static inline bool read_values(struct pipeline *p, struct stage *stage, const struct event *event)
 {
+    const struct window *w = stage->context;
+    if (w->aggregates == NULL) return stage_accepts_event(p, stage);
     for (uint32_t i = 0; i < w->program->arguments_count; i++) {
         const struct program_argument *argument = &w->program->arguments[i];
         w->values[i] = stage_read(p, event, &argument->code, argument->path);
@@ -769,6 +772,7 @@ static void read_values(struct pipeline *p, const struct window *w, const struct
     if (has_group(w))
         w->values[w->program->arguments_count + 1] =
             stage_read(p, event, &w->program->group.code, w->program->group.path);
+    return stage_accepts_event(p, stage);
 }
 static void buffer_event(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
 {
@@ -796,11 +800,10 @@ static bool shares_closed_pane(const struct stage *stage, struct cell *cell, int
     return program->kind == PROGRAM_WINDOW_TRAILING && head_of(stage, cell)->back > 0 && !has_open_pane(stage, cell) &&
            row_at(stage, cell, cell->rows_count - 1) == end;
 }
-static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell *window, const struct event *event)
+static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell *window)
 {
     const struct window *w = stage->context;
     int64_t end = w->is_sliding ? pane_end(stage, window) : 0;
-    read_values(p, w, event);
     struct cell *cell =
         has_group(w) ? get_or_create_group(p, stage, window, w->values[w->program->arguments_count + 1]) : window;
     if (cell == NULL) return;
@@ -839,10 +842,8 @@ static void advance_count_window(struct pipeline *p, struct stage *stage, struct
     emit_window(p, stage, cell, seen, false);
 }
 /* Closes a `while` window and starts a new one if the event has a different value. Null means unchanged. */
-static void advance_while_window(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
+static void advance_while_window(struct pipeline *p, struct stage *stage, struct cell *cell, struct value value)
 {
-    const struct window *w = stage->context;
-    struct value value = stage_read(p, event, &w->program->value.code, w->program->value.path);
     if (value_is_null(value)) return;
     bool is_same = is_empty(stage, cell) || cell->head[0].kind == VALUE_NULL ||
                    value_equal(&p->vm.work, value, retained_get(&cell->head[0], &p->vm.work));
@@ -865,7 +866,7 @@ __attribute__((noinline)) static int64_t report_late(struct pipeline *p, struct 
 static void window_on_late_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     struct window *w = stage->context;
-    if (!w->program->is_time_weighted || !stage->timing.is_time_window) return;
+    if (!w->program->is_time_weighted || !stage->timing.is_time_window || !read_values(p, stage, event)) return;
     struct cell *cell = w->is_unordered ? stage_admit(p, stage, p->current.key) : stage_find(p, stage, p->current.key);
     if (cell == NULL || (!w->is_unordered && cell->due_ms == STORE_NEVER)) return;
     if (w->is_sliding && !stage_may_grow(p, stage, cell)) return;
@@ -880,7 +881,6 @@ static void window_on_late_event(struct pipeline *p, struct stage *stage, const 
     } else if (w->is_sliding) {
         record = get_or_create_pane(p, stage, cell, end);
     }
-    read_values(p, w, event);
     int64_t start = w->is_unordered ? period_start(&w->program->period, end, 1) : end - w->step;
     add_sample(p, stage, cell, record, (struct weighted_time){p->vm.now_ms, .is_late = true, .boundary_ms = start});
 }
@@ -891,7 +891,8 @@ static void add_unordered(struct pipeline *p, struct stage *stage, const struct 
     /* The result of an upstream window arrives just before the windows with the same end close. */
     if (UNLIKELY(end <= p->scheduler.clock_ms) && p->current.window_end_ms == STORE_NEVER)
         due_ms = report_late(p, stage);
-    struct cell *cell = UNLIKELY(due_ms == STORE_NEVER) ? NULL : stage_admit(p, stage, p->current.key);
+    if (UNLIKELY(due_ms == STORE_NEVER) || !read_values(p, stage, event)) return;
+    struct cell *cell = stage_admit(p, stage, p->current.key);
     if (cell == NULL) return;
     p->outcome.is_buffered = true;
     if (UNLIKELY(w->program->early > 0))
@@ -902,7 +903,6 @@ static void add_unordered(struct pipeline *p, struct stage *stage, const struct 
         buffer_event(p, stage, cell, event);
         return;
     }
-    read_values(p, w, event);
     if (has_group(w)) cell = get_or_create_group(p, stage, cell, w->values[w->program->arguments_count + 1]);
     if (cell == NULL || (w->grows_per_event && !stage_may_grow(p, stage, cell))) return;
     /* The head can hold the current window once no earlier window is open, unless the window already has a pane. */
@@ -919,7 +919,9 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
         add_unordered(p, stage, event);
         return false;
     }
-    struct cell *cell = stage_admit(p, stage, p->current.key);
+    bool is_while = program->kind == PROGRAM_WINDOW_WHILE;
+    struct value value = is_while ? stage_read(p, event, &program->value.code, program->value.path) : value_null();
+    struct cell *cell = read_values(p, stage, event) ? stage_admit(p, stage, p->current.key) : NULL;
     if (cell == NULL) return false;
     int64_t now_ms = stage->now_ms;
     p->outcome.is_buffered = true;
@@ -928,7 +930,7 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
         head_of(stage, cell)->last_ms = now_ms;
         head_of(stage, cell)->seen++;
     }
-    if (program->kind == PROGRAM_WINDOW_WHILE) advance_while_window(p, stage, cell, event);
+    if (is_while) advance_while_window(p, stage, cell, value);
     if (program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER)
         stage_set_due(p, stage, cell, result_after(w, boundary_after(w, now_ms), now_ms));
     if (program->kind == PROGRAM_WINDOW_SESSION || program->kind == PROGRAM_WINDOW_TRAILING)
@@ -936,7 +938,7 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
     if (w->aggregates == NULL)
         buffer_event(p, stage, cell, event);
     else
-        aggregate_event(p, stage, cell, event);
+        aggregate_event(p, stage, cell);
     if (program->is_trailing) w->current = event;
     if (program->kind == PROGRAM_WINDOW_TRAILING) slide_to(p, stage, cell, now_ms);
     if (program->kind == PROGRAM_WINDOW_COUNT) advance_count_window(p, stage, cell);

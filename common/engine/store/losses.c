@@ -42,6 +42,13 @@ int64_t losses_until_ms(const struct losses *losses, struct key key)
     return until_ms;
 }
 
+int64_t losses_last_ms(const struct losses *losses)
+{
+    int64_t until_ms = losses->all_until_ms;
+    for (uint32_t i = 0; i < LOSSES_SLOTS; i++) extend(&until_ms, losses->until_ms[i]);
+    return until_ms;
+}
+
 void losses_write(const struct losses *losses, struct bytes_buffer *out)
 {
     bytes_buffer_append(out, &(uint8_t){losses != NULL}, 1);

@@ -13,9 +13,14 @@
 
 #define POOL_SIZES 113u /* Number of size classes. Chunks above 64 KiB bypass the free lists. */
 
+enum eviction_purpose { EVICTION_FOR_KEYS = 0, EVICTION_FOR_WATERMARK = 1, EVICTION_PURPOSES = 2 };
+struct eviction_waits { /* How much the operators must grow before the next eviction. See eviction.h. */
+    uint64_t bytes[EVICTION_PURPOSES];
+};
 struct budget { /* The state budget of a pipeline. See budget.h. */
     size_t used_bytes; /* The sum of logical_bytes over the pipeline's pools. */
     size_t limit_bytes;
+    struct eviction_waits waits;
 };
 struct pool_size_class {
     void *free; /* Free list. The first word of each chunk points to the next chunk. */

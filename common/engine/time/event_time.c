@@ -5,6 +5,7 @@
  * reorder buffers. A batch moves it afterwards, so that the events of a batch cannot close each other's windows. */
 #include "common/base/mem.h"
 #include "common/json/number_short.h"
+#include "common/engine/eviction.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/time/partitions.h"
@@ -79,6 +80,7 @@ static int64_t next_release_ms(struct pipeline *p)
 static void force_watermark(struct pipeline *p)
 {
     int64_t next_ms;
+    if (budget_is_tight(&p->budget) && next_release_ms(p) != STORE_NEVER) eviction_run(p, EVICTION_FOR_WATERMARK);
     while (budget_is_tight(&p->budget) && !p->event_time->is_behind && (next_ms = next_release_ms(p)) != STORE_NEVER) {
         p->counters.watermark_forced++;
         budget_mark_forced(p, next_ms);

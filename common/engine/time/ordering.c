@@ -3,6 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/engine/diagnose/reason.h"
+#include "common/engine/eviction.h"
 #include "common/engine/operators/retained_event.h"
 
 /* ---- Key clocks ---- */
@@ -20,7 +21,7 @@ static inline int64_t timeout_end(const struct stage *stage, int64_t time_ms)
 /* Returns NULL if the state budget admits no more keys. The operator then rejects and reports the key. */
 __attribute__((noinline)) static struct cell *create_clock(struct pipeline *p, struct store *store, struct key key)
 {
-    if (!budget_admits_keys(&p->budget)) return NULL;
+    if (!budget_admits_key(&p->budget, key)) return NULL;
     struct cell *cell = store_get_or_create(store, (struct key){.data = key.data, .length = key.length});
     *(struct key_clock *)cell_bytes(store, cell) = (struct key_clock){CLOCK_MS_MIN, CLOCK_MS_MIN};
     return cell;
@@ -99,6 +100,7 @@ __attribute__((noinline)) static void buffer_event(struct pipeline *p, struct st
                                                    const struct event *event)
 {
     struct key number = {.data = (const char *)&(uint64_t){buffer->store.tick}, .length = sizeof(uint64_t)};
+    size_t state_bytes = buffer->store.pool.logical_bytes;
     struct cell *cell = store_get_or_create(&buffer->store, number);
     if (!key_is_set(key)) key = (struct key){.data = ""};
     retained_event_set(p, buffer, cell->head, event);
@@ -108,6 +110,7 @@ __attribute__((noinline)) static void buffer_event(struct pipeline *p, struct st
                                                                            .event_number = p->current.number,
                                                                            .input = p->current.input,
                                                                            .key_extra_length = key.extra_length};
+    eviction_count_growth(p, &buffer->store, state_bytes);
     stage_set_due(p, buffer, cell, p->vm.now_ms);
     event_time_note_pending(p, p->vm.now_ms);
     if (p->options.on_reason != NULL) reason_report_waiting(p, buffer->owner);

@@ -1,6 +1,7 @@
 /* Advances the program clock, fires timers and flushes the pipeline at the end of the input. */
 #include "common/base/mem.h"
 #include "common/vpl/program/program_time.h"
+#include "common/engine/eviction.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/time/partitions.h"
@@ -120,6 +121,7 @@ void clock_fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
     begin_timer_evaluation(p, stage);
     fire(p, stage, due_ms);
     end_timer_evaluation(p);
+    eviction_check(p);
 }
 
 void clock_run_on_cell(struct pipeline *p, struct stage *stage, struct cell *cell,

@@ -90,7 +90,7 @@ def trace_invalid_message(cluster, operator):
     operator.run("perun get backlogs")
     assert "g/hot: healthy" in operator.run("perun acknowledge GROUP/PIPELINE", GROUP="g", PIPELINE="hot")
     assert "operators:" in operator.run("perun describe pipeline GROUP/PIPELINE", GROUP="g", PIPELINE="hot")
-    for command in "perun trace GROUP/PIPELINE", "perun trace GROUP/PIPELINE --outcome failed":
+    for command in "perun trace GROUP/PIPELINE", "perun trace GROUP/PIPELINE --outcome failed,rejected":
         with operator.start(command, GROUP="g", PIPELINE="hot") as tracing:
             first_line = tracing.stdout.readline()
             tracing.kill()

@@ -209,7 +209,7 @@ def unrouted(rule):
     rule.expect("inputs_unusable")
     rule.publish({"event_type": "E"})
     rule.expect_cleared("inputs_unrouted", "inputs_unusable")
-    rule.cli("reset-state", rule.name, "--yes")  # Starts a new epoch.
+    rule.cli("reset-state", f"{rule.name}/p", "--yes")  # Starts a new epoch.
     rule.expect("no_input", "but received Other", meanwhile=lambda: rule.publish({"event_type": "Other"}))
     rule.expect("inputs_ignored", "type Other")
     rule.deploy(FROM.replace(")", ', type: "event_type")') + TO)
@@ -394,7 +394,7 @@ def filling_buffer(rule):
 def full_state(rule):
     source = FROM + ".partition_by(k).window(2).aggregate(pad: last(pad))" + TO
     rule.deploy(source, state={"budget": "1MiB"})
-    rule.publish(*[{"k": k, "pad": "x" * 20000} for k in range(80)])
+    rule.publish(*[{"k": k, "pad": "x" * 4000} for k in range(300)])
     rule.expect("state_at_limit")
     rule.expect("state_overflow")
     rule.deploy(source.replace("window(2)", "window(1h)"))
@@ -403,6 +403,17 @@ def full_state(rule):
     rule.acknowledge("state_changed")
     rule.expect("state_overflow")
     rule.acknowledge("state_overflow")
+
+
+@scenario
+def marked_keys(rule):
+    """A key is rejected at the budget, so the running count of the next stream marks all of its keys."""
+    source = FROM + ".partition_by(k).debounce(1s)\nstream T = S.partition_by(site).aggregate(n: count())" + TO
+    rule.deploy(source, state={"budget": "64KiB"})
+    rule.publish([{"k": k, "site": 1} for k in range(500)])
+    rule.expect("results_incomplete", "stream T, aggregate: all keys are marked until the state is reset")
+    rule.cli("reset-state", f"{rule.name}/p", "--yes")
+    rule.expect_cleared("results_incomplete")
 
 
 @scenario

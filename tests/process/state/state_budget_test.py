@@ -209,3 +209,129 @@ def test_large_windows_match_a_sorted_list(tmp_path):
     for shape, rows in (("last: 3s", expected), ("3s", expected[2999::3000])):
         results, _ = simulate(tmp_path, program % shape, events, "--restart-every", "1700")
         assert [(r["m"], r["top"], r["d"]) for r in results] == rows
+
+
+# ---- One hostile device ----
+
+ROLLUP = ".window(3).aggregate(d: last(dev), n: count(), s: sum(v))"
+# Device 9 sends `s`, which lower() cannot process. Marks in the last operator would be permanent.
+OVER_LIMIT = {
+    "where": 'stream S = In.where(lower(s) != "x").partition_by(dev)' + ROLLUP,
+    "select": "stream S = In.select(dev, v, t: lower(s)).partition_by(dev)" + ROLLUP,
+    "steps": "stream S = In.where(slow(1, if dev == 9 then 30 else 0) == 1).partition_by(dev)" + ROLLUP,
+    "key": "stream S = In.partition_by(lower(s))" + ROLLUP,
+    "own-key": KEYED + '.where(lower(s) != "x")' + ROLLUP,
+    "unpartitioned": 'stream S = In.where(lower(s) != "x")' + ROLLUP,
+    "unnest": "stream S = In.unnest([{t: lower(s)}]).partition_by(dev)" + ROLLUP,
+    "process": "fn f():\n    emit T(dev: dev, v: v, t: lower(s))\nstream S = In.process(f()).partition_by(dev)"
+    + ROLLUP,
+    "merge": 'stream S = merge(In.where(lower(s) != "x"), Never).partition_by(dev)' + ROLLUP,
+    "lookup": "stream S = In.lookup(Rows, s: lower(s)).partition_by(dev)" + ROLLUP,
+    "row": "stream Rows = In.select(dev, t: lower(s))\nstream S = In.lookup(Rows, dev: dev).where(Rows.t is not null)",
+    "distinct": "stream S = In.distinct([lower(s), ts]).partition_by(dev)" + ROLLUP,
+    "group": "stream S = In.window(3s).partition_by(lower(s)).aggregate(n: count())",
+    "latest": "stream S = In.window(latest_by: lower(s), keep: 1h).aggregate(n: count())",
+    "sequence": 'stream S = In where lower(s) != "x" as a -> In as b .partition_by(dev).emit(v: a.v + b.v)',
+    "sequence-key": "stream S = In as a -> In as b .partition_by(lower(s)).emit(v: a.v + b.v)",
+}
+for name, first in {
+    "stream": '.where(lower(s) != "x")',
+    "argument": ".window(2).aggregate(dev, v: sum(len(lower(s))))",
+    "while": ".window(while: [lower(s), v % 2]).aggregate(dev, v: count())",
+    "prev": ".emit(dev, v, t: prev(lower(s)))",
+    "changed": ".changed(lower(s), v)",
+    "alarm": '.alarm(when: lower(s) != "x" and v % 2 == 0)',
+}.items():
+    OVER_LIMIT[name] = f"stream A = In.partition_by(dev){first}\nstream S = A.partition_by(dev)" + ROLLUP
+
+
+@pytest.mark.parametrize("clock", SOURCES)
+@pytest.mark.parametrize("name", OVER_LIMIT)
+def test_an_input_at_a_limit_is_rejected_instead_of_marking_other_keys(tmp_path, name, clock):
+    program = SLOW + SOURCES[clock] + OVER_LIMIT[name]
+    events = [{"ts": 500 * n + 1, "dev": n % 3, "s": f"D{n % 3}", "v": n} for n in range(40)]
+    exact, _ = simulate(tmp_path, program, events)
+    events.insert(10, {"ts": 4600, "dev": 9, "s": "A" * 70000, "v": 0})
+    results, report = simulate(tmp_path, program + "\nstream Other = In.where(dev == 9).emit(dev)", events, "--standby")
+    assert exact and [r for r in results if r.get("event_type") != "Other"] == exact
+    assert len(results) == len(exact) + 1 and "exceeded a limit" in report
+
+
+def test_a_result_at_a_limit_continues_and_marks_no_other_key(tmp_path):
+    program = SOURCES["arrival"] + "stream A = In.partition_by(dev).debounce(1s).emit(dev, t: lower(s))\n"
+    program += "stream S = A.partition_by(dev).aggregate(dev, n: count(), named: count(t))"
+    events = [{"ts": 0, "dev": 9, "s": "A" * 70000}, {"ts": 1, "dev": 1, "s": "a"}]
+    results, report = simulate(tmp_path, program, events)
+    assert [(r["dev"], r["n"], r["named"], "_incomplete" in r) for r in results] == [(9, 1, 0, False), (1, 1, 1, False)]
+    assert "stream=A evaluations=1 " in report
+
+
+STORING = {
+    "alarm": KEYED + ".alarm(when: v > 0, clear: v < 0)",
+    "debounce": KEYED + ".debounce(1m)",
+    "delay": "stream S = In.delay(1m)",
+    "events": KEYED + ".window(1m)",
+    "last": KEYED + ".window(1m).aggregate(dev, pad: last(pad))",
+    "collect": KEYED + ".window(1m, sliding: 30s).aggregate(dev, n: len(collect(pad)))",
+    "prev": KEYED + ".emit(dev, same: prev(pad) == pad)",
+    "changed": KEYED + ".changed()",
+    "sequence": "stream S = In as a -> In as b .partition_by(dev).within(1m).emit(dev: a.dev)",
+    "loop": "stream S = In+ as a -> In where v < 0 as b .partition_by(dev).within(1m).emit(dev: b.dev, all: a)",
+    "join": "stream A = In.where(v > 0)\nstream B = In.where(v < 0)\nstream S = join(A, B).on(dev).window(1m)",
+    "key": "stream S = In.partition_by(pad ?? dev).alarm(when: v > 0, clear: v < 0).emit(dev, transition)",
+}
+
+
+@pytest.mark.parametrize("size", (20000, 70000))
+@pytest.mark.parametrize("name", STORING)
+def test_large_events_with_new_keys_do_not_displace_other_devices(tmp_path, name, size):
+    program = SOURCES["arrival"] + STORING[name]
+    events = [{"ts": 1000 + 2 * dev + (v < 0), "dev": f"real{dev}", "v": v} for dev in range(30) for v in (1, -1)]
+    exact, _ = simulate(tmp_path, program, events)
+    flood = [{"ts": n, "dev": f"odd{n}", "v": 1, "pad": f"{n:0{size}}"} for n in range(1500000 // size)]
+    results, report = simulate(tmp_path, program, flood + events, "--state-budget", "1MiB")
+    assert exact and [r for r in results if "real" in json.dumps(r)] == exact and "reached limits" in report
+    flags = ("--state-budget", "1MiB", "--standby", "--restart-every", "17")
+    assert simulate(tmp_path, program, flood + events, *flags)[0] == results
+
+
+def test_alarms_lose_their_largest_stored_events_first(tmp_path):
+    sizes = random.Random(3).sample(range(2000, 3000), 22) + [10] * 20
+    events = [{"ts": dev, "dev": dev, "pad": "x" * size} for dev, size in enumerate(sizes)]
+    program = "stream S = R.partition_by(dev).alarm(clear_for: 1m).where(not active)"
+    results, report = simulate(tmp_path, program, events, "--state-budget", "70KiB")
+    lost = [sizes[r["dev"]] for r in results if "pad" not in r]
+    assert len(results) == 42 and lost and sorted(lost) == sorted(sizes)[-len(lost) :]
+    assert f" rejected={len(lost)} " in report and not any("_incomplete" in r for r in results)
+
+
+@pytest.mark.parametrize("upstream", ("", ".emit(*)"))
+def test_an_alarm_reduces_only_events_above_64_kib(tmp_path, upstream):
+    fields = {"dev": 1, "unit": "C", "inner": {"t": 90, "other": 1}}
+    events = [{"ts": 0, **fields, "dev": size, "pad": "x" * size} for size in (65400, 65537)]
+    program = f"stream S = R{upstream}.partition_by(dev).alarm(when: inner.t > 80)"
+    (whole, reduced), report = simulate(tmp_path, program, events)
+    assert {name: whole[name] for name in events[0]} == events[0]
+    assert {name: reduced.get(name) for name in fields} == {"dev": 65537, "unit": None, "inner": {"t": 90}}
+    assert "pad" not in reduced and "events_reduced=1 " in report
+
+
+def test_large_events_in_a_shared_window_leave_the_small_ones(tmp_path):
+    events = [{"ts": n, "pad": "x" * (30000 if n % 2 else 10)} for n in range(100)]
+    results, _ = simulate(tmp_path, "stream S = R.window(1m)", events, "--state-budget", "1MiB")
+    assert [r["ts"] for r in results if r["ts"] % 2 == 0] == list(range(0, 100, 2))
+    assert len(results) < 100 and all("_incomplete" in r for r in results)
+
+
+def test_large_events_in_a_reorder_buffer_do_not_force_the_watermark(tmp_path):
+    program = SOURCES["event"].replace("ts)", "ts, allowed_lateness: 1m)") + KEYED + ".window(1)" + SUMS
+    events = [{"ts": n, "dev": n, "v": 1, "pad": "x" * 70000} for n in range(30)]
+    results, report = simulate(tmp_path, program, events, "--state-budget", "1MiB", "--restart-every", "7")
+    assert [(r["dev"], "_incomplete" in r) for r in results] == [(n, False) for n in range(30)]
+    assert "watermark_forced" not in report
+
+
+def test_an_input_at_a_limit_becomes_a_dead_letter(tmp_path):
+    program = SOURCES["event"].replace("ts)", 'ts, dead_letter: "dead")') + OVER_LIMIT["where"]
+    event = {"ts": 1, "dev": 9, "s": "A" * 70000}
+    assert simulate(tmp_path, program, [event])[0] == [{"type": "R", **event}]

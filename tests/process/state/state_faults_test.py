@@ -155,14 +155,14 @@ def test_standby_rejects_the_same_keys_and_a_larger_budget_keeps_the_state():
         '.aggregate(seq: last(seq), sum: count(), size: len(last(pad))).where(seq >= 100).to(mq, topic: "out/fives", qos: 2)'
     )
     with Cluster(coordinators=1, workers=2) as cluster:
-        deploy(cluster, program, state={"budget": "4MiB"})
+        deploy(cluster, program, state={"budget": "171KiB"})
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, [])
         wait_in_sync(cluster)
         primary = cluster.worker(placement_of(cluster)[0])
 
         def publish(dev, seq):
             source.client.publish(
-                "big/0", json.dumps({"dev": dev, "seq": seq, "pad": "x" * 100000}), qos=1
+                "big/0", json.dumps({"dev": dev, "seq": seq, "pad": "x" * 4000}), qos=1
             ).wait_for_publish(30)
 
         for dev in range(60):
@@ -172,7 +172,7 @@ def test_standby_rejects_the_same_keys_and_a_larger_budget_keeps_the_state():
             pipelines = [{"name": "p", "source": program, "state": {"budget": budget}}]
             return cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": pipelines})
 
-        assert "budget_bytes=4194304" in primary.process.wait_line(" state_budget_reached ")
+        assert "budget_bytes=175104" in primary.process.wait_line(" state_budget_reached ")
         publish(0, 100)
         assert results.wait_distinct(1)
         wait_until(
