@@ -120,6 +120,13 @@ static void finish_load(const struct history_replay *replay, uint32_t route, uin
             (void)pipeline_mark_loaded(replay->pipeline, i);
 }
 
+static void pause_load(const struct history_replay *replay, uint32_t route)
+{
+    for (uint32_t i = 0; i < pipeline_tables_count(replay->pipeline); i++)
+        if (pipeline_table_reads(replay->pipeline, i, TABLES_LOADABLE, route))
+            (void)pipeline_mark_partial(replay->pipeline, i);
+}
+
 static void apply_to_connection(struct history_replay *replay, const struct history_record *record)
 {
     uint32_t subscription = find_subscription(replay, record);
@@ -141,6 +148,8 @@ static void apply_to_connection(struct history_replay *replay, const struct hist
                                  record->time_ms, record->number);
     else if (record->kind == HISTORY_ROWS_END)
         finish_load(replay, route, record->number);
+    else if (record->kind == HISTORY_ROWS_PAUSE)
+        pause_load(replay, route);
     else if (record->kind == HISTORY_PARTITIONS)
         pipeline_report_partitions(replay->pipeline, route, (struct partition_report){record->payload, record->number},
                                    replay->now_ms);
@@ -187,6 +196,7 @@ int history_replay_apply(struct history_replay *replay, const struct history_rec
     case HISTORY_MESSAGE:
     case HISTORY_ROWS:
     case HISTORY_ROWS_END:
+    case HISTORY_ROWS_PAUSE:
     case HISTORY_LISTENING:
     case HISTORY_PARTITIONS: apply_to_connection(replay, record); break;
     }
@@ -198,7 +208,8 @@ struct text history_replay_missing_table(const struct history_replay *replay)
 {
     for (uint32_t table = 0; table < pipeline_tables_count(replay->pipeline); table++)
         for (uint32_t route = 0; route < replay->count; route++)
-            if (pipeline_table_reads(replay->pipeline, table, TABLES_UNLOADED, route))
+            if (pipeline_table_reads(replay->pipeline, table, TABLES_UNLOADED, route) &&
+                !pipeline_table(replay->pipeline, table).is_partial)
                 return pipeline_table(replay->pipeline, table).name;
     return TEXT("");
 }

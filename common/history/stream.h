@@ -28,6 +28,7 @@ enum history_record_kind {
     HISTORY_RESTART = 12, /* The pipeline was down since the previous record. */
     HISTORY_PARTITIONS = 13, /* `payload` and `number` are the fields of a struct partition_report. */
     HISTORY_ALARM_REMOVED = 14, /* `topic` is the name of the alarm's stream, and `payload` is its key as JSON. */
+    HISTORY_ROWS_PAUSE = 15, /* The connector's lookup tables are partial until HISTORY_ROWS_END. */
 };
 
 enum history_gap {

@@ -64,7 +64,7 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
                                                                             : LIMIT_BODY_BATCH_BYTES_MAX;
     bool has_headers = (head.flags & FLAG_HEADERS) != 0;
     if (has_headers) limit += LIMIT_BODY_BATCH_BYTES_MAX + (uint32_t)sizeof(uint32_t);
-    if (head.kind > INPUT_PARTITIONS || head.flags >= FLAG_UNQUEUED << 1 || head.topic_bytes > UINT16_MAX ||
+    if (head.kind > INPUT_SEEN || head.flags >= FLAG_UNQUEUED << 1 || head.topic_bytes > UINT16_MAX ||
         head.payload_bytes > limit)
         return INPUT_CORRUPT;
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||

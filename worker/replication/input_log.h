@@ -28,7 +28,9 @@ enum input_kind {
     /* A stored message for lookup tables. The low byte of `position.offset` is the engine's enum table_scope. The other
      * bytes are the wall-clock time that identifies the load. */
     INPUT_ROWS = 5,
-    INPUT_TABLE_LOADED = 6, /* `position.offset` is the index of a lookup table that is now complete. */
+    /* `position.offset` is the index of a lookup table that is now complete. If `subscription` is 1, it is only
+     * partial, and the channel may load more rows between later inputs. */
+    INPUT_TABLE_LOADED = 6,
     /* The channel's outputs up to `number` are delivered. `payload` is connection.recovery_hint or empty, and
      * `position.offset` is connection.sink_state. */
     INPUT_SETTLED = 7,
@@ -76,13 +78,14 @@ enum input_kind {
     /* The struct partition_report of the channel's source. `payload` has its partitions, and `position.offset` its
        time. */
     INPUT_PARTITIONS = 34,
+    INPUT_SEEN = 35, /* `payload` replaces a set of topics. See worker/runtime/seen_topics.c. */
 };
 enum member_change {
     MEMBER_ADDED = 0, /* `topic` is its pipeline id. It is behind from the time `number` on. */
     MEMBER_REMOVED = 1,
     MEMBER_BEHIND = 2, /* Later inputs wait in the input backlog. The engine's time is `number`. */
     MEMBER_FROZEN = 3, /* It takes no more inputs, unless MEMBER_BEHIND follows. */
-    MEMBER_FETCHED = 4, /* It has received the retained messages of the filters in `payload`. */
+    MEMBER_FETCHED = 4, /* It has the first retained messages of the filters in `payload`. */
     MEMBER_FLUSHED = 5, /* The engine processes the events that wait for the watermark. */
     /* Adds to the member's retained messages. `payload` has an INPUT_RETAINED record with the content of each, whose
      * `position.offset` is the sequence number of the input that precedes it in the input backlog. */

@@ -330,6 +330,7 @@ void channel_continue(struct channel *channel)
 {
     channel_adopt_retired(channel, true);
     if (channel->data->must_subscribe) {
+        retained_on_subscribe(channel, SUBSCRIBE_EDIT);
         channel_subscribe(channel);
         return;
     }
@@ -366,6 +367,7 @@ void channel_on_connected(void *self, bool has_session)
     channel->data->has_been_up = true;
     tables_on_connected(channel, has_session);
     fed_channels_on_connected(channel, has_session);
+    retained_on_subscribe(channel, has_session ? SUBSCRIBE_RESUMED_SESSION : SUBSCRIBE_NEW_SESSION);
     channel_subscribe(channel);
 }
 /* Handles the end of an established connection and checks for a session takeover. */

@@ -49,7 +49,7 @@ void drops_watch(struct channel *channel)
     if (!instance->thread->watches_drops || !channel->has_inputs || channel->is_retired || drops == NULL) return;
     if (channel->class->source->drops_topic == NULL || uv_now(&instance->thread->loop) < drops->watch_at_ms) return;
     /* Lookup tables go first, in case the broker limits the number of connections. */
-    if (data->phase != CHANNEL_READY || data->load.phase != LOAD_IDLE || data->load.error != NULL) return;
+    if (data->phase != CHANNEL_READY || data->load.phase > LOAD_TRAILING || data->load.error != NULL) return;
     OWNED(text_builder) why = {0};
     struct text topic = text_of(channel->class->source->drops_topic);
     struct load_request request = {.connection = data->connection,

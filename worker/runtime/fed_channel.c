@@ -64,6 +64,7 @@ static void enter_ready(struct channel *fed)
     if (!member->has_missed_updates && member->fetched != NULL) return;
     if (member->has_missed_updates) {
         member_change(member, MEMBER_FETCHED, bytes_of("", 0));
+        (void)seen_close(fed, SEEN_MESSAGES);
         tables_on_connected(fed, false);
         member_set_missed_updates(member, false);
     }
@@ -85,7 +86,7 @@ void fed_channels_update(struct instance *instance)
     else
         channel_enter(fed, CHANNEL_DOWN);
     const char *error = !is_source_up ? source->data->health.error : refusal.length > 0 ? refusal.data : NULL;
-    bool is_fetching = instance->data->retained.phase != FETCH_DONE;
+    bool is_fetching = instance->data->retained.is_first_batch;
     if (error == NULL && (!is_up || is_fetching || !instance->data->is_start_committed)) return;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (instance->channels[i]->is_fed) report(instance->channels[i], error, refusal.length > 0);

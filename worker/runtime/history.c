@@ -237,7 +237,7 @@ static bool skips_backlog(const struct log_position *at, const struct input_reco
     return record->member == at->member &&
            (kind == INPUT_ROWS || kind == INPUT_ROWS_END || kind == INPUT_EVENT || kind == INPUT_ALARM_REMOVED ||
             kind == INPUT_STATE || (kind == INPUT_RESTART && !record->is_broadcast) ||
-            is_change(record, MEMBER_RETAINED));
+            (kind == INPUT_TABLE_LOADED && record->subscription != 0) || is_change(record, MEMBER_RETAINED));
 }
 
 static void put_at_cursor(const struct history_reader *r, const struct sources *sources,
@@ -253,6 +253,8 @@ static void put_at_cursor(const struct history_reader *r, const struct sources *
     } else if (record->kind == INPUT_EVENT || record->kind == INPUT_ALARM_REMOVED) {
         out.kind = record->kind == INPUT_EVENT ? HISTORY_EVENT : HISTORY_ALARM_REMOVED;
         put(r, out);
+    } else if (record->kind == INPUT_TABLE_LOADED) {
+        put_for_channel(r, sources, record, (struct history_record){.kind = HISTORY_ROWS_PAUSE});
     } else {
         out.kind = record->kind == INPUT_ROWS ? HISTORY_ROWS : HISTORY_ROWS_END;
         out.detail = HISTORY_RETAINED;

@@ -37,8 +37,10 @@ static bool process(struct channel *channel, const struct connection_message *me
     struct instance *instance = channel->instance;
     if (UNLIKELY(message->is_probe)) return true;
     if (UNLIKELY(message->is_stored) && instance->is_carrier) return true; /* Members fetch these for themselves. */
+    if (UNLIKELY(message->is_retained) && retained_is_outdated(channel, message)) return false;
     if (instance->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
         return false;
+    seen_note(channel, message->topic, message->payload);
     if (instance->is_carrier || UNLIKELY(instance_is_behind(instance))) {
         feed_broadcast(instance->feed, record_of(channel, message));
     } else {

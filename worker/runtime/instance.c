@@ -259,8 +259,8 @@ static void close_timers(struct instance *instance)
     uv_close((uv_handle_t *)&instance->data->timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->listening.timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->due, on_timer_closed);
-    tables_stop(instance, on_timer_closed);
     retained_stop(instance, on_timer_closed);
+    tables_stop(instance, on_timer_closed);
 }
 
 /* The log's timer stays open for the next instance, so the edit calls instance_release in its place. */
@@ -596,9 +596,9 @@ static void retry_refused_filters(const struct instance *instance)
 
 static void start_feeding(struct instance *instance)
 {
-    if (!instance->is_member) return;
-    retry_refused_filters(instance);
+    if (instance->is_member) retry_refused_filters(instance);
     retained_start(instance, !instance->handoff.has_started);
+    if (!instance->is_member) return;
     instance->data->is_start_committed = !replication_is_deferring(instance->replication);
     if (!instance->data->is_start_committed) defer_start(instance_source(instance));
     fed_channels_update(instance);

@@ -14,6 +14,14 @@ static void flush_engine(struct instance *instance)
     activity_end();
 }
 
+static void add_retained(struct member *member, struct bytes messages)
+{
+    struct input_record record;
+    bytes_buffer_append(&member->retained, messages.data, messages.length);
+    while (member->instance != NULL && input_record_read(&messages, &record) == INPUT_FOUND)
+        seen_note(instance_source(member->instance), record.topic, record.payload);
+}
+
 bool feed_apply_change(struct feed *feed, const struct input_record *record)
 {
     struct member *member = feed_member(feed, record->member);
@@ -38,7 +46,7 @@ bool feed_apply_change(struct feed *feed, const struct input_record *record)
         return true;
     case MEMBER_RETAINED:
         if (member->number == 0 || !member->cursor.is_behind) return false;
-        bytes_buffer_append(&member->retained, record->payload.data, record->payload.length);
+        add_retained(member, record->payload);
         return true;
     case MEMBER_FLUSHED:
         if (member->instance != NULL) flush_engine(member->instance);
@@ -141,6 +149,7 @@ static void share_message(struct feed *feed, const struct input_record *record)
         if (member->filters_hash != filters_hash) filter = instance_match(instance, record->topic);
         filters_hash = member->filters_hash;
         if (filter == NULL) continue;
+        seen_note(instance_source(instance), record->topic, record->payload);
         member->uncounted_inputs++;
         member->last_message_wall_ms = record->number;
         member->is_touched = true;

@@ -65,6 +65,7 @@ static int apply_input(struct instance *instance, const struct input_record *rec
         const struct channel *channel = instance->channels[record->channel];
         struct connection_message message = input_record_message(record);
         if (!channel->class->source->progress->advance(channel->data->progress, &message)) return 0;
+        seen_note(channel, record->topic, record->payload);
     }
     if (is_message || record->is_broadcast) {
         feed_apply_input(instance->feed, record);
@@ -108,6 +109,7 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     case INPUT_STATE: return apply_state(instance, record, why);
     case INPUT_LETTER: return apply_letter(channel, record);
     case INPUT_SERIES: instance->data->last_output_id = (struct output_id){.series = record->number}; return 0;
+    case INPUT_SEEN: return seen_read(instance, record->payload) ? 0 : ERR_PROTOCOL;
     case INPUT_RETAINED: return cursor_take_retained(instance, now_ms) ? 0 : ERR_PROTOCOL;
     case INPUT_MESSAGE:
     case INPUT_CLOCK:

@@ -1,42 +1,63 @@
-/* Fetches the retained messages for a member's new filters. The carrier's session delivers none, because they would
+/* Passes each retained message to a rule once, and never after a newer message of its topic. A broker may send them in
+ * batches, so seen_topics.c records the topics of the rule's messages until the last pause has passed.
+ *
+ * A member fetches the retained messages of its new filters. The carrier's session delivers none, because they would
  * reach the other members too. They are logged as part of the member's state, and wait there until its cursor reaches
- * the position of the fetch. A newer retained value therefore never overtakes the queued inputs. */
+ * their position. The engine waits for the first batch, which has the position at which the fetch started. Later ones
+ * follow the inputs that have arrived so far.
+ *
+ * Any other pipeline receives them through its own subscription, and requests them again if its connection ends. */
 #include <inttypes.h>
 
-#include "common/base/limits.h"
 #include "common/base/map.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 #include "worker/runtime/runtime.h"
 
-#define ATTEMPTS_MAX 3u
-#define RETRY_MS 250u
 #define POLL_MS 20u
+#define IDLE_POLL_MS 100u
+#define OWN_POLL_MS 1000u
+#define LIVE_COPY_MS 500u /* How long a late message waits for the copy that the carrier may be about to receive. */
 #define SLICE_BYTES (256u << 10)
-#define COMPARED_INPUTS_MAX 65536u /* Limits how long drop_queued blocks the thread. */
+#define COMPARED_INPUTS_MAX 65536u /* Limits how long take_first_batch blocks the thread. */
 
 /* ---- Filters ---- */
 
-/* True if a fetched filter covers `filter`, which can also be a topic. */
-static bool is_fetched(const struct member *member, struct text filter)
+/* True if one of the lines of `filters` covers `filter`, which can also be a topic. */
+static bool is_covered(const char *filters, struct text filter)
 {
-    struct text fetched;
-    for (struct text rest = text_of(member->fetched); rest.length > 0;) {
-        (void)text_cut(rest, '\n', &fetched, &rest);
-        if (topic_filter_covers(fetched, filter)) return true;
+    struct text line;
+    for (struct text rest = text_of(filters); rest.length > 0;) {
+        (void)text_cut(rest, '\n', &line, &rest);
+        if (topic_filter_covers(line, filter)) return true;
     }
     return false;
 }
 
-/* Returns the filters that need a fetch. The caller frees the array. */
-static struct text *missing_filters(const struct instance *instance, uint32_t *count)
+static struct seen_topics *seen_of(const struct instance *instance)
+{
+    return &instance_source(instance)->data->seen[SEEN_MESSAGES];
+}
+
+/* True if the member may still lack retained messages for the filter or topic. */
+static bool is_pending(const struct instance *instance, struct text filter)
+{
+    const struct seen_topics *seen = seen_of(instance);
+    return !is_covered(instance->member->fetched, filter) ||
+           (seen->phase != SEEN_CLOSED && !is_covered(seen->complete, filter));
+}
+
+/* Returns the filters that need a fetch, and sets *has_new if one has had no first batch. The caller frees the array.
+ */
+static struct text *pending_filters(const struct instance *instance, uint32_t *count, bool *has_new)
 {
     const struct source_session *session = &instance_source(instance)->data->session;
     struct text *filters = mem_zalloc_array(session->filters_count, sizeof *filters);
-    *count = 0;
-    for (const struct connection_filter *at = session->filters; at < session->filters + session->filters_count; at++)
-        if (!at->skips_stored && !at->has_read_stored && !is_fetched(instance->member, text_of(at->filter)))
-            filters[(*count)++] = text_of(at->filter);
+    for (const struct connection_filter *at = session->filters; at < session->filters + session->filters_count; at++) {
+        if (at->skips_stored || at->has_read_stored || !is_pending(instance, text_of(at->filter))) continue;
+        filters[(*count)++] = text_of(at->filter);
+        *has_new |= !is_covered(instance->member->fetched, text_of(at->filter));
+    }
     return filters;
 }
 
@@ -50,28 +71,7 @@ static void record_fetched(const struct instance *instance)
         member_change(instance->member, MEMBER_FETCHED, bytes_of(text_builder_cstr(&list), list.length));
 }
 
-/* ---- Reading ---- */
-
-static void on_timer(uv_timer_t *timer);
-
-static void on_message(void *self, const struct connection_message *message)
-{
-    const struct instance *instance = self;
-    struct retained_fetch *fetch = &instance->data->retained;
-    struct bytes payload = message->payload;
-    if (is_fetched(instance->member, message->topic)) return;
-    /* The engine rejects the payload at this length too. */
-    if (payload.length > LIMIT_BODY_BATCH_BYTES_MAX) payload.length = LIMIT_BODY_BATCH_BYTES_MAX;
-    input_record_write(&fetch->records, &(struct input_record){.kind = INPUT_RETAINED,
-                                                               .is_retained = true,
-                                                               .position.offset = fetch->after,
-                                                               .topic = message->topic,
-                                                               .headers = message->headers,
-                                                               .payload = payload});
-    if (fetch->records.length <= LIMIT_TABLE_LOAD_BYTES_MAX) return;
-    fetch->attempts = ATTEMPTS_MAX;
-    fetch->loader->cancel(fetch->loader, "they exceed 256 MiB");
-}
+/* ---- The fetch of a member ---- */
 
 static struct text message_key(const struct input_record *record, struct text_builder *key)
 {
@@ -81,130 +81,245 @@ static struct text message_key(const struct input_record *record, struct text_bu
     return text_builder_view(key);
 }
 
-/* Drops the fetched messages that the carrier has received too, because the input backlog delivers them.
- * An input before the position of the fetch does not count, because another value may have followed it. */
-static void drop_queued(struct instance *instance)
+/* Collects the messages that the carrier has received, because the input backlog delivers them. An input
+ * before the position of the fetch does not count, because another value may have followed it. */
+static void find_queued(struct instance *instance, struct map *queued)
 {
-    OWNED(map) queued = {0};
     OWNED(text_builder) key = {0};
-    OWNED(bytes_buffer) fetched = instance->data->retained.records;
     const struct cursor *cursor = &instance->member->cursor;
     uint64_t end = instance->feed->backlog.records.count, sequence;
     uint64_t index = end - cursor->index > COMPARED_INPUTS_MAX ? end - COMPARED_INPUTS_MAX : cursor->index;
     struct input_record record;
-    instance->data->retained.records = (struct bytes_buffer){0};
-    while (fetched.length > 0 && index < end && backlog_read(instance->feed, NULL, index++, &record, &sequence) == 0)
-        if (record.kind == INPUT_MESSAGE && record.is_retained && sequence > instance->data->retained.after)
-            (void)map_put(&queued, message_key(&record, &key), instance);
-    for (struct bytes rest = bytes_buffer_view(&fetched); input_record_read(&rest, &record) == INPUT_FOUND;)
-        if (map_get(&queued, message_key(&record, &key)) == NULL)
-            input_record_write(&instance->data->retained.records, &record);
-}
-
-static void on_done(void *self, const char *error)
-{
-    struct instance *instance = self;
-    struct retained_fetch *fetch = &instance->data->retained;
-    fetch->loader = NULL;
-    if (fetch->on_closed != NULL) {
-        bytes_buffer_free(&fetch->records);
-        uv_close((uv_handle_t *)&fetch->timer, fetch->on_closed);
-        return;
+    while (index < end && backlog_read(instance->feed, NULL, index++, &record, &sequence) == 0) {
+        if (sequence <= instance->data->retained.after || !member_reads(instance->member, &record)) continue;
+        (void)topic_set_add(&seen_of(instance)->topics, record.topic);
+        (void)map_put(queued, message_key(&record, &key), instance);
     }
-    fetch->phase = error != NULL && fetch->attempts < ATTEMPTS_MAX ? FETCH_WAITING : FETCH_LOGGING;
-    if (fetch->phase == FETCH_WAITING)
-        bytes_buffer_free(&fetch->records);
-    else if (error != NULL && condition_count(instance, CONDITION_INPUTS_LOST, 1))
-        condition_observe(instance, CONDITION_INPUTS_LOST, "check the broker's access rules and connection limit",
-                          "the retained messages could not be read: %s", error);
-    drop_queued(instance);
-    (void)uv_timer_start(&fetch->timer, on_timer, fetch->phase == FETCH_WAITING ? RETRY_MS : 0, 0);
 }
 
-static void start_attempt(struct instance *instance)
+/* The filters count as fetched from here on, so a successor treats the messages that are not logged yet as late. */
+static void take_first_batch(struct instance *instance)
 {
-    OWNED(text_builder) why = {0}, id = {0};
-    struct retained_fetch *fetch = &instance->data->retained;
-    const struct channel *source = instance_source(instance);
-    text_append_format(&id, "%s-retained", source->data->session.id);
-    struct load_request request = {.connection = channel_peer(source),
-                                   .session_id = text_builder_cstr(&id),
-                                   .on_message = on_message,
-                                   .on_done = on_done,
-                                   .self = instance};
-    struct text *filters = missing_filters(instance, &request.filters_count);
-    request.filters = filters;
-    fetch->phase = FETCH_READING;
-    fetch->attempts++;
-    fetch->loader = source->class->source->load(&request, &why);
-    free(filters);
-    if (fetch->loader == NULL) on_done(instance, text_builder_cstr(&why));
+    OWNED(map) queued = {0};
+    OWNED(text_builder) key = {0};
+    OWNED(topic_set) taken = {0};
+    struct retained_fetch *retained = &instance->data->retained;
+    OWNED(bytes_buffer) fetched = fetch_take(retained->fetch);
+    struct input_record record;
+    find_queued(instance, &queued);
+    for (struct bytes rest = bytes_buffer_view(&fetched); input_record_read(&rest, &record) == INPUT_FOUND;) {
+        bool is_wanted =
+            is_covered(instance->member->fetched, record.topic)
+                ? is_pending(instance, record.topic) && !topic_set_has(&seen_of(instance)->topics, record.topic)
+                : map_get(&queued, message_key(&record, &key)) == NULL;
+        if (topic_set_add(&taken, record.topic) && is_wanted) input_record_write(&retained->batch, &record);
+    }
+    seen_log(instance_source(instance), SEEN_MESSAGES);
+    record_fetched(instance);
 }
-
-/* ---- Logging ---- */
 
 static void log_slice(struct instance *instance)
 {
-    struct retained_fetch *fetch = &instance->data->retained;
-    struct bytes rest = bytes_buffer_view(&fetch->records), logged;
+    OWNED(bytes_buffer) slice = {0};
+    struct retained_fetch *retained = &instance->data->retained;
+    struct bytes rest = bytes_buffer_view(&retained->batch), logged;
     struct input_record record;
-    INVARIANT(bytes_cut(&rest, fetch->logged_bytes, &logged));
-    struct bytes slice = rest;
-    while (slice.length - rest.length < SLICE_BYTES && input_record_read(&rest, &record) == INPUT_FOUND) continue;
-    slice.length -= rest.length;
-    if (slice.length > 0) member_change(instance->member, MEMBER_RETAINED, slice);
-    fetch->logged_bytes += slice.length;
+    INVARIANT(bytes_cut(&rest, retained->logged_bytes, &logged));
+    for (size_t length = rest.length;
+         length - rest.length < SLICE_BYTES && input_record_read(&rest, &record) == INPUT_FOUND;) {
+        if (!retained->is_first_batch &&
+            !(is_pending(instance, record.topic) && topic_set_add(&seen_of(instance)->topics, record.topic)))
+            continue;
+        record.kind = INPUT_RETAINED;
+        record.is_retained = true;
+        record.position.offset = retained->is_first_batch ? retained->after : instance->feed->backlog.last;
+        input_record_write(&slice, &record);
+    }
+    if (slice.length > 0) {
+        member_fall_behind(instance->member, timekeeping_peek(instance));
+        member_change(instance->member, MEMBER_RETAINED, bytes_buffer_view(&slice));
+    }
+    retained->logged_bytes = retained->batch.length - rest.length;
     if (rest.length > 0) return;
-    record_fetched(instance);
-    bytes_buffer_free(&fetch->records);
-    fetch->phase = FETCH_DONE;
+    bytes_buffer_free(&retained->batch);
+    retained->logged_bytes = 0;
+    if (!retained->is_first_batch) return;
+    retained->is_first_batch = false;
     instance->data->on_fetched(instance);
 }
 
-static void on_timer(uv_timer_t *timer)
+/* Returns true if the step has changed the state. */
+static bool step_fetch(struct instance *instance)
+{
+    struct retained_fetch *retained = &instance->data->retained;
+    struct fetch *fetch = retained->fetch;
+    uint64_t now_ms = uv_now(&instance->thread->loop);
+    /* A message that the broker has queued for the carrier may be the same as a fetched one. */
+    bool is_lagging =
+        channel_peer(instance_source(instance)) == NULL || (instance->feed->instance->data->health.backlog_samples & 1);
+    if (retained->batch.length == 0 || (is_lagging && !retained->is_first_batch))
+        retained->log_at_ms = now_ms + LIVE_COPY_MS;
+    if (retained->is_first_batch) {
+        if (fetch->phase == FETCH_FIRST_BATCH) return false;
+        if (retained->batch.length == 0) take_first_batch(instance);
+    } else if (retained->batch.length == 0) {
+        retained->batch = fetch_take(fetch);
+        if (retained->batch.length > 0 || fetch->phase != FETCH_ENDED) return false;
+        fetch_close(&retained->fetch);
+        return seen_close(instance_source(instance), SEEN_MESSAGES);
+    } else if (now_ms < retained->log_at_ms) {
+        return false;
+    }
+    log_slice(instance);
+    return true;
+}
+
+static void on_fetch_timer(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
-    const struct retained_fetch *fetch = &instance->data->retained;
-    if (instance_is_closing(instance)) return;
-    bool is_logging = fetch->phase == FETCH_LOGGING && !primary_is_ahead(instance->replication, 0);
-    if (fetch->phase == FETCH_WAITING && channel_peer(instance_source(instance)) != NULL) {
-        start_attempt(instance);
-        return;
+    struct retained_fetch *retained = &instance->data->retained;
+    if (instance_is_closing(instance) || instance->member->is_frozen) return;
+    fetch_poll(retained->fetch);
+    if (retained->fetch->error != NULL && !retained->has_reported) {
+        retained->has_reported = true;
+        if (condition_count(instance, CONDITION_INPUTS_LOST, 1))
+            condition_observe(instance, CONDITION_INPUTS_LOST,
+                              "check the broker's access rules and connection limit; the worker keeps trying",
+                              "the retained messages could not be read: %s", retained->fetch->error);
     }
-    if (is_logging) log_slice(instance);
-    if (fetch->phase != FETCH_DONE) (void)uv_timer_start(timer, on_timer, is_logging ? 1 : POLL_MS, 0);
-    if (is_logging) instance_batch_end(instance);
+    bool has_changed = !primary_is_ahead(instance->replication, 0) && step_fetch(instance);
+    if (retained->fetch != NULL)
+        (void)uv_timer_start(timer, on_fetch_timer,
+                             has_changed                ? 1
+                             : retained->is_first_batch ? POLL_MS
+                                                        : IDLE_POLL_MS,
+                             0);
+    if (has_changed) instance_batch_end(instance);
 }
+
+static void stop_fetch(struct retained_fetch *retained)
+{
+    fetch_close(&retained->fetch);
+    bytes_buffer_free(&retained->batch);
+    retained->logged_bytes = 0;
+    (void)uv_timer_stop(&retained->timer);
+}
+
+static void start_fetch(struct instance *instance, bool is_first)
+{
+    struct retained_fetch *retained = &instance->data->retained;
+    struct member *member = instance->member;
+    uint32_t count = 0;
+    bool has_new = false, has_lost_record = member->fetched == NULL && instance->handoff.has_started;
+    /* Only the carrier's connection shows whether the session still exists. See fed_channels_on_connected. */
+    if (has_lost_record && !instance_source(instance->feed->instance)->data->has_been_up) return;
+    if (has_lost_record) record_fetched(instance);
+    struct text *filters = pending_filters(instance, &count, &has_new);
+    stop_fetch(retained);
+    if (count > 0) retained->fetch = fetch_open(instance_source(instance), filters, count);
+    free(filters);
+    if (has_new) {
+        if (member->fetched == NULL) member_change(member, MEMBER_FETCHED, bytes_of("", 0));
+        if (seen_of(instance)->phase == SEEN_CLOSED)
+            seen_open(instance_source(instance), SEEN_MESSAGES, member->fetched);
+        member_fall_behind(member, timekeeping_peek(instance));
+        if (!retained->is_first_batch) retained->after = is_first ? 0 : instance->feed->backlog.last;
+    } else {
+        record_fetched(instance);
+    }
+    retained->is_first_batch = has_new;
+    retained->has_reported = false;
+    if (count > 0)
+        (void)uv_timer_start(&retained->timer, on_fetch_timer, 0, 0);
+    else
+        (void)seen_close(instance_source(instance), SEEN_MESSAGES);
+}
+
+/* ---- A pipeline's own subscription ---- */
+
+static void close_own(const struct channel *channel)
+{
+    topic_set_free(&channel->data->retained.topics);
+    if (seen_close(channel, SEEN_MESSAGES)) replication_flush(channel->instance->replication);
+}
+
+static void on_own_timer(uv_timer_t *timer)
+{
+    const struct instance *instance = timer->data;
+    if (instance_is_closing(instance)) return;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel_data *data = instance->channels[i]->data;
+        if (data->seen[SEEN_MESSAGES].phase == SEEN_CLOSED) continue;
+        if (data->phase == CHANNEL_READY) data->retained.silent_ms += OWN_POLL_MS;
+        if (data->retained.silent_ms > LOAD_PAUSE_MS_MAX)
+            close_own(instance->channels[i]);
+        else
+            (void)uv_timer_start(timer, on_own_timer, OWN_POLL_MS, 0);
+    }
+}
+
+void retained_on_subscribe(const struct channel *channel, enum subscribe_cause cause)
+{
+    OWNED(text_builder) complete = {0};
+    struct instance *instance = channel->instance;
+    const struct source_session *session = &channel->data->session;
+    const struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];
+    if (instance->is_carrier || channel->is_retired || session->filters_count == 0 || !channel_may_pause(channel))
+        return;
+    bool is_interrupted = cause == SUBSCRIBE_RESUMED_SESSION && seen->phase == SEEN_RECEIVING;
+    bool has_new = cause != SUBSCRIBE_RESUMED_SESSION;
+    for (struct connection_filter *at = session->filters; at < session->filters + session->filters_count; at++) {
+        at->repeats_stored = is_interrupted && !at->skips_stored && !is_covered(seen->complete, text_of(at->filter));
+        has_new |= !at->was_subscribed;
+        if (at->was_subscribed && cause != SUBSCRIBE_NEW_SESSION) text_append_format(&complete, "%s\n", at->filter);
+    }
+    topic_set_free(&channel->data->retained.topics);
+    channel->data->retained = (struct own_retained){.cause = cause};
+    if (!is_interrupted && has_new) seen_open(channel, SEEN_MESSAGES, complete.data);
+    if (!is_interrupted && !has_new) close_own(channel);
+    replication_flush(instance->replication);
+    (void)uv_timer_start(&instance->data->retained.timer, on_own_timer, OWN_POLL_MS, 0);
+}
+
+/* A live message has the retain flag only if its filter skips the stored messages. */
+static bool was_sent_on_subscription(const struct channel *channel, const struct connection_message *message)
+{
+    const struct source_session *session = &channel->data->session;
+    for (uint32_t i = 0; !message->is_stored && i < session->filters_count; i++)
+        if (topic_matches(text_of(session->filters[i].filter), message->topic))
+            return !session->filters[i].skips_stored;
+    return message->is_stored;
+}
+
+bool retained_is_outdated(const struct channel *channel, const struct connection_message *message)
+{
+    struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];
+    struct own_retained *own = &channel->data->retained;
+    if (seen->phase == SEEN_CLOSED || !was_sent_on_subscription(channel, message)) return false;
+    bool is_first = topic_set_add(&own->topics, message->topic);
+    if (is_first) own->silent_ms = 0;
+    if (seen->phase == SEEN_OPEN) {
+        seen->phase = SEEN_RECEIVING;
+        seen_log(channel, SEEN_MESSAGES);
+    }
+    /* Some brokers keep the retain flag of other messages. A new subscription has one retained message per topic. */
+    bool may_be_live = own->cause == SUBSCRIBE_RESUMED_SESSION ? message->is_stored : !is_first;
+    bool needs_outputs = message->is_duplicate && !channel->instance->is_stateful;
+    return !may_be_live && !needs_outputs && topic_set_has(&seen->topics, message->topic);
+}
+
+/* ---- Starting and stopping ---- */
 
 void retained_start(struct instance *instance, bool is_first)
 {
-    struct retained_fetch *fetch = &instance->data->retained;
-    struct member *member = instance->member;
-    uint32_t count;
-    if (fetch->phase != FETCH_DONE || member->is_frozen) return;
-    bool has_lost_record = member->fetched == NULL && instance->handoff.has_started;
-    /* Only the carrier's connection shows whether the session still exists. See fed_channels_on_connected. */
-    if (has_lost_record && !instance_source(instance->feed->instance)->data->has_been_up) return;
-    free(missing_filters(instance, &count));
-    if (count == 0 || has_lost_record) {
-        record_fetched(instance);
-        return;
-    }
-    if (member->fetched == NULL) member_change(member, MEMBER_FETCHED, bytes_of("", 0));
-    member_fall_behind(member, timekeeping_peek(instance));
-    fetch->phase = FETCH_WAITING;
-    fetch->attempts = 0;
-    fetch->logged_bytes = 0;
-    fetch->after = is_first ? 0 : instance->feed->backlog.last;
-    (void)uv_timer_start(&fetch->timer, on_timer, 0, 0);
+    if (!instance->is_member)
+        (void)uv_timer_start(&instance->data->retained.timer, on_own_timer, OWN_POLL_MS, 0);
+    else if (!instance->member->is_frozen)
+        start_fetch(instance, is_first);
 }
 
 void retained_stop(struct instance *instance, uv_close_cb on_closed)
 {
-    struct retained_fetch *fetch = &instance->data->retained;
-    fetch->on_closed = on_closed;
-    if (fetch->loader != NULL)
-        fetch->loader->cancel(fetch->loader, "the pipeline stopped");
-    else
-        on_done(instance, NULL);
+    stop_fetch(&instance->data->retained);
+    uv_close((uv_handle_t *)&instance->data->retained.timer, on_closed);
 }

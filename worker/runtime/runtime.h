@@ -214,10 +214,44 @@ struct suspended_input { /* A message that needs another slice. It is part of th
 /* How much of a query's new result is in the state. */
 enum staging { STAGED_NONE = 0, STAGED_PARTIAL = 1, STAGED_COMPLETE = 2 };
 
+struct topic_set { /* Hashes of topics. A zeroed struct is empty. */
+    uint64_t *slots;
+    uint32_t count, capacity;
+};
+
+enum seen_kind {
+    SEEN_MESSAGES = 0, /* All messages, while a rule waits for retained ones. */
+    SEEN_DELETIONS = 1, /* Empty messages, while a lookup table is loading. The engine recognizes newer rows itself. */
+};
+/* SEEN_RECEIVING means that the channel's own subscription has delivered a retained message. */
+enum seen_phase { SEEN_CLOSED = 0, SEEN_OPEN = 1, SEEN_RECEIVING = 2 };
+
+struct seen_topics { /* See seen_topics.c. */
+    enum seen_phase phase;
+    char *complete; /* The filters whose retained messages had arrived before the set was opened, one per line. */
+    struct topic_set topics;
+};
+
+struct fetch { /* See fetch.c. */
+    enum { FETCH_FIRST_BATCH, FETCH_TRAILING, FETCH_ENDED } phase;
+    const struct channel *channel; /* NULL after fetch_close. */
+    struct instance *instance;
+    struct source_session wanted; /* Has only filters. */
+    struct loader *loader; /* Set during an attempt. */
+    struct bytes_buffer records; /* The messages since the last fetch_take, as INPUT_ROWS records. */
+    uint64_t hash; /* Identifies the result of a query. */
+    uint32_t failures;
+    uint64_t retry_at_ms; /* Loop time. */
+    bool has_paused, is_too_large;
+    bool is_interrupted; /* The channel was down during the current attempt. */
+    char *error; /* Why messages are missing, or NULL. */
+};
+
 struct table_load { /* The loading of table rows from one channel. See tables.c. */
     /* Inputs are paused in all phases after LOAD_POSTPONED. */
     enum {
         LOAD_IDLE,
+        LOAD_TRAILING, /* The first batch is applied, and the broker may send more. */
         LOAD_REFRESHING,
         LOAD_REFRESHED,
         LOAD_POSTPONED,
@@ -227,11 +261,10 @@ struct table_load { /* The loading of table rows from one channel. See tables.c.
     } phase;
     enum table_scope scope; /* The tables that are being loaded. */
     bool must_repeat; /* The channel may have missed updates since this load started. */
-    struct loader *loader; /* Set in LOAD_READING and LOAD_REFRESHING. */
+    struct fetch *fetch; /* NULL once it has ended. */
     uint64_t refresh_ms; /* The interval of a query, or 0. */
     uint64_t refresh_at_ms; /* Loop time. */
     uint64_t rows_hash; /* Identifies the result of a query that the tables contain, or is 0. */
-    uint64_t read_hash; /* The same for the result that is being read. */
     uint32_t attempts;
     uint64_t retry_at_ms; /* Loop time. */
     uint64_t backoff_ms; /* The minimum time between the end of this load and the next load. */
@@ -248,22 +281,31 @@ struct table_load { /* The loading of table rows from one channel. See tables.c.
 struct table_loads {
     bool is_active; /* Inputs and timers are paused. */
     uv_timer_t timer;
-    uint32_t loaders; /* The number of channels that have a loader. */
+    uint32_t loaders; /* The number of fetches that have a loader, including that of retained.c. */
     uv_close_cb on_closed; /* Set while the timer waits for loaders before it is closed. */
     uint64_t rejected; /* Invalid stored messages since the loads started. */
+    uint64_t added; /* Rows that the loads have added after their first batch. */
     uint64_t deleted; /* Rows that the loads have deleted since they started. */
     uint64_t incomplete; /* Number of times that a table failed to load. */
 };
 
 struct retained_fetch { /* The retained messages that a member requests for itself. See retained.c. */
-    enum { FETCH_DONE, FETCH_WAITING, FETCH_READING, FETCH_LOGGING } phase;
-    struct loader *loader; /* Set in FETCH_READING. */
-    uint32_t attempts;
-    uint64_t after; /* The sequence number of the queued input that the messages follow, or 0. */
-    struct bytes_buffer records; /* See MEMBER_RETAINED. */
+    struct fetch *fetch; /* NULL once all its messages are logged. */
+    bool is_first_batch; /* The engine waits until that batch is logged. */
+    bool has_reported; /* The error of the fetch. */
+    uint64_t after; /* The sequence number of the queued input that the first batch follows, or 0. */
+    struct bytes_buffer batch; /* The result of fetch_take that is being logged. */
     size_t logged_bytes;
+    uint64_t log_at_ms; /* Loop time. */
     uv_timer_t timer;
-    uv_close_cb on_closed; /* Set by retained_stop. */
+};
+
+enum subscribe_cause { SUBSCRIBE_NEW_SESSION, SUBSCRIBE_RESUMED_SESSION, SUBSCRIBE_EDIT };
+
+struct own_retained { /* The retained messages that a channel's own subscription delivers. See retained.c. */
+    enum subscribe_cause cause;
+    struct topic_set topics; /* Those that have arrived since the subscription. */
+    uint32_t silent_ms;
 };
 
 struct alarm_resend { /* The progress of a round that resends all active alarms to one channel. */
@@ -327,6 +369,8 @@ struct channel_data {
     struct channel_health health;
     struct progress *progress; /* NULL unless the class is a source. */
     struct table_load load;
+    struct seen_topics seen[2]; /* Indexed by enum seen_kind. */
+    struct own_retained retained;
     struct alarm_resend resend;
     struct bytes_buffer sink_positions; /* See connection_events.on_positions. */
     uint64_t sink_state; /* The stored value of connection.sink_state. */
@@ -362,7 +406,7 @@ struct instance_data {
     uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
     struct output_queues queues;
     void (*on_caught_up)(struct instance *instance); /* Called when the input backlog becomes empty. */
-    void (*on_fetched)(struct instance *instance); /* Called when a fetch of retained messages has ended. */
+    void (*on_fetched)(struct instance *instance); /* Called after the first batch of retained messages. */
     struct output_id last_output_id;
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
@@ -446,7 +490,7 @@ static inline bool instance_is_halted(const struct instance *instance)
 {
     return instance->data->is_paused || instance->member->is_converting ||
            (instance->is_member &&
-            (instance->handoff.input_gate != GATE_OPEN || instance->data->retained.phase != FETCH_DONE));
+            (instance->handoff.input_gate != GATE_OPEN || instance->data->retained.is_first_batch));
 }
 
 /* Returns the evaluation steps so far. Those of a carrier are the work of its members. */
@@ -475,10 +519,16 @@ static inline const struct connection *channel_peer(const struct channel *channe
     return (channel->is_fed ? instance_source(channel->instance->feed->instance) : channel)->data->connection;
 }
 
+/* True if the channel's source does not mark the last of its stored messages. */
+static inline bool channel_may_pause(const struct channel *channel)
+{
+    return channel->class->log == NULL && channel->targets.query == NULL;
+}
+
 /* True if an edit that takes effect now passes the channel's connection to the next instance. */
 static inline bool channel_is_continued(const struct channel *channel)
 {
-    return channel->data->heir != NULL && channel->data->phase == CHANNEL_READY && channel->data->load.loader == NULL;
+    return channel->data->heir != NULL && channel->data->phase == CHANNEL_READY;
 }
 
 /* Returns NULL for a retired channel that is only a source. */
@@ -554,6 +604,36 @@ bool backlog_load(struct feed *feed, struct bytes in); /* Returns false if the b
 bool channel_has_session_id(const struct channel *channel, struct text id);
 struct channel *instance_find_session(const struct instance *instance, struct text id, uint32_t address); /* Or NULL. */
 void channel_mark_siblings(const struct channel *disconnected); /* Sets has_lost_sibling. */
+
+/* ---- seen_topics.c ---- */
+
+bool topic_set_add(struct topic_set *set, struct text topic); /* Returns false if the set already has the topic. */
+bool topic_set_has(const struct topic_set *set, struct text topic);
+void topic_set_free(struct topic_set *set);
+/* Call for each message that arrives, on the primary and in every copy. */
+static inline void seen_note(const struct channel *channel, struct text topic, struct bytes payload)
+{
+    struct seen_topics *messages = &channel->data->seen[SEEN_MESSAGES],
+                       *deletions = &channel->data->seen[SEEN_DELETIONS];
+    if (UNLIKELY(messages->phase != SEEN_CLOSED)) (void)topic_set_add(&messages->topics, topic);
+    if (UNLIKELY(payload.length == 0) && deletions->phase != SEEN_CLOSED)
+        (void)topic_set_add(&deletions->topics, topic);
+}
+/* These three log the set. */
+void seen_open(const struct channel *channel, enum seen_kind kind, const char *complete); /* Empties it. */
+bool seen_close(const struct channel *channel, enum seen_kind kind); /* Returns false if it was closed. */
+void seen_log(const struct channel *channel, enum seen_kind kind);
+void seen_write(const struct channel *channel, enum seen_kind kind, struct bytes_buffer *out);
+/* Applies a result of seen_write, unless the instance lacks its session. Returns false if it is malformed. */
+bool seen_read(const struct instance *instance, struct bytes in);
+void seen_free(struct seen_topics *seen);
+
+/* ---- fetch.c ---- */
+
+struct fetch *fetch_open(const struct channel *channel, const struct text *filters, uint32_t count); /* Copies them. */
+void fetch_poll(struct fetch *fetch); /* Starts an attempt if one is due and the channel is ready. Call regularly. */
+struct bytes_buffer fetch_take(struct fetch *fetch); /* Returns fetch.records, which the caller then owns. */
+void fetch_close(struct fetch **owner); /* Cancels and frees *owner, which may be NULL, and sets it to NULL. */
 
 /* ---- counters.c ---- */
 
@@ -776,9 +856,13 @@ bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint
 /* ---- retained.c and fed_channel.c ---- */
 
 /* Fetches the retained messages of the filters that member.fetched lacks. With `is_first`, these messages precede the
- * queued inputs. */
+ * queued inputs. Also continues the work of an earlier instance. */
 void retained_start(struct instance *instance, bool is_first);
 void retained_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the fetch and closes its timer. */
+/* Call before a channel subscribes on a new connection, or after an edit of its filters. */
+void retained_on_subscribe(const struct channel *channel, enum subscribe_cause cause);
+/* True if the channel must skip this retained message of its own subscription. */
+bool retained_is_outdated(const struct channel *channel, const struct connection_message *message);
 bool fed_channel_is_refused(const struct instance *instance); /* True if the last SUBSCRIBE lacks a needed filter. */
 void fed_channels_update(struct instance *instance); /* Gives a member's channels the status of the carrier's source. */
 void fed_channels_update_all(const struct channel *source); /* Does nothing unless `source` is that of a carrier. */

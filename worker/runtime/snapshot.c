@@ -20,6 +20,7 @@ enum section_kind {
     SECTION_DISCARDS = 14, /* A struct discard_totals, unless both are 0. */
     SECTION_MEMBERS = 15, /* Precedes the snapshot of a carrier, and has its own checksum. See feed_state.c. */
     SECTION_ALARM_PROGRAM = 16, /* The program's fingerprint and instance.assignment, if it may have active alarms. */
+    SECTION_SEEN = 17, /* One for each open set of topics. See seen_topics.c. */
 };
 
 /* Increment a section's version when its layout changes. */
@@ -27,7 +28,7 @@ static const uint32_t versions[] = {
     [SECTION_ENGINE] = 1,         [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,  [SECTION_UNVERIFIED] = 1,
     [SECTION_SUSPENDED] = 2,      [SECTION_STAGED] = 1,    [SECTION_QUEUE] = 1,    [SECTION_SINK_POSITIONS] = 1,
     [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 2,   [SECTION_DISCARDS] = 1, [SECTION_MEMBERS] = 1,
-    [SECTION_ALARM_PROGRAM] = 1,
+    [SECTION_ALARM_PROGRAM] = 1,  [SECTION_SEEN] = 1,
 };
 
 struct section_head {
@@ -127,6 +128,16 @@ static void write_positions(struct bytes_buffer *out, const struct channel *chan
     end_section(out, body_at);
 }
 
+static void write_seen(struct bytes_buffer *out, const struct channel *channel)
+{
+    for (enum seen_kind kind = SEEN_MESSAGES; kind <= SEEN_DELETIONS; kind++) {
+        if (channel->data->seen[kind].phase == SEEN_CLOSED) continue;
+        size_t body_at = begin_section(out, SECTION_SEEN);
+        seen_write(channel, kind, out);
+        end_section(out, body_at);
+    }
+}
+
 static void write_keys(struct bytes_buffer *out, const struct injection_keys *keys)
 {
     if (keys->by_id.count == 0) return;
@@ -163,6 +174,7 @@ static void write_runtime(const struct instance *instance, bool has_queues, stru
     if (has_queues) write_queues(out, instance);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, instance->channels[i]);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_positions(out, instance->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) write_seen(out, instance->channels[i]);
     write_keys(out, &instance->data->injection_keys);
     if (instance->is_stateful && instance->data->suspended.channel != NULL)
         write_suspended(out, &instance->data->suspended);
@@ -300,6 +312,7 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);
     case SECTION_SINK_POSITIONS: return instance_add_positions(instance, body);
     case SECTION_INJECTION_KEYS: return injection_keys_read(&instance->data->injection_keys, body);
+    case SECTION_SEEN: return seen_read(instance, body);
     case SECTION_MEMBERS: return false;
     case SECTION_ENGINE:
     case SECTION_ALARM_PROGRAM:

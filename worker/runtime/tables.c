@@ -4,6 +4,10 @@
  * buffered, because a loader cannot pause, and then pass through the input log in slices. A table counts as loaded only
  * after a final record. An instance that takes over before that record repeats the load.
  *
+ * A broker may send its messages in batches, so inputs wait only for the first. The tables are then partial, and
+ * later rows are applied between inputs unless an input has written their key or deleted their topic. Missing rows are
+ * deleted when the fetch has ended. An instance that takes over a partial table fetches again without pausing.
+ *
  * Failed and frequent loads are postponed with exponential backoff, so that they cannot starve the inputs.
  *
  * A database query is also refreshed on an interval. Inputs continue while it runs. They pause only to apply a complete
@@ -13,7 +17,6 @@
  * over therefore needs no database. It either has the old rows, or repeats the load from the staged result. */
 #include <inttypes.h>
 
-#include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
@@ -21,7 +24,7 @@
 #define ATTEMPTS_MAX 3u
 #define RETRY_MS 250u
 #define POLL_MS 20u
-#define POSTPONED_POLL_MS 500u
+#define IDLE_POLL_MS 100u
 #define FREQUENT_MS 60000u /* The backoff grows if the next load ends within this time after it. */
 #define BACKOFF_MS_MIN 5000u
 #define BACKOFF_MS_MAX 640000u
@@ -122,11 +125,17 @@ static const char *load_rows(struct instance *instance, const struct input_recor
     return rejection;
 }
 
+static bool mark_table(const struct instance *instance, const struct input_record *record)
+{
+    uint32_t table = (uint32_t)record->position.offset;
+    return record->subscription != 0 ? pipeline_mark_partial(instance->pipeline, table)
+                                     : pipeline_mark_loaded(instance->pipeline, table);
+}
+
 int tables_replay(struct instance *instance, const struct input_record *record)
 {
     enum table_scope scope = scope_of(record);
-    if (record->kind == INPUT_TABLE_LOADED)
-        return pipeline_mark_loaded(instance->pipeline, (uint32_t)record->position.offset) ? 0 : ERR_PROTOCOL;
+    if (record->kind == INPUT_TABLE_LOADED) return mark_table(instance, record) ? 0 : ERR_PROTOCOL;
     if (record->channel >= instance->channels_count || scope == TABLES_NONE || scope > TABLES_LOADABLE)
         return ERR_PROTOCOL;
     if (record->kind == INPUT_TABLES_STALE)
@@ -166,23 +175,21 @@ static bool mark_stale(const struct channel *channel)
     return true;
 }
 
-static void apply_slice(struct channel *channel)
+/* Applies a slice of load.records, and returns true if none remain. */
+static bool apply_rows(const struct channel *channel)
 {
     struct instance *instance = channel->instance;
     struct table_load *load = &channel->data->load;
     uint64_t first_step = pipeline_steps(instance->pipeline);
-    if (load->applied_bytes == 0) {
-        load->rows_ms = engine_time_ms(instance);
-        load->load_ms = timekeeping_peek(instance);
-    }
     for (size_t end = load->applied_bytes + SLICE_BYTES; load->applied_bytes < load->records.length;) {
-        if (load->applied_bytes >= end || pipeline_steps(instance->pipeline) - first_step >= SLICE_STEPS) return;
+        if (load->applied_bytes >= end || pipeline_steps(instance->pipeline) - first_step >= SLICE_STEPS) return false;
         struct bytes rest =
             bytes_of(load->records.data + load->applied_bytes, load->records.length - load->applied_bytes);
         struct input_record record;
         enum input_found found = input_record_read(&rest, &record);
         INVARIANT(found == INPUT_FOUND);
         load->applied_bytes = load->records.length - rest.length;
+        if (topic_set_has(&channel->data->seen[SEEN_DELETIONS].topics, record.topic)) continue;
         record.channel = (uint16_t)channel->index;
         record.number = load->rows_ms;
         record.position.offset = offset_of(load);
@@ -190,51 +197,44 @@ static void apply_slice(struct channel *channel)
         const char *rejection = load_rows(instance, &record);
         if (rejection != NULL) log_rejection(instance, record.topic, rejection);
     }
-    if (load->error == NULL) {
-        append_record(channel, INPUT_ROWS_END, load->rows_ms);
-        instance->data->loads.deleted +=
-            pipeline_sweep_rows(instance->pipeline, load->scope, channel->index, load->load_ms);
-    }
     if (load->staging == STAGED_NONE) bytes_buffer_free(&load->records);
     load->applied_bytes = 0;
-    /* A failed query yields no rows at all, so inputs wait until it succeeds. */
+    return true;
+}
+
+static void sweep_rows(const struct channel *channel)
+{
+    const struct table_load *load = &channel->data->load;
+    append_record(channel, INPUT_ROWS_END, load->rows_ms);
+    channel->instance->data->loads.deleted +=
+        pipeline_sweep_rows(channel->instance->pipeline, load->scope, channel->index, load->load_ms);
+}
+
+static void apply_slice(struct channel *channel)
+{
+    struct table_load *load = &channel->data->load;
+    if (load->applied_bytes == 0) {
+        load->rows_ms = engine_time_ms(channel->instance);
+        load->load_ms = timekeeping_peek(channel->instance);
+    }
+    if (!apply_rows(channel)) return;
+    if (load->fetch == NULL && load->error == NULL) sweep_rows(channel);
+    /* A failed query yields no rows at all, so inputs wait until it succeeds. A fetch that continues retries itself. */
     bool may_retry = load->attempts < ATTEMPTS_MAX || (load->refresh_ms > 0 && load->error != NULL);
-    load->phase = (load->must_repeat || load->error != NULL) && may_retry ? LOAD_WAITING : LOAD_IDLE;
+    bool has_failed = load->error != NULL && load->fetch == NULL;
+    load->phase = (load->must_repeat || has_failed) && may_retry ? LOAD_WAITING : LOAD_IDLE;
 }
 
 /* ---- Reading from a source ---- */
 
-static void close_if_idle(struct instance *instance)
-{
-    struct table_loads *loads = &instance->data->loads;
-    if (loads->loaders == 0) uv_close((uv_handle_t *)&loads->timer, loads->on_closed);
-}
-
-static void on_message(void *self, const struct connection_message *message)
-{
-    struct bytes payload = message->payload;
-    const struct channel *channel = self;
-    struct table_load *load = &channel->data->load;
-    /* The engine rejects the payload at this length too. */
-    if (payload.length > LIMIT_BODY_BATCH_BYTES_MAX) payload.length = LIMIT_BODY_BATCH_BYTES_MAX;
-    input_record_write(&load->records, &(struct input_record){.kind = INPUT_ROWS,
-                                                              .topic = message->topic,
-                                                              .headers = message->headers,
-                                                              .payload = payload});
-    if (load->refresh_ms > 0) load->read_hash = bytes_hash(load->read_hash, payload.data, payload.length);
-    if (load->records.length <= LIMIT_TABLE_LOAD_BYTES_MAX) return;
-    load->attempts = ATTEMPTS_MAX;
-    load->loader->cancel(load->loader, "the stored messages exceed 256 MiB");
-}
-
-static void end_query(const struct channel *channel, bool is_refresh)
+static void end_query(const struct channel *channel, bool is_refresh, uint64_t hash)
 {
     struct table_load *load = &channel->data->load;
-    bool is_new = load->error == NULL && load->read_hash != load->rows_hash;
+    bool is_new = load->error == NULL && hash != load->rows_hash;
     uint64_t delay_ms = load->error != NULL && load->refresh_ms > BACKOFF_MS_MIN ? BACKOFF_MS_MIN : load->refresh_ms;
     load->refresh_at_ms = uv_now(&channel->instance->thread->loop) + delay_ms;
     if (load->error != NULL && load->attempts >= ATTEMPTS_MAX) load->retry_at_ms = load->refresh_at_ms;
-    if (load->error == NULL) load->rows_hash = load->read_hash;
+    if (load->error == NULL) load->rows_hash = hash;
     if (is_refresh) load->phase = load->must_repeat ? LOAD_POSTPONED : is_new ? LOAD_REFRESHED : LOAD_IDLE;
     if (load->error != NULL || (is_refresh && load->phase != LOAD_REFRESHED)) bytes_buffer_free(&load->records);
     if (load->error != NULL && !instance_is_closing(channel->instance))
@@ -242,77 +242,96 @@ static void end_query(const struct channel *channel, bool is_refresh)
                   channel->name, log_quote(load->error));
 }
 
-/* The stored messages of a failed attempt are applied too, because a later attempt may receive fewer. */
-static void on_done(void *self, const char *error)
+/* Takes the first batch once it has ended. The stored messages of a failed attempt are applied too, because a later
+ * attempt may receive fewer. */
+static void read_first_batch(const struct channel *channel)
 {
-    const struct channel *channel = self;
     struct table_load *load = &channel->data->load;
     bool is_refresh = load->phase == LOAD_REFRESHING;
-    channel->instance->data->loads.loaders -= load->loader != NULL;
-    load->loader = NULL;
+    fetch_poll(load->fetch);
+    if (load->fetch->phase == FETCH_FIRST_BATCH) return;
     load->phase = LOAD_APPLYING;
+    load->records = fetch_take(load->fetch);
     load->retry_at_ms = uv_now(&channel->instance->thread->loop) + RETRY_MS;
-    mem_replace(&load->error, error);
-    if (load->refresh_ms > 0) end_query(channel, is_refresh);
-    if (channel->instance->data->loads.on_closed != NULL) close_if_idle(channel->instance);
+    if (load->fetch->is_too_large) load->attempts = ATTEMPTS_MAX;
+    mem_replace(&load->error, load->fetch->error);
+    if (load->refresh_ms > 0) end_query(channel, is_refresh, load->fetch->hash);
+    if (load->fetch->phase == FETCH_ENDED) fetch_close(&load->fetch);
+}
+
+static void open_fetch(const struct channel *channel, enum table_scope scope)
+{
+    struct table_load *load = &channel->data->load;
+    uint32_t count;
+    struct text *filters = pipeline_table_filters(channel->instance->pipeline, scope, channel->index, &count);
+    fetch_close(&load->fetch);
+    load->fetch = fetch_open(channel, filters, count);
+    free(filters);
+    if (channel_may_pause(channel) &&
+        (scope == TABLES_LOADABLE || channel->data->seen[SEEN_DELETIONS].phase == SEEN_CLOSED))
+        seen_open(channel, SEEN_DELETIONS, NULL);
 }
 
 static void start_attempt(struct channel *channel, bool is_refresh)
 {
-    OWNED(text_builder) why = {0};
     struct table_load *load = &channel->data->load;
-    struct load_request request = {.connection = channel_peer(channel),
-                                   .session_id = channel->data->session.id,
-                                   .on_message = on_message,
-                                   .on_done = on_done,
-                                   .self = channel};
-    struct text *filters =
-        pipeline_table_filters(channel->instance->pipeline, is_refresh ? TABLES_LOADABLE : load->scope, channel->index,
-                               &request.filters_count);
-    request.filters = filters;
     drop_staged(channel);
+    bytes_buffer_free(&load->records);
+    load->applied_bytes = 0;
     load->phase = is_refresh ? LOAD_REFRESHING : LOAD_READING;
-    load->read_hash = BYTES_HASH_SEED;
     load->must_repeat = false;
     load->attempts++;
-    /* A restored checkpoint may have supplied the tables in the meantime. */
-    if (request.filters_count > 0)
-        load->loader =
-            load->refresh_ms > 0 ? channel->class->query(&request, &why) : channel->class->source->load(&request, &why);
-    channel->instance->data->loads.loaders += load->loader != NULL;
-    if (load->loader == NULL) on_done(channel, why.length > 0 ? text_builder_cstr(&why) : NULL);
-    free(filters);
+    open_fetch(channel, is_refresh ? TABLES_LOADABLE : load->scope);
 }
 
 /* ---- Coordinating the channels ---- */
 
-static void finish_table(struct instance *instance, uint32_t index)
+static void log_table(struct instance *instance, uint32_t index, const char *error)
 {
     struct pipeline_table table = pipeline_table(instance->pipeline, index);
-    const char *error = NULL;
-    bool was_loading = false;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct table_load *load = &instance->channels[i]->data->load;
-        if (!pipeline_table_reads(instance->pipeline, index, load->scope, i)) continue;
-        if (load->phase != LOAD_IDLE) return;
-        was_loading = true;
-        if (load->error != NULL) error = load->error;
-    }
-    if (error != NULL) {
-        instance->data->loads.incomplete++;
+    struct table_loads *loads = &instance->data->loads;
+    loads->incomplete += error != NULL;
+    if (error != NULL)
         log_event(
             EVENT_TABLE_INCOMPLETE, "pipeline=%s table=%.*s rows=%u cause=%s fix=%s", log_quote(instance->label),
             TEXT_ARGS(table.name), table.rows, log_quote(error),
             log_quote(
                 "check the query, or the broker's access rules and queue limit; the load is retried automatically"));
-    } else if (was_loading && pipeline_mark_loaded(instance->pipeline, index)) {
-        instance_log(instance, (struct input_record){.kind = INPUT_TABLE_LOADED,
-                                                     .position.offset = index,
-                                                     .number = engine_time_ms(instance)});
+    else
         log_event(EVENT_TABLE_LOADED, "pipeline=%s table=%.*s rows=%u rejected=%" PRIu64 " deleted=%" PRIu64,
-                  log_quote(instance->label), TEXT_ARGS(table.name), table.rows, instance->data->loads.rejected,
-                  instance->data->loads.deleted);
+                  log_quote(instance->label), TEXT_ARGS(table.name), table.rows, loads->rejected, loads->deleted);
+}
+
+/* Marks the table as loaded or partial, if a channel has just stopped reading for it and no other is still reading. */
+static void finish_table(struct instance *instance, uint32_t index, bool should_log)
+{
+    struct input_record mark = {
+        .kind = INPUT_TABLE_LOADED, .position.offset = index, .number = engine_time_ms(instance)};
+    const char *error = NULL;
+    bool was_loading = false, has_failed = false;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct table_load *load = &instance->channels[i]->data->load;
+        if (!pipeline_table_reads(instance->pipeline, index, load->scope, i)) continue;
+        if (load->phase > LOAD_TRAILING) return;
+        was_loading |= load->phase == LOAD_IDLE;
+        if (load->error != NULL) error = load->error;
+        if (load->fetch == NULL && load->phase == LOAD_IDLE) {
+            has_failed |= load->error != NULL;
+        } else {
+            mark.channel = (uint16_t)i;
+            mark.subscription = 1;
+        }
     }
+    if (!was_loading) return;
+    if (!has_failed && mark_table(instance, &mark)) instance_log(instance, mark);
+    if (error != NULL || should_log) log_table(instance, index, error);
+}
+
+static void finish_tables(struct instance *instance, bool should_log)
+{
+    struct table_loads *loads = &instance->data->loads;
+    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++) finish_table(instance, i, should_log);
+    loads->rejected = loads->added = loads->deleted = 0;
 }
 
 static void finish_load(const struct channel *channel, uint64_t now_ms)
@@ -320,17 +339,72 @@ static void finish_load(const struct channel *channel, uint64_t now_ms)
     struct table_load *load = &channel->data->load;
     if (load->phase != LOAD_IDLE || load->scope == TABLES_NONE) return;
     drop_staged(channel);
-    bool is_pending = load->error != NULL || load->must_repeat;
+    if (load->must_repeat) fetch_close(&load->fetch);
+    bool is_pending = (load->error != NULL && load->fetch == NULL) || load->must_repeat;
     bool is_frequent = load->ended_ms != 0 && now_ms - load->ended_ms < load->backoff_ms + FREQUENT_MS;
     if (!is_pending && (!is_frequent || load->refresh_ms > 0))
         load->backoff_ms = 0;
     else if (load->backoff_ms < BACKOFF_MS_MAX)
         load->backoff_ms = load->backoff_ms == 0 ? BACKOFF_MS_MIN : 2 * load->backoff_ms;
     load->ended_ms = now_ms;
-    if (is_pending)
-        load->phase = LOAD_POSTPONED;
-    else
-        load->scope = TABLES_NONE;
+    load->phase = is_pending ? LOAD_POSTPONED : load->fetch != NULL ? LOAD_TRAILING : LOAD_IDLE;
+    if (!is_pending) load->scope = load->fetch != NULL ? TABLES_UNLOADED : TABLES_NONE;
+}
+
+static uint64_t count_rows(const struct instance *instance)
+{
+    uint64_t rows = 0;
+    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++)
+        rows += pipeline_table(instance->pipeline, i).rows;
+    return rows;
+}
+
+static bool has_late_rows(const struct table_load *load)
+{
+    return load->phase == LOAD_TRAILING && load->fetch != NULL &&
+           load->records.length + load->fetch->records.length > 0;
+}
+
+/* Logs the failure of a fetch that continues, or its recovery. */
+static void report_late_error(const struct channel *channel)
+{
+    struct instance *instance = channel->instance;
+    struct table_load *load = &channel->data->load;
+    const char *error = load->fetch->error;
+    if ((error == NULL) == (load->error == NULL)) return;
+    mem_replace(&load->error, error);
+    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++)
+        if (pipeline_table_reads(instance->pipeline, i, load->scope, channel->index)) log_table(instance, i, error);
+}
+
+/* Applies a slice of the rows that follow the first batch, or ends the load. Returns false if there was neither. */
+static bool continue_trailing(const struct channel *channel)
+{
+    struct instance *instance = channel->instance;
+    struct table_load *load = &channel->data->load;
+    struct table_loads *loads = &instance->data->loads;
+    if (load->fetch == NULL) {
+        open_fetch(channel, load->scope);
+        load->load_ms = timekeeping_peek(instance);
+    }
+    fetch_poll(load->fetch);
+    if (!has_late_rows(load)) report_late_error(channel);
+    if (!has_late_rows(load) && (load->fetch->phase != FETCH_ENDED || loads->is_active)) return false;
+    if (instance->data->suspended.channel != NULL && !loads->is_active) return false;
+    load->rows_ms = engine_time_ms(instance);
+    if (has_late_rows(load)) {
+        uint64_t rows = count_rows(instance);
+        if (load->records.length == 0) load->records = fetch_take(load->fetch);
+        (void)apply_rows(channel);
+        loads->added += count_rows(instance) > rows ? count_rows(instance) - rows : 0;
+        return true;
+    }
+    fetch_close(&load->fetch);
+    sweep_rows(channel);
+    load->phase = LOAD_IDLE;
+    finish_tables(instance, loads->added + loads->deleted > 0);
+    load->scope = TABLES_NONE;
+    return true;
 }
 
 /* Starts a postponed load if its backoff has passed. The repetition of a failed load gets a single attempt. */
@@ -366,60 +440,79 @@ static void refresh_if_due(struct channel *channel)
 
 static void finish(struct instance *instance)
 {
-    struct table_loads *loads = &instance->data->loads;
-    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++) finish_table(instance, i);
+    finish_tables(instance, true);
     for (uint32_t i = 0; i < instance->channels_count; i++)
         finish_load(instance->channels[i], uv_now(&instance->thread->loop));
-    loads->rejected = loads->deleted = 0;
-    loads->is_active = false;
+    instance->data->loads.is_active = false;
     instance_batch_end(instance);
     instance_resume_inputs(instance);
+}
+
+/* Returns true if the step has changed the state. */
+static bool step_load(struct channel *channel, bool may_apply)
+{
+    struct instance *instance = channel->instance;
+    const struct table_load *load = &channel->data->load;
+    bool has_applied = false, may_change = may_apply && !instance->data->is_frozen;
+    if (may_change && channel_peer(channel) != NULL) {
+        has_applied |= stage_slice(channel);
+        refresh_if_due(channel);
+        has_applied |= mark_stale(channel);
+        begin_if_due(channel);
+    }
+    if (load->phase == LOAD_WAITING && channel_peer(channel) != NULL &&
+        uv_now(&instance->thread->loop) >= load->retry_at_ms)
+        start_attempt(channel, false);
+    if (load->phase == LOAD_READING || load->phase == LOAD_REFRESHING) read_first_batch(channel);
+    if (load->phase == LOAD_APPLYING && may_apply) {
+        apply_slice(channel);
+        has_applied = true;
+    }
+    if (may_change && load->phase == LOAD_TRAILING) has_applied |= continue_trailing(channel);
+    if (load->scope == TABLES_NONE) has_applied |= seen_close(channel, SEEN_DELETIONS);
+    return has_applied;
 }
 
 static void on_timer(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
+    struct table_loads *loads = &instance->data->loads;
     bool is_done = true, has_applied = false, has_loads = false;
     if (instance_is_closing(instance)) return;
     if ((instance->data->is_paused && instance_is_behind(instance)) || instance->member->is_converting) {
-        (void)uv_timer_start(timer, on_timer, POSTPONED_POLL_MS, 0);
+        /* The rows that arrive during a pause precede the queued inputs. */
+        for (uint32_t i = 0; i < instance->channels_count; i++)
+            loads->is_active |= has_late_rows(&instance->channels[i]->data->load);
+        (void)uv_timer_start(timer, on_timer, IDLE_POLL_MS, 0);
         return;
     }
     bool may_apply = !primary_is_ahead(instance->replication, 0);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = instance->channels[i];
-        const struct table_load *load = &channel->data->load;
-        if (may_apply && channel_peer(channel) != NULL && !instance->data->is_frozen) {
-            has_applied |= stage_slice(channel);
-            refresh_if_due(channel);
-            has_applied |= mark_stale(channel);
-            begin_if_due(channel);
-        }
-        if (load->phase == LOAD_WAITING && channel_peer(channel) != NULL && uv_now(timer->loop) >= load->retry_at_ms)
-            start_attempt(channel, false);
-        if (load->phase == LOAD_APPLYING && may_apply) {
-            apply_slice(channel);
-            has_applied = true;
-        }
+        const struct table_load *load = &instance->channels[i]->data->load;
+        has_applied |= step_load(instance->channels[i], may_apply);
         has_loads |= load->scope != TABLES_NONE || load->refresh_ms > 0;
-        is_done &= load->phase <= LOAD_POSTPONED;
+        is_done &= load->phase <= LOAD_POSTPONED && (!has_late_rows(load) || instance->data->is_frozen);
     }
     if (has_applied) instance_batch_end(instance);
     if (has_loads && !instance_is_closing(instance))
-        (void)uv_timer_start(timer, on_timer, has_applied ? 1 : is_done ? POSTPONED_POLL_MS : POLL_MS, 0);
-    if (is_done && instance->data->loads.is_active) finish(instance);
+        (void)uv_timer_start(timer, on_timer, has_applied ? 1 : is_done ? IDLE_POLL_MS : POLL_MS, 0);
+    if (is_done && loads->is_active) finish(instance);
 }
 
 static void request_load(struct channel *channel, enum table_scope scope)
 {
     struct instance *instance = channel->instance;
     struct table_load *load = &channel->data->load;
-    bool is_needed = false;
+    bool is_needed = false, is_partial = channel_may_pause(channel);
     if (scope < load->scope) scope = load->scope;
-    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++)
-        is_needed |= pipeline_table_reads(instance->pipeline, i, scope, channel->index);
+    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++) {
+        if (!pipeline_table_reads(instance->pipeline, i, scope, channel->index)) continue;
+        is_needed = true;
+        is_partial &= scope == TABLES_UNLOADED && pipeline_table(instance->pipeline, i).is_partial;
+    }
     if (instance_is_closing(instance)) return;
-    if (is_needed || load->refresh_ms > 0) (void)uv_timer_start(&instance->data->loads.timer, on_timer, POLL_MS, 0);
+    if (is_needed || load->refresh_ms > 0 || channel->data->seen[SEEN_DELETIONS].phase != SEEN_CLOSED)
+        (void)uv_timer_start(&instance->data->loads.timer, on_timer, POLL_MS, 0);
     if (!is_needed || (load->refresh_ms == 0 && channel->class->source->load == NULL)) return;
     if (scope == TABLES_UNLOADED && load->staging == STAGED_COMPLETE && are_rows(bytes_buffer_view(&load->records))) {
         begin_staged(channel);
@@ -427,8 +520,13 @@ static void request_load(struct channel *channel, enum table_scope scope)
     }
     /* All tables of a query hold the same result, which rows_hash identifies. */
     load->scope = load->refresh_ms > 0 ? TABLES_LOADABLE : scope;
+    if (is_partial && load->phase <= LOAD_TRAILING) {
+        load->phase = LOAD_TRAILING;
+        return;
+    }
     load->must_repeat = true;
-    if (load->phase == LOAD_IDLE) load->phase = LOAD_POSTPONED;
+    if (load->phase == LOAD_TRAILING) fetch_close(&load->fetch);
+    if (load->phase <= LOAD_TRAILING) load->phase = LOAD_POSTPONED;
     begin_if_due(channel);
 }
 
@@ -453,10 +551,8 @@ void tables_on_connected(struct channel *channel, bool has_session)
 
 void tables_stop(struct instance *instance, uv_close_cb on_closed)
 {
-    instance->data->loads.on_closed = on_closed;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct loader *loader = instance->channels[i]->data->load.loader;
-        if (loader != NULL) loader->cancel(loader, "the pipeline stopped");
-    }
-    close_if_idle(instance);
+    struct table_loads *loads = &instance->data->loads;
+    for (uint32_t i = 0; i < instance->channels_count; i++) fetch_close(&instance->channels[i]->data->load.fetch);
+    loads->on_closed = on_closed;
+    if (loads->loaders == 0) uv_close((uv_handle_t *)&loads->timer, on_closed);
 }

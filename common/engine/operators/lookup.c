@@ -11,12 +11,14 @@
 
 /* The values of a row's cell. For a file, ROW_FIELDS is an index into program_table.rows. */
 enum { ROW_TOPIC = TOPIC_INDEX_VALUE, ROW_FIELDS, ROW_HAS_PARTS, ROW_VALUES };
-/* A cell with this key marks a table as loaded. No row has an empty key. */
+/* A cell with this key marks a table as loaded or partial. No row has an empty key. */
 #define LOADED_KEY ((struct key){.data = ""})
 
 struct row_origin { /* The raw bytes of a row's cell. */
     uint64_t source_id; /* The source that stores a message for the row's topic, or 0 if none is known. */
-    int64_t load_ms; /* The time of the last load that supplied the row, or 0. */
+    /* The time of the last load that supplied the row, or 0. It is negative if an input has written the row since the
+     * table became partial. In the cell with LOADED_KEY, it is 1 for a partial table. */
+    int64_t load_ms;
 };
 
 struct table {
@@ -84,9 +86,22 @@ const struct store *lookup_rows(const struct stage *stage)
     return &((const struct table *)stage->context)->stage->store;
 }
 
+static struct row_origin *origin_of(const struct table *table, struct cell *cell)
+{
+    return cell_bytes(&table->stage->store, cell);
+}
+
+static bool is_partial(const struct table *table)
+{
+    if (table->lookup->kind != PROGRAM_TABLE_LOADED) return false;
+    struct cell *mark = store_peek(&table->stage->store, LOADED_KEY);
+    return mark != NULL && origin_of(table, mark)->load_ms != 0;
+}
+
 bool lookup_is_complete(const struct stage *stage)
 {
-    return stage->op->lookup->kind != PROGRAM_TABLE_LOADED || store_peek(lookup_rows(stage), LOADED_KEY) != NULL;
+    return stage->op->lookup->kind != PROGRAM_TABLE_LOADED ||
+           (store_peek(lookup_rows(stage), LOADED_KEY) != NULL && !is_partial(stage->context));
 }
 
 const struct cell *lookup_find_expected(struct pipeline *p, struct stage *stage, struct key partition)
@@ -180,18 +195,28 @@ static void count_duplicate(const struct pipeline *p, struct table *table)
     table->duplicates++;
 }
 
-/* Call before overwriting the row's topic. A message that is not stored leaves its topic's stored message in place. */
-static void record_origin(struct pipeline *p, struct table *table, struct cell *cell, struct text address)
+/* Call before overwriting the row's topic. A message that is not stored leaves its topic's stored message in place.
+ * Returns false if the message is part of a load, and an input has written a newer row. */
+static bool record_origin(struct pipeline *p, struct table *table, struct cell *cell, struct text address)
 {
-    struct row_origin *origin = cell_bytes(&table->stage->store, cell);
+    struct row_origin *origin = origin_of(table, cell);
     struct value topic = retained_get(&cell->head[ROW_TOPIC], &p->vm.work);
-    if (topic.kind != VALUE_STRING || !text_equal(value_text(topic), address)) origin->source_id = 0;
-    if (p->input.load_ms != 0 && origin->load_ms == p->input.load_ms) count_duplicate(p, table);
-    if (p->input.load_ms != 0) origin->load_ms = p->input.load_ms;
-    bool is_stored = p->input.load_ms != 0 || (p->input.metadata != NULL && p->input.metadata->is_retained);
+    int64_t load_ms = p->input.load_ms;
+    bool is_outdated = load_ms != 0 && origin->load_ms < 0 && is_partial(table);
+    if (topic.kind != VALUE_STRING || !text_equal(value_text(topic), address)) {
+        if (is_outdated) return false;
+        origin->source_id = 0;
+    }
+    if (load_ms != 0 && origin->load_ms == load_ms) count_duplicate(p, table);
+    if (load_ms != 0)
+        origin->load_ms = is_outdated ? -load_ms : load_ms;
+    else if (origin->load_ms >= 0)
+        origin->load_ms = origin->load_ms == 0 ? -1 : -origin->load_ms;
+    bool is_stored = load_ms != 0 || (p->input.metadata != NULL && p->input.metadata->is_retained);
     for (uint32_t i = 0; is_stored && i < p->routes.sources_count; i++)
         if (table->has_source[i] && p->routes.sources[i].is_matched)
             origin->source_id = source_id_of(p, &p->routes.sources[i]);
+    return !is_outdated;
 }
 
 /* Returns the `time:` of the current message, because rows can bypass the event-time clock. */
@@ -220,15 +245,19 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     uint64_t steps_left = work_suspend(work);
     bool has_parts = event->kind == EVENT_BUILT && event->has_parts;
     struct text address = row_address(p, table, text_builder_view(p->vm.topic));
-    if (table->lookup->kind == PROGRAM_TABLE_LOADED) record_origin(p, table, cell, address);
+    if (table->lookup->kind == PROGRAM_TABLE_LOADED && !record_origin(p, table, cell, address)) {
+        work_resume(work, steps_left);
+        return false;
+    }
     retained_set(&stage->store.pool, &cell->head[ROW_TOPIC], work, value_string(address));
     retained_set(&stage->store.pool, &cell->head[ROW_FIELDS], work, event_as_part(work, &row));
     retained_set(&stage->store.pool, &cell->head[ROW_HAS_PARTS], work, has_parts ? value_bool(true) : value_null());
     topic_index_update(&table->topics, &stage->store, work, cell);
     work_resume(work, steps_left);
     stage_renew(p, cell);
-    if (p->alarms.count > 0)
-        alarm_on_row(p, table, cell, false, p->input.load_ms != 0 ? ALARM_LATER : p->scheduler.clock_ms);
+    if (p->alarms.count == 0) return false;
+    alarm_on_row(p, table, cell, false, p->input.load_ms != 0 ? ALARM_LATER : p->scheduler.clock_ms);
+    if (p->input.load_ms != 0 && is_partial(table)) alarm_request_match(p);
     return false;
 }
 
@@ -298,7 +327,7 @@ void tables_delete_topic(struct pipeline *p)
 static bool is_in_scope(const struct table *table, enum table_scope scope)
 {
     if (scope == TABLES_NONE || table->lookup->kind != PROGRAM_TABLE_LOADED) return false;
-    return scope == TABLES_LOADABLE || store_find(&table->stage->store, LOADED_KEY) == NULL;
+    return scope == TABLES_LOADABLE || store_find(&table->stage->store, LOADED_KEY) == NULL || is_partial(table);
 }
 
 void tables_load_deletion(struct pipeline *p, enum table_scope scope)
@@ -323,7 +352,8 @@ uint32_t table_rows_count(struct store *store)
 struct text pipeline_find_table(const struct pipeline *p, enum table_scope scope)
 {
     for (uint32_t i = 0; i < p->tables.count; i++)
-        if (is_in_scope(&p->tables.items[i], scope)) return p->tables.items[i].lookup->table->name;
+        if (is_in_scope(&p->tables.items[i], scope) && (scope == TABLES_LOADABLE || !is_partial(&p->tables.items[i])))
+            return p->tables.items[i].lookup->table->name;
     return TEXT("");
 }
 
@@ -336,7 +366,7 @@ struct pipeline_table pipeline_table(const struct pipeline *p, uint32_t table)
 {
     return (struct pipeline_table){p->tables.items[table].lookup->table->name,
                                    table_rows_count(&p->tables.items[table].stage->store),
-                                   p->tables.items[table].duplicates};
+                                   p->tables.items[table].duplicates, is_partial(&p->tables.items[table])};
 }
 
 bool tables_have_rows_of(const struct pipeline *p, uint32_t source)
@@ -372,15 +402,20 @@ static uint64_t sweep_source(struct pipeline *p, struct table *table, struct row
 {
     struct store *store = &table->stage->store;
     uint32_t count = store->count;
-    bool has_rows = may_be_empty;
+    bool has_rows = may_be_empty, keeps_newer = is_partial(table);
     if (table->duplicates_source_id == loaded.source_id && table->duplicates_load_ms != loaded.load_ms)
         table->duplicates = 0;
-    for (uint32_t i = 0; !has_rows && i < store->cells_used; i++)
-        has_rows = store->cells[i] != NULL && memcmp(cell_bytes(store, store->cells[i]), &loaded, sizeof loaded) == 0;
+    for (uint32_t i = 0; !has_rows && i < store->cells_used; i++) {
+        if (store->cells[i] == NULL) continue;
+        const struct row_origin *origin = cell_bytes(store, store->cells[i]);
+        has_rows = origin->source_id == loaded.source_id &&
+                   (origin->load_ms == loaded.load_ms || (keeps_newer && origin->load_ms == -loaded.load_ms));
+    }
     for (uint32_t i = 0; has_rows && i < store->cells_used; i++) {
         if (store->cells[i] == NULL) continue;
         const struct row_origin *origin = cell_bytes(store, store->cells[i]);
-        if (origin->source_id == loaded.source_id && origin->load_ms != loaded.load_ms)
+        if (origin->source_id == loaded.source_id && origin->load_ms != loaded.load_ms &&
+            !(keeps_newer && origin->load_ms < 0))
             delete_row(p, table, store->cells[i], ALARM_LATER);
     }
     return count - store->count;
@@ -443,8 +478,22 @@ bool pipeline_mark_stale(struct pipeline *p, uint32_t route)
 bool pipeline_mark_loaded(struct pipeline *p, uint32_t table)
 {
     if (table >= p->tables.count || !is_in_scope(&p->tables.items[table], TABLES_LOADABLE)) return false;
-    (void)store_get_or_create(&p->tables.items[table].stage->store, LOADED_KEY);
+    struct table *loaded = &p->tables.items[table];
+    origin_of(loaded, store_get_or_create(&loaded->stage->store, LOADED_KEY))->load_ms = 0;
     alarm_request_match(p);
+    return true;
+}
+
+bool pipeline_mark_partial(struct pipeline *p, uint32_t table)
+{
+    if (table < p->tables.count && is_partial(&p->tables.items[table])) return true;
+    if (!pipeline_mark_loaded(p, table)) return false;
+    const struct table *partial = &p->tables.items[table];
+    struct store *store = &partial->stage->store;
+    for (uint32_t i = 0; i < store->cells_used; i++)
+        if (store->cells[i] != NULL && origin_of(partial, store->cells[i])->load_ms < 0)
+            origin_of(partial, store->cells[i])->load_ms = 0;
+    origin_of(partial, store_find(store, LOADED_KEY))->load_ms = 1;
     return true;
 }
 

@@ -5,7 +5,7 @@
 
 enum table_scope {
     TABLES_NONE = 0,
-    TABLES_UNLOADED = 1, /* The loadable tables that have not been loaded yet. */
+    TABLES_UNLOADED = 1, /* The loadable tables that have not been loaded yet, or are partial. */
     TABLES_LOADABLE = 2, /* All tables that have only stateless operators between them and their sources. */
 };
 
@@ -13,10 +13,11 @@ struct pipeline_table {
     struct text name; /* Valid until pipeline_free(). */
     uint32_t rows;
     uint32_t duplicates; /* The rows of the latest query result that replaced another row of that result. */
+    bool is_partial; /* See pipeline_mark_partial. */
 };
 uint32_t pipeline_tables_count(const struct pipeline *pipeline);
 struct pipeline_table pipeline_table(const struct pipeline *pipeline, uint32_t table);
-/* Returns the name of the first table within `scope`, or an empty string. */
+/* Returns the name of the first table within `scope`, or an empty string. TABLES_UNLOADED skips partial tables. */
 struct text pipeline_find_table(const struct pipeline *pipeline, enum table_scope scope);
 /* Returns true if the table is within `scope` and has a source on `route`. */
 bool pipeline_table_reads(const struct pipeline *pipeline, uint32_t table, enum table_scope scope, uint32_t route);
@@ -36,6 +37,9 @@ uint64_t pipeline_sweep_rows(struct pipeline *pipeline, enum table_scope scope, 
 bool pipeline_mark_stale(struct pipeline *pipeline, uint32_t route);
 /* Records in the state that the table is complete. Returns false if it is not a loadable table. */
 bool pipeline_mark_loaded(struct pipeline *pipeline, uint32_t table);
+/* Like pipeline_mark_loaded, but the load continues between inputs. Until the table is complete, the load neither
+ * replaces nor deletes a row that an input writes after this call. */
+bool pipeline_mark_partial(struct pipeline *pipeline, uint32_t table);
 
 /* Fills the empty buffer *out with a copy of a snapshot that has only the loadable tables and the state of the
  * decoders. Returns false if the snapshot has neither, or is malformed. */

@@ -34,6 +34,7 @@ struct data_thread {
     uint32_t connects; /* Connection attempts in progress. */
     uint32_t large_snapshots; /* Large snapshot transfers to standbys in progress. */
     struct list breakers; /* One circuit breaker per broker. See circuit_breaker.h. */
+    struct list loaders; /* The MQTT loaders that other loads can join. */
     bool is_granting; /* Reentrancy guard, because on_granted may release or request a permit. */
     bool is_running;
 };

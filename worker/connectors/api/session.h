@@ -12,6 +12,7 @@ struct connection_filter {
     uint8_t delivery; /* An enum delivery. */
     bool skips_stored; /* A loader reads the stored messages, so the subscription does not need them. */
     bool has_read_stored; /* A replaced shard has received the stored messages, so they are not requested again. */
+    bool repeats_stored; /* The stored messages are requested even if the session has this subscription. */
     bool was_subscribed; /* The pipeline has run with this filter or with an overlapping one that it replaces. */
     const char *refusal; /* Why the peer has refused this filter of a shared feed, or NULL. Static. */
     bool expects_commits; /* Logs only. Predecessors have read all topics of the filter, so `start` does not apply. */

@@ -730,6 +730,7 @@ static struct mqtt_filter filter_of(const struct connection_filter *filter)
     return (struct mqtt_filter){.filter = filter->filter,
                                 .qos = filter->delivery,
                                 .skips_retained = filter->skips_stored,
+                                .repeats_retained = filter->repeats_stored,
                                 .has_read_retained = filter->has_read_stored};
 }
 static uint16_t client_request_id(struct mqtt_client *c)

@@ -376,6 +376,7 @@ void mqtt_subscribe_write(struct bytes_buffer *out, const struct mqtt_subscribe 
     if (is_v5 && properties > 0) at = put_varint(put_u8(at, 0x0b), s->subscription);
     for (size_t i = 0; i < s->count; i++) {
         uint8_t retain_options = s->filters[i].skips_retained ? 2u << 4 | 1u << 3 : 1u << 4;
+        if (s->filters[i].repeats_retained) retain_options = 0;
         if (s->filters[i].has_read_retained) retain_options = 2u << 4;
         at = put_u8(put_string(at, text_of(s->filters[i].filter)), s->filters[i].qos | (is_v5 ? retain_options : 0));
     }

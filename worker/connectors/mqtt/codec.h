@@ -103,6 +103,7 @@ struct mqtt_filter {
     uint8_t qos;
     bool skips_retained; /* Selects Retain Handling 2 instead of 1, and Retain As Published. MQTT 5 only. */
     bool has_read_retained; /* Selects only Retain Handling 2, so that no message has the retain flag. MQTT 5 only. */
+    bool repeats_retained; /* Selects Retain Handling 0 instead of 1. MQTT 5 only. */
 };
 /* A flag in the subscription identifier while overlapping filters are exchanged. See client_write_exchange. */
 #define MQTT_SUBSCRIPTION_EXCHANGE (1u << 20)

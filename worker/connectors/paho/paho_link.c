@@ -337,6 +337,7 @@ int paho_link_subscribe(struct paho_link *link, const struct connection_filter *
         topics[i] = filters[i].filter;
         qos[i] = filters[i].delivery == 2 && !link->is_v5 ? 1 : filters[i].delivery;
         each[i] = retained_once;
+        if (filters[i].repeats_stored) each[i].retainHandling = 0;
         if (filters[i].skips_stored || filters[i].has_read_stored) each[i].retainHandling = 2;
         each[i].retainAsPublished = filters[i].skips_stored;
     }

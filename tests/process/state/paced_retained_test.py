@@ -1,0 +1,112 @@
+"""Tests tables and rules on a broker that pauses after its first retained messages, as EMQX does."""
+import contextlib
+import json
+
+import pytest
+
+from tests.harness.broker_emulator import Emulator, Rules
+from tests.harness.process import wait_until
+from tests.process.state.sharing_test import running
+from tests.process.state.tables_test import loads
+
+ROWS, BATCH = 30, 10
+LIMITS = 'stream Limits = Limit.from(paced, topic: "limit/+")\n'
+TABLE = (
+    LIMITS + 'stream Over = Level.from(paced, topic: "level").lookup(Limits, tank)'
+    '.to(mq, topic: "out/table", qos: 2, payload: Limits.high)'
+)
+
+
+def counter(name):
+    return (
+        LIMITS + f'stream Count = Limits.emit(tank, high, n: (prev(n) ?? 0) + 1).to(mq, topic: "out/{name}", qos: 2,'
+        " payload: [tank, high])"
+    )
+
+
+@contextlib.contextmanager
+def paced_site(folder, **connector):
+    with running(folder) as site, Emulator(site.cluster.broker.port, Rules(retained_batch=BATCH)) as proxy:
+        site.cluster.add_mqtt_connector("paced", port=proxy.port, **connector)
+        for tank in range(ROWS):
+            site.client.publish(f"limit/{tank}", json.dumps({"tank": tank, "high": 1}), 0, True)
+        send(site, "sync", {})
+        yield site, proxy
+
+
+def send(site, topic, payload, retain=False):
+    site.client.publish(topic, "" if payload is None else json.dumps(payload), 1, retain).wait_for_publish()
+
+
+def look_up(site):
+    site.results["table"].clear()
+    for tank in range(ROWS):
+        send(site, "level", {"tank": tank})
+    wait_until(lambda: len(site.results["table"]) >= ROWS, what="the lookups")
+    return list(site.results["table"])
+
+
+def interrupt(site, proxy, how, name):
+    if how == "failover":
+        site.fail_over(name)
+    elif how == "restart":
+        site.restart_workers()
+    elif how == "disconnect":
+        proxy.mute()
+        proxy.cut()
+
+
+def expect_once(site, names, expected):
+    wait_until(lambda: all(len(site.results[name]) >= len(expected) for name in names), what="the results")
+    send(site, "limit/end", {"tank": ROWS, "high": 0})
+    for name in names:
+        wait_until(lambda: [ROWS, 0] in site.results[name], what=f"the last result of {name}")
+        assert sorted(site.results[name]) == [*sorted(expected), [ROWS, 0]]
+
+
+@pytest.mark.parametrize("how, connector", [("edit", {}), ("failover", {"version": "3.1.1"}), ("disconnect", {})])
+def test_a_shared_feed_gets_the_rest_once_and_keeps_newer_values(tmp_path, how, connector):
+    with paced_site(tmp_path, client_id="site", **connector) as (site, proxy):
+        site.deploy(table=TABLE, a=counter("a"), b=counter("b"))
+        site.assert_shared()
+        updated, moved, deleted = [tank for tank, high in enumerate(look_up(site)) if high is None][:3]
+        send(site, f"limit/{updated}", {"tank": updated, "high": 2})
+        send(site, "limit/other", {"tank": moved, "high": 3})
+        send(site, f"limit/{deleted}", None)
+        wait_until(lambda: [moved, 3] in site.results["a"], what="the updates")
+        assert len({name for name, _ in proxy.connects if name.endswith("-load")}) == 1
+        assert all(name.startswith("site-") for name, _ in proxy.connects)
+
+        interrupt(site, proxy, how, "a")
+        if how == "edit":
+            site.add("table", TABLE.replace("Over", "Renamed"))
+            site.add("a", counter("a") + '\nstream Other = E.from(paced, topic: "other")')
+        proxy.send_retained()
+        rows = [{updated: 2, moved: 3, deleted: None}.get(tank, 1) for tank in range(ROWS)]
+        wait_until(lambda: look_up(site) == rows, what="the remaining rows")
+        stored = [[tank, 1] for tank in range(ROWS) if tank not in (updated, deleted)]
+        expect_once(site, "ab", [*stored, [updated, 2], [moved, 3]])
+
+
+@pytest.mark.parametrize("how, client", [("none", "paho"), ("restart", "native")])
+def test_a_single_rule_gets_the_rest_once_and_keeps_newer_values(tmp_path, how, client):
+    with paced_site(tmp_path, client=client) as (site, proxy):
+        site.deploy(a=counter("a"))
+        wait_until(lambda: len(site.results["a"]) == BATCH, what="the first batch")
+        updated = min(set(range(ROWS)) - {tank for tank, _ in site.results["a"]})
+        send(site, f"limit/{updated}", {"tank": updated, "high": 2})
+        wait_until(lambda: [updated, 2] in site.results["a"], what="the update")
+        interrupt(site, proxy, how, "a")
+        proxy.send_retained()
+        expect_once(site, "a", [[tank, 2 if tank == updated else 1] for tank in range(ROWS)])
+
+
+def test_a_refresh_keeps_the_rows_that_have_not_arrived_yet(tmp_path):
+    with paced_site(tmp_path, clean=True) as (site, proxy):
+        proxy.rules = Rules()
+        site.deploy(table=TABLE)
+        assert look_up(site) == [1] * ROWS
+        proxy.rules = Rules(retained_batch=BATCH)
+        interrupt(site, proxy, "disconnect", "table")
+        wait_until(lambda: len(loads(site.cluster)) == 2, what="the first batch of the refresh")
+        assert look_up(site) == [1] * ROWS
