@@ -48,6 +48,8 @@ struct run_copy {
     /* Why the worker cannot read a copy that may be intact, with the file and the fix. The version is then 0. NULL if
      * the copy is readable. */
     const char *obstacle;
+    /* The limits of the history, which outlives the copy. A release sets them, and a duration of 0 deletes it. */
+    uint64_t history_ms, history_bytes;
 };
 /* Identifies an instance by its group and its display name. The result is exact as a JSON number. */
 static inline uint64_t run_name_hash(const char *group, const char *name)

@@ -86,9 +86,10 @@ void history_describe_gap(struct text_builder *out, const struct history_record 
     text_append_cstr(out, "no inputs ");
     if (gap->topic.length > 0) text_append_format(out, "of %.*s ", TEXT_ARGS(gap->topic));
     history_describe_period(out, gap->time_ms, gap->number);
-    text_append_cstr(out, gap->detail == HISTORY_GAP_DOWNTIME  ? ": the pipeline was idle or down, and then restarted"
-                          : gap->detail == HISTORY_GAP_MISSING ? ": they were evicted, or not stored on this worker"
-                                                               : ": a file of the history is damaged");
+    text_append_cstr(out, gap->detail == HISTORY_GAP_DOWNTIME ? ": the pipeline was idle or down, and then restarted"
+                          : gap->detail == HISTORY_GAP_MISSING
+                              ? ": they were evicted, or not stored on a connected worker"
+                              : ": a file of the history is damaged");
 }
 
 static int deliver(struct history_parser *parser, const struct history_record *record)

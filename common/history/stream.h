@@ -33,7 +33,7 @@ enum history_record_kind {
 
 enum history_gap {
     HISTORY_GAP_DOWNTIME = 0, /* The pipeline did not run. Messages that a broker kept meanwhile follow the gap. */
-    HISTORY_GAP_MISSING = 1, /* The pipeline ran, but its inputs were evicted or never stored on this worker. */
+    HISTORY_GAP_MISSING = 1, /* The pipeline ran, but its inputs were evicted or are on no reachable worker. */
     HISTORY_GAP_DAMAGED = 2,
 };
 
@@ -59,6 +59,17 @@ void history_record_write(struct bytes_buffer *out, const struct history_record 
 /* Decodes the record at the front of *in and advances *in. Returns ERR_NOT_FOUND if it is incomplete, and ERR_CORRUPT
  * if it is invalid. */
 MUST_CHECK int history_record_read(struct bytes *in, struct history_record *out);
+
+/* A place in a pipeline's input log, which is the same on all workers. A worker sends one as the payload of
+ * HISTORY_BEGIN and HISTORY_GAP, so that a coordinator can join the histories of several workers. */
+struct history_position {
+    uint64_t epoch, index;
+};
+#define HISTORY_NOWHERE ((struct history_position){UINT64_MAX, UINT64_MAX}) /* Follows all other positions. */
+static inline bool history_is_before(struct history_position a, struct history_position b)
+{
+    return a.epoch != b.epoch ? a.epoch < b.epoch : a.index < b.index;
+}
 
 #define HISTORY_TIME_SYNTAX "must be an age such as 24h, or a time such as 2026-03-01T10:00:00Z"
 bool history_parse_time(struct text source, uint64_t now_ms, uint64_t *out_ms);

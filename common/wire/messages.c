@@ -397,6 +397,8 @@ static const struct wire_field copy_rows[] = {
     {.key = "on_disk", WIRE_BOOL, AT(run_copy, is_on_disk)},
     {.key = "changing", WIRE_BOOL, AT(run_copy, is_changing)},
     {.key = "obstacle", WIRE_TRUNCATED, AT(run_copy, obstacle)},
+    {.key = "history_ms", WIRE_U64, AT(run_copy, history_ms)},
+    {.key = "history_bytes", WIRE_U64, AT(run_copy, history_bytes)},
 };
 static const struct wire_fields copy_fields = WIRE_FIELDS(run_copy, copy_rows);
 

@@ -1,4 +1,7 @@
-/* Holds one page per shard, and requests a shard's next page when the merge has used it up. */
+/* Holds one page per shard, and requests a shard's next page when the merge has used it up.
+ *
+ * Each worker has the parts of a shard's log that it received as the primary or a standby. At the start and at each
+ * gap, the workers are probed one by one for the position at which they can continue. The earliest one is read. */
 #include "coordinator/api/input_history.h"
 
 #include <inttypes.h>
@@ -9,12 +12,20 @@
 #include "coordinator/api/view.h"
 
 #define PAGE_TIMEOUT_MS 10000u
+#define PROBE_TIMEOUT_MS 5000u
 #define COMMIT_MS \
     150u /* An input is in the journal this long after its arrival at the latest, unless a worker stalls. */
 
 struct shard {
     struct input_history *history;
-    const char *name, *worker_id, *pipeline_id;
+    const char *name, *pipeline_id, *feed_id;
+    uint64_t history_ms;
+    const char **workers; /* The ids of the reachable workers. The primary is first. */
+    uint32_t workers_count;
+    uint32_t probed, chosen; /* The number of workers that were probed, and the best of them. */
+    struct history_position chosen_start, primary_start;
+    struct history_position after; /* The end of the previous worker's part, or zero. */
+    struct history_record gap; /* The gap after that part, unless the next part continues it. */
     uint64_t reader; /* Identifies the download on the worker. */
     struct http_client_request *call; /* NULL unless a page is being fetched. */
     struct bytes_buffer page;
@@ -74,6 +85,34 @@ static void begin(struct input_history *history, const struct history_record *fi
     fail(history, 409, "outside_history", history->req->args[1], why.data);
 }
 
+/* Returns zero for a record without a position. */
+static struct history_position position_of(struct history_record record)
+{
+    struct history_position position = {0};
+    return bytes_take(&record.payload, &position, sizeof position) ? position : (struct history_position){0};
+}
+
+/* Handles the records that end one part of a shard's log and begin the next. Returns false for any other. */
+static bool join_parts(struct input_history *history, struct shard *shard, struct history_record record,
+                       struct bytes_buffer *out)
+{
+    if (record.kind == HISTORY_GAP && position_of(record).epoch != 0) {
+        shard->after = position_of(record);
+        shard->gap = (struct history_record){.kind = HISTORY_GAP, .detail = record.detail, .time_ms = record.time_ms};
+        shard->rest.length = shard->probed = 0;
+        shard->has_started = false;
+        return true;
+    }
+    if (record.kind != HISTORY_BEGIN || shard->after.epoch == 0) return false;
+    struct history_record gap = shard->gap;
+    if (position_of(record).epoch == 0 || gap.time_ms >= history->until_ms) return true;
+    gap.number = record.time_ms < history->until_ms ? record.time_ms : history->until_ms;
+    if (gap.number < gap.time_ms) gap.number = gap.time_ms;
+    if (history->count > 1 && !history->is_hashed) gap.topic = text_of(shard->name);
+    if (history->has_begun && (shard == history->shards || !history->is_hashed)) history_record_write(out, &gap);
+    return true;
+}
+
 /* The first shard supplies the records that describe the whole pipeline, such as its tables and its clock. */
 static void merge_record(struct input_history *history, struct shard *shard, struct history_record record,
                          struct bytes encoded, struct bytes_buffer *out)
@@ -124,6 +163,27 @@ static struct shard *oldest_shard(struct input_history *history, struct history_
 
 static void step(struct input_history *history);
 
+static bool is_probing(const struct shard *shard)
+{
+    return shard->workers_count > 1 && shard->probed < shard->workers_count;
+}
+
+/* A primary that fails the probe is chosen, so that its error is reported. Any other such worker is skipped. */
+static void on_probed(struct shard *shard, const struct http_response *response)
+{
+    struct history_record first;
+    struct bytes body = bytes_of(response->body.data, response->body.length);
+    struct history_position start = shard->probed == 0 ? (struct history_position){0} : HISTORY_NOWHERE;
+    if (response->error == 0 && response->status == 200 && history_record_read(&body, &first) == 0)
+        start = position_of(first);
+    if (shard->probed == 0) shard->primary_start = start;
+    if (shard->probed == 0 || history_is_before(start, shard->chosen_start)) {
+        shard->chosen = shard->probed;
+        shard->chosen_start = start;
+    }
+    shard->probed = start.epoch == 0 ? shard->workers_count : shard->probed + 1;
+}
+
 static void on_page(void *arg, const struct http_response *response)
 {
     OWNED(text_builder) why = {0};
@@ -136,7 +196,9 @@ static void on_page(void *arg, const struct http_response *response)
         return;
     }
     shard->page.length = 0;
-    if (response->error != 0 || response->status != 200) {
+    if (is_probing(shard)) {
+        on_probed(shard, response);
+    } else if (response->error != 0 || response->status != 200) {
         json_free(inspect_parse_reply(response, &why));
         bool is_off = response->status == 409;
         fail(history, is_off ? 409 : 503, is_off ? "no_history" : "not_ready", shard->name, text_builder_cstr(&why));
@@ -147,26 +209,43 @@ static void on_page(void *arg, const struct http_response *response)
     step(history);
 }
 
+static void write_query(struct json_writer *w, const struct shard *shard, bool is_primary)
+{
+    const struct input_history *history = shard->history;
+    json_field_u64(w, "since_ms", history->since_ms);
+    json_field_u64(w, "until_ms", history->until_ms);
+    json_field_bool(w, "is_only_injected", history->is_hashed && shard != history->shards);
+    json_field_bool(w, "is_probe", is_probing(shard));
+    json_field_u64(w, "after_epoch", shard->after.epoch);
+    json_field_u64(w, "after_index", shard->after.index);
+    if (is_primary) return;
+    json_field_cstr(w, "feed_id", shard->feed_id);
+    json_field_cstr(w, "name", shard->name);
+    json_field_u64(w, "history_ms", shard->history_ms);
+    /* The primary is read wherever possible, because a failed worker's last inputs may have been redelivered. */
+    if (!history_is_before(shard->primary_start, HISTORY_NOWHERE)) return;
+    json_field_u64(w, "stop_epoch", shard->primary_start.epoch);
+    json_field_u64(w, "stop_index", shard->primary_start.index);
+}
+
 static void fetch_page(struct input_history *history, struct shard *shard)
 {
     OWNED(text_builder) body = {0};
-    const struct worker *worker = control_worker(backend_control(history->req->backend), shard->worker_id);
+    uint32_t index = is_probing(shard) ? shard->probed : shard->chosen;
+    const struct worker *worker = control_worker(backend_control(history->req->backend), shard->workers[index]);
     if (!inspect_is_reachable(worker)) {
         fail(history, 503, "not_ready", shard->name, "its worker is not reachable; try again when the pipeline runs");
         return;
     }
     struct json_writer w = {.out = &body, .needs_comma = true};
+    if (!shard->has_started) shard->reader = rng_seed_from_system();
     text_append_format(&body, "{\"reader\":\"%" PRIx64 "\"", shard->reader);
-    if (!shard->has_started) {
-        json_field_u64(&w, "since_ms", history->since_ms);
-        json_field_u64(&w, "until_ms", history->until_ms);
-        json_field_bool(&w, "is_only_injected", history->is_hashed && shard != history->shards);
-    }
+    if (!shard->has_started) write_query(&w, shard, index == 0);
     json_end_object(&w);
-    shard->has_started = true;
+    shard->has_started = !is_probing(shard);
     history->calls++;
     shard->call = inject_call_within(history->req, worker, shard->pipeline_id, "inputs", text_builder_view(&body),
-                                     PAGE_TIMEOUT_MS, on_page, shard);
+                                     is_probing(shard) ? PROBE_TIMEOUT_MS : PAGE_TIMEOUT_MS, on_page, shard);
 }
 
 static void step(struct input_history *history)
@@ -178,8 +257,9 @@ static void step(struct input_history *history)
     if (!history->is_wanted) return;
     for (struct shard *shard; history->status == 0 && (shard = oldest_shard(history, &record, &after)) != NULL;) {
         if (out.capacity == 0) (void)bytes_buffer_reserve(&out, shard->rest.length);
-        merge_record(history, shard, record, bytes_of(shard->rest.data, shard->rest.length - after.length), &out);
+        struct bytes encoded = bytes_of(shard->rest.data, shard->rest.length - after.length);
         shard->rest = after;
+        if (!join_parts(history, shard, record, &out)) merge_record(history, shard, record, encoded, &out);
     }
     for (struct shard *shard = history->shards; shard < history->shards + history->count; shard++) {
         is_last &= shard->has_ended;
@@ -196,6 +276,18 @@ static void step(struct input_history *history)
 }
 
 /* ---- Opening and closing ---- */
+
+static void add_workers(struct input_history *history, struct shard *shard, const struct worker *primary)
+{
+    const struct map *all = &backend_control(history->req->backend)->workers;
+    shard->workers = arena_alloc(&history->arena, all->count * sizeof *shard->workers);
+    shard->workers[shard->workers_count++] = arena_text(&history->arena, text_of(primary->id)).data;
+    MAP_EACH (entry, all) {
+        const struct worker *worker = entry->value;
+        if (worker != primary && inspect_is_reachable(worker))
+            shard->workers[shard->workers_count++] = arena_text(&history->arena, text_of(worker->id)).data;
+    }
+}
 
 static void add_shard(struct input_history *history, const struct instance *instance)
 {
@@ -214,9 +306,10 @@ static void add_shard(struct input_history *history, const struct instance *inst
     history->shards[history->count++] =
         (struct shard){.history = history,
                        .name = arena_text(&history->arena, text_of(instance->name)).data,
-                       .worker_id = arena_text(&history->arena, text_of(instance->current.worker->id)).data,
                        .pipeline_id = arena_text(&history->arena, text_of(instance->pipeline_id)).data,
-                       .reader = rng_seed_from_system()};
+                       .feed_id = arena_text(&history->arena, text_of(host->pipeline_id)).data,
+                       .history_ms = spec_history_ms(instance_program_at(host, host->current.epoch).pipeline)};
+    add_workers(history, &history->shards[history->count - 1], instance->current.worker);
 }
 
 static void on_timer(void *arg)

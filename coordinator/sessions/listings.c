@@ -2,6 +2,7 @@
 #include "coordinator/sessions/listings.h"
 
 #include "common/base/clock.h"
+#include "common/base/state_budget.h"
 #include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/health.h"
 
@@ -65,14 +66,35 @@ struct command *listings_command(const struct control *control, const struct wor
     return command;
 }
 
+static void set_history_limits(const struct control *control, struct run_copy *copy)
+{
+    const struct instance *instance = control_instance(control, copy->pipeline_id);
+    const struct spec_pipeline *pipeline = instance == NULL ? NULL : instance_spec(instance);
+    copy->history_ms = copy->history_bytes = 0;
+    if (pipeline == NULL || text_is(text_of(pipeline->state_disk), "off")) return;
+    copy->history_ms = spec_history_ms(pipeline);
+    copy->history_bytes = pipeline->buffer == NULL ? LIMIT_BUFFER_DEFAULT_BYTES : buffer_size_parse(pipeline->buffer);
+}
+
+/* True if a release would change nothing, because only a history with these limits is left. */
+static bool is_settled(const struct run_copy *listed, const struct run_copy *released)
+{
+    return listed->held_epoch == 0 && !listed->is_on_disk && listed->history_ms > 0 &&
+           listed->history_ms == released->history_ms && listed->history_bytes == released->history_bytes;
+}
+
 struct wire_released listings_released(const struct control *control, const struct worker *worker,
                                        const struct wire_heartbeat *heartbeat, struct arena *arena)
 {
     if (heartbeat->copies_count == 0) return (struct wire_released){0};
     struct run_copy *copies = arena_alloc(arena, heartbeat->copies_count * sizeof *copies);
     uint32_t count = 0;
-    for (uint32_t i = 0; i < heartbeat->copies_count; i++)
-        if (copy_is_released(control, worker, &heartbeat->copies[i])) copies[count++] = heartbeat->copies[i];
+    for (uint32_t i = 0; i < heartbeat->copies_count; i++) {
+        if (!copy_is_released(control, worker, &heartbeat->copies[i])) continue;
+        copies[count] = heartbeat->copies[i];
+        set_history_limits(control, &copies[count]);
+        count += !is_settled(&heartbeat->copies[i], &copies[count]);
+    }
     return (struct wire_released){copies, count};
 }
 

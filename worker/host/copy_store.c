@@ -8,6 +8,7 @@
 #include "worker/runtime/copy_program.h"
 #include "worker/replication/journal_file.h"
 
+#define NO_LIMIT (UINT64_C(1) << 52) /* Exact as a JSON number. */
 #define CACHE_MS 60000u /* The next assignment normally loads a savepoint at once. */
 
 struct stored_copy *copy_store_find(const struct copy_store *store, const char *pipeline_id)
@@ -117,6 +118,8 @@ struct run_copy copy_store_describe(const struct copy_store *store, struct store
     result.pipeline_id = copy->pipeline_id;
     result.cluster_id = copy->cluster_id;
     result.is_on_disk = copy->journal.is_on_disk;
+    result.history_ms = copy->history.age_ms;
+    result.history_bytes = copy->history.bytes;
     result.obstacle = copy->savepoint != NULL ? NULL : copy->obstacle;
     return result;
 }
@@ -139,11 +142,47 @@ static void stored_copy_free(struct stored_copy *copy)
     free(copy);
 }
 
-void copy_store_delete(struct copy_store *store, struct stored_copy *copy)
+void copy_store_release(struct copy_store *store, struct stored_copy *copy, struct history_limits history)
 {
     if (copy == NULL || !copy_store_protect(store, copy)) return;
-    if (store->state_dir != NULL) journal_remove(store->state_dir, copy->pipeline_id);
+    savepoint_release(&copy->savepoint);
+    note_no_journal(copy);
+    mem_free_at(&copy->problem);
+    copy->history = history;
+    if (store->state_dir != NULL) {
+        journal_remove(store->state_dir, copy->pipeline_id);
+        if (history.age_ms == 0) history_files_remove(store->state_dir, copy->pipeline_id);
+        if (history.age_ms > 0 && !history_files_prune(store->state_dir, copy->pipeline_id)) return;
+    }
     stored_copy_free(map_remove_cstr(&store->copies, copy->pipeline_id));
+}
+
+void copy_store_delete(struct copy_store *store, struct stored_copy *copy)
+{
+    copy_store_release(store, copy, (struct history_limits){0});
+}
+
+/* Adds a history that has no journal. Only the cluster that a file names can release it. Until that cluster sends the
+ * limits, only a lack of disk space evicts files. */
+static void on_history(void *arg, const char *name)
+{
+    struct copy_store *store = arg;
+    OWNED(text_builder) directory = {0}, path = {0};
+    OWNED(arena) arena = {0};
+    if (!text_is_name(text_of(name), LIMIT_NAME_BYTES_MAX) || copy_store_find(store, name) != NULL) return;
+    if (history_files_prune(store->state_dir, name)) return;
+    struct stored_copy *copy = copy_store_touch(store, name, NULL);
+    copy->history = (struct history_limits){NO_LIMIT, NO_LIMIT};
+    uint32_t count;
+    struct history_file *files = history_files_list(history_directory(&directory, store->state_dir, name), &count);
+    while (copy->cluster_id == NULL && count > 0) {
+        struct run_assignment assignment;
+        struct journal_reader *file = journal_reader_open(history_file_path(&path, directory.data, files[--count]));
+        if (file != NULL && copy_program_read(&assignment, &arena, journal_reader_program(file)))
+            copy->cluster_id = mem_strdup(assignment.cluster_id);
+        journal_reader_free(file);
+    }
+    free(files);
 }
 
 static void on_journal(void *store, const char *name, const struct journal_info *info)
@@ -157,7 +196,9 @@ bool copy_store_open(struct copy_store *store, const char *state_dir)
     *store = (struct copy_store){.state_dir = state_dir};
     if (state_dir == NULL) return true;
     journal_remove_unfinished(state_dir);
-    return journal_list(state_dir, on_journal, store);
+    if (!journal_list(state_dir, on_journal, store)) return false;
+    history_files_each(state_dir, on_history, store);
+    return true;
 }
 
 void copy_store_free(struct copy_store *store)

@@ -1,9 +1,11 @@
 /* The copies of pipeline state on this worker. Each is a journal, a savepoint in memory, or both. A copy outlives its
- * pipeline slot, and is deleted only on request (docs/internals/adr/0016). Control loop only. */
+ * pipeline slot, and is deleted only on request (docs/internals/adr/0016). Its entry stays for as long as the pipeline
+ * has a history here. Control loop only. */
 #pragma once
 
 #include "common/base/map.h"
 #include "worker/host/savepoint.h"
+#include "worker/replication/history_files.h"
 
 struct stored_copy {
     char *pipeline_id; /* Also names the journal. */
@@ -17,6 +19,7 @@ struct stored_copy {
     bool is_damaged; /* The journal must be set aside instead of replaced. */
     char *obstacle; /* Why the journal cannot be read now, although it may be intact. Otherwise NULL. */
     uint64_t retry_at_ms; /* Monotonic time of the next attempt to read a journal with an obstacle. */
+    struct history_limits history; /* From the last assignment or release. Zero until then. */
 };
 
 struct copy_store {
@@ -24,7 +27,8 @@ struct copy_store {
     struct map copies; /* Maps pipeline ids to struct stored_copy. */
 };
 
-/* Finds the journals. Returns false and sets errno if the directory cannot be read. Free the store in either case. */
+/* Finds the journals and histories. Returns false and sets errno if the directory cannot be read. Free the store in
+ * either case. */
 MUST_CHECK bool copy_store_open(struct copy_store *store, const char *state_dir);
 void copy_store_free(struct copy_store *store);
 struct stored_copy *copy_store_find(const struct copy_store *store, const char *pipeline_id);
@@ -43,5 +47,7 @@ MUST_CHECK bool copy_store_protect(const struct copy_store *store, struct stored
 struct run_copy copy_store_describe(const struct copy_store *store, struct stored_copy *copy);
 /* Frees a savepoint that is old and that the journal duplicates. Call after copy_store_describe. */
 void stored_copy_trim(struct stored_copy *copy);
-/* Deletes the copy and its journal. Does nothing if copy_store_protect fails, or if `copy` is NULL. */
-void copy_store_delete(struct copy_store *store, struct stored_copy *copy);
+/* Deletes the savepoint and the journal, and keeps the history within these limits. May free `copy`. Does nothing if
+ * copy_store_protect fails, or if `copy` is NULL. */
+void copy_store_release(struct copy_store *store, struct stored_copy *copy, struct history_limits history);
+void copy_store_delete(struct copy_store *store, struct stored_copy *copy); /* A release that keeps no history. */

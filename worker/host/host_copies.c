@@ -51,7 +51,7 @@ void host_release_copy(struct host *host, const struct run_copy *released)
     if (use != USE_NONE) return;
     struct run_copy now = copy_store_describe(&host->copies, copy);
     if (now.held_epoch == released->held_epoch && now.is_on_disk == released->is_on_disk)
-        copy_store_delete(&host->copies, copy);
+        copy_store_release(&host->copies, copy, (struct history_limits){released->history_ms, released->history_bytes});
 }
 
 /* ---- The state of replaced shards ---- */

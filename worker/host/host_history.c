@@ -1,6 +1,7 @@
 /* Serves the histories of the pipelines in pages, and keeps them within their limits. Both happen on the thread pool.
  */
 #include "common/base/clock.h"
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "worker/host/host_inspect.h"
 #include "worker/host/host_internal.h"
@@ -90,21 +91,37 @@ static void make_room(struct host *host)
     if (oldest != NULL && host->histories.count >= READERS_MAX) close_history(oldest);
 }
 
+/* Completes the query for a pipeline that runs on this worker. */
+static int find_primary(const struct host *host, struct history_query *query, uint64_t *age_ms)
+{
+    const struct pipeline_slot *slot = host_slot(host, query->pipeline_id);
+    const struct pipeline_slot *feed = slot == NULL || slot->carrier_id == NULL ? slot : slot_carrier(slot);
+    if (feed == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
+    query->feed_id = feed->pipeline_id;
+    query->name = slot->name;
+    query->is_primary = true;
+    *age_ms = feed->history.age_ms;
+    return 0;
+}
+
 static int open_history(struct host *host, const char *pipeline_id, const struct json *request,
                         struct open_history **out)
 {
-    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
-    const struct pipeline_slot *feed = slot == NULL || slot->carrier_id == NULL ? slot : slot_carrier(slot);
-    if (feed == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
-    if (feed->history.age_ms == 0) return ERR_UNSUPPORTED;
-    uint64_t now_ms = clock_wall_ms(), oldest_ms = now_ms > feed->history.age_ms ? now_ms - feed->history.age_ms : 0;
-    struct history_query query = {.feed_id = feed->pipeline_id,
-                                  .pipeline_id = pipeline_id,
-                                  .name = slot->name,
-                                  .since_ms = json_u64_or(request, "since_ms", 0),
-                                  .until_ms = json_u64_or(request, "until_ms", now_ms),
-                                  .is_only_injected = json_bool_or(request, "is_only_injected", false)};
-    if (query.since_ms < oldest_ms) query.since_ms = oldest_ms;
+    uint64_t now_ms = clock_wall_ms(), age_ms = json_u64_or(request, "history_ms", 0);
+    struct history_query query = {
+        .feed_id = json_text_or(request, "feed_id", NULL),
+        .pipeline_id = pipeline_id,
+        .name = json_text_or(request, "name", ""),
+        .since_ms = json_u64_or(request, "since_ms", 0),
+        .until_ms = json_u64_or(request, "until_ms", now_ms),
+        .after = {json_u64_or(request, "after_epoch", 0), json_u64_or(request, "after_index", 0)},
+        .stop = {json_u64_or(request, "stop_epoch", UINT64_MAX), json_u64_or(request, "stop_index", 0)},
+        .is_only_injected = json_bool_or(request, "is_only_injected", false),
+        .is_probe = json_bool_or(request, "is_probe", false)};
+    if (query.feed_id == NULL && find_primary(host, &query, &age_ms) != 0) return ERR_NOT_FOUND;
+    if (!text_is_name(text_of(query.feed_id), LIMIT_NAME_BYTES_MAX)) return ERR_NOT_FOUND;
+    if (age_ms == 0 || host->state_dir == NULL) return ERR_UNSUPPORTED;
+    if (now_ms > age_ms && query.since_ms < now_ms - age_ms) query.since_ms = now_ms - age_ms;
     make_room(host);
     struct open_history *history = *out = mem_zalloc(sizeof *history);
     *history = (struct open_history){.host = host,
@@ -165,10 +182,12 @@ void host_trim_histories(struct host *host)
     struct trim_job *job = mem_zalloc(sizeof *job + host->copies.copies.count * sizeof *job->feeds);
     job->host = host;
     MAP_EACH (entry, &host->copies.copies) {
+        struct stored_copy *copy = entry->value;
         const struct pipeline_slot *slot = host_slot(host, entry->key);
-        if (slot == NULL || slot->history.bytes == 0) continue; /* The limits come with the first assignment. */
-        job->feeds[job->count].pipeline_id = mem_strdup(slot->pipeline_id);
-        job->feeds[job->count++].limits = slot->history;
+        if (slot != NULL && (!slot_is_stopped(slot) || copy->history.bytes == 0)) copy->history = slot->history;
+        if (copy->history.bytes == 0 || host->state_dir == NULL) continue;
+        job->feeds[job->count].pipeline_id = mem_strdup(copy->pipeline_id);
+        job->feeds[job->count++].limits = copy->history;
     }
     host->next_trim_ms = UINT64_MAX;
     host->jobs++;

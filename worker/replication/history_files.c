@@ -2,6 +2,7 @@
 #include "worker/replication/history_files.h"
 
 #include <dirent.h>
+#include <errno.h>
 #include <inttypes.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -107,18 +108,24 @@ static uint64_t file_bytes(const char *path)
     return stat(path, &file) == 0 ? (uint64_t)file.st_size : 0;
 }
 
-/* The newest file is the journal, which takes no additional space. */
+/* A file ends when the next one starts. The newest stays and takes no additional space while it is the journal. */
 static void evict(const char *directory, uint64_t bytes_max, uint64_t oldest_ms)
 {
     OWNED(text_builder) path = {0};
     uint32_t count;
     struct history_file *files = history_files_list(directory, &count);
-    uint32_t first_kept = count == 0 ? 0 : count - 1;
-    for (uint64_t bytes = 0; first_kept > 0 && files[first_kept].start_ms > oldest_ms; first_kept--) {
-        bytes += file_bytes(history_file_path(&path, directory, files[first_kept - 1]));
-        if (bytes > bytes_max) break;
+    struct stat newest;
+    if (count == 0 || stat(history_file_path(&path, directory, files[count - 1]), &newest) != 0) {
+        free(files);
+        return;
     }
-    for (uint32_t i = 0; i + 1 < count; i++) {
+    uint32_t evictable = newest.st_nlink > 1 ? count - 1 : count, first_kept = evictable;
+    for (uint64_t bytes = 0; first_kept > 0; first_kept--) {
+        uint64_t end_ms = first_kept < count ? files[first_kept].start_ms : (uint64_t)newest.st_mtime * 1000 + 1000;
+        bytes += file_bytes(history_file_path(&path, directory, files[first_kept - 1]));
+        if (end_ms <= oldest_ms || bytes > bytes_max) break;
+    }
+    for (uint32_t i = 0; i < evictable; i++) {
         if (i >= first_kept && segment_files_available_bytes(directory) >= HEADROOM_BYTES) break;
         (void)unlink(history_file_path(&path, directory, files[i]));
     }
@@ -130,10 +137,29 @@ void history_files_trim(const char *state_dir, const char *pipeline_id, struct h
     OWNED(text_builder) journal = {0}, segments = {0}, directory = {0};
     if (limits.age_ms == 0) {
         history_files_remove(state_dir, pipeline_id);
-    } else if (file_bytes(journal_path(&journal, state_dir, pipeline_id)) > 0) {
-        history_files_enable(state_dir, pipeline_id);
-        uint64_t queued = directory_bytes(segment_directory(&segments, state_dir, pipeline_id));
-        evict(history_directory(&directory, state_dir, pipeline_id), limits.bytes > queued ? limits.bytes - queued : 0,
-              now_ms > limits.age_ms ? now_ms - limits.age_ms : 0);
+        return;
     }
+    if (file_bytes(journal_path(&journal, state_dir, pipeline_id)) > 0) history_files_enable(state_dir, pipeline_id);
+    uint64_t queued = directory_bytes(segment_directory(&segments, state_dir, pipeline_id));
+    evict(history_directory(&directory, state_dir, pipeline_id), limits.bytes > queued ? limits.bytes - queued : 0,
+          now_ms > limits.age_ms ? now_ms - limits.age_ms : 0);
+}
+
+bool history_files_prune(const char *state_dir, const char *pipeline_id)
+{
+    OWNED(text_builder) directory = {0};
+    return rmdir(history_directory(&directory, state_dir, pipeline_id)) == 0 || errno == ENOENT;
+}
+
+void history_files_each(const char *state_dir, void (*fn)(void *arg, const char *pipeline_id), void *arg)
+{
+    DIR *listing = opendir(state_dir);
+    for (const struct dirent *entry; listing != NULL && (entry = readdir(listing)) != NULL;) {
+        OWNED(text_builder) id = {0};
+        const char *suffix = strrchr(entry->d_name, '.');
+        if (suffix == NULL || strcmp(suffix, HISTORY_DIRECTORY_SUFFIX) != 0) continue;
+        text_append(&id, text_slice(entry->d_name, (size_t)(suffix - entry->d_name)));
+        fn(arg, text_builder_cstr(&id));
+    }
+    if (listing != NULL) (void)closedir(listing);
 }

@@ -1,5 +1,6 @@
 /* A feed's history consists of its replaced journals. Each new journal gets a hard link in STATE_DIR/ID.history if that
- * directory exists, so keeping it costs no write. The functions block, may run on any thread, and are best effort. */
+ * directory exists, so keeping it costs no write. It outlives the journal. The functions block, may run on any thread,
+ * and are best effort. */
 #pragma once
 
 #include "common/base/bytes.h"
@@ -24,6 +25,9 @@ void history_files_add(const char *directory, const char *path, uint64_t copied_
 /* Enables or removes the history, and deletes its oldest files until it meets the limits and the disk has space. */
 void history_files_trim(const char *state_dir, const char *pipeline_id, struct history_limits limits, uint64_t now_ms);
 void history_files_remove(const char *state_dir, const char *pipeline_id);
+/* Removes the directory if it is empty. Returns false if a history remains. */
+bool history_files_prune(const char *state_dir, const char *pipeline_id);
+void history_files_each(const char *state_dir, void (*fn)(void *arg, const char *pipeline_id), void *arg);
 
 /* These return a name that is borrowed from *out. */
 const char *history_directory(struct text_builder *out, const char *state_dir, const char *pipeline_id);

@@ -396,6 +396,10 @@ struct bytes journal_reader_program(const struct journal_reader *reader)
 {
     return bytes_buffer_view(&reader->info.program);
 }
+struct state_version journal_reader_version(const struct journal_reader *reader)
+{
+    return reader->info.status.version;
+}
 int journal_reader_next(struct journal_reader *reader, struct bytes_buffer *content, uint64_t *index)
 {
     struct status_block trailer;
@@ -491,7 +495,6 @@ void journal_remove(const char *state_dir, const char *pipeline_id)
     if (unlink(journal_path(&path, state_dir, pipeline_id)) == 0) (void)!file_sync_parent_directory(path.data);
     text_builder_clear(&path);
     segment_files_remove_all(segment_directory(&path, state_dir, pipeline_id));
-    history_files_remove(state_dir, pipeline_id);
 }
 bool journal_set_aside(const char *state_dir, const char *pipeline_id, const char *cause)
 {
@@ -524,7 +527,7 @@ static void remove_if_orphaned(const char *state_dir, const char *name)
     struct stat journal;
     const char *suffix = strrchr(name, '.');
     if (suffix == NULL || strstr(name, SUFFIX ASIDE_SUFFIX) != NULL) return;
-    if (strcmp(suffix, SEGMENT_DIRECTORY_SUFFIX) != 0 && strcmp(suffix, HISTORY_DIRECTORY_SUFFIX) != 0) return;
+    if (strcmp(suffix, SEGMENT_DIRECTORY_SUFFIX) != 0) return;
     text_append(&id, text_slice(name, (size_t)(suffix - name)));
     if (lstat(journal_path(&path, state_dir, text_builder_cstr(&id)), &journal) != 0 && errno == ENOENT)
         journal_remove(state_dir, text_builder_cstr(&id));

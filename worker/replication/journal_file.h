@@ -68,6 +68,7 @@ bool journal_scan(const char *state_dir, const char *pipeline_id, bool (*apply)(
 struct journal_reader;
 struct journal_reader *journal_reader_open(const char *path); /* Returns NULL and sets errno on failure. */
 struct bytes journal_reader_program(const struct journal_reader *reader);
+struct state_version journal_reader_version(const struct journal_reader *reader); /* At the end of the file. */
 /* Reads the snapshot or the next block, and the state_version.index after it. Returns ERR_NOT_FOUND at the end, and
  * ERR_CORRUPT if the rest of the file is unreadable. */
 MUST_CHECK int journal_reader_next(struct journal_reader *reader, struct bytes_buffer *content, uint64_t *index);
@@ -81,7 +82,7 @@ void journal_reader_free(struct journal_reader *reader); /* Accepts NULL. */
 bool journal_set_status(const char *state_dir, const char *pipeline_id, const struct journal_status *status);
 /* Durably ends a journal's claim to be intact. Succeeds if there is no journal. */
 MUST_CHECK bool journal_abandon(const char *state_dir, const char *pipeline_id);
-void journal_remove(const char *state_dir, const char *pipeline_id); /* Also removes the queues and the history. */
+void journal_remove(const char *state_dir, const char *pipeline_id); /* Also removes the queues, but not the history. */
 /* Durably renames the journal to the first unused name ID.journal.aside-N, and logs the outcome with `cause`. perun
  * never changes or deletes such a file. Its segment files are linked into ID.journal.aside-N.queue.
  * Succeeds if there is no journal. Sets errno on failure. */

@@ -10,7 +10,6 @@
 #include "common/base/mem.h"
 #include "common/catalog/topic_syntax.h"
 #include "common/engine/operators/tables.h"
-#include "common/history/stream.h"
 #include "worker/replication/history_files.h"
 #include "worker/replication/journal_file.h"
 #include "worker/runtime/copy_program.h"
@@ -45,6 +44,7 @@ struct log_position {
     struct bytes_buffer block;
     size_t read_bytes; /* Of the block. */
     uint64_t index; /* The state_version.index after the block. */
+    struct state_version version; /* After the last record. */
     bool is_damaged; /* The previous file ended early. */
     uint32_t member; /* The pipeline's number in the feed, or NO_MEMBER. */
     const struct sources *sources; /* NULL if the program is not known. */
@@ -66,6 +66,8 @@ struct history_reader {
     bool has_scouted_retained;
     uint64_t scouted; /* The number of records that the scout has sent and `main` has not passed yet. */
     bool has_begun, has_earlier_inputs;
+    struct history_position run_start; /* From here on, the log has been continuous and has included the pipeline. */
+    uint64_t run_start_ms;
     uint64_t begin_ms, last_ms; /* The start of the covered period, and the newest time in the log so far. */
     bool is_behind; /* At `main`, the pipeline takes its inputs from the input backlog. */
     uint64_t cursor_ms; /* When the pipeline last fell behind. */
@@ -136,23 +138,72 @@ static const struct subscription *match(const struct sources *sources, uint32_t 
 
 /* ---- Writing records ---- */
 
-static void begin(struct history_reader *r, uint64_t time_ms)
+static struct history_position main_position(const struct history_reader *r)
 {
-    if (r->has_begun) return;
-    r->has_begun = true;
-    r->begin_ms = time_ms > r->query.since_ms ? time_ms : r->query.since_ms;
-    history_record_write(r->out, &(struct history_record){.kind = HISTORY_BEGIN,
-                                                          .detail = !r->has_earlier_inputs && time_ms == r->begin_ms,
-                                                          .time_ms = r->begin_ms});
+    return (struct history_position){r->main.version.epoch, r->main.version.index};
 }
 
-static void put_gap(const struct history_reader *r, enum history_gap reason, uint64_t until_ms)
+static void start_run(struct history_reader *r, uint64_t time_ms)
 {
-    struct history_record gap = {.kind = HISTORY_GAP,
-                                 .detail = (uint8_t)reason,
-                                 .time_ms = r->last_ms > r->begin_ms ? r->last_ms : r->begin_ms,
-                                 .number = until_ms < r->query.until_ms ? until_ms : r->query.until_ms};
-    if (r->has_begun && gap.time_ms < gap.number && !r->query.is_only_injected) history_record_write(r->out, &gap);
+    r->run_start = main_position(r);
+    r->run_start_ms = time_ms;
+}
+
+static void begin(struct history_reader *r)
+{
+    struct history_position after = r->query.after;
+    bool is_continued =
+        after.epoch != 0 && (r->run_start.index == after.index || history_is_before(r->run_start, after));
+    bool is_covered = is_continued || r->run_start_ms <= r->query.since_ms;
+    struct history_position start = r->main.member == NO_MEMBER ? HISTORY_NOWHERE
+                                    : is_covered                ? (struct history_position){0}
+                                                                : r->run_start;
+    r->has_begun = true;
+    r->begin_ms = r->run_start_ms > r->query.since_ms ? r->run_start_ms : r->query.since_ms;
+    history_record_write(r->out,
+                         &(struct history_record){.kind = HISTORY_BEGIN,
+                                                  .detail = !r->has_earlier_inputs && r->run_start_ms == r->begin_ms,
+                                                  .time_ms = r->begin_ms,
+                                                  .payload = bytes_of(&start, sizeof start)});
+}
+
+/* Returns true if the stream begins at the main position. */
+static bool begin_if_due(struct history_reader *r)
+{
+    if (r->has_begun || r->main.member == NO_MEMBER || !history_is_before(r->query.after, main_position(r)))
+        return false;
+    begin(r);
+    return true;
+}
+
+static void end(struct history_reader *r)
+{
+    history_record_write(r->out, &(struct history_record){.kind = HISTORY_END, .time_ms = r->query.until_ms});
+    r->phase = READER_ENDED;
+}
+
+static struct history_record gap_until(const struct history_reader *r, enum history_gap reason, uint64_t until_ms)
+{
+    return (struct history_record){.kind = HISTORY_GAP,
+                                   .detail = (uint8_t)reason,
+                                   .time_ms = r->last_ms > r->begin_ms ? r->last_ms : r->begin_ms,
+                                   .number = until_ms < r->query.until_ms ? until_ms : r->query.until_ms};
+}
+
+static void put_downtime(const struct history_reader *r, uint64_t until_ms)
+{
+    struct history_record gap = gap_until(r, HISTORY_GAP_DOWNTIME, until_ms);
+    if (gap.time_ms < gap.number && !r->query.is_only_injected) history_record_write(r->out, &gap);
+}
+
+static void end_at_gap(struct history_reader *r)
+{
+    struct history_position last = main_position(r);
+    struct history_record gap =
+        gap_until(r, r->main.is_damaged ? HISTORY_GAP_DAMAGED : HISTORY_GAP_MISSING, r->query.until_ms);
+    gap.payload = bytes_of(&last, sizeof last);
+    history_record_write(r->out, &gap);
+    end(r);
 }
 
 /* Before the period, only the lookup tables and the states of the connections are kept up to date. */
@@ -272,7 +323,7 @@ static void put_broadcast(const struct history_reader *r, const struct input_rec
         put_for_channel(r, r->main.sources, record, out);
     } else if (record->kind == INPUT_RESTART || record->kind == INPUT_CLOCK_STEP) {
         out.kind = record->kind == INPUT_RESTART ? HISTORY_RESTART : HISTORY_CLOCK_STEP;
-        if (record->kind == INPUT_RESTART && r->has_earlier_inputs) put_gap(r, HISTORY_GAP_DOWNTIME, record->number);
+        if (record->kind == INPUT_RESTART && r->has_earlier_inputs) put_downtime(r, record->number);
         put(r, out);
     }
 }
@@ -291,7 +342,7 @@ static void start_scout(struct history_reader *r, enum reader_phase phase)
     struct log_position *scout = &r->scout;
     struct bytes_buffer block = scout->block;
     struct journal_reader *journal = scout->journal;
-    if (phase == READER_SCOUTING && r->scouted > 0) return;
+    if (!r->has_begun || (phase == READER_SCOUTING && r->scouted > 0)) return;
     if (journal == NULL || scout->file != r->main.file) {
         journal_reader_free(journal);
         journal = scout->journal = open_file(r, r->main.file);
@@ -322,20 +373,26 @@ static bool read_snapshot(struct history_reader *r, struct log_position *at, boo
         input_record_read(&(struct bytes){block.data, block.length}, &state) != INPUT_FOUND)
         return false;
     bool is_member = sources->is_carrier && feed_find_place(state.payload, text_of(r->query.pipeline_id), &place);
+    bool was_member = at->member != NO_MEMBER;
     const struct sources *before = at->member == 0 ? NULL : at->sources;
     at->member = is_member ? place.number : sources->is_own ? 0 : NO_MEMBER;
     at->sources = !is_member ? sources : place.program.length > 0 ? sources_of(r, place.program) : before;
-    if (at != &r->main) return true;
-    uint64_t start_ms = r->files[at->file].start_ms;
     bool is_continued = is_compared && at->index == previous_index;
-    if (!is_continued) put_gap(r, at->is_damaged ? HISTORY_GAP_DAMAGED : HISTORY_GAP_MISSING, start_ms);
+    if (at != &r->main) {
+        if (!is_continued) at->member = NO_MEMBER; /* Ends the scouting. */
+        return true;
+    }
+    if (!is_continued && r->has_begun) {
+        end_at_gap(r);
+        return true;
+    }
+    uint64_t start_ms = r->files[at->file].start_ms;
+    state_version_apply(&at->version, &state);
+    if (!is_continued || !was_member) start_run(r, start_ms);
     if (!is_continued && start_ms > r->last_ms) r->last_ms = start_ms;
     r->has_earlier_inputs = at->index > 0;
     if (at->member == NO_MEMBER) return true;
-    if (!is_continued || !r->has_begun) {
-        begin(r, start_ms);
-        put_tables(r, is_member ? place.snapshot : state.payload);
-    }
+    if (begin_if_due(r)) put_tables(r, is_member ? place.snapshot : state.payload);
     r->is_behind = place.is_behind;
     if (place.is_behind) start_scout(r, READER_SCOUTING);
     return true;
@@ -430,7 +487,8 @@ static void follow_cursor(struct history_reader *r, const struct input_record *r
         at->member = record->member;
         at->sources = NULL;
         r->has_earlier_inputs = false;
-        begin(r, record->number);
+        start_run(r, record->number);
+        (void)begin_if_due(r);
     }
     if (record->member != at->member) return;
     bool falls_behind = is_added || is_change(record, MEMBER_BEHIND);
@@ -440,11 +498,18 @@ static void follow_cursor(struct history_reader *r, const struct input_record *r
     if (is_change(record, MEMBER_REMOVED)) at->member = NO_MEMBER;
 }
 
-static void end(struct history_reader *r)
+static void end_with_files(struct history_reader *r)
 {
-    begin(r, clock_wall_ms());
-    history_record_write(r->out, &(struct history_record){.kind = HISTORY_END, .time_ms = r->query.until_ms});
-    r->phase = READER_ENDED;
+    bool is_complete =
+        r->query.is_primary && !r->main.is_damaged && history_has_journal(r->environment.state_dir, r->query.feed_id);
+    if (r->has_begun && !is_complete) {
+        end_at_gap(r);
+        return;
+    }
+    if (!is_complete) r->main.member = NO_MEMBER;
+    if (r->main.member == NO_MEMBER) r->run_start_ms = clock_wall_ms();
+    if (!r->has_begun) begin(r);
+    end(r);
 }
 
 static void select_record(struct history_reader *r, const struct input_record *record)
@@ -467,24 +532,29 @@ static void select_record(struct history_reader *r, const struct input_record *r
 static void step_main(struct history_reader *r)
 {
     struct input_record record;
+    if (r->has_begun && r->scouted == 0 && !history_is_before(main_position(r), r->query.stop)) {
+        end_at_gap(r);
+        return;
+    }
     int rc = next_record(r, &r->main, &record);
-    if (rc == ERR_BUSY) return;
-    if (rc != 0 && (r->main.is_damaged || !history_has_journal(r->environment.state_dir, r->query.feed_id)))
-        put_gap(r, r->main.is_damaged ? HISTORY_GAP_DAMAGED : HISTORY_GAP_MISSING, r->query.until_ms);
-    bool has_time = rc == 0 && input_kind_has_time(record.kind);
-    if (rc != 0 || (r->has_begun && has_time && record.number >= r->query.until_ms)) {
-        if (rc == 0 && record.kind == INPUT_RESTART && r->has_earlier_inputs) {
+    if (rc == ERR_NOT_FOUND) end_with_files(r);
+    if (rc != 0) return;
+    state_version_apply(&r->main.version, &record);
+    bool is_first = begin_if_due(r), has_time = input_kind_has_time(record.kind);
+    if (r->has_begun && has_time && record.number >= r->query.until_ms) {
+        if (record.kind == INPUT_RESTART && r->has_earlier_inputs) {
             record.number = r->query.until_ms;
             select_record(r, &record);
         }
         end(r);
         return;
     }
-    select_record(r, &record);
+    if (r->has_begun) select_record(r, &record);
     if (has_time && (record.number > r->last_ms || record.kind == INPUT_CLOCK_STEP)) r->last_ms = record.number;
     r->has_earlier_inputs |= has_time;
     follow_program(r, &r->main, &record);
     follow_cursor(r, &record);
+    if (is_first && r->is_behind && r->phase == READER_READING) start_scout(r, READER_SCOUTING);
 }
 
 /* ---- The reader ---- */
@@ -501,16 +571,33 @@ struct history_reader *history_reader_new(const struct history_query *query, str
     return r;
 }
 
+/* Moves to the first file that may have records in the period and after `query.after`. */
+static void skip_files(struct history_reader *r)
+{
+    while (r->main.file + 1 < r->files_count && r->files[r->main.file + 1].start_ms < r->query.since_ms) r->main.file++;
+    for (uint32_t count = r->files_count; r->query.after.epoch != 0 && r->main.file + 1 < count;) {
+        uint32_t middle = (r->main.file + count - 1) / 2;
+        struct journal_reader *file = open_file(r, middle);
+        struct state_version last = file == NULL ? (struct state_version){0} : journal_reader_version(file);
+        if (file == NULL || history_is_before(r->query.after, (struct history_position){last.epoch, last.index}))
+            count = middle + 1;
+        else
+            r->main.file = middle + 1;
+        journal_reader_free(file);
+    }
+}
+
 bool history_reader_next(struct history_reader *r, struct bytes_buffer *out)
 {
     r->out = out;
     (void)bytes_buffer_reserve(out, 2 * PAGE_BYTES); /* The last record of a page exceeds PAGE_BYTES. */
     if (r->phase == READER_NEW) {
         r->files = history_files_list(r->directory.data, &r->files_count);
-        while (r->main.file + 1 < r->files_count && r->files[r->main.file + 1].start_ms < r->query.since_ms)
-            r->main.file++;
+        skip_files(r);
         r->phase = READER_READING;
     }
+    while (r->query.is_probe && !r->has_begun) step_main(r);
+    if (r->query.is_probe) return false;
     for (uint32_t i = 0; i < PAGE_RECORDS && out->length < PAGE_BYTES && r->phase != READER_ENDED; i++)
         (r->phase == READER_READING ? step_main : step_scout)(r);
     return r->phase != READER_ENDED;

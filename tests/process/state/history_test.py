@@ -291,6 +291,39 @@ def test_restarts_missing_files_and_damage_are_named_as_gaps(plant):
     assert "is damaged" in log and "evicted, or not stored" in log
 
 
+@pytest.mark.parametrize("plant", [3], indirect=True)
+@pytest.mark.parametrize("is_shared", [False, True], ids=["alone", "shared"])
+def test_history_survives_a_rolling_restart_until_its_limits_or_a_deletion_end_it(plant, is_shared):
+    cluster = plant.cluster
+    others = [{"name": "wide", "source": NEIGHBOUR % "level/#", "history": "1h"}] if is_shared else []
+    plant.deploy(ECHO, others, history="1h")
+    primary, standby = pair(cluster)
+    (idle,) = set(cluster.workers) - {primary, standby}
+    for worker in (idle, standby, primary, idle, standby):
+        plant.send(10)
+        plant.settle()
+        worker.process.terminate()
+        plant.send(10)
+        pair(cluster)
+        worker.start()
+        cluster.wait_workers_ready()
+        cluster.wait_recovered()
+    plant.fill_files(1)
+    records = plant.inputs()
+    assert sequence(records) == list(range(1, plant.sent + 1)) and set(gaps(records)) <= {DOWNTIME}
+
+    (idle,) = set(cluster.workers) - set(pair(cluster))
+    wait_until(lambda: not list((plant.folder / idle.id).glob("*.journal")), 30, "the release of the copy")
+    idle.kill()
+    assert list((plant.folder / idle.id).glob("*.history/*"))
+    if is_shared:
+        cluster.api().discard_group("g")
+    else:
+        plant.deploy(ECHO, history="1s")
+    idle.start()
+    wait_until(lambda: not list((plant.folder / idle.id).glob("*.history/*")), 30, "the removal of the history")
+
+
 def test_errors_name_the_cause_and_the_fix(plant):
     def refusal(*argv):
         result = perun(plant.cluster, "simulate", *argv)
