@@ -67,15 +67,14 @@ enum run_claim {
     RUN_CLAIM_NONE = 0,
     RUN_CLAIM_READY = 1, /* The worker has stored its own copy and waits to be named primary. */
     RUN_CLAIM_PROCESSING = 2, /* A sink is failing, but all sources are connected, so the state can change. */
-    /* The journal is stalled, so the copy on disk is complete but may still have an earlier epoch. */
-    RUN_CLAIM_UNSTORED = 5,
-    /* The values 3, 4, 6 and 7 accompany RUN_STALE. */
+    /* The values from 3 to 7 accompany RUN_STALE. */
     /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
     RUN_CLAIM_NOT_IN_SYNC = 3,
     RUN_CLAIM_NO_COPY = 4, /* The copy is missing or damaged. */
     RUN_CLAIM_NO_SHARE = 6, /* The state of a predecessor could not be downloaded. */
     RUN_CLAIM_UNREADABLE = 7, /* The copy may be intact, but cannot be read now. The error is run_copy.obstacle. */
     RUN_CLAIM_NO_DEPENDENCY = 8, /* Accompanies RUN_FAILED. This worker lacks a secret or a file. */
+    RUN_CLAIM_UNSTORED = 9, /* The journal is stalled. It is complete, but may still have an earlier epoch. */
 };
 
 /* The standby, a second worker that replicates the pipeline's state and takes over if the primary fails. */

@@ -24,7 +24,7 @@ static const struct wire_field report_rows[] = {
     {.key = "is_stateful", WIRE_BOOL, AT(run_report, is_stateful)},
     {.key = "has_state", WIRE_BOOL, AT(run_report, has_state)},
     {.key = "state_lost", WIRE_TRUNCATED, AT(run_report, state_lost)},
-    {.key = "claim", WIRE_U32, AT(run_report, claim), .max = RUN_CLAIM_NO_DEPENDENCY},
+    {.key = "claim", WIRE_U32, AT(run_report, claim), .max = RUN_CLAIM_UNSTORED},
     {.key = "standby", WIRE_U64, AT(run_report, standby)},
     {.key = "standby_lost", WIRE_U64, AT(run_report, standby_lost)},
     {.key = "paused", WIRE_BOOL, AT(run_report, is_paused)},
