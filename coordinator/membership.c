@@ -1,8 +1,6 @@
-/* Joins a Raft cluster, and recovers a cluster that has lost its majority. */
+/* Joins a Raft cluster. */
 #include "coordinator/membership.h"
 
-#include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 
 #include "common/base/log.h"
@@ -139,33 +137,4 @@ int join_cluster(struct node_config *config, struct text_builder *why)
     net_loop_run(loop);
     net_loop_close(loop);
     return rc;
-}
-
-int coordinator_recover(const char *data_dir, const char *raft_address, bool is_loss_accepted)
-{
-    OWNED(text_builder) damage = {0}, why = {0};
-    uint64_t index = 0, term = 0;
-    if (replog_recover(data_dir, is_loss_accepted ? raft_address : NULL, &index, &term, &damage, &why) != 0) {
-        fprintf(stderr, "perun coordinator recover: %s\n", text_builder_cstr(&why));
-        return 1;
-    }
-    uint32_t id = replog_stored_id(data_dir);
-    printf("The log of coordinator %u in %s ends at entry %" PRIu64 " of term %" PRIu64 ".\n", id, data_dir, index,
-           term);
-    if (damage.length > 0)
-        printf("The log is damaged: %s. Entries after the damage are not included.\n", text_builder_cstr(&damage));
-    if (is_loss_accepted) {
-        printf("This coordinator now forms a single-node cluster with all entries up to that point.\n"
-               "Start it as before. The other coordinators join when they start with an empty data directory.\n"
-               "The previous data is saved in %s/raft.old-*.\n",
-               data_dir);
-        return 0;
-    }
-    printf("\nUse recovery only if a majority of the coordinators and their disks are permanently lost.\n"
-           "Recovery turns this coordinator into a single-node cluster. Writes missing from its log are lost.\n"
-           "  1. Run this command on each surviving coordinator.\n"
-           "  2. Choose the coordinator with the highest term. On a tie, choose the highest entry.\n"
-           "  3. Stop all other coordinators. Empty their data directories before restarting them.\n"
-           "  4. Run this command again on the chosen coordinator with --accept-loss.\n");
-    return 2;
 }

@@ -3,6 +3,7 @@
 #include "coordinator/node.h"
 
 #include <inttypes.h>
+#include <malloc.h>
 #include <stdio.h>
 #include <sys/resource.h>
 #include <unistd.h>
@@ -18,6 +19,7 @@
 #include "coordinator/control/state/snapshot.h"
 #include "coordinator/membership.h"
 #include "coordinator/node_internal.h"
+#include "coordinator/recovery.h"
 
 #define TICK_MS 100u
 #define HANDOVER_MS 2000u
@@ -25,6 +27,9 @@
 #define DRAIN_POLL_MS 10u
 #define EXIT_USAGE_CODE 2
 #define NICENESS (-10)
+/* Larger blocks return to the system when they are freed. glibc would otherwise raise this limit, and each thread of
+ * the pool would retain the memory of a snapshot. */
+#define HEAP_BLOCK_BYTES_MAX (128 << 10)
 
 /* ---- Raft state machine callbacks ---- */
 static void on_fatal(void *self, const char *cause)
@@ -574,6 +579,7 @@ int coordinator_main(const struct coordinator_options *options)
     if (node_config_read(&node.config, options, &why) != 0) return fail_start(&why, EXIT_USAGE_CODE);
     configure_log(&node.config);
     raise_priority();
+    (void)mallopt(M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX);
     if (options->is_local) compile_allow_local_sinks();
     log_event(EVENT_STARTED, "role=coordinator version=%s commit=%s", version_text(), version_commit());
     int rc = options->join.count > 0 ? join_cluster(&node.config, &why) : 0;
@@ -582,12 +588,14 @@ int coordinator_main(const struct coordinator_options *options)
         return fail_start(&why, 1);
     }
     configure_log(&node.config); /* Joining may have assigned a new node id. */
-    if (node_open(&node, rng_seed_from_system(), &why) == 0) {
+    rc = node_open(&node, rng_seed_from_system(), &why);
+    if (rc == 0) {
         net_loop_run(node.loop);
         log_event(EVENT_STOPPED, "%s", "");
     } else {
         exit_code = fail_start(&why, 1);
         node_abandon(&node);
+        if (rc == ERR_CORRUPT && !options->ephemeral) recovery_print_advice(options);
     }
     node_free(&node);
     return exit_code;

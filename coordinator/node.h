@@ -13,6 +13,8 @@ struct coordinator_options {
     const char *file_record; /* Set by `perun run` only. The path for api/file_conditions.h. */
 };
 
+#define COORDINATOR_FILE_RECORD "files.json" /* The name of `file_record` in the data directory. */
+
 extern const struct option coordinator_option_table[];
 extern const size_t coordinator_option_count;
 
@@ -22,8 +24,8 @@ MUST_CHECK bool coordinator_check_data_dir(const char *data_dir, bool is_site);
 /* Runs a coordinator until a signal stops it. Returns the exit status, which is 0 after a graceful shutdown, 1 if
  * startup or the Raft log failed, and 2 for invalid options. */
 int coordinator_main(const struct coordinator_options *options);
-/* Implements `perun coordinator recover`. Prints where the Raft log ends. If is_loss_accepted is set, also turns the
- * data directory into that of a single-node cluster. Returns the exit status. */
+/* Implements `perun coordinator recover`. Prints what the Raft log contains and lacks. If is_loss_accepted is set, also
+ * turns the data directory into that of a single-node cluster. Returns the exit status. */
 int coordinator_recover(const char *data_dir, const char *raft_address, bool is_loss_accepted);
 /* Starts the backup in `archive` (backup_archive.h) with the response of GET /backup, and sets its key. Appends a
  * summary to *about, like coordinator_backup. */

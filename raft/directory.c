@@ -15,112 +15,25 @@
 #include "common/base/clock.h"
 #include "common/base/err.h"
 #include "common/base/file.h"
+#include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 #include "common/base/version.h"
-#include "raft/log_store.h"
+#include "raft/log_copy.h"
 #include "raft/message_codec.h"
+#include "raft/mirror.h"
+#include "raft/replog_internal.h"
 #include "raft/transport.h"
-
-/* ---- Rewriting a log ---- */
-/* Used to recover from the loss of a majority and to restore a backup. Both run once per process, so the loaded log is
- * not freed. */
-
-/* Writes the entries that follow the snapshot. Followers that need earlier entries receive the snapshot instead. */
-static int write_entries(struct log_store *store, const struct log_loaded *old, struct text_builder *why)
-{
-    struct log_position before = {0};
-    if (old->snapshot != NULL)
-        before = (struct log_position){.term = old->snapshot->term, .index = old->snapshot->index};
-    size_t known = before.index > old->log.before.index ? before.index - old->log.before.index : 0;
-    struct log_position last = before;
-    if (known < old->log.count) {
-        last = log_content_at(&old->log, old->log.before.index + old->log.count);
-        log_files_add(&store->log, before, old->log.entries + known, (unsigned)(old->log.count - known));
-    }
-    int rc = log_files_flush(&store->log, why);
-    return rc == 0 ? vote_file_raise_mark(&store->vote, last, why) : rc;
-}
-
-static int write_new_log(const char *to, uint64_t node, const struct log_loaded *old, struct text_builder *why)
-{
-    struct disk disk;
-    struct log_store store;
-    int rc = disk_open(&disk, to, why);
-    if (rc != 0) return rc;
-    rc = log_store_open(&store, &disk, node, rng_seed_from_system(), LOG_STORE_NEW, why);
-    if (rc == 0 && old->snapshot != NULL) rc = snapshot_files_write(&disk, old->snapshot, why);
-    if (rc == 0) rc = write_entries(&store, old, why);
-    if (rc == 0) rc = vote_file_set(&store.vote, old->term, old->vote, why);
-    log_store_close(&store);
-    disk_close(&disk);
-    return rc;
-}
-
-/* ---- Recovery from quorum loss ---- */
-
-static int load_read_only(const char *from, struct log_loaded *out, struct log_position *last,
-                          struct text_builder *damage, struct text_builder *why)
-{
-    struct disk disk;
-    struct log_store store;
-    int rc = disk_open_read_only(&disk, from, why);
-    if (rc != 0) return rc;
-    rc = log_store_open(&store, &disk, 0, 0, LOG_STORE_READ_ONLY, why);
-    if (rc == 0) rc = log_store_load(&store, out, why);
-    if (rc == 0 && log_store_has_lost_entries(&store)) log_store_explain(&store, damage);
-    out->vote = 0; /* The vote was cast under the node's previous id. */
-    *last = store.last;
-    log_store_close(&store);
-    disk_close(&disk);
-    return rc;
-}
-
-/* Appends a configuration entry that makes this node the only member. */
-static void append_sole_member(struct log_loaded *old, uint64_t node, const char *address)
-{
-    struct raft_configuration alone = configuration_of_one(node, address);
-    OWNED(bytes_buffer) encoded = {0};
-    configuration_encode(&encoded, &alone);
-    raft_configuration_close(&alone);
-    log_content_add(&old->log, old->term, RAFT_CHANGE, bytes_buffer_view(&encoded));
-}
-
-/* Copies the log in `from` to a new single-member log for `node` in `to`. If `to` is NULL, only reads the log. Sets
- * *last to the last entry and describes any lost acknowledged entries in *damage. Returns 0, ERR_CORRUPT or ERR_IO. */
-static int recover_log(const char *from, const char *to, uint64_t node, const char *address, struct log_position *last,
-                       struct text_builder *damage, struct text_builder *why)
-{
-    struct log_loaded old = {0};
-    int rc = load_read_only(from, &old, last, damage, why);
-    if (rc != 0 || to == NULL) return rc;
-    append_sole_member(&old, node, address);
-    if (mkdir(to, 0700) != 0) return disk_error(why, "create", to, -errno);
-    return write_new_log(to, node, &old, why);
-}
-
-/* Creates a single-member log for `node` in the empty directory `to`, with `state` as the snapshot at `index`. Returns
- * 0 or ERR_IO. */
-static int create_log(const char *to, uint64_t node, struct bytes state, uint64_t index, struct text_builder *why)
-{
-    struct raft_buffer data = {.base = (void *)(uintptr_t)state.data, .len = state.length};
-    struct raft_snapshot snapshot = {.index = index,
-                                     .term = 1,
-                                     .configuration = configuration_of_one(node, ""),
-                                     .configuration_index = index,
-                                     .bufs = &data,
-                                     .n_bufs = 1};
-    int rc = write_new_log(to, node, &(struct log_loaded){.term = 1, .snapshot = &snapshot}, why);
-    raft_configuration_close(&snapshot.configuration);
-    return rc;
-}
 
 /* ---- Data directory ---- */
 
-/* The marker file contains one line, "perun raft node <id> <new|used> <CONTROL_FORMAT>". Up to 0.3.0, it had no
- * format. It is replaced atomically by rename. */
+/* The marker file contains one line, "perun raft node <id> <new|used> <CONTROL_FORMAT> <checksum>". Up to 0.3.0,
+ * it had no format and no checksum. It is replaced atomically by rename. */
 #define MARKER_PREFIX "perun raft node "
-#define MARKER_BYTES_MAX 64
+#define MARKER_BYTES_MAX 80
+#define LOG "raft"
+#define MIRROR "mirror"
+#define STAGING "raft.new"
 
 static char *path_join(const char *directory, const char *name)
 {
@@ -169,7 +82,8 @@ static int lock(struct directory *d, struct text_builder *why)
 static int write_marker(struct directory *d, const char *state, struct text_builder *why)
 {
     char line[MARKER_BYTES_MAX];
-    int length = snprintf(line, sizeof line, MARKER_PREFIX "%" PRIu64 " %s %u\n", d->node, state, CONTROL_FORMAT);
+    int length = snprintf(line, sizeof line, MARKER_PREFIX "%" PRIu64 " %s %u ", d->node, state, CONTROL_FORMAT);
+    length += snprintf(line + length, sizeof line - (size_t)length, "%u\n", bytes_crc32c(0, line, (size_t)length));
     char *path = path_join(d->path, "node");
     int rc = file_replace(path, text_slice(line, (size_t)length)) == 0 ? 0 : disk_error(why, "write", path, -errno);
     free(path);
@@ -178,26 +92,39 @@ static int write_marker(struct directory *d, const char *state, struct text_buil
 
 static int parse_marker(struct text line, struct directory *d)
 {
-    struct text number, state, format;
+    struct text number, state, rest, format, checksum;
+    uint64_t sum;
     if (!text_starts_with(line, MARKER_PREFIX) || !text_ends_with(line, "\n")) return ERR_CORRUPT;
-    line = text_slice(line.data + strlen(MARKER_PREFIX), line.length - strlen(MARKER_PREFIX) - 1);
-    if (!text_cut(line, ' ', &number, &line) || text_parse_u64(number, UINT64_MAX, &d->node) != 0) return ERR_CORRUPT;
-    if (text_cut(line, ' ', &state, &format) && text_parse_u64(format, UINT32_MAX, &d->format) != 0) return ERR_CORRUPT;
+    rest = text_slice(line.data + strlen(MARKER_PREFIX), line.length - strlen(MARKER_PREFIX) - 1);
+    if (!text_cut(rest, ' ', &number, &rest) || text_parse_u64(number, UINT64_MAX, &d->node) != 0) return ERR_CORRUPT;
+    if (text_cut(rest, ' ', &state, &rest) &&
+        (!text_cut(rest, ' ', &format, &checksum) || text_parse_u64(format, UINT32_MAX, &d->format) != 0 ||
+         text_parse_u64(checksum, UINT32_MAX, &sum) != 0 ||
+         sum != bytes_crc32c(0, line.data, (size_t)(checksum.data - line.data))))
+        return ERR_CORRUPT;
     if (!text_is(state, "new") && !text_is(state, "used")) return ERR_CORRUPT;
     d->is_new = text_is(state, "new");
     return 0;
 }
 
-/* Returns ERR_NOT_FOUND if the marker file does not exist. */
+static bool has_file(const struct directory *d, const char *name)
+{
+    char *path = path_join(d->path, name);
+    bool exists = access(path, F_OK) == 0;
+    free(path);
+    return exists;
+}
+
+/* Returns ERR_NOT_FOUND if there is neither a marker file nor a log. */
 static int read_marker(struct directory *d, struct text_builder *why)
 {
     OWNED(text_builder) line = {0}, cause = {0};
     char *path = path_join(d->path, "node");
     int rc = file_read(open(path, O_RDONLY | O_CLOEXEC), MARKER_BYTES_MAX, &line, &cause);
-    if (rc == ERR_TOO_BIG) rc = ERR_CORRUPT;
+    if (rc == ERR_TOO_BIG || (rc == ERR_NOT_FOUND && has_file(d, LOG "/" VOTE_FILE_NAME))) rc = ERR_CORRUPT;
     if (rc == 0) rc = parse_marker(text_builder_view(&line), d);
     if (rc == ERR_CORRUPT)
-        text_append_format(why, "the node marker %s is damaged", path);
+        text_append_format(why, "the node marker %s is damaged or missing", path);
     else if (rc != 0 && rc != ERR_NOT_FOUND)
         text_append_format(why, "cannot read %s: %s", path, text_builder_cstr(&cause));
     free(path);
@@ -274,12 +201,11 @@ static void remove_directory(const char *path)
     (void)rmdir(path);
 }
 
-/* An interrupted replog_recover leaves this directory behind. */
-static void remove_unfinished_recovery(const struct directory *d)
+static void remove_subdirectory(const struct directory *d, const char *name)
 {
-    char *staging_path = path_join(d->path, "raft.new");
-    remove_directory(staging_path);
-    free(staging_path);
+    char *path = path_join(d->path, name);
+    remove_directory(path);
+    free(path);
 }
 
 static int make_ephemeral(struct directory *d, struct text_builder *why)
@@ -302,53 +228,248 @@ int directory_open(struct directory *d, const char *path, uint32_t id, struct te
     *d = (struct directory){.lock_fd = -1, .is_open = true};
     mem_replace(&d->path, path);
     int rc = path == NULL ? make_ephemeral(d, why) : make_directory(path, why);
-    if (rc == 0) d->log_path = path_join(d->path, "raft");
+    if (rc == 0) d->log_path = path_join(d->path, LOG);
     if (rc == 0) rc = lock(d, why);
     if (rc == 0) rc = claim(d, id, why);
-    if (rc == 0) remove_unfinished_recovery(d);
     if (rc == 0) rc = check_log(d, why);
     if (rc != 0) directory_close(d);
     return rc;
 }
 
-/* Renames a log directory to raft.old-TIMESTAMP. It is never deleted because it may be the only copy. */
-static int archive_log(struct directory *d, const char *log_path, struct text_builder *why)
+/* ---- The log and its mirror ---- */
+
+struct copies {
+    struct log_copy log, mirror;
+    struct log_copy *best;
+    struct log_position acknowledged; /* The highest position that either copy has recorded. */
+    bool has_mirror;
+    struct text_builder damage;
+};
+
+static void copies_free(struct copies *c)
 {
-    OWNED(text_builder) old = {0};
-    if (access(log_path, F_OK) != 0) return 0;
-    text_append_format(&old, "%s/raft.old-%" PRIu64, d->path, clock_wall_ms());
-    return rename(log_path, text_builder_cstr(&old)) == 0 ? 0 : disk_error(why, "rename", log_path, -errno);
+    log_copy_free(&c->log);
+    log_copy_free(&c->mirror);
+    text_builder_free(&c->damage);
 }
 
-/* Swaps the old and new logs atomically, so that a crash always leaves a log that can be started or recovered again. */
-static int exchange(struct directory *d, const char *staging_path, struct text_builder *why)
+static bool is_complete(const struct copies *c, const struct log_copy *copy)
 {
-    int rc = renameat2(AT_FDCWD, staging_path, AT_FDCWD, d->log_path, RENAME_EXCHANGE) == 0
-                 ? 0
+    return copy->has_vote && !log_position_is_before(copy->last, c->acknowledged);
+}
+
+static bool is_intact(const struct copies *c, const struct log_copy *copy)
+{
+    return is_complete(c, copy) && copy->problems.length == 0;
+}
+
+static bool is_mirror_better(const struct copies *c)
+{
+    if (is_complete(c, &c->log)) return !is_intact(c, &c->log) && is_intact(c, &c->mirror);
+    return is_complete(c, &c->mirror) || log_position_is_before(c->log.last, c->mirror.last);
+}
+
+static void describe_damage(struct copies *c, const struct log_copy *copy, const char *folder)
+{
+    if (is_intact(c, copy)) return;
+    text_append_format(&c->damage, "%sin %s/, %s", c->damage.length == 0 ? "" : "; ", folder,
+                       copy->problems.length > 0 ? copy->problems.data : "the latest entries are missing");
+}
+
+/* A mirror without a vote file was still being created. */
+static void read_copies(struct copies *c, const struct directory *d)
+{
+    char *mirror_path = path_join(d->path, MIRROR);
+    c->has_mirror = has_file(d, MIRROR "/" VOTE_FILE_NAME);
+    log_copy_read(&c->log, d->log_path, d->node);
+    if (c->has_mirror) log_copy_read(&c->mirror, mirror_path, d->node);
+    free(mirror_path);
+    /* An interrupted recovery leaves the mirror of the previous log. */
+    if (c->log.has_vote && c->mirror.has_vote && c->mirror.node != c->log.node) {
+        log_copy_free(&c->mirror);
+        c->mirror = (struct log_copy){0};
+    }
+    bool is_mirror_ahead = log_position_is_before(c->log.acknowledged, c->mirror.acknowledged);
+    c->acknowledged = is_mirror_ahead ? c->mirror.acknowledged : c->log.acknowledged;
+    c->best = is_mirror_better(c) ? &c->mirror : &c->log;
+    describe_damage(c, &c->log, LOG);
+    if (c->has_mirror) describe_damage(c, &c->mirror, MIRROR);
+}
+
+/* Renames the folder `name` to PREFIX.old-TIME. It is never deleted, because it may have the only copy of an entry. */
+static int archive(const struct directory *d, const char *name, const char *prefix, struct text_builder *why)
+{
+    OWNED(text_builder) path = {0}, old = {0};
+    text_append_format(&path, "%s/%s", d->path, name);
+    text_append_format(&old, "%s/%s.old-%" PRIu64, d->path, prefix, clock_wall_ms());
+    if (rename(path.data, old.data) != 0) return errno == ENOENT ? 0 : disk_error(why, "rename", path.data, -errno);
+    return file_sync_parent_directory(path.data) ? 0 : disk_error(why, "sync", d->path, -errno);
+}
+
+/* Writes the log that swap_logs installs. After a crash in swap_logs, the staging folder has the previous log. */
+static int stage_log(const struct directory *d, const struct log_loaded *loaded, struct text_builder *why)
+{
+    char *path = path_join(d->path, STAGING);
+    int rc = archive(d, STAGING, STAGING, why);
+    if (rc == 0) rc = make_directory(path, why);
+    if (rc == 0) rc = log_copy_write(path, d->node, loaded, why);
+    if (rc != 0) remove_directory(path);
+    free(path);
+    return rc;
+}
+
+/* The swap is atomic, so a crash always leaves a log that can be started or recovered again. */
+static int swap_logs(const struct directory *d, struct text_builder *why)
+{
+    char *path = path_join(d->path, STAGING);
+    int rc = renameat2(AT_FDCWD, path, AT_FDCWD, d->log_path, RENAME_EXCHANGE) == 0
+                 ? archive(d, STAGING, LOG, why)
                  : disk_error(why, "replace", d->log_path, -errno);
-    if (rc == 0 && !file_sync_parent_directory(d->log_path)) rc = disk_error(why, "sync", d->path, -errno);
-    return rc == 0 ? archive_log(d, staging_path, why) : rc;
+    free(path);
+    return rc;
 }
 
-int replog_recover(const char *path, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage,
+/* Leaves a complete log. The caller then creates or updates the mirror. */
+static int repair(struct directory *d, const struct copies *c, struct text_builder *why)
+{
+    int rc = 0;
+    if (!c->has_mirror || c->damage.length == 0) return 0;
+    log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=true fix=%s", log_quote(d->path),
+              log_quote(c->damage.data), log_quote("check the disk; the other copy is complete, so nothing is lost"));
+    if (!is_intact(c, &c->log)) {
+        d->node = c->best->node;
+        rc = stage_log(d, &c->best->loaded, why);
+        if (rc == 0) rc = swap_logs(d, why);
+    }
+    if (rc == 0 && !is_intact(c, &c->mirror)) rc = archive(d, MIRROR, MIRROR, why);
+    if (rc == 0) log_event(EVENT_LOG_REPAIRED, "directory=%s", log_quote(d->path));
+    return rc;
+}
+
+static int prepare_mirror(struct directory *d, bool is_wanted, struct text_builder *why)
+{
+    if (!is_wanted || d->is_new) remove_subdirectory(d, MIRROR);
+    if (!is_wanted) return 0;
+    d->mirror_path = path_join(d->path, MIRROR);
+    int rc = make_directory(d->mirror_path, why);
+    if (rc == 0 && !file_sync_parent_directory(d->mirror_path)) rc = disk_error(why, "sync", d->path, -errno);
+    return rc == 0 ? mirror_update(d->log_path, d->mirror_path, why) : rc;
+}
+
+int directory_check(struct directory *d, bool has_others, struct text_builder *why)
+{
+    OWNED(copies) c = {0};
+    if (d->is_new) return prepare_mirror(d, !has_others && !d->is_ephemeral, why);
+    read_copies(&c, d);
+    if (is_complete(&c, c.best)) {
+        int rc = repair(d, &c, why);
+        return rc == 0 ? prepare_mirror(d, c.best->members == 1 || (c.best->members == 0 && !has_others), why) : rc;
+    }
+    bool has_io_error = c.log.has_io_error || c.mirror.has_io_error;
+    /* Lost entries may have added the peers, so only a mirror proves that the cluster has a single node. */
+    if (!has_io_error && (c.best->members > 1 || (has_others && !c.has_mirror))) return archive(d, MIRROR, MIRROR, why);
+    text_append_format(why, "the log in %s %s: %s", d->path,
+                       has_io_error ? "cannot be read" : "is damaged and cannot be used", c.damage.data);
+    return has_io_error ? ERR_IO : ERR_CORRUPT;
+}
+
+/* ---- The directory of a stopped node ---- */
+
+/* Accepts a damaged marker, because the vote file also names the node. */
+static int open_stopped(struct directory *d, struct copies *c, const char *path, struct text_builder *why)
+{
+    OWNED(text_builder) problem = {0};
+    *d = (struct directory){.lock_fd = -1, .is_open = true, .path = mem_strdup(path), .log_path = path_join(path, LOG)};
+    int rc = read_marker(d, &problem);
+    if (rc == ERR_NOT_FOUND) text_append_format(why, "%s is not the data directory of a coordinator", path);
+    if (rc == ERR_CORRUPT) d->node = 1;
+    text_append(rc == ERR_CORRUPT ? &c->damage : why, text_builder_view(&problem));
+    rc = rc == 0 ? check_format(d, why) : rc == ERR_CORRUPT ? 0 : rc;
+    if (rc == 0) rc = lock(d, why);
+    if (rc == 0) rc = make_directory(d->log_path, why);
+    if (rc != 0) return rc;
+    read_copies(c, d);
+    if (!c->best->has_io_error) return 0;
+    text_append(why, text_builder_view(&c->damage));
+    return ERR_IO;
+}
+
+/* In a larger cluster, an entry after a gap may have been replaced by one that is lost. */
+static void salvage(const struct directory *d, struct copies *c, struct replog_inspection *found)
+{
+    const struct log_content *log = &c->best->loaded.log;
+    char *mirror_path = path_join(d->path, MIRROR);
+    if (found->members == 1) log_copy_salvage(c->best, d->log_path);
+    if (found->members == 1) log_copy_salvage(c->best, mirror_path);
+    free(mirror_path);
+    uint64_t last = log->before.index + log->count;
+    found->later_count = (last > c->acknowledged.index ? last : c->acknowledged.index) - found->index;
+    for (uint64_t i = 1; i <= found->later_count; i++)
+        found->lost_count += log_content_at(log, found->index + i).term == 0;
+}
+
+int replog_inspect(const char *path, const struct replog_machine *machine, struct replog_inspection *out,
                    struct text_builder *why)
 {
-    struct directory d = {
-        .lock_fd = -1, .is_open = true, .path = mem_strdup(path), .log_path = path_join(path, "raft")};
-    struct log_position last = {0};
-    char *staging_path = path_join(path, "raft.new");
-    int rc = read_marker(&d, why);
-    if (rc == ERR_NOT_FOUND) text_append_format(why, "%s is not the data directory of a coordinator", path);
-    if (rc == 0) rc = check_format(&d, why);
-    if (rc == 0) rc = lock(&d, why);
-    if (rc == 0 && address != NULL) rc = archive_log(&d, staging_path, why);
-    if (rc == 0)
-        rc = recover_log(d.log_path, address == NULL ? NULL : staging_path, new_raft_id(transport_number(d.node)),
-                         address, &last, damage, why);
-    if (rc == 0 && address != NULL) rc = exchange(&d, staging_path, why);
-    *index = last.index;
-    *term = last.term;
-    free(staging_path);
+    struct directory d;
+    OWNED(copies) c = {0};
+    *out = (struct replog_inspection){0};
+    int rc = open_stopped(&d, &c, path, why);
+    if (rc == 0) {
+        bool is_whole = is_complete(&c, c.best);
+        *out = (struct replog_inspection){.id = transport_number(c.best->node),
+                                          .members = is_whole || c.best->members > 1 ? c.best->members : c.has_mirror,
+                                          .index = c.best->last.index,
+                                          .term = c.best->last.term,
+                                          .is_complete = is_whole};
+        text_append(&out->damage, text_builder_view(&c.damage));
+        if (!is_whole) salvage(&d, &c, out);
+    }
+    directory_close(&d);
+    return rc != 0 || machine == NULL ? rc : replog_machine_replay(machine, &c.best->loaded, why);
+}
+
+/* Replaces the log with a snapshot whose only member is `node`. */
+static void set_state(struct log_loaded *loaded, uint64_t node, const char *address, struct bytes state, uint64_t index)
+{
+    struct raft_buffer data = {.base = memcpy(mem_alloc(state.length + 1), state.data, state.length),
+                               .len = state.length};
+    snapshot_files_free(loaded->snapshot);
+    log_content_free(&loaded->log);
+    loaded->term++;
+    loaded->snapshot = snapshot_files_new(
+        (struct raft_snapshot_metadata){index, loaded->term, configuration_of_one(node, address), index}, data);
+}
+
+/* Appends a configuration entry that makes this node the only member. */
+static void append_sole_member(struct log_loaded *loaded, uint64_t node, const char *address)
+{
+    struct raft_configuration alone = configuration_of_one(node, address);
+    OWNED(bytes_buffer) encoded = {0};
+    configuration_encode(&encoded, &alone);
+    raft_configuration_close(&alone);
+    log_content_add(&loaded->log, loaded->term, RAFT_CHANGE, bytes_buffer_view(&encoded));
+}
+
+int replog_recover(const char *path, const char *address, struct bytes state, uint64_t index, struct text_builder *why)
+{
+    struct directory d;
+    OWNED(copies) c = {0};
+    int rc = open_stopped(&d, &c, path, why);
+    if (rc == 0) {
+        struct log_loaded *loaded = &c.best->loaded;
+        d.node = new_raft_id(transport_number(c.best->node));
+        loaded->vote = 0; /* The vote was cast under the node's previous id. */
+        if (state.length > 0)
+            set_state(loaded, d.node, address, state, index);
+        else
+            append_sole_member(loaded, d.node, address);
+        rc = stage_log(&d, loaded, why);
+    }
+    if (rc == 0) rc = swap_logs(&d, why);
+    if (rc == 0) rc = archive(&d, MIRROR, MIRROR, why);
+    if (rc == 0) rc = directory_mark_used(&d, why);
+    if (rc == 0) rc = prepare_mirror(&d, true, why);
     directory_close(&d);
     return rc;
 }
@@ -356,6 +477,7 @@ int replog_recover(const char *path, const char *address, uint64_t *index, uint6
 int replog_create(const char *path, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why)
 {
     struct directory d = {0};
+    OWNED(log_copy) copy = {0};
     uint32_t owner = replog_stored_id(path);
     if (owner != 0) {
         text_append_format(why, "%s already contains the log of coordinator %u; specify a new or empty directory", path,
@@ -363,7 +485,8 @@ int replog_create(const char *path, uint32_t id, struct bytes state, uint64_t in
         return ERR_CONFLICT;
     }
     int rc = directory_open(&d, path, id, why);
-    if (rc == 0) rc = create_log(d.log_path, d.node, state, index, why);
+    set_state(&copy.loaded, d.node, "", state, index);
+    if (rc == 0) rc = log_copy_write(d.log_path, d.node, &copy.loaded, why);
     if (rc == 0) rc = directory_mark_used(&d, why);
     directory_close(&d);
     return rc;
@@ -403,5 +526,6 @@ void directory_close(struct directory *d)
     if (d->lock_fd >= 0) close(d->lock_fd);
     free(d->path);
     free(d->log_path);
+    free(d->mirror_path);
     *d = (struct directory){0};
 }

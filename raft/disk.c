@@ -109,6 +109,11 @@ static int posix_identify(void *self, int file, uint64_t out[2])
     return 0;
 }
 
+static void posix_release(void *self)
+{
+    (void)close(directory_fd(self));
+}
+
 int disk_open(struct disk *out, const char *directory, struct text_builder *why)
 {
     int dir_fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -127,6 +132,7 @@ int disk_open(struct disk *out, const char *directory, struct text_builder *why)
         .sync_directory = posix_sync_directory,
         .list = posix_list,
         .identify = posix_identify,
+        .release = posix_release,
     };
     return 0;
 }
@@ -183,7 +189,7 @@ int disk_open_read_only(struct disk *out, const char *directory, struct text_bui
 
 void disk_close(struct disk *disk)
 {
-    if (disk->read == posix_read) (void)close(directory_fd(disk->self));
+    if (disk->release != NULL) disk->release(disk->self);
     *disk = (struct disk){0};
 }
 

@@ -28,6 +28,7 @@ struct disk {
     MUST_CHECK int (*list)(void *self, void (*visit)(void *arg, const char *name), void *arg);
     /* Stores the file's inode number and creation time in `out`. These distinguish a file from a copy of it. */
     MUST_CHECK int (*identify)(void *self, int file, uint64_t out[2]);
+    void (*release)(void *self); /* Called by disk_close. May be NULL. */
 };
 
 /* Opens a directory on the real file system. Returns 0, or ERR_IO with a message in *why. */

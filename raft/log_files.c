@@ -398,7 +398,30 @@ void log_files_report_missing(const struct log_files *f, bool is_at_start, struc
 {
     char name[NAME_BYTES] = "the snapshot";
     if (f->segments_count > 0) name_of(name, f->segments[is_at_start ? 0 : f->segments_count - 1].number);
-    text_append_format(problems, "entries %s %s are missing", is_at_start ? "before" : "after", name);
+    text_append_format(problems, "%sentries %s %s are missing", problems->length == 0 ? "" : "; ",
+                       is_at_start ? "before" : "after", name);
+}
+
+void log_files_scan(const struct disk *disk, void (*visit)(void *arg, uint64_t index, const struct raft_entry *entry),
+                    void *arg)
+{
+    OWNED(disk_numbers) numbers = {0};
+    OWNED(text_builder) ignored = {0};
+    (void)!disk_numbers_find(disk, PREFIX, &numbers, &ignored);
+    for (size_t i = 0; i < numbers.count; i++) {
+        OWNED(bytes_buffer) content = {0};
+        struct header header; /* Even a damaged header usually has the right seed. */
+        struct record record;
+        char name[NAME_BYTES];
+        name_of(name, numbers.items[i]);
+        if (disk_read_file(disk, name, &content) != 0 || content.length < sizeof header) continue;
+        memcpy(&header, content.data, sizeof header);
+        for (size_t at = sizeof header; at < content.length; at += 8) {
+            if (!record_at(bytes_buffer_view(&content), at, header.seed, &record)) continue;
+            struct raft_buffer payload = {content.data + at + sizeof record, record.length};
+            visit(arg, record.index, &(struct raft_entry){.term = record.term, .type = record.type, .buf = payload});
+        }
+    }
 }
 
 /* ---- Scrubbing ---- */

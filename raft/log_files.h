@@ -1,4 +1,4 @@
-/* Stores log entries in segment files named `log-N`. Segments are preallocated with 8 MiB of zeros, so a batch of
+/* Stores log entries in segment files named `log-N`. Segments are preallocated with 4 MiB of zeros, so a batch of
  * entries needs one write and one sync.
  *
  * A segment contains a header followed by records, each with its log index. A record that repeats an index replaces
@@ -21,7 +21,7 @@
 #include "common/base/rng.h"
 #include "raft/vote_file.h"
 
-#define LOG_FILE_BYTES (8u << 20)
+#define LOG_FILE_BYTES (4u << 20)
 
 struct log_segment {
     uint64_t number; /* The N in the file name. */
@@ -67,6 +67,10 @@ MUST_CHECK int log_files_read(struct log_files *files, uint64_t snapshot_index, 
 /* Reports that entries are missing before the first segment (`is_at_start`) or after the last one. Use this when there
  * is no visible damage because a file was truncated, zeroed or deleted. */
 void log_files_report_missing(const struct log_files *files, bool is_at_start, struct text_builder *problems);
+/* Visits every record with a valid checksum in no particular order, even after damage. The entry is borrowed. Skips
+ * unreadable files. */
+void log_files_scan(const struct disk *disk, void (*visit)(void *arg, uint64_t index, const struct raft_entry *entry),
+                    void *arg);
 /* Returns the position of the entry at `index`. The term is 0 if the index is out of range. */
 struct log_position log_content_at(const struct log_content *content, uint64_t index);
 void log_content_add(struct log_content *content, raft_term term, enum raft_entry_type type, struct bytes payload);

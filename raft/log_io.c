@@ -6,6 +6,7 @@
 #include "common/base/clock.h"
 #include "common/base/err.h"
 #include "common/base/mem.h"
+#include "raft/mirror.h"
 
 #define SYNC_MARK_MS 50u /* Interval for syncing the last acknowledged position (see vote_file.h). */
 #define PREALLOCATE_RETRY_MS 1000u
@@ -473,10 +474,11 @@ int log_io_open(struct log_io **out, const struct log_io_options *options, struc
 {
     struct log_io *log = mem_zalloc(sizeof *log);
     log->options = *options;
-    log->options.directory = NULL;
+    log->options.directory = log->options.mirror = NULL;
     log->spare = -1;
     queue_take_all(&log->todo);
-    int rc = disk_open(&log->disk, options->directory, why);
+    int rc = options->mirror == NULL ? disk_open(&log->disk, options->directory, why)
+                                     : mirror_open(&log->disk, options->directory, options->mirror, why);
     if (rc == 0)
         rc = log_store_open(&log->store, &log->disk, options->id, options->seed,
                             options->is_new ? LOG_STORE_NEW : LOG_STORE_USED, why);

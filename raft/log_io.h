@@ -20,6 +20,7 @@ struct log_io;
 struct log_io_options { /* No callback runs after log_io_close. */
     uv_loop_t *loop; /* borrowed */
     const char *directory; /* borrowed for the call */
+    const char *mirror; /* borrowed for the call. See mirror.h. May be NULL. */
     raft_id id;
     bool is_new; /* An empty directory is expected and does not indicate data loss. */
     uint64_t file_bytes; /* Segment size, or 0 for LOG_FILE_BYTES. */

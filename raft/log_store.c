@@ -15,23 +15,32 @@ static void on_any_name(void *arg, const char *name)
     *(bool *)arg = true;
 }
 
+static int open_vote(struct log_store *s, uint64_t node, enum log_store_mode mode, struct text_builder *why)
+{
+    bool has_files = false;
+    int rc = vote_file_open(&s->vote, s->disk, node, mode == LOG_STORE_READ_ONLY, why);
+    if (rc != ERR_NOT_FOUND) return rc;
+    int listed = s->disk->list(s->disk->self, on_any_name, &has_files);
+    if (listed != 0) return disk_error(why, "list", "the log", listed);
+    if (!has_files && mode == LOG_STORE_NEW) return vote_file_create(&s->vote, s->disk, node, why);
+    text_append_cstr(why, has_files ? "the file vote is missing, so this node's earlier votes are unknown"
+                                    : "the log is missing or incomplete, although this node has already used it");
+    return ERR_CORRUPT;
+}
+
 int log_store_open(struct log_store *s, const struct disk *disk, uint64_t node, uint64_t seed, enum log_store_mode mode,
                    struct text_builder *why)
 {
-    bool has_files = false;
     *s = (struct log_store){.disk = disk};
-    int rc = vote_file_open(&s->vote, disk, node, mode == LOG_STORE_READ_ONLY, why);
-    if (rc == ERR_NOT_FOUND) {
-        int listed = disk->list(disk->self, on_any_name, &has_files);
-        if (listed != 0) return disk_error(why, "list", "the log", listed);
-        if (has_files)
-            text_append_cstr(why, "the file vote is missing, so this node's earlier votes are unknown");
-        else if (mode != LOG_STORE_NEW)
-            text_append_cstr(why, "the log is missing or incomplete, although this node has already used it");
-        rc = has_files || mode != LOG_STORE_NEW ? ERR_CORRUPT : vote_file_create(&s->vote, disk, node, why);
+    int rc = open_vote(s, node, mode, &s->problems);
+    if (rc != 0 && (rc != ERR_CORRUPT || mode != LOG_STORE_READ_ONLY)) {
+        text_append(why, text_builder_view(&s->problems));
+        text_builder_free(&s->problems);
+        return rc;
     }
-    if (rc == 0) log_files_init(&s->log, disk, s->vote.vote.node, seed);
-    return rc;
+    if (s->vote.has_damaged_page) disk_append_problem(&s->problems, VOTE_FILE_NAME, "has a damaged page");
+    log_files_init(&s->log, disk, rc == 0 ? s->vote.vote.node : node, seed);
+    return 0;
 }
 
 void log_store_close(struct log_store *s)
@@ -63,6 +72,7 @@ int log_store_load(struct log_store *s, struct log_loaded *out, struct text_buil
     struct log_position snapshot = {0};
     *out = (struct log_loaded){0};
     s->acknowledged = s->vote.mark.at;
+    size_t known_problems = s->problems.length;
     int rc = snapshot_files_read(s->disk, &out->snapshot, &s->problems);
     if (out->snapshot != NULL)
         snapshot = (struct log_position){.term = out->snapshot->term, .index = out->snapshot->index};
@@ -77,13 +87,14 @@ int log_store_load(struct log_store *s, struct log_loaded *out, struct text_buil
     bool has_gap = content.before.index > snapshot.index;
     align(s, &content, snapshot);
     s->last = log_content_at(&content, content.before.index + content.count);
-    if (log_store_has_lost_entries(s) && s->problems.length == 0)
+    if (log_store_has_lost_entries(s) && s->problems.length == known_problems)
         log_files_report_missing(&s->log, has_gap, &s->problems);
-    if (s->last.term > s->vote.vote.term) { /* Assume that this node has already voted in the log's last term. */
+    /* Assume that this node has already voted in the log's last term. */
+    if (s->vote.is_open && s->last.term > s->vote.vote.term) {
         disk_append_problem(&s->problems, "vote", "is older than the log");
         rc = vote_file_set(&s->vote, s->last.term, s->vote.vote.node, why);
     }
-    out->term = s->vote.vote.term;
+    out->term = s->vote.is_open ? s->vote.vote.term : s->last.term;
     out->vote = s->vote.vote.vote;
     out->log = content;
     return rc;

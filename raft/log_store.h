@@ -23,7 +23,7 @@ struct log_store { /* A zeroed struct is closed. */
 enum log_store_mode {
     LOG_STORE_USED,
     LOG_STORE_NEW /* the directory may be empty */,
-    LOG_STORE_READ_ONLY /* read the store of any node */
+    LOG_STORE_READ_ONLY /* read the store of any node, even without a usable vote file */
 };
 /* Opens or creates the vote file. Returns 0, ERR_CORRUPT, ERR_CONFLICT or ERR_IO. */
 MUST_CHECK int log_store_open(struct log_store *store, const struct disk *disk, uint64_t node, uint64_t seed,

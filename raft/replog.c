@@ -11,7 +11,7 @@
 #include "raft/message_codec.h"
 #include "raft/replog_internal.h"
 
-#define CHECK_MS 600000u /* Each check reads one 8 MiB segment, so a typical log is verified within hours. */
+#define CHECK_MS 600000u /* Each check reads one 4 MiB segment, so a typical log is verified within hours. */
 #define SNAPSHOT_THRESHOLD 4096u
 #define LATE_TICKS 4u /* A tick is late if more than this many intervals have passed since the previous one. */
 /* The election timeout must cover this many synced writes. The candidate and a voter need one each. The rest is a
@@ -392,6 +392,7 @@ static int open_storage(struct replog *log, const struct replog_options *o, stru
     struct log_io_options io = {
         .loop = log->loop,
         .directory = log->directory.log_path,
+        .mirror = log->directory.mirror_path,
         .id = log->directory.node,
         .is_new = log->directory.is_new,
         .file_bytes = o->log_file_bytes,
@@ -408,8 +409,6 @@ static int open_storage(struct replog *log, const struct replog_options *o, stru
     int rc = log_io_open(&log->io, &io, &detail);
     if (rc != 0)
         text_append_format(why, "the log in %s cannot be opened: %s", log->directory.path, text_builder_cstr(&detail));
-    if (rc == ERR_CORRUPT && log->has_others)
-        text_append_cstr(why, "; empty the directory so that this coordinator can copy the log from the other members");
     return rc;
 }
 
@@ -443,11 +442,6 @@ static int load(struct replog *log, struct text_builder *why)
         .io = {log, loop_ms, store_vote, append, replog_machine_install, replog_send, on_failure},
     };
     core_init(&log->core, &options, &loaded);
-    /* No other node can supply the lost entries of a sole voter, unless those entries added the other members. */
-    if (rc == 0 && log_store_has_lost_entries(store) && core_voters(&log->core) == 1 && !log->has_others) {
-        log_store_explain(store, why);
-        rc = ERR_CORRUPT;
-    }
     if (rc == 0 && loaded.snapshot != NULL && !replog_machine_restore(log, loaded.snapshot)) {
         text_append_cstr(why, "its snapshot is incompatible with this state machine");
         rc = ERR_CORRUPT;
@@ -558,8 +552,8 @@ int replog_open(struct replog **out, uv_loop_t *loop, const struct replog_option
     (void)setenv("UV_THREADPOOL_SIZE", POOL_THREADS, 0);
     struct replog *log = replog_new(loop, options);
     rc = directory_open(&log->directory, options->directory, options->id, why);
-    if (rc != 0) goto fail;
-    rc = open_storage(log, options, why);
+    if (rc == 0) rc = directory_check(&log->directory, log->has_others, why);
+    if (rc == 0) rc = open_storage(log, options, why);
     if (rc != 0) goto fail;
     init_timers(log);
     open_transport(log, options);

@@ -86,9 +86,9 @@ struct replog_options {
     void (*on_fatal)(void *self, const char *reason);
 };
 
-/* Opens the log. The caller owns *out. Fails if, for example, the directory is damaged or belongs to another node, or
- * the port is in use. After a failure, keep running the loop so that its handles can close, or exit. Sets SIGPIPE to
- * ignored for the whole process. */
+/* Opens the log. The caller owns *out. Returns ERR_CORRUPT if the directory is damaged or is a copy. Also fails if it
+ * belongs to another node, or the port is in use. After a failure, keep running the loop so that its handles can close,
+ * or exit. Sets SIGPIPE to ignored for the whole process. */
 MUST_CHECK int replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options,
                            struct text_builder *why);
 
@@ -123,13 +123,24 @@ void replog_set_keys(struct replog *log, const struct tls_keys *keys);
  * progress) or ERR_INVALID (no such voter). */
 void replog_transfer(struct replog *log, uint32_t to_id, uint32_t timeout_ms, replog_done_fn done, void *arg);
 
-/* Recovers from a permanent loss of quorum by turning a stopped node into a single-node cluster. The other nodes must
- * rejoin with empty directories.
- *
- * `address` is the node's Raft address, or NULL for a dry run. Sets *index and *term to the last entry and describes
- * any lost acknowledged entries in *damage. Returns 0, ERR_BUSY, ERR_NOT_FOUND, ERR_CORRUPT or ERR_IO. */
-MUST_CHECK int replog_recover(const char *directory, const char *address, uint64_t *index, uint64_t *term,
-                              struct text_builder *damage, struct text_builder *why);
+struct replog_inspection { /* What a stopped node has stored. */
+    uint32_t id;
+    uint32_t members; /* The size of the cluster, or 0 if damage hides it. */
+    uint64_t index, term; /* The last entry before any damage. */
+    uint64_t later_count, lost_count; /* The entries known to follow it, and the unreadable ones among them. */
+    bool is_complete; /* No acknowledged entry can be missing. */
+    struct text_builder damage; /* Empty if no file is damaged. The caller must free it, even after a failure. */
+};
+/* Reads the directory of a stopped node without changing it. Passes all readable entries to `machine`, whether or not
+ * they were committed. In a single-node cluster, this includes those after a gap. `machine` may be NULL. Returns 0,
+ * ERR_BUSY, ERR_NOT_FOUND, ERR_CORRUPT, ERR_IO or an error of replog_check_format. */
+MUST_CHECK int replog_inspect(const char *directory, const struct replog_machine *machine,
+                              struct replog_inspection *out, struct text_builder *why);
+/* Turns a stopped node into a single-node cluster with the Raft address `address`. Other nodes must rejoin with empty
+ * directories. Unless `state` is empty, it replaces the readable entries as in replog_create. The previous files are
+ * kept in the folders *.old-TIME. Returns the errors of replog_inspect. */
+MUST_CHECK int replog_recover(const char *directory, const char *address, struct bytes state, uint64_t index,
+                              struct text_builder *why);
 /* Initializes an empty or missing directory as a single-node cluster for node `id`. `state` is the output of
  * machine.snapshot and becomes the snapshot at `index`. Returns 0, ERR_BUSY, ERR_IO, or ERR_CONFLICT if the directory
  * is not empty. */

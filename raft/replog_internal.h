@@ -80,6 +80,7 @@ struct replog {
     struct replog_machine machine;
     raft_index applied_index;
     uint64_t applied_bytes; /* Size of the entries applied since the last snapshot started. */
+    uint64_t snapshot_bytes; /* The size of the latest snapshot. */
     unsigned snapshot_threshold;
     raft_index snapshot_retry_index; /* After a failed snapshot, none is taken before this entry is applied. */
     bool is_taking_snapshot;
@@ -139,6 +140,9 @@ void replog_machine_submit(struct replog *log, struct bytes command);
 void replog_machine_apply(struct replog *log);
 MUST_CHECK bool replog_machine_restore(struct replog *log, const struct raft_snapshot *snapshot);
 void replog_machine_install(void *log, struct raft_snapshot *snapshot);
+/* Passes the snapshot and all later entries to `machine`. Returns 0, or ERR_CORRUPT with a message in *why. */
+MUST_CHECK int replog_machine_replay(const struct replog_machine *machine, const struct log_loaded *loaded,
+                                     struct text_builder *why);
 void replog_machine_on_snapshot_stored(void *log, const struct raft_snapshot *snapshot, unsigned trailing, int status);
 void replog_machine_send_snapshot(struct replog *log, raft_id to);
 

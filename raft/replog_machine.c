@@ -6,10 +6,14 @@
 #include "raft/replog_internal.h"
 
 #define PREFIX_BYTES 8u
-#define SNAPSHOT_TRAILING 1024u /* Entries kept for lagging followers after a snapshot. */
-/* Applying this many bytes triggers a snapshot regardless of the entry count, because the log is kept in memory. */
-#define ENTRIES_BYTES_MAX (16u << 20)
-#define LARGE_ENTRIES_TRAILING 64u /* Entries kept after a snapshot triggered by size. */
+/* The log is kept in memory, so applying this many bytes triggers a snapshot regardless of the entry count. A large
+ * state raises the limit to a fraction of its snapshot, which bounds the write amplification (Ongaro's dissertation,
+ * section 5.1.3). */
+#define APPLIED_BYTES_MAX (1u << 20)
+#define SNAPSHOT_FRACTION 4u
+/* Limits for the entries that are kept for lagging followers after a snapshot. */
+#define TRAILING_MAX 1024u
+#define TRAILING_BYTES_MAX (1u << 20)
 /* Heartbeats between two snapshots to a follower. Its earlier rejections may still be in flight until then. */
 #define RESEND_HEARTBEATS 4u
 
@@ -61,6 +65,23 @@ static void apply_next(struct replog *log)
     replog_requests_applied(log, (struct log_position){.term = entry.term, .index = log->applied_index}, result);
 }
 
+int replog_machine_replay(const struct replog_machine *machine, const struct log_loaded *loaded,
+                          struct text_builder *why)
+{
+    const struct raft_snapshot *snapshot = loaded->snapshot;
+    const struct log_content *log = &loaded->log;
+    bool is_readable = snapshot == NULL ||
+                       machine->restore(machine->self, bytes_of(snapshot->bufs[0].base, snapshot->bufs[0].len)) == 0;
+    for (size_t i = snapshot == NULL ? 0 : snapshot->index - log->before.index; is_readable && i < log->count; i++) {
+        struct bytes command;
+        if (log->entries[i].type != RAFT_COMMAND) continue;
+        is_readable = decode(&log->entries[i].buf, &command);
+        if (is_readable) (void)machine->apply(machine->self, log->before.index + i + 1, command);
+    }
+    if (!is_readable) text_append_cstr(why, UNREADABLE);
+    return is_readable ? 0 : ERR_CORRUPT;
+}
+
 /* ---- Taking and installing snapshots ---- */
 
 /* Serializes the state in a forked child. Falls back to the loop thread if the fork fails or the last child died. */
@@ -81,14 +102,27 @@ static void take_snapshot(struct replog *log, unsigned trailing)
                           trailing);
 }
 
+/* Returns at least 1, because 0 denotes a snapshot from the leader. */
+static unsigned count_trailing(const struct replog *log)
+{
+    unsigned count = 1;
+    size_t bytes = 0;
+    for (; count < TRAILING_MAX && count < log->snapshot_threshold; count++) {
+        if (log->applied_index - count <= log->core.log.before.index) break;
+        bytes += core_entry_at(&log->core, log->applied_index - count)->buf.len;
+        if (bytes > TRAILING_BYTES_MAX) break;
+    }
+    return count;
+}
+
 static void maybe_take_snapshot(struct replog *log)
 {
     if (log->is_taking_snapshot || log->applied_index < log->snapshot_retry_index) return;
-    bool is_large = log->applied_bytes > ENTRIES_BYTES_MAX;
-    unsigned trailing = is_large ? LARGE_ENTRIES_TRAILING : SNAPSHOT_TRAILING;
+    bool is_large =
+        log->applied_bytes > APPLIED_BYTES_MAX && log->applied_bytes > log->snapshot_bytes / SNAPSHOT_FRACTION;
     if (is_large || log->has_child_died || log_io_health(log->io) == LOG_IO_DAMAGED ||
         log->applied_index - log->core.snapshot.index >= log->snapshot_threshold)
-        take_snapshot(log, trailing < log->snapshot_threshold ? trailing : log->snapshot_threshold);
+        take_snapshot(log, count_trailing(log));
 }
 
 /* An entry is applied only once it is on the local disk, so that a snapshot is never ahead of the stored log. */
@@ -106,6 +140,7 @@ bool replog_machine_restore(struct replog *log, const struct raft_snapshot *snap
         return false;
     log->applied_index = snapshot->index;
     log->applied_bytes = 0;
+    log->snapshot_bytes = snapshot->bufs[0].len;
     return true;
 }
 
@@ -123,6 +158,7 @@ void replog_machine_on_snapshot_stored(void *self, const struct raft_snapshot *s
     /* A failure is not fatal because the log still has the entries. The disk may be full, so wait before retrying. */
     if (status == ERR_IO) log->snapshot_retry_index = log->applied_index + log->snapshot_threshold;
     if (status != 0) return;
+    log->snapshot_bytes = snapshot->bufs[0].len;
     if (trailing > 0)
         core_compact(&log->core, snapshot, trailing);
     else if (replog_machine_restore(log, snapshot))

@@ -8,7 +8,7 @@
 #include "common/base/bytes.h"
 #include "common/base/err.h"
 
-#define NAME "vote"
+#define NAME VOTE_FILE_NAME
 #define STAMP "stamp-"
 #define PAGE_BYTES 4096u
 #define VOTE_PAGE 0u
@@ -32,14 +32,16 @@ static uint32_t stored_checksum(const void *record, size_t size)
 }
 
 /* Reads the newest valid record of a page pair into *newest. Returns false if neither page is valid. */
-static bool read_pages(const struct vote_file *f, unsigned page, uint64_t magic, void *newest, size_t size)
+static bool read_pages(struct vote_file *f, unsigned page, uint64_t magic, void *newest, size_t size)
 {
     uint64_t best = 0, head[2];
     char record[sizeof(struct vote_record)];
     for (unsigned place = 0; place < 2; place++) {
-        if (f->disk->read(f->disk->self, f->file, record, size, (uint64_t)(page + place) * PAGE_BYTES) != 0) continue;
-        memcpy(head, record, sizeof head);
-        if (head[0] != magic || head[1] <= best || stored_checksum(record, size) != checksum(record, size)) continue;
+        int rc = f->disk->read(f->disk->self, f->file, record, size, (uint64_t)(page + place) * PAGE_BYTES);
+        if (rc == 0) memcpy(head, record, sizeof head);
+        bool is_valid = rc == 0 && head[0] == magic && stored_checksum(record, size) == checksum(record, size);
+        f->has_damaged_page |= !is_valid;
+        if (!is_valid || head[1] <= best) continue;
         best = head[1];
         memcpy(newest, record, size);
     }
@@ -126,11 +128,8 @@ static int check_owner(struct vote_file *f, uint64_t node, struct text_builder *
     rc = disk_numbers_find(f->disk, STAMP, &stamps, why);
     if (rc != 0) return rc;
     if (memcmp(here, f->vote.file, sizeof here) != 0 || stamps.count > 1) {
-        text_append_cstr(
-            why, "the file " NAME
-                 " is a copy and may lack recent votes (a data directory can only be moved within one file system). "
-                 "Empty the directory to rejoin the cluster, or run 'perun coordinator recover' if the other members "
-                 "are lost");
+        text_append_cstr(why, "the file " NAME " is a copy and may lack recent votes (a data directory can only be "
+                              "moved within one file system)");
         return ERR_CONFLICT;
     }
     f->stamp = stamps.count == 0 ? 0 : stamps.items[0];

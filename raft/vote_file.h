@@ -22,6 +22,8 @@
 
 #include "raft/disk.h"
 
+#define VOTE_FILE_NAME "vote"
+
 struct log_position { /* Position of a log entry. {0, 0} precedes the first entry. */
     uint64_t term;
     uint64_t index;
@@ -52,6 +54,7 @@ struct vote_file { /* A zeroed struct is closed. */
     int file;
     bool is_open;
     bool is_mark_synced;
+    bool has_damaged_page; /* At the time of opening. The other page of its record is valid. */
     uint64_t stamp;
     struct vote_record vote;
     struct mark_record mark;

@@ -1,5 +1,5 @@
 /* Implements `perun coordinator`, which starts the coordinator daemon, and `perun coordinator recover`, which recovers
- * a Raft cluster that has lost its quorum. */
+ * from a damaged log or a loss of quorum. */
 #include <string.h>
 
 #include "cli/core/commands.h"
@@ -11,7 +11,7 @@ struct recover_options {
 };
 static const struct option recover_rows[] = {
     OPTION_ROW(struct recover_options, data_dir, "data-dir", TEXT, "./perun-data",
-               "data directory of the surviving coordinator")
+               "data directory of the damaged or surviving coordinator")
         OPTION_ROW(struct recover_options, raft_address, "raft-address", TEXT, "",
                    "Raft address of this coordinator as host:port (default: announced automatically)")
             OPTION_ROW(struct recover_options, accept_loss, "accept-loss", BOOL, "false",

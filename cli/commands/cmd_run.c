@@ -42,7 +42,7 @@
 #define REAPPLY_MS_MIN 500u /* The delay before a file is applied again doubles up to the maximum. */
 #define REAPPLY_MS_MAX 5000u
 /* The record describes the coordinator's data, so it must be gone if that is deleted or restored from a backup. */
-#define FILE_RECORD "/coordinator/files.json"
+#define FILE_RECORD "/coordinator/" COORDINATOR_FILE_RECORD
 
 struct run_options {
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)

@@ -51,6 +51,12 @@ int directory_open(struct directory *d, const char *path, uint32_t id, struct te
     return 0;
 }
 
+int directory_check(struct directory *d, bool has_others, struct text_builder *why)
+{
+    (void)d, (void)has_others, (void)why;
+    return 0;
+}
+
 int directory_mark_used(struct directory *d, struct text_builder *why)
 {
     (void)why;
@@ -77,10 +83,16 @@ int replog_check_format(const char *path, struct text_builder *why)
     return 0;
 }
 
-int replog_recover(const char *path, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage,
+int replog_inspect(const char *path, const struct replog_machine *machine, struct replog_inspection *out,
                    struct text_builder *why)
 {
-    (void)path, (void)address, (void)index, (void)term, (void)damage, (void)why;
+    (void)path, (void)machine, (void)out, (void)why;
+    UNREACHABLE(); /* The simulation does not test disaster recovery. */
+}
+
+int replog_recover(const char *path, const char *address, struct bytes state, uint64_t index, struct text_builder *why)
+{
+    (void)path, (void)address, (void)state, (void)index, (void)why;
     UNREACHABLE(); /* The simulation does not test disaster recovery. */
 }
 

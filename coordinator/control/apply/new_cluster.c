@@ -30,8 +30,7 @@ static void unplace(struct change *change, struct instance *instance)
     if (instance->roll == ROLL_NONE) update_unpin_program(instance);
     if (instance->group->rollout.state == ROLLOUT_ROLLED_BACK) instance->group->rollout.state = ROLLOUT_DONE;
     instance_drop_prepared(change, instance);
-    instance_unplace(change, instance, stays ? instance->status : INSTANCE_DEPLOYING,
-                     "the cluster was restored from a backup");
+    instance_unplace(change, instance, stays ? instance->status : INSTANCE_DEPLOYING, "the cluster was restored");
     /* The backup was taken before the state in an earlier one was loaded. That state is still needed. */
     if (instance->copies.backup.is_chosen && !copies_are_needed(instance)) instance->copies.primary.epoch = 1;
     instance->copies.backup = (struct backup_copy){0};
@@ -47,6 +46,21 @@ static void unplace(struct change *change, struct instance *instance)
     instance->failures = 0;
     instance->retry_at_ms = 0;
     instance->rolled_at_ms = change->cmd->at_ms;
+}
+
+void control_assume_lost_progress(struct control *c)
+{
+    if (c->cluster_id == NULL) c->cluster_id = mem_strdup("unknown");
+    MAP_EACH (entry, &c->instances) {
+        struct instance *instance = entry->value;
+        bool may_have_state = instance->has_run ? instance->is_stateful : !instance_spec(instance)->reads.is_direct;
+        if (may_have_state && !instance_is_member(instance) && !copies_are_needed(instance))
+            instance->copies.primary.epoch = 1;
+        instance->copies.generation = 0; /* After a lost claim, the log names a later one than the copy. */
+        bool is_updating = instance->roll == ROLL_WAITING || instance->roll == ROLL_STARTED;
+        if (is_updating && !instance->is_unsubscribed && !group_is_resharding(instance->group))
+            instance->roll = ROLL_NONE;
+    }
 }
 
 void control_move_to_new_cluster(struct control *c, const char *cluster_id, uint64_t now_ms)

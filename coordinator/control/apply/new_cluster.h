@@ -6,3 +6,6 @@
 #include "coordinator/control/state/state.h"
 
 void control_move_to_new_cluster(struct control *c, const char *cluster_id, uint64_t now_ms);
+/* Call first if log entries were lost, in which the instances may have started or been updated. A new instance then
+ * waits for a copy of its state instead of starting empty, and no instance returns to the version before an update. */
+void control_assume_lost_progress(struct control *c);

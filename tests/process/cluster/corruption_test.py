@@ -114,7 +114,8 @@ def test_disk_corruption_loses_no_acknowledged_write(damage, outcome, message):
             )
             assert len(reports) == 1 and message in reports[0], reports
         if outcome == EXITS:
-            assert "empty" in reports[0] and corrupted.process.wait() == 1
+            corrupted.process.wait_line("move the data directory away")
+            assert corrupted.process.wait() == 1
             shutil.rmtree(corrupted.data_dir)
             corrupted.start(wait=False)
         intact.start()

@@ -6,7 +6,7 @@ import pytest
 
 from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.cluster import Cluster, Worker
-from tests.upgrade.stopped_cluster import contents, perun
+from tests.upgrade.stopped_cluster import contents, crc32c, perun
 
 
 def test_a_data_directory_of_a_newer_format_is_refused():
@@ -14,7 +14,8 @@ def test_a_data_directory_of_a_newer_format_is_refused():
         coordinator = cluster.coordinators[0]
         coordinator.kill()
         marker = coordinator.data_dir / "node"
-        marker.write_text(re.sub(r"used \d+", "used 1000", marker.read_text()))
+        line = re.sub(r"used .*\n", "used 1000 ", marker.read_text())
+        marker.write_text(f"{line}{crc32c(line.encode())}\n")
         before = contents(coordinator.data_dir)
         coordinator.start(wait=False).process.wait_line("was written by a newer version of perun")
         assert coordinator.process.wait() == 1 and contents(coordinator.data_dir) == before

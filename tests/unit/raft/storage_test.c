@@ -1,5 +1,6 @@
 /* Tests data directory ownership, snapshots, follower catch-up and the handling of disk errors and corruption. */
 #include <fcntl.h>
+#include <glob.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -90,6 +91,9 @@ TEST(used_data_directory_with_a_missing_log_is_rejected)
     node_close(&cluster.nodes[0]);
     char *log = path_in(&cluster.nodes[0], "raft"), *temporary = path_in(&cluster.nodes[0], "aside");
     CHECK_INT(rename(log, temporary), 0);
+    char *mirror = path_in(&cluster.nodes[0], "mirror/vote");
+    CHECK_INT(unlink(mirror), 0);
+    free(mirror);
     CHECK_INT(node_open(&cluster.nodes[0], &why), ERR_CORRUPT);
     CHECK(contains(&why, "is missing or incomplete"));
     free(log);
@@ -98,43 +102,116 @@ TEST(used_data_directory_with_a_missing_log_is_rejected)
     cluster_free(&cluster);
 }
 
-TEST(a_damaged_marker_is_refused)
+static void flip_in(const struct node *node, const char *folder, const char *name, long offset)
+{
+    OWNED(text_builder) path = {0};
+    text_append_format(&path, "%s/%s/%s", node->directory, folder, name);
+    file_flip_bit(text_builder_cstr(&path), offset);
+}
+
+TEST(a_flipped_bit_anywhere_in_the_marker_is_refused)
 {
     struct cluster cluster;
-    struct text_builder why = {0};
+    struct stat status;
     cluster_init(&cluster, 1);
     cluster_open_all(&cluster);
     node_close(&cluster.nodes[0]);
     char *marker = path_in(&cluster.nodes[0], "node");
-    file_flip_bit(marker, 0);
-    CHECK_INT(node_open(&cluster.nodes[0], &why), ERR_CORRUPT);
-    CHECK(contains(&why, "marker"));
+    CHECK_INT(stat(marker, &status), 0);
+    for (long at = 0; at < status.st_size; at++) {
+        OWNED(text_builder) why = {0};
+        file_flip_bit(marker, at);
+        CHECK_INT(node_open(&cluster.nodes[0], &why), ERR_CORRUPT);
+        CHECK(contains(&why, "marker"));
+        file_flip_bit(marker, at);
+    }
     free(marker);
-    text_builder_free(&why);
     cluster_free(&cluster);
 }
 
-TEST(a_sole_voter_that_has_lost_entries_does_not_start_and_names_the_file)
+static struct node *stopped_sole_node(struct cluster *cluster, uint32_t snapshot_threshold)
+{
+    cluster_init(cluster, 1);
+    cluster->snapshot_threshold = snapshot_threshold;
+    cluster_open_all(cluster);
+    struct node *node = cluster_wait_leader(cluster);
+    for (unsigned i = 0; i < 100; i++) INVARIANT(node_propose(node, &i, sizeof i, NULL) == 0);
+    node_close(node);
+    return node;
+}
+
+static size_t count_files(const struct node *node, const char *pattern, char **last)
+{
+    glob_t found;
+    char *path = path_in(node, pattern);
+    size_t count = glob(path, 0, NULL, &found) == 0 ? found.gl_pathc : 0;
+    if (last != NULL && count > 0) mem_replace(last, found.gl_pathv[count - 1]);
+    globfree(&found);
+    free(path);
+    return count;
+}
+
+enum damage { FLIPPED, ZEROED_TAIL, TRUNCATED, DELETED, DAMAGES };
+
+static void damage_file(const char *path, enum damage damage, long offset)
+{
+    struct stat status;
+    INVARIANT(stat(path, &status) == 0);
+    if (damage == FLIPPED) file_flip_bit(path, offset);
+    if (damage == ZEROED_TAIL || damage == TRUNCATED) INVARIANT(truncate(path, offset) == 0);
+    if (damage == ZEROED_TAIL) INVARIANT(truncate(path, status.st_size) == 0);
+    if (damage == DELETED) INVARIANT(unlink(path) == 0);
+}
+
+TEST(a_sole_node_repairs_any_damaged_file_and_keeps_it)
+{
+    static const struct {
+        const char *folder, *file; /* NULL selects the segment with the commands. */
+        long offset;
+        uint32_t snapshot_threshold;
+    } places[] = {{"raft", NULL, 0, 0},      {"raft", NULL, 2000, 0},    {"raft", "log-*1", 60, 0},
+                  {"raft", "vote", 8200, 0}, {"raft", "snap-*", 60, 60}, {"mirror", NULL, 2000, 0}};
+    for (size_t i = 0; i < ARRAY_COUNT(places) * DAMAGES; i++) {
+        struct cluster cluster;
+        OWNED(text_builder) pattern = {0}, kept = {0};
+        size_t at = i / DAMAGES;
+        struct node *node = stopped_sole_node(&cluster, places[at].snapshot_threshold);
+        uint64_t hash = node->hash;
+        char *path = node_log_file(node);
+        text_append_format(&pattern, "%s/%s", places[at].folder, places[at].file == NULL ? path : places[at].file);
+        text_append_format(&kept, "%s.old-*", places[at].folder);
+        CHECK_INT(count_files(node, pattern.data, &path), 1);
+        damage_file(path, (enum damage)(i % DAMAGES), places[at].offset);
+        /* Without its snapshot, the log is still complete. */
+        bool is_harmless = places[at].snapshot_threshold != 0 && i % DAMAGES == DELETED;
+        for (int start = 0; start < 2; start++) {
+            CHECK_INT(node_open(node, NULL), 0);
+            CHECK(cluster_wait_leader(&cluster) == node && node->commands == 100 && node->hash == hash);
+            node_close(node);
+            CHECK_INT(count_files(node, "*.old-*", NULL), !is_harmless);
+            CHECK_INT(count_files(node, kept.data, NULL), !is_harmless);
+        }
+        free(path);
+        cluster_free(&cluster);
+    }
+}
+
+TEST(a_sole_node_whose_log_and_mirror_are_damaged_does_not_start_and_names_the_file)
 {
     struct cluster cluster;
-    struct text_builder why = {0}, path = {0};
-    cluster_init(&cluster, 1);
-    cluster_open_all(&cluster);
-    struct node *node = cluster_wait_leader(&cluster);
-    for (unsigned i = 0; i < 100; i++) CHECK_INT(node_propose(node, &i, sizeof i, NULL), 0);
-    node_close(node);
+    OWNED(text_builder) why = {0};
+    struct replog_inspection found;
+    struct node *node = stopped_sole_node(&cluster, 0);
     char *segment = node_log_file(node);
-    CHECK(segment != NULL);
-    text_append_format(&path, "%s/raft/%s", node->directory, segment);
-    file_flip_bit(text_builder_cstr(&path), 2000);
-    int rc = node_open(node, &why);
-    CHECK_INT(rc, ERR_CORRUPT);
-    CHECK(contains(&why, segment));
-    CHECK(contains(&why, "is damaged and cannot be used"));
-    cluster_run_ms(&cluster, 50); /* Let the handles from the failed open finish closing. */
+    flip_in(node, "raft", "log-000000000001", 60); /* The entry that lists the members. */
+    flip_in(node, "mirror", segment, 2000);
+    CHECK_INT(node_open(node, &why), ERR_CORRUPT);
+    CHECK(contains(&why, segment) && contains(&why, "is damaged and cannot be used"));
+    CHECK_INT(replog_inspect(node->directory, NULL, &found, &why), 0);
+    CHECK(found.members == 1 && !found.is_complete && found.index > 1);
+    CHECK(found.index + found.later_count > 100 && found.lost_count == 0); /* Each copy has what the other lacks. */
+    text_builder_free(&found.damage);
     free(segment);
-    text_builder_free(&why);
-    text_builder_free(&path);
     cluster_free(&cluster);
 }
 
@@ -394,20 +471,22 @@ static bool writes_no_snapshot(void *node)
 }
 
 /* The test waits for each snapshot to finish, so that the result does not depend on the speed of the machine. */
-TEST(large_commands_trigger_early_snapshots)
+TEST(the_log_in_memory_is_limited_in_bytes)
 {
-    static char command[512 << 10];
-    enum { BETWEEN_SNAPSHOTS = 32, TRAILING = 64 };
+    static char command[200 << 10];
     struct cluster cluster;
-    cluster_init(&cluster, 1);
-    cluster_open_all(&cluster);
-    struct node *node = cluster_wait_leader(&cluster);
-    for (unsigned proposed = 1; proposed <= 3 * BETWEEN_SNAPSHOTS; proposed++) {
-        INVARIANT(node_propose(node, command, sizeof command, NULL) == 0);
-        CHECK(cluster_wait(&cluster, writes_no_snapshot, node));
-        CHECK((snapshot_index(node) > 0) == (proposed >= BETWEEN_SNAPSHOTS));
+    cluster_init(&cluster, 3);
+    struct node *leader = cluster_bootstrap(&cluster);
+    for (unsigned proposed = 0; proposed < 40; proposed++) {
+        INVARIANT(node_propose(leader, command, sizeof command, NULL) == 0);
+        CHECK(cluster_wait_equal(&cluster));
+        for (struct node *node = cluster.nodes; node < cluster.nodes + 3; node++) {
+            size_t bytes = 0;
+            CHECK(cluster_wait(&cluster, writes_no_snapshot, node));
+            for (size_t i = 0; i < node->log->core.log.count; i++) bytes += node->log->core.log.entries[i].buf.len;
+            CHECK(bytes < 5u << 19);
+        }
     }
-    CHECK_INT(node->log->core.log.count, TRAILING);
     cluster_free(&cluster);
 }
 

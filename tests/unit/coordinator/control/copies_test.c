@@ -225,6 +225,19 @@ TEST(stopped_standby_serves_if_the_primary_cannot)
     }
 }
 
+TEST(a_stateless_pipeline_does_not_release_the_copy_of_another_cluster)
+{
+    struct world w;
+    struct instance *instance = (struct instance *)(uintptr_t)start_pair(&w, true);
+    struct run_copy copy = {.pipeline_id = instance->pipeline_id, .cluster_id = "another", .is_on_disk = true};
+    instance->copies.released_on_disk = 1;
+    CHECK_INT(world_join(&w, "w3", 1), 0);
+    CHECK(copy_is_released(w.control, control_worker(w.control, "w3"), &copy));
+    instance->is_stateful = false;
+    CHECK(!copy_is_released(w.control, control_worker(w.control, "w3"), &copy));
+    world_free(&w);
+}
+
 TEST(copy_on_disk_is_released_only_by_a_confirmed_standby_with_a_disk)
 {
     for (int has_disk = 0; has_disk < 2; has_disk++) {
