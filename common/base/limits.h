@@ -106,6 +106,7 @@
 #define LIMIT_HISTORY_EVENTS_MAX 10000u
 #define LIMIT_WAITING_NAMED_MAX 20u /* Waiting pipelines listed in the history event that ends a failover. */
 #define LIMIT_VERSIONS_PER_GROUP_MAX 20u
+#define LIMIT_VERSIONS_BYTES_MAX (4u << 20) /* The specs in a group's versions. The last two are always retained. */
 #define LIMIT_RULE_BYTES_MAX 1024u /* The setting `rule` of a pipeline, which has up to three file names. */
 #define LIMIT_FILE_RECORD_BYTES_MAX (64u << 20) /* `perun run` records less than 1 KiB for each rule and connector. */
 #define LIMIT_MIGRATIONS_MAX 10000u /* Finished migrations that are retained, regardless of age. */
@@ -128,7 +129,7 @@
 /* A larger response is regenerated on replay instead of being stored. */
 #define LIMIT_IDEMPOTENCY_BODY_BYTES_MAX (256u << 10)
 /* Total size of stored responses, which are part of every Raft snapshot. */
-#define LIMIT_IDEMPOTENCY_BYTES_MAX (16u << 20)
+#define LIMIT_IDEMPOTENCY_BYTES_MAX (1u << 20)
 /* Total size of the outputs that a pipeline stores for retried injections. They are part of every snapshot. */
 #define LIMIT_INJECTION_OUTPUTS_BYTES_MAX (1u << 20)
 #define LIMIT_PAGE_DEFAULT 50u
@@ -144,7 +145,7 @@
 #define LIMIT_STATE_PART_BYTES (3u << 19) /* One part of exported state. A multiple of 3, for base64. */
 #define LIMIT_COMMAND_BYTES_MAX (4u << 20) /* Fits a 1 MiB pipeline group and its placements, with a margin. */
 #define LIMIT_RAFT_NODES_MAX 16u
-/* Client writes are rejected below this much free disk space, which equals two log segments. */
+/* Client writes are rejected below this much free disk space, which equals two log segments and their mirrors. */
 #define LIMIT_STORAGE_FREE_BYTES_MIN (16u << 20)
 
 /* ---- VPL programs ---- */

@@ -162,11 +162,18 @@ static void create_group(struct put *put)
     put->group = group;
 }
 
-static void evict_version(struct group *group)
+/* Evicts versions for a new one with a spec of `bytes`. The one before it always stays, so that a rollback is possible.
+ */
+static void evict_versions(struct group *group, const struct retention *retention, size_t bytes)
 {
-    struct group_version *oldest = group->versions.items;
-    fields_free(group_version_fields(), oldest);
-    memmove(oldest, oldest + 1, (size_t)--group->versions.count * sizeof *oldest);
+    for (uint32_t i = 0; i < group->versions.count; i++) bytes += strlen(group->versions.items[i].spec);
+    while (group->versions.count >= retention->versions ||
+           (group->versions.count > 1 && bytes > retention->versions_bytes)) {
+        struct group_version *oldest = group->versions.items;
+        bytes -= strlen(oldest->spec);
+        fields_free(group_version_fields(), oldest);
+        memmove(oldest, oldest + 1, (size_t)--group->versions.count * sizeof *oldest);
+    }
 }
 
 /* Only the active version keeps its outlines. */
@@ -183,7 +190,7 @@ static void add_version(struct put *put)
     const struct command *cmd = put->change->cmd;
     for (uint32_t i = 0; i < group->versions.count; i++)
         if (group->versions.items[i].state == VERSION_ACTIVE) group->versions.items[i].state = VERSION_SUPERSEDED;
-    while (group->versions.count >= put->change->c->retention.versions) evict_version(group);
+    evict_versions(group, &put->change->c->retention, strlen(put->cmd->spec));
     group->versions.items =
         mem_realloc_array(group->versions.items, group->versions.count + 1, sizeof *group->versions.items);
     struct group_version *version = &group->versions.items[group->versions.count++];

@@ -202,6 +202,22 @@ TEST(reconnected_worker_does_not_resume_an_outdated_program)
     world_free(&w);
 }
 
+TEST(large_versions_are_evicted_early_but_the_previous_one_stays)
+{
+    struct world w;
+    OWNED(text_builder) spec = {0};
+    start(&w);
+    for (uint32_t i = 1; i <= 12; i++) {
+        if (i == 12) w.control->retention.versions_bytes = 1;
+        text_builder_clear(&spec);
+        text_append_format(&spec, "{'name':'g','pipelines':[{'name':'p','source':'%0*u'}]}", 500000, i);
+        CHECK_INT(world_put(&w, spec.data, NULL), 0);
+        world_settle(&w);
+        CHECK_INT(group(&w)->versions.count, i == 12 ? 2 : i < 8 ? i : 8);
+    }
+    world_free(&w);
+}
+
 TEST(versions_are_kept_up_to_the_limit_and_the_last_one_is_active)
 {
     struct world w;
