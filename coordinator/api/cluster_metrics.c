@@ -290,7 +290,7 @@ static void collect_storage(struct api *api)
     if (tree == NULL) return;
     for (FTSENT *entry = fts_read(tree); entry != NULL; entry = fts_read(tree)) {
         if (entry->fts_info != FTS_F) continue;
-        bool is_snapshot = text_starts_with(text_of(entry->fts_name), "snapshot");
+        bool is_snapshot = text_starts_with(text_of(entry->fts_name), "snap-");
         *(is_snapshot ? &snapshot_bytes : &log_bytes) += (double)entry->fts_statp->st_size;
     }
     (void)fts_close(tree);

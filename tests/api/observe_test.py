@@ -94,7 +94,7 @@ def file_sizes(directory):
     """Return the total sizes of the log files and of the snapshot files, in bytes."""
     files = [path for path in directory.rglob("*") if path.is_file()]
     return tuple(
-        sum(path.stat().st_size for path in files if path.name.startswith("snapshot") == is_snapshot)
+        sum(path.stat().st_size for path in files if path.name.startswith("snap-") == is_snapshot)
         for is_snapshot in (False, True)
     )
 
