@@ -297,6 +297,7 @@ static void channel_check_session(struct channel *channel, bool has_session)
             log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id),
             log_quote("to avoid losing messages, read from both brokers for a while before removing the old one"));
     channel->data->may_abandon_session = false;
+    if (!has_session) source_session_set_in_session(&channel->data->session, false);
     if (has_session || !channel->data->has_session) return;
     channel->data->has_session = false;
     uint64_t times = atomic_fetch_add_explicit(&channel->shared.sessions_lost, 1, memory_order_relaxed) + 1;
@@ -488,6 +489,7 @@ void channel_on_ended(void *self, enum connection_end end, const char *reason)
 {
     struct channel *channel = self;
     connect_permit_release(channel->instance->thread, &channel->data->permit);
+    if (channel->data->phase == CHANNEL_READY) source_session_set_in_session(&channel->data->session, true);
     channel_enter(channel, CHANNEL_DOWN);
     channel->data->slow_at_ms = 0;
     channel_drop_acks(channel);

@@ -214,10 +214,13 @@ static void inherit_subscribed(struct channel *channel, const struct channel *fr
     const struct source_session *old = &from->data->session;
     for (uint32_t i = 0; i < channel->data->session.filters_count; i++) {
         struct connection_filter *filter = &channel->data->session.filters[i];
-        for (uint32_t k = 0; k < old->filters_count; k++)
+        for (uint32_t k = 0; k < old->filters_count; k++) {
+            filter->is_in_session |=
+                old->filters[k].is_in_session && strcmp(filter->filter, old->filters[k].filter) == 0;
             filter->was_subscribed |= old->filters[k].was_subscribed &&
                                       from->class->source->sessions->filters_conflict(text_of(filter->filter),
                                                                                       text_of(old->filters[k].filter));
+        }
     }
 }
 

@@ -31,12 +31,32 @@ static void count_volatile_input(struct channel *source, struct text topic)
     }
 }
 
+static const struct connection_filter *find_filter(const struct channel *channel, struct text topic)
+{
+    const struct source_session *session = &channel->data->session;
+    for (uint32_t i = 0; i < session->filters_count; i++)
+        if (topic_matches(text_of(session->filters[i].filter), topic)) return &session->filters[i];
+    return NULL;
+}
+
+/* The members of a feed fetch retained messages for themselves. Any other pipeline has received them through its
+ * session, unless the filter is new, that was interrupted, or they are not durable. Repeating a table's row is
+ * harmless. */
+static bool needs_stored(const struct channel *channel, const struct connection_message *message)
+{
+    if (channel->instance->is_carrier) return false;
+    const struct connection_filter *filter = find_filter(channel, message->topic);
+    if (filter == NULL || !filter->is_in_session || filter->repeats_stored) return true;
+    return filter->skips_stored || !message->is_durable;
+}
+
 /* Returns false if the message was skipped as a duplicate. */
 static bool process(struct channel *channel, const struct connection_message *message)
 {
     struct instance *instance = channel->instance;
     if (UNLIKELY(message->is_probe)) return true;
-    if (UNLIKELY(message->is_stored) && instance->is_carrier) return true; /* Members fetch these for themselves. */
+    if (UNLIKELY(message->is_redundant)) return false;
+    if (UNLIKELY(message->is_stored) && !needs_stored(channel, message)) return true;
     if (UNLIKELY(message->is_retained) && retained_is_outdated(channel, message)) return false;
     if (instance->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
         return false;
@@ -59,10 +79,8 @@ static bool is_live(const struct channel *channel, const struct connection_messa
 {
     if (LIKELY(!message->is_retained)) return !message->is_probe;
     if (message->is_stored || message->is_probe) return false;
-    const struct source_session *session = &channel->data->session;
-    for (uint32_t i = 0; i < session->filters_count; i++)
-        if (topic_matches(text_of(session->filters[i].filter), message->topic)) return session->filters[i].skips_stored;
-    return false;
+    const struct connection_filter *filter = find_filter(channel, message->topic);
+    return filter != NULL && filter->skips_stored;
 }
 
 void channel_on_message(void *self, const struct connection_message *message)

@@ -399,6 +399,7 @@ static void channel_expect_session(struct channel *channel)
 {
     channel->data->has_session = channel->data->session.is_persistent;
     if (channel->data->has_session) source_session_mark_subscribed(&channel->data->session);
+    source_session_set_in_session(&channel->data->session, channel->data->has_session);
 }
 
 void instance_identify_sessions(struct instance *instance, bool has_run)

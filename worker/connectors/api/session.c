@@ -29,6 +29,11 @@ void source_session_mark_subscribed(struct source_session *session)
     for (uint32_t i = 0; i < session->filters_count; i++) session->filters[i].was_subscribed = true;
 }
 
+void source_session_set_in_session(struct source_session *session, bool is_in_session)
+{
+    for (uint32_t i = 0; i < session->filters_count; i++) session->filters[i].is_in_session = is_in_session;
+}
+
 void source_session_retire_filters(struct source_session *session)
 {
     struct connection_filter *filters = session->filters;

@@ -31,6 +31,8 @@
 #define EVICTION_DISCONNECT_MS 500u
 #define DRAIN_PING_MS 100u /* Interval between the pings that test whether the session is empty. */
 #define DRAIN_RESPONSES 2u
+#define SUBSCRIBE_DELAY_MAX_MS 2000u /* See client_retained. */
+#define RETAINED_PAUSE_MS 500u /* A queue counts as open for this time after a message with the retain flag. */
 #define CONFIRM_INPUTS 128u /* Confirm acknowledgements after this many inputs. */
 #define CONFIRM_MS 1000u /* Confirm acknowledgements after this time, even with fewer inputs. */
 #define FULL_PUBLICATIONS 4096u
@@ -296,11 +298,15 @@ static void client_release_numbers(struct connection *connection, uint64_t numbe
     net_stream_flush(c->link);
     if (c->outbox.waiting > 0) client_wake(c);
 }
+/* True while a SUBACK or UNSUBACK is expected. */
+static bool client_awaits_suback(const struct mqtt_client *c)
+{
+    return (client_is_subscription_pending(c) && c->retained.subscribe_by_ms == 0) || c->subscriptions.stale_id != 0;
+}
 /* True if a response from the broker is outstanding, not counting `ignored_pings` pings. */
 static bool client_awaits_response(const struct mqtt_client *c, uint32_t ignored_pings)
 {
-    return c->outbox.sent > 0 || c->qos2.leftovers > 0 || client_is_subscription_pending(c) ||
-           c->liveness.pings > ignored_pings;
+    return c->outbox.sent > 0 || c->qos2.leftovers > 0 || client_awaits_suback(c) || c->liveness.pings > ignored_pings;
 }
 bool client_is_read_blocked(const struct mqtt_client *c)
 {
@@ -345,10 +351,22 @@ void client_confirm_on_pingresp(struct mqtt_client *c)
     confirmation->inputs = confirmation->inputs_at_ping;
     c->base.options.events->on_acks_confirmed(c->base.options.self, c->inputs.count - confirmation->inputs);
 }
+static uint16_t client_request_id(struct mqtt_client *c)
+{
+    return (uint16_t)(CLIENT_SUBSCRIBE_ID - c->subscriptions.requests++ % CLIENT_SUBSCRIBE_ID);
+}
+static void client_remove_stale_filters(struct mqtt_client *c)
+{
+    if (c->phase != CLIENT_UP || client_is_subscription_pending(c) || c->subscriptions.stale_id != 0) return;
+    c->subscriptions.stale_id = client_request_id(c);
+    stale_filters_write_request(&c->stale, net_stream_out(c->link), c->subscriptions.stale_id, c->is_v5);
+    c->liveness.awaiting_since_ms = 0; /* Restart the response timeout for this request. */
+}
 static void client_flush(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
     if (c->link == NULL) return;
+    if (UNLIKELY(stale_filters_has_request(&c->stale))) client_remove_stale_filters(c);
     client_send_waiting(c);
     if (c->base.options.is_stateful) client_request_confirmation(c);
     if (c->outputs.written != c->outputs.pinged && client_is_up(c) &&
@@ -368,13 +386,14 @@ static void client_drop_link(struct mqtt_client *c)
     c->link = NULL;
     probe_drop(c->version_probe);
     c->version_probe = NULL;
-    c->subscriptions.unsent.length = 0;
-    c->subscriptions.awaits_exchange = false;
+    c->subscriptions.unsent.length = c->subscriptions.sizes.length = 0;
+    c->subscriptions.awaits_exchange = c->base.is_negotiating = false;
+    c->retained = (struct client_retained){0};
     c->acks.generation++;
     c->buffer.rx.length = 0;
     spill_free(&c->buffer.spill);
     c->buffer.overflow_error = 0;
-    c->buffer.skip_bytes = 0;
+    c->buffer.skip_bytes = c->buffer.waiting_count = 0;
     c->subscriptions.requests = c->subscriptions.subscribe_id = c->subscriptions.unsubscribe_id = 0;
     c->liveness.is_last_check = false;
     c->liveness.pings = c->liveness.blocked_pings = 0;
@@ -476,8 +495,8 @@ static uint64_t later_of(uint64_t a, uint64_t b)
 static uint64_t client_response_due_ms(const struct mqtt_client *c)
 {
     if (c->liveness.check_since_ms != 0) return c->liveness.check_since_ms + LIVENESS_TIMEOUT_MS;
-    return (client_is_subscription_pending(c) ? c->liveness.awaiting_since_ms
-                                              : later_of(c->liveness.awaiting_since_ms, c->liveness.read_ms)) +
+    return (client_awaits_suback(c) ? c->liveness.awaiting_since_ms
+                                    : later_of(c->liveness.awaiting_since_ms, c->liveness.read_ms)) +
            c->mqtt.response_timeout_ms;
 }
 /* Returns the time of the next ping. The broker disconnects a client that is silent for 1.5 keepalive intervals, even
@@ -510,9 +529,39 @@ void client_arm_timer(struct mqtt_client *c)
         c->liveness.timer_ms = c->throttle.resume_ms;
     (void)uv_timer_start(&c->liveness.timer, on_timer, timer_wait_ms(c->liveness.timer_ms, now_ms), 0);
 }
+/* True if the broker may hold back messages although it responds to a ping. Before subscribing, only those with the
+ * retain flag matter, so that live traffic does not cause a delay. */
+static bool client_may_have_queue(const struct mqtt_client *c)
+{
+    const struct client_retained *retained = &c->retained;
+    if (c->buffer.is_paused) return true;
+    if (retained->subscribe_by_ms == 0) return c->acks.unacked > 0 || c->outbox.withheld > 0;
+    return retained->latest_count > 0 && (c->inputs.count - retained->latest_count < c->acks.unacked ||
+                                          client_now_ms(c) - retained->latest_ms < RETAINED_PAUSE_MS);
+}
+/* If the queue may still be open, all messages are applied, because a discarded one could be the only copy. */
+static void client_end_subscribe_delay(struct mqtt_client *c, bool is_queue_open)
+{
+    c->retained = (struct client_retained){.is_stored = !is_queue_open};
+    c->drain = (struct client_drain){0};
+    c->base.is_negotiating = false;
+    client_send_requests(c);
+    client_flush(&c->base);
+}
+void client_start_drain(struct mqtt_client *c, bool is_requested)
+{
+    c->drain = (struct client_drain){
+        .is_on = true, .is_requested = is_requested, .inputs = UINT64_MAX, .ping_at_ms = client_now_ms(c)};
+    client_arm_timer(c);
+}
 static void client_drain_ping(struct mqtt_client *c)
 {
-    bool is_busy = c->liveness.pings > 0 || c->buffer.is_paused || c->acks.unacked > 0 || c->outbox.withheld > 0;
+    if (c->retained.subscribe_by_ms != 0 && client_now_ms(c) >= c->retained.subscribe_by_ms) {
+        bool is_flowing = c->retained.latest_count > 0 && c->drain.idle_responses == 0;
+        client_end_subscribe_delay(c, is_flowing || client_may_have_queue(c));
+        return;
+    }
+    bool is_busy = c->liveness.pings > 0 || client_may_have_queue(c);
     c->drain.ping_at_ms = is_busy ? client_now_ms(c) + DRAIN_PING_MS : 0;
     if (is_busy) return;
     c->drain.inputs = c->inputs.count;
@@ -522,7 +571,7 @@ static void client_drain_ping(struct mqtt_client *c)
 void client_drain_on_pingresp(struct mqtt_client *c)
 {
     struct client_drain *drain = &c->drain;
-    bool is_idle = drain->inputs == c->inputs.count && c->acks.unacked == 0;
+    bool is_idle = drain->inputs == c->inputs.count && !client_may_have_queue(c);
     if (!drain->is_on || drain->ping_at_ms != 0) return;
     drain->idle_responses = is_idle ? drain->idle_responses + 1 : 0;
     drain->inputs = UINT64_MAX;
@@ -531,8 +580,14 @@ void client_drain_on_pingresp(struct mqtt_client *c)
         client_arm_timer(c);
         return;
     }
+    bool is_requested = drain->is_requested;
     *drain = (struct client_drain){0};
-    c->base.options.events->on_drained(c->base.options.self);
+    if (is_requested)
+        c->base.options.events->on_drained(c->base.options.self);
+    else if (c->retained.subscribe_by_ms != 0)
+        client_end_subscribe_delay(c, false);
+    else
+        stale_filters_on_queue_end(&c->stale);
 }
 /* Handles the timer while connected. Checks for overdue responses and sends the pings that are due. */
 static void client_check_deadlines(struct mqtt_client *c)
@@ -543,8 +598,7 @@ static void client_check_deadlines(struct mqtt_client *c)
         client_is_read_blocked(c); /* If reading is blocked, the response may be unread in the socket. */
     if (is_late && is_read_blocked) c->liveness.read_ms = now_ms;
     if (is_late && !is_read_blocked && c->liveness.is_last_check) {
-        client_end(c, CONNECTION_LOST,
-                   client_is_subscription_pending(c) ? "the subscription request timed out" : "no response");
+        client_end(c, CONNECTION_LOST, client_awaits_suback(c) ? "the subscription request timed out" : "no response");
         return;
     }
     c->liveness.is_last_check = is_late && !is_read_blocked;
@@ -566,7 +620,7 @@ static void client_check_deadlines(struct mqtt_client *c)
 static void client_check_liveness(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
-    if (c->phase != CLIENT_UP || c->liveness.check_since_ms != 0 || client_is_subscription_pending(c)) return;
+    if (c->phase != CLIENT_UP || c->liveness.check_since_ms != 0 || client_awaits_suback(c)) return;
     c->liveness.check_since_ms = client_now_ms(c);
     if (c->liveness.pings == 0) client_ping(c);
     client_flush(connection);
@@ -733,15 +787,12 @@ static struct mqtt_filter filter_of(const struct connection_filter *filter)
                                 .repeats_retained = filter->repeats_stored,
                                 .has_read_retained = filter->has_read_stored};
 }
-static uint16_t client_request_id(struct mqtt_client *c)
-{
-    return (uint16_t)(CLIENT_SUBSCRIBE_ID - c->subscriptions.requests++ % CLIENT_SUBSCRIBE_ID);
-}
 void client_send_requests(struct mqtt_client *c)
 {
     struct client_subscriptions *s = &c->subscriptions;
     struct mqtt_frame frame;
-    while (!s->awaits_exchange && mqtt_frame_read(bytes_buffer_view(&s->unsent), &frame) == 0) {
+    if (s->awaits_exchange || c->retained.subscribe_by_ms != 0) return;
+    while (mqtt_frame_read(bytes_buffer_view(&s->unsent), &frame) == 0) {
         uint16_t *awaited_id = mqtt_frame_type(&frame) == MQTT_SUBSCRIBE ? &s->subscribe_id : &s->unsubscribe_id;
         if (*awaited_id != 0) return;
         *awaited_id = (uint16_t)(s->unsent.data[frame.head_bytes] << 8 | s->unsent.data[frame.head_bytes + 1]);
@@ -749,6 +800,10 @@ void client_send_requests(struct mqtt_client *c)
         bytes_buffer_consume(&s->unsent, frame.head_bytes + frame.body_bytes);
         c->liveness.awaiting_since_ms = 0; /* Restart the response timeout for this request. */
     }
+}
+static uint32_t client_subscription_id(const struct mqtt_client *c, const struct connection_filter *filters, size_t at)
+{
+    return c->stale.has_ids ? stale_filters_id(text_of(filters[at].filter + filters[at].topic_at)) : 0;
 }
 static void client_queue_subscribe(struct mqtt_client *c, const struct connection_filter *filters, size_t count)
 {
@@ -763,14 +818,19 @@ static void client_queue_subscribe(struct mqtt_client *c, const struct connectio
     c->subscriptions.is_probing_qos_2 =
         !c->is_v5 && (c->qos2.outputs != NULL || c->subscriptions.is_sharing) && c->subscriptions.qos_requested < 2;
     if (c->subscriptions.is_probing_qos_2) list[count++] = (struct mqtt_filter){.filter = QOS_2_FILTER, .qos = 2};
-    for (size_t at = 0; at < count; at += MQTT_FILTERS_PER_REQUEST) {
+    for (size_t at = 0; at < count;) {
         struct mqtt_subscribe request = {
-            .id = client_request_id(c), .filters = list + at, .count = mqtt_request_size(count - at)};
+            .id = client_request_id(c), .subscription = client_subscription_id(c, filters, at), .filters = list + at};
+        uint8_t size = 1;
+        while (size < mqtt_request_size(count - at) &&
+               client_subscription_id(c, filters, at + size) == request.subscription)
+            size++;
+        at += request.count = size;
         mqtt_subscribe_write(&c->subscriptions.unsent, &request, c->is_v5);
+        bytes_buffer_append(&c->subscriptions.sizes, &size, 1);
     }
     free(list);
     c->subscriptions.codes.length = 0;
-    c->subscriptions.filters_count = (uint32_t)count;
 }
 /* True if `added` is unshared, has QoS 1 or 2, and overlaps one of filters->previous. */
 static bool replaces_filter(const struct connection_filters *filters, const struct connection_filter *added)
@@ -812,6 +872,18 @@ static void client_subscribe(struct connection *connection, const struct connect
     struct mqtt_client *c = client_of(connection);
     if (c->phase != CLIENT_UP) return;
     c->subscriptions.refused = 0;
+    bool is_first = !c->subscriptions.has_requested;
+    c->subscriptions.has_requested = true;
+    if (!c->drain.is_requested) c->drain = (struct client_drain){0};
+    if (is_first && c->subscriptions.is_resumed && !c->is_v5 && filters->count > 0) {
+        c->retained.subscribe_by_ms = client_now_ms(c) + SUBSCRIBE_DELAY_MAX_MS;
+        c->base.is_negotiating = true;
+        client_start_drain(c, false);
+    } else {
+        c->retained.is_stored |= !c->is_v5 && filters->count > 0;
+    }
+    stale_filters_expect(&c->stale, filters);
+    if (c->buffer.is_paused) client_wake(c); /* An input may have waited for a request that is now canceled. */
     c->base.has_exchanged_filters = client_write_exchange(c, filters);
     if (filters->count > 0 && !c->base.has_exchanged_filters) client_queue_subscribe(c, filters->items, filters->count);
     for (size_t at = 0; at < filters->previous_count; at += MQTT_FILTERS_PER_REQUEST)
@@ -825,9 +897,7 @@ static void client_subscribe(struct connection *connection, const struct connect
 static void client_drain(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
-    if (c->phase != CLIENT_UP || c->drain.is_on) return;
-    c->drain = (struct client_drain){.is_on = true, .inputs = UINT64_MAX, .ping_at_ms = client_now_ms(c)};
-    client_arm_timer(c);
+    if (c->phase == CLIENT_UP && !c->drain.is_requested) client_start_drain(c, true);
 }
 static bool client_check_quiet(struct connection *connection)
 {
@@ -907,7 +977,9 @@ static void on_timers_closed(uv_handle_t *handle)
     text_builder_free(&c->inputs.headers);
     bytes_buffer_free(&c->acks.waiting);
     bytes_buffer_free(&c->subscriptions.unsent);
+    bytes_buffer_free(&c->subscriptions.sizes);
     bytes_buffer_free(&c->subscriptions.codes);
+    stale_filters_free(&c->stale);
     qos2_free(&c->qos2);
     mqtt_options_free(&c->mqtt);
     tls_context_close(c->tls);

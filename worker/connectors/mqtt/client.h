@@ -16,6 +16,7 @@
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/mqtt/shared_ops.h"
 #include "worker/connectors/mqtt/pace.h"
+#include "worker/connectors/mqtt/stale_filters.h"
 #include "worker/connectors/mqtt/throttle.h"
 
 /* Limit on the input bytes buffered under backpressure. It fits at least 20 maximum-size messages.
@@ -55,6 +56,7 @@ struct waiting_ack {
  * brokers handle queues and pings independently. */
 struct client_drain {
     bool is_on;
+    bool is_requested; /* The owner waits for on_drained. Otherwise the client looks for the end of the queue. */
     uint32_t idle_responses;
     uint64_t inputs; /* Input count when the drain ping was sent, or UINT64_MAX if none is pending. */
     uint64_t ping_at_ms; /* Loop time of the next ping, or 0 while a ping is pending. */
@@ -87,21 +89,32 @@ struct client_eviction {
      * connection flags them as duplicates. RabbitMQ sends 10. */
     uint64_t fresh[32];
 };
-/* The latest source_ops.subscribe. It is split into requests of MQTT_FILTERS_PER_REQUEST filters. Each request waits
- * for the response to the previous one of its kind. */
+/* The latest source_ops.subscribe. It is split into requests of up to MQTT_FILTERS_PER_REQUEST filters with the same
+ * subscription identifier. Each request waits for the response to the previous one of its kind. */
 struct client_subscriptions {
     struct bytes_buffer unsent; /* Encoded SUBSCRIBE and UNSUBSCRIBE packets. */
+    struct bytes_buffer sizes; /* The number of filters in each SUBSCRIBE that has no SUBACK yet, as one byte. */
     struct bytes_buffer codes; /* The reason codes of the SUBACKs so far. */
     bool is_long_exchange; /* A filter exchange exceeds the size of a request, and is not complete. */
     bool awaits_exchange; /* The requests wait for the SUBACK of that long exchange. */
     uint16_t subscribe_id, unsubscribe_id; /* The packet ids of the expected SUBACK and UNSUBACK, or 0. */
     uint32_t requests; /* Number of requests that were queued on this connection. */
     uint8_t refused; /* First failure code in the SUBACK, or 0. */
-    uint32_t filters_count; /* Number of reason codes expected in all SUBACKs. */
     uint8_t qos_requested; /* Highest QoS among the requested filters. */
     bool is_probing_qos_2; /* The last filter only tests whether the broker supports QoS 2. */
     bool is_sharing; /* At least one filter is a shared subscription. */
     bool has_subscription_ids; /* The broker supports subscription identifiers. */
+    bool is_resumed; /* The session is older than the connection, so it can have stale filters. */
+    bool has_requested; /* source_ops.subscribe has been called on this connection. */
+    uint16_t stale_id; /* The packet id of the expected UNSUBACK for stale filters, or 0. */
+};
+/* With MQTT 3.1.1, each SUBSCRIBE makes the broker send the retained messages again. Some brokers, such as Aedes, also
+ * leave the retain flag on the messages that they queue. To distinguish the two, a resumed session subscribes only
+ * after its queue has ended, or at a deadline. */
+struct client_retained {
+    uint64_t subscribe_by_ms; /* That deadline in loop time while the requests wait, otherwise 0. */
+    uint64_t latest_count, latest_ms; /* The input count and loop time of the latest input with the flag, or 0. */
+    bool is_stored; /* An input with the flag is now taken as the response to a SUBSCRIBE. */
 };
 struct client_liveness { /* Keepalive pings and response timeouts. All times are loop times. */
     uint32_t pings; /* Number of outstanding pings. */
@@ -118,6 +131,7 @@ struct client_buffer { /* Bytes that were received but not processed yet. */
     struct bytes_buffer rx; /* Buffers an incomplete packet, and the oldest inputs while paused. */
     size_t used_bytes; /* While paused, the number of processed bytes at the front of rx. */
     size_t waiting_bytes; /* While paused, the offset in rx at which the complete buffered inputs end. */
+    uint64_t waiting_count; /* The number of complete buffered inputs, including those in `spill`. */
     size_t skip_bytes; /* Bytes of an oversized packet that remain to be skipped. */
     struct spill spill; /* The inputs that follow those in rx. The client stays paused until this queue is empty. */
     /* If nonzero, the errno that made the spill queue overflow. The client then ignores new inputs, finishes the
@@ -189,6 +203,8 @@ struct mqtt_client {
 
     /* Receiving. */
     struct client_subscriptions subscriptions;
+    struct stale_filters stale;
+    struct client_retained retained;
     struct client_buffer buffer;
     struct client_inputs inputs;
     struct client_acks acks;
@@ -225,11 +241,11 @@ static inline bool client_is_up(const struct mqtt_client *c)
 {
     return c->phase == CLIENT_UP || c->phase == CLIENT_DRAINING;
 }
-/* True while a SUBACK or UNSUBACK is expected. */
+/* True until the latest source_ops.subscribe is complete. */
 static inline bool client_is_subscription_pending(const struct mqtt_client *c)
 {
     const struct client_subscriptions *s = &c->subscriptions;
-    return s->subscribe_id != 0 || s->unsubscribe_id != 0 || s->awaits_exchange;
+    return s->subscribe_id != 0 || s->unsubscribe_id != 0 || s->awaits_exchange || c->retained.subscribe_by_ms != 0;
 }
 static inline struct client_slot *client_slot(const struct mqtt_client *c, uint16_t id)
 {
@@ -264,6 +280,7 @@ void client_end_batch(struct mqtt_client *c);
 void client_close_step(struct mqtt_client *c);
 void client_set_pace(struct mqtt_client *c); /* Applies c->pace to the socket and the timer. */
 
+void client_start_drain(struct mqtt_client *c, bool is_requested); /* See client_drain. */
 void client_drain_on_pingresp(struct mqtt_client *c);
 void client_confirm_on_pingresp(struct mqtt_client *c);
 

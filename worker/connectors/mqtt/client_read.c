@@ -12,6 +12,18 @@
 #define BUFFERED_PACKET_BYTES_MAX (LIMIT_PAYLOAD_BYTES_MAX + (128u << 10))
 
 /* ---- Packet handlers ---- */
+static void client_reset_subscriptions(struct mqtt_client *c, const struct mqtt_connack *connack)
+{
+    struct client_subscriptions *s = &c->subscriptions;
+    stale_filters_free(&c->stale);
+    c->stale.has_ids = connack->has_subscription_ids && !c->mqtt.is_clean;
+    /* The request for stale filters may have ended the previous connection, so this one does without. */
+    c->stale.is_passive = s->stale_id != 0;
+    s->has_subscription_ids = connack->has_subscription_ids;
+    s->is_resumed = connack->has_session;
+    s->has_requested = false;
+    s->stale_id = 0;
+}
 static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *connack)
 {
     c->has_connack = true;
@@ -40,7 +52,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
         &c->publish_limits,
         &(struct broker_limits){connack->packet_bytes_max, connack->qos_max, connack->has_retain, c->is_v5},
         client_now_ms(c));
-    c->subscriptions.has_subscription_ids = connack->has_subscription_ids;
+    client_reset_subscriptions(c, connack);
     c->base.delivery_max = connack->qos_max;
     c->base.announced_traits =
         broker_traits_of_qos(connack->qos_max) |
@@ -68,6 +80,7 @@ static void client_continue_subscribing(struct mqtt_client *c)
     client_send_requests(c);
     if (client_is_subscription_pending(c)) return;
     c->subscriptions.is_long_exchange = false;
+    if (c->subscriptions.is_resumed && c->stale.wanted > 0 && !c->drain.is_on) client_start_drain(c, false);
     if (c->subscriptions.refused != 0) {
         mqtt_append_broker(&reason, &c->mqtt);
         text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(c->subscriptions.refused));
@@ -112,9 +125,20 @@ static void client_on_granted(struct mqtt_client *c, struct bytes codes)
         c->subscriptions.refused = REASON_NOT_SHARED;
     c->base.announced_traits |= broker_traits_of_qos(c->publish_limits.broker.qos_max);
 }
-/* The reason codes are ignored. All filters are considered unsubscribed. */
-static int client_take_unsuback(struct mqtt_client *c, uint16_t id)
+static int client_take_stale_unsuback(struct mqtt_client *c, struct bytes body)
 {
+    struct mqtt_suback unsuback;
+    bool has_codes = c->is_v5 && mqtt_suback_read(body, true, &unsuback) == 0;
+    c->subscriptions.stale_id = 0;
+    stale_filters_on_response(&c->stale, has_codes ? unsuback.codes : (struct bytes){0},
+                              c->inputs.count + c->buffer.waiting_count, c->base.options.session_id);
+    if (c->buffer.is_paused) client_wake(c);
+    return 0;
+}
+/* The owner's filters are considered unsubscribed, whatever the reason codes are. */
+static int client_take_unsuback(struct mqtt_client *c, uint16_t id, struct bytes body)
+{
+    if (id == c->subscriptions.stale_id) return client_take_stale_unsuback(c, body);
     if (id != c->subscriptions.unsubscribe_id) return 0;
     c->subscriptions.unsubscribe_id = 0;
     client_continue_subscribing(c);
@@ -138,12 +162,12 @@ static int client_take_suback(struct mqtt_client *c, struct bytes body)
     if (mqtt_suback_read(body, c->is_v5, &suback) != 0) return ERR_PROTOCOL;
     if (suback.id == CLIENT_EXCHANGE_ID) return client_take_exchange(c, suback.codes);
     struct client_subscriptions *s = &c->subscriptions;
-    size_t left = s->filters_count - s->codes.length;
     if (suback.id != s->subscribe_id) return 0;
-    if (suback.codes.length != mqtt_request_size(left)) return ERR_PROTOCOL;
+    if (suback.codes.length != s->sizes.data[0]) return ERR_PROTOCOL;
     s->subscribe_id = 0;
     bytes_buffer_append(&s->codes, suback.codes.data, suback.codes.length);
-    if (s->codes.length == s->filters_count) client_on_granted(c, bytes_buffer_view(&s->codes));
+    bytes_buffer_consume(&s->sizes, 1);
+    if (s->sizes.length == 0) client_on_granted(c, bytes_buffer_view(&s->codes));
     client_continue_subscribing(c);
     return 0;
 }
@@ -326,11 +350,8 @@ static struct text client_read_headers(struct mqtt_client *c, struct bytes prope
     while (mqtt_user_property_next(&properties, &name, &value)) json_object_add_text(&c->inputs.headers, name, value);
     return text_builder_view(&c->inputs.headers);
 }
-static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *publish)
+static void client_deliver(struct mqtt_client *c, const struct mqtt_publish *publish, bool is_redundant)
 {
-    /* Discard the copy for a replaced filter. See client_write_exchange. */
-    if (UNLIKELY(publish->subscription & MQTT_SUBSCRIPTION_EXCHANGE) && publish->qos == 0 && !publish->is_retained)
-        return;
     struct connection_message message = {
         .topic = publish->topic,
         .payload = publish->payload,
@@ -343,7 +364,9 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
         .is_durable = publish->qos > 0 && !c->mqtt.is_clean,
         .is_retained = publish->is_retained,
         .is_probe = mqtt_is_probe_message(publish->payload),
-        .is_stored = publish->is_retained && !c->is_v5};
+        .is_redundant = is_redundant,
+        .may_be_queued = publish->is_retained && !c->is_v5 && !c->retained.is_stored,
+        .is_stored = publish->is_retained && c->retained.is_stored};
     if (c->base.options.needs_headers) message.headers = client_read_headers(c, publish->properties);
     if (publish->is_duplicate && c->inputs.has_new_ids && client_was_fresh(&c->eviction, publish))
         message.is_duplicate = false;
@@ -361,6 +384,26 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
     c->base.options.events->on_message(c->base.options.self, &message);
     c->inputs.current_id = 0;
     c->batch.messages++;
+}
+/* Returns ERR_BUSY if the message must stay in the buffer. */
+static int client_on_publish(struct mqtt_client *c, struct mqtt_publish *publish)
+{
+    /* The copy for a replaced filter is discarded. See client_write_exchange. */
+    bool is_replaced =
+        UNLIKELY(publish->subscription & MQTT_SUBSCRIPTION_EXCHANGE) && publish->qos == 0 && !publish->is_retained;
+    enum copy_verdict verdict = c->subscriptions.is_resumed && c->subscriptions.has_requested && !is_replaced
+                                    ? stale_filters_inspect(&c->stale, publish, c->inputs.count + 1, client_now_ms(c))
+                                    : COPY_KEEP;
+    if (verdict == COPY_WAIT) return ERR_BUSY;
+    c->buffer.waiting_count -= c->buffer.waiting_count > 0;
+    if (UNLIKELY(c->inputs.infers_duplicates)) client_restore_dup(c, publish);
+    if (client_note_input(c, publish) != 0) return ERR_PROTOCOL;
+    if (UNLIKELY(publish->is_retained)) {
+        c->retained.latest_count = c->inputs.count;
+        c->retained.latest_ms = client_now_ms(c);
+    }
+    if (!is_replaced) client_deliver(c, publish, verdict == COPY_DISCARD);
+    return 0;
 }
 static void client_on_disconnect(struct mqtt_client *c, uint8_t code)
 {
@@ -403,10 +446,7 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
         return 0;
     case MQTT_PUBLISH:
         if (!is_up || mqtt_publish_read(frame->first, body, c->is_v5, &publish) != 0) return ERR_PROTOCOL;
-        if (UNLIKELY(c->inputs.infers_duplicates)) client_restore_dup(c, &publish);
-        if (client_note_input(c, &publish) != 0) return ERR_PROTOCOL;
-        client_on_publish(c, &publish);
-        return 0;
+        return client_on_publish(c, &publish);
     case MQTT_PUBACK:
     case MQTT_PUBREC:
         if (!is_up || mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return ERR_PROTOCOL;
@@ -421,7 +461,7 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
         return 0;
     case MQTT_SUBACK: return is_up ? client_take_suback(c, body) : ERR_PROTOCOL;
     case MQTT_UNSUBACK:
-        return is_up && mqtt_ack_read(body, false, &id, &code) == 0 ? client_take_unsuback(c, id) : ERR_PROTOCOL;
+        return is_up && mqtt_ack_read(body, false, &id, &code) == 0 ? client_take_unsuback(c, id, body) : ERR_PROTOCOL;
     case MQTT_PINGRESP:
         c->liveness.blocked_pings -= c->liveness.blocked_pings > 0;
         if (c->liveness.pings > 0 && --c->liveness.pings == 0) publish_limits_on_pingresp(&c->publish_limits);
@@ -486,12 +526,13 @@ static size_t client_process_packets(struct mqtt_client *c, struct bytes in)
         size_t kept = is_oversized ? BUFFERED_PACKET_BYTES_MAX : frame.body_bytes;
         if (rc == 0 && is_oversized && mqtt_frame_type(&frame) != MQTT_PUBLISH) rc = ERR_PROTOCOL;
         if (rc == 0 && rest.length - frame.head_bytes < kept) break;
-        if (rc == 0 && !client_may_process(c, &frame)) {
+        if (rc == 0 && !client_may_process(c, &frame)) rc = ERR_BUSY;
+        if (rc == 0) rc = client_on_packet(c, &frame, bytes_of(rest.data + frame.head_bytes, kept));
+        if (rc == ERR_BUSY) {
             c->buffer.is_paused = true;
             if (client_is_full(&c->base)) c->outputs.was_full = true;
             break;
         }
-        if (rc == 0) rc = client_on_packet(c, &frame, bytes_of(rest.data + frame.head_bytes, kept));
         if (rc != 0 && c->link == link) client_on_protocol_error(c);
         if (rc != 0 || c->link != link) break;
         used += frame.head_bytes + kept;
@@ -537,6 +578,7 @@ static bool client_divert_input(struct mqtt_client *c, struct bytes packet, size
         atomic_fetch_add_explicit(&c->base.options.stats->messages_dropped, is_at_most_once, memory_order_relaxed);
         return true;
     }
+    c->buffer.waiting_count++;
     if (c->buffer.spill.bytes == 0 && queued_bytes <= CLIENT_MEMORY_BYTES_MAX) return false;
     spill_push(&c->buffer.spill, c->base.options.thread->spill_dir, packet);
     return true;

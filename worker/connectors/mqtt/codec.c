@@ -78,7 +78,7 @@ int mqtt_frame_read(struct bytes in, struct mqtt_frame *out)
 /* The MQTT 5 properties that the client uses. All others are skipped. */
 struct properties {
     uint32_t receive_max, packet_bytes_max, keepalive_s, qos_max, has_retain, has_subscription_ids;
-    uint32_t session_expiry_s, subscription;
+    uint32_t session_expiry_s, subscription, subscriptions_count;
     struct bytes encoded; /* The whole block. */
 };
 
@@ -139,7 +139,7 @@ static void read_property(struct reader *r, struct properties *out)
     if (id == 0x24) out->qos_max = value;
     if (id == 0x25) out->has_retain = value;
     if (id == 0x29) out->has_subscription_ids = value;
-    if (id == 0x0b && (out->subscription == 0 || value < out->subscription)) out->subscription = value;
+    if (id == 0x0b && (out->subscriptions_count++ == 0 || value < out->subscription)) out->subscription = value;
 }
 static bool read_block(struct bytes block, struct properties *out)
 {
@@ -198,6 +198,7 @@ int mqtt_publish_read(uint8_t first, struct bytes body, bool is_v5, struct mqtt_
                                  .is_duplicate = (first & 8u) != 0,
                                  .is_retained = (first & 1u) != 0,
                                  .subscription = p.subscription,
+                                 .subscriptions_count = p.subscriptions_count,
                                  .properties = p.encoded};
     return 0;
 }

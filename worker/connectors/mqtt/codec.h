@@ -64,6 +64,7 @@ struct mqtt_publish {
     bool is_retained;
     uint32_t expiry_s; /* The MQTT 5 message expiry interval, or 0. Never set in a received message. */
     uint32_t subscription; /* Lowest subscription identifier of a received message, or 0. */
+    uint32_t subscriptions_count; /* The number of its subscription identifiers. */
     struct bytes properties; /* The encoded MQTT 5 properties of a received message. */
     struct text output_id; /* Sent as MQTT_OUTPUT_ID_PROPERTY unless empty. Never set in a received message. */
     struct text reason; /* Sent as MQTT_REASON_PROPERTY unless empty. Never set in a received message. */
@@ -79,6 +80,7 @@ MUST_CHECK int mqtt_publish_read(uint8_t first, struct bytes body, bool is_v5, s
 bool mqtt_user_property_next(struct bytes *properties, struct text *name, struct text *value);
 /* Reads the packet id and reason code of a PUBACK, PUBREC, PUBREL or PUBCOMP. A missing code is read as 0. */
 MUST_CHECK int mqtt_ack_read(struct bytes body, bool is_v5, uint16_t *id, uint8_t *code);
+/* Also reads an UNSUBACK of MQTT 5. */
 MUST_CHECK int mqtt_suback_read(struct bytes body, bool is_v5, struct mqtt_suback *out);
 /* Reads the reason code of a DISCONNECT. A missing code is read as 0. */
 MUST_CHECK int mqtt_disconnect_read(struct bytes body, uint8_t *code);
