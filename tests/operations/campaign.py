@@ -2,12 +2,13 @@
 import collections
 import copy
 import itertools
+import pathlib
 import re
 from random import Random
 
-from tests.operations import changes, steps
+from tests.operations import changes, damage, steps
 from tests.operations.connectors import server_of, servers_of
-from tests.operations.oracle import read_promises
+from tests.operations.oracle import HOSTILE_KEYS, read_promises
 from tests.operations.pipeline import HOT_KEYS, Group, Pipeline, conditions_of
 from tests.operations.steps import BURST, COORDINATORS, FAULTS, NODES, WORKERS, eligible_pipelines
 
@@ -27,9 +28,9 @@ def without_passwords(source):
 
 
 class Campaign:
-    nodes, has_standbys = NODES, True
-    all_actions = steps.STEPS + changes.STEPS
-    exclusive = steps.EXCLUSIVE + changes.EXCLUSIVE  # These never overlap with another action.
+    nodes, has_standbys, has_settings = NODES, True, True
+    all_actions = steps.STEPS + changes.STEPS + damage.STEPS
+    exclusive = steps.EXCLUSIVE + changes.EXCLUSIVE + damage.STEPS  # These never overlap with another action.
     accompanied, companions = changes.ACCOMPANIED, changes.COMPANIONS  # These usually overlap with one companion.
 
     def __init__(self, cluster, deployment, options):
@@ -135,6 +136,19 @@ class Campaign:
         yield from self.wait(lambda: self.cluster.is_alive(worker) and f"{worker} did not crash")
         self.start([worker])
         self.cluster.crashing = None
+
+    def crash_workers(self, random):
+        """Kills all workers, so that only their journals have the state."""
+        yield from steps.kill(self, random, lambda *_: WORKERS if self.has_standbys else self.nodes)
+
+    def set_disks_full(self, nodes, is_full):
+        self.note(f"{'fill' if is_full else 'free'} the disks of {' '.join(nodes)}")
+        for node in nodes:
+            trigger = pathlib.Path(f"{self.cluster.state_dir(node)}.full")  # See tests/harness/full_disk.c.
+            if is_full:
+                trigger.touch()
+            else:
+                trigger.unlink()
 
     def pause(self, nodes):
         self.paused |= set(nodes)
@@ -337,7 +351,7 @@ class Campaign:
         group = self.read(pipeline)
         if not group:
             return f"{pipeline.name} cannot be read"
-        counted = [c for c in conditions_of(group) if c["count"]]
+        counted = [c for c in conditions_of(group) if c["count"] and c["type"] not in pipeline.group.excused]
         counted = [c for c in counted if not (pipeline.has_alarms and c["type"] == "field_mismatch")]
         resets = sum(c["count"] for c in counted if c["type"] in RESETS)
         assert resets >= pipeline.resets, f"{pipeline.name} has conditions for {resets} of {pipeline.resets} resets"
@@ -472,7 +486,8 @@ class Campaign:
                 return None
             for alarm in page["alarms"]:
                 key = alarm["key"][-1] if pipeline.rule.shards > 1 else alarm["key"]
-                alarms.append((re.sub(r"^G\d+", "", alarm["alarm"]), key))
+                if key < HOSTILE_KEYS:
+                    alarms.append((re.sub(r"^G\d+", "", alarm["alarm"]), key))
             cursor = page["next"] and f"&cursor={page['next']}"
         return sorted(alarms)
 

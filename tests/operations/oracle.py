@@ -10,6 +10,7 @@ from tests.operations.connectors import ALWAYS, IF_STATEFUL, SINKS, server_of, s
 from tests.operations.rules import KINDS, RETAINED, program, streams_of
 
 EXACTLY_ONCE, AT_LEAST_ONCE = "exactly once", "at least once"
+HOSTILE_KEYS = 10**6  # The keys from this number on belong to a hostile device. Their results have no model.
 
 
 def has_feed(rule):
@@ -69,6 +70,8 @@ class Ledger:
     def add(self, payload, identity, paused_after):
         """Returns a violation or None. An output without an identity is identified by its content."""
         name, key, result = json.loads(payload)
+        if key >= HOSTILE_KEYS:
+            return None
         stream, _, revision = name.partition("_")
         if identity is None:
             identity = payload = f"{stream} {key} {result}"

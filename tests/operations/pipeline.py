@@ -82,6 +82,7 @@ class Group:
         self.random, self.last_key, self.loaded_until_s = Random(f"{seed}/{rule.name}"), 0, cluster.now()
         self.is_idle = True  # True while the group receives no load.
         self.is_paused = False
+        self.excused = set()  # The types of conditions that a hostile device has caused.
 
     def spec(self):
         return {"pipelines": [pipeline.spec() for pipeline in self.pipelines]}

@@ -6,7 +6,7 @@ import time
 
 from tests.harness.certificates import create_ca
 from tests.harness.cluster import Cluster
-from tests.harness.preload import faulty_sin
+from tests.harness.preload import faulty_sin, full_disk
 from tests.harness.process import fatal_errors
 from tests.harness.site import Site
 from tests.operations.connectors import servers_of
@@ -37,7 +37,8 @@ class ProcessCluster(contextlib.ExitStack):
         self.started = time.monotonic()
 
     def open_nodes(self, certificates):
-        options = {"keep": self.folder, "relaxed_timeouts": False, "certificates": certificates, "env": faulty_sin()}
+        env = {"LD_PRELOAD": ":".join(fault()["LD_PRELOAD"] for fault in (faulty_sin, full_disk))}
+        options = {"keep": self.folder, "relaxed_timeouts": False, "certificates": certificates, "env": env}
         cluster = Cluster(3, 3, broker=False, **options)
         self.callback(cluster.check_logs)
         self.callback(cluster.stop)
@@ -45,9 +46,12 @@ class ProcessCluster(contextlib.ExitStack):
         urls = cluster.peer_urls
         for i, worker in enumerate(cluster.workers):
             worker.home = None
-            worker.flags += ["--coordinator", ",".join(urls[i:] + urls[:i]), "--state-dir", self.folder / worker.id]
+            worker.flags += ["--coordinator", ",".join(urls[i:] + urls[:i]), "--state-dir", self.state_dir(worker.id)]
         self.wall = cluster.add_wall()
         cluster.start()
+
+    def state_dir(self, node):
+        return self.folder / node
 
     def now(self):
         return time.monotonic() - self.started
@@ -117,6 +121,12 @@ class ProcessCluster(contextlib.ExitStack):
     def start_server(self, server):
         self.servers[server].start()
 
+    def read_broker_save(self):
+        return self.broker.broker.saved.read_bytes()
+
+    def write_broker_save(self, saved):
+        self.broker.broker.saved.write_bytes(saved)
+
     def set_password(self, server, password):
         self.servers[server].set_password(password)
 
@@ -130,9 +140,12 @@ class ProcessSite(ProcessCluster):
     def open_nodes(self, _certificates):
         self.files = self.folder / "site"
         self.files.mkdir()
-        self.site = Site(self.folder, self.files, "--watch", "--log-level", "info")
+        self.site = Site(self.folder, self.files, "--watch", "--log-level", "info", env=full_disk())
         self.callback(self.site.stop)
         self.site.start()
+
+    def state_dir(self, _node):
+        return self.files / ".perun"
 
     def signal_child(self, name, number):
         """Does nothing while that child is not running."""

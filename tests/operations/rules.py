@@ -48,7 +48,7 @@ ARRIVAL["Held"] += ".unnest(all).emit(k, r: value)"
 
 def alarm_streams(delay_ms):
     """The odd revisions have other thresholds, but no level is between the two values."""
-    levels = f"In.select(k, n, «v, »level: {json.dumps(LEVELS)}[v]).partition_by(k)"
+    levels = f"In.select(*, «x: v, »level: {json.dumps(LEVELS)}[v]).partition_by(k)"
     condition = f"when: level >= {HIGH}« - 1», clear: level <= {LOW}« + 1»"
     forms = {
         EXACT: condition,
@@ -277,7 +277,7 @@ def program(rule, revision=0, generation=0):
     source = (
         f"let generation = {generation}\n"
         f'stream All = Input.from({SOURCES[rule.source].connector}, topic: "{input_filter(rule)}"{time})\n'
-        f"stream In = All.where(v >= 0 and n > {rule.start})\n"
+        f'stream In = All.where(v >= 0 and n > {rule.start} and lower(device.status ?? "") != "test")\n'
         "stream A = In.where(v == 0)\nstream B = In.where(v == 1)\n"
     )
     if rule.kind == "table":

@@ -1,12 +1,14 @@
 """The cluster in the deterministic simulator (sim_server.c), with two model brokers."""
 import collections
 import contextlib
+import copy
 import json
 import pathlib
 import shutil
 import subprocess
 
 from tests.harness.cluster import binary
+from tests.harness.preload import full_disk
 from tests.harness.process import DIES_WITH_PARENT
 from tests.operations import mqtt
 from tests.operations.connectors import LOGIN, SERVER_OF
@@ -53,7 +55,8 @@ class SimulatedCluster(contextlib.ExitStack):
 
     def open(self):
         with open(self.folder / "cluster.log", "wb") as log:
-            argv = [*DIES_WITH_PARENT, pathlib.Path(binary()).with_name("sim_server"), str(self.seed)]
+            argv = [*DIES_WITH_PARENT, "env", f"LD_PRELOAD={full_disk()['LD_PRELOAD']}"]
+            argv += [pathlib.Path(binary()).with_name("sim_server"), str(self.seed)]
             pipe = subprocess.PIPE
             self.server = subprocess.Popen(argv, cwd=self.folder, stdin=pipe, stdout=pipe, stderr=log, text=True)
         self.callback(self.server.wait)
@@ -84,6 +87,9 @@ class SimulatedCluster(contextlib.ExitStack):
             else:
                 self.response = int(subject), json.loads(bytes.fromhex(data) or "null")
         raise AssertionError(f"the simulator exited with status {self.server.wait()}")
+
+    def state_dir(self, node):
+        return self.folder / node
 
     def now(self):
         return self.time_s
@@ -116,7 +122,7 @@ class SimulatedCluster(contextlib.ExitStack):
 
     def kill(self, node):
         """The simulator closes a killed worker to free it, so the disk is restored to its content before the kill."""
-        disk, saved = self.folder / node, self.folder / "saved"
+        disk, saved = self.state_dir(node), self.folder / "saved"
         if node in WORKERS:
             self._run(0)
             shutil.copytree(disk, saved)
@@ -152,6 +158,12 @@ class SimulatedCluster(contextlib.ExitStack):
 
     def start_server(self, server):
         self._command("start", HOSTS[server])
+
+    def read_broker_save(self):
+        return copy.deepcopy(self.broker.sessions, {id(self.broker): self.broker})
+
+    def write_broker_save(self, saved):
+        self.broker.sessions = saved
 
     def set_password(self, server, password):
         self.broker_on[HOSTS[server]].password = password

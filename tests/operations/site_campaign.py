@@ -4,7 +4,7 @@ The test saves each file once, and never repeats it after a fault. Each group is
 import json
 import signal
 
-from tests.operations import changes, steps
+from tests.operations import changes, damage, steps
 from tests.operations.campaign import Campaign
 from tests.operations.connectors import declaration
 from tests.operations.rules import program
@@ -122,8 +122,8 @@ def outlast_server(test, random):
 
 
 class SiteCampaign(Campaign):
-    nodes, has_standbys = [RUN], False
-    exclusive = [outlast_server]
+    nodes, has_standbys, has_settings = [RUN], False, False
+    exclusive = [outlast_server, *damage.STEPS]
     accompanied = [edit, edit_by_api, rollback, rename_file, break_file, save_unconfirmed_reset, save_mistyped_sink]
     accompanied += [changes.change_connector, changes.change_password]
     companions = [kill_site, restart_site, kill_child, pause_child, steps.restart_broker, steps.server_outage]

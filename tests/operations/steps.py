@@ -390,9 +390,9 @@ def can_change_filter(pipeline):
 
 
 @requires(can_change_filter)
-def change_filter(test, random):
+def change_filter(test, random, pipeline=None):
     """Widens or narrows the filter of a rule in a shared feed. Only that rule gets the new topic's retained message."""
-    pipeline = random.choice(eligible_pipelines(test, change_filter))
+    pipeline = pipeline or random.choice(eligible_pipelines(test, change_filter))
     yield from test.quiesce(pipeline)
     pipeline.rule.is_wide = not pipeline.rule.is_wide
     if pipeline.rule.is_wide:
