@@ -64,6 +64,7 @@ int __wrap_data_thread_start(struct data_thread **out)
     struct data_thread *thread = *out = mem_zalloc(sizeof *thread);
     list_init(&thread->connect_queue);
     list_init(&thread->breakers);
+    list_init(&thread->loaders);
     rng_init(&thread->rng, rng_next(sim_rng(wire_sim())));
     thread->loop.data = wire_newest_loop();
     return __wrap_mailbox_open(&thread->mailbox, &thread->loop, thread_task_run, thread);

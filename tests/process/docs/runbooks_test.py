@@ -97,6 +97,7 @@ def trace_invalid_message(cluster, operator):
         assert "g/hot is running on" in first_line
     # Without a terminal, the command cannot ask for confirmation. pause_test.py covers the reset itself.
     assert "pass --yes" in operator.run("perun reset-state GROUP", None, GROUP="g")
+    assert "pass --yes" in operator.run("perun reset-state GROUP/PIPELINE", None, GROUP="g", PIPELINE="hot")
 
 
 def drain_kill_and_delete_worker(cluster, operator):
