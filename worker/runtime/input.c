@@ -61,6 +61,7 @@ static bool process(struct channel *channel, const struct connection_message *me
     if (instance->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
         return false;
     seen_note(channel, message->topic, message->payload);
+    if (UNLIKELY(message->is_retained)) seen_note_retained(channel, message);
     if (instance->is_carrier || UNLIKELY(instance_is_behind(instance))) {
         feed_broadcast(instance->feed, record_of(channel, message));
     } else {

@@ -66,6 +66,7 @@ static int apply_input(struct instance *instance, const struct input_record *rec
         struct connection_message message = input_record_message(record);
         if (!channel->class->source->progress->advance(channel->data->progress, &message)) return 0;
         seen_note(channel, record->topic, record->payload);
+        if (record->is_retained) seen_note_retained(channel, &message);
     }
     if (is_message || record->is_broadcast) {
         feed_apply_input(instance->feed, record);

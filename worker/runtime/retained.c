@@ -303,7 +303,8 @@ bool retained_is_outdated(const struct channel *channel, const struct connection
         seen_log(channel, SEEN_MESSAGES);
     }
     /* Some brokers keep the retain flag of other messages. A new subscription has one retained message per topic. */
-    bool may_be_missed = message->may_be_queued || (message->is_stored && !message->is_durable);
+    bool may_be_missed =
+        message->may_be_queued || (message->is_stored && !message->is_durable && !seen_has_retained(channel, message));
     bool may_be_live = own->cause == SUBSCRIBE_RESUMED_SESSION ? may_be_missed : !is_first;
     bool needs_outputs = message->is_duplicate && !channel->instance->is_stateful;
     return !may_be_live && !needs_outputs && topic_set_has(&seen->topics, message->topic);

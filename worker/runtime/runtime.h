@@ -619,6 +619,9 @@ static inline void seen_note(const struct channel *channel, struct text topic, s
     if (UNLIKELY(payload.length == 0) && deletions->phase != SEEN_CLOSED)
         (void)topic_set_add(&deletions->topics, topic);
 }
+/* These also compare the payload, for a message with the retain flag on the channel's own subscription. */
+void seen_note_retained(const struct channel *channel, const struct connection_message *message);
+bool seen_has_retained(const struct channel *channel, const struct connection_message *message);
 /* These three log the set. */
 void seen_open(const struct channel *channel, enum seen_kind kind, const char *complete); /* Empties it. */
 bool seen_close(const struct channel *channel, enum seen_kind kind); /* Returns false if it was closed. */

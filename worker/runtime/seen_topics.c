@@ -71,6 +71,24 @@ void seen_free(struct seen_topics *seen)
     *seen = (struct seen_topics){0};
 }
 
+static uint64_t hash_message(const struct connection_message *message)
+{
+    return bytes_hash(hash_of(message->topic), message->payload.data, message->payload.length) | 1;
+}
+
+void seen_note_retained(const struct channel *channel, const struct connection_message *message)
+{
+    struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];
+    if (seen->phase == SEEN_RECEIVING && message->payload.length > 0)
+        (void)add_hash(&seen->topics, hash_message(message));
+}
+
+bool seen_has_retained(const struct channel *channel, const struct connection_message *message)
+{
+    const struct topic_set *set = &channel->data->seen[SEEN_MESSAGES].topics;
+    return message->payload.length > 0 && set->count > 0 && *find_slot(set, hash_message(message)) != 0;
+}
+
 void seen_log(const struct channel *channel, enum seen_kind kind)
 {
     OWNED(bytes_buffer) saved = {0};

@@ -101,6 +101,15 @@ def test_a_single_rule_gets_the_rest_once_and_keeps_newer_values(tmp_path, how, 
         expect_once(site, "a", [[tank, 2 if tank == updated else 1] for tank in range(ROWS)])
 
 
+def test_a_single_rule_counts_the_first_batch_once_after_a_failover_with_mqtt_3(tmp_path):
+    with paced_site(tmp_path, version="3.1.1") as (site, proxy):
+        site.deploy(a=counter("a"))
+        wait_until(lambda: len(site.results["a"]) == BATCH, what="the first batch")
+        site.fail_over("a")
+        proxy.send_retained()
+        expect_once(site, "a", [[tank, 1] for tank in range(ROWS)])
+
+
 def test_a_refresh_keeps_the_rows_that_have_not_arrived_yet(tmp_path):
     with paced_site(tmp_path, clean=True) as (site, proxy):
         proxy.rules = Rules()
