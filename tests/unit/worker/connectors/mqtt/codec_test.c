@@ -163,7 +163,7 @@ TEST(acknowledgements_carry_their_reason_in_version_5)
 TEST(subscribe_is_encoded_and_suback_is_parsed)
 {
     struct bytes_buffer out = {0};
-    struct mqtt_filter filters[] = {{"a/+", 1, false, false}, {"b", 0, false, false}};
+    struct mqtt_filter filters[] = {{.filter = "a/+", .qos = 1}, {.filter = "b"}};
     struct mqtt_suback got;
     mqtt_subscribe_write(&out, &(struct mqtt_subscribe){.id = 3, .filters = filters, .count = 2}, true);
     static const uint8_t expected[] = {0x82, 13, 0, 3, 0, 0, 3, 'a', '/', '+', 0x11, 0, 1, 'b', 0x10};
