@@ -135,20 +135,22 @@ static void mark_cell(const struct stage *stage, struct cell *cell, int64_t unti
 }
 struct walk { /* A traversal of the operators downstream of a loss. */
     struct pipeline *p;
-    bool is_trial; /* The walk marks nothing, and only computes `is_harmful`. */
+    enum { WALK_MARK_ALL, WALK_MARK_BOUNDED, WALK_TRIAL } mode; /* A trial only computes the next two members. */
     bool is_harmful; /* A mark would cover keys that have lost nothing, or might never end. */
+    bool is_crowded; /* A filter of keys has no capacity for another key. */
     int64_t lost_ms[LIMIT_VPL_STREAMS_MAX]; /* The latest loss passed on to each stream's consumers. */
 };
 static struct walk *begin_walk(struct walk *walk, struct pipeline *p)
 {
     walk->p = p;
-    walk->is_trial = walk->is_harmful = false;
+    walk->mode = WALK_MARK_ALL;
+    walk->is_harmful = walk->is_crowded = false;
     for (uint32_t i = 0; i < p->program->streams_count; i++) walk->lost_ms[i] = LOSSES_NONE;
     return walk;
 }
 static struct walk *begin_trial(struct walk *walk, struct pipeline *p)
 {
-    begin_walk(walk, p)->is_trial = true;
+    begin_walk(walk, p)->mode = WALK_TRIAL;
     return walk;
 }
 
@@ -165,9 +167,14 @@ static bool has_several_keys(const struct pipeline *p, const struct stage *stage
 static int64_t mark_stage(struct walk *walk, struct stage *stage, const struct key *key, int64_t lost_ms)
 {
     int64_t until_ms = affected_until_ms(stage, lost_ms);
-    if (walk->is_trial) {
-        walk->is_harmful |= until_ms == FOREVER_MS || effect_of(stage->op).ends_when_idle ||
-                            (key == NULL && has_several_keys(walk->p, stage));
+    struct effect effect = effect_of(stage->op);
+    bool is_unbounded = until_ms == FOREVER_MS || effect.ends_when_idle;
+    if (walk->mode == WALK_MARK_BOUNDED && is_unbounded) return FOREVER_MS;
+    if (walk->mode == WALK_TRIAL) {
+        /* A new cell inherits the renewals of a mark of any age. */
+        int64_t since_ms = effect.renewals > 0 && !effect.ends_with_cell ? LOSSES_NONE + 1 : walk->p->vm.now_ms;
+        walk->is_harmful |= is_unbounded || (key == NULL && has_several_keys(walk->p, stage));
+        walk->is_crowded |= key != NULL && losses_are_crowded(stage->store.losses, since_ms);
     } else if (key == NULL) {
         struct losses *losses = losses_get_or_create(&stage->store.losses);
         if (until_ms > losses->all_until_ms) losses->all_until_ms = until_ms;
@@ -272,7 +279,7 @@ static bool try_mark(struct pipeline *p, uint32_t stream, uint32_t first, const 
     struct walk walk;
     p->vm.work.is_interrupted = false;
     mark_operators(begin_trial(&walk, p), stream, first, key, p->vm.now_ms);
-    if (walk.is_harmful) return false;
+    if (walk.is_harmful || (walk.is_crowded && !p->current.is_result)) return false;
     mark_operators(begin_walk(&walk, p), stream, first, key, p->vm.now_ms);
     return true;
 }
@@ -295,8 +302,10 @@ static const struct key *interrupted_key(const struct pipeline *p, const struct 
 __attribute__((noinline)) bool stage_survives_interrupt(struct pipeline *p, struct stage *stage)
 {
     struct key key;
-    return p->current.is_result || !is_loss_harmful(p, stage, interrupted_key(p, stage, &key), p->vm.now_ms) ||
-           reject_input(p, p->vm.work.fault.cause);
+    struct walk walk;
+    if (p->current.is_result) return true;
+    mark_loss(begin_trial(&walk, p), stage, interrupted_key(p, stage, &key), p->vm.now_ms);
+    return !(walk.is_harmful || walk.is_crowded) || reject_input(p, p->vm.work.fault.cause);
 }
 __attribute__((noinline)) void stage_mark_interrupted(struct pipeline *p, struct stage *stage)
 {
@@ -447,7 +456,11 @@ void stage_propagate_marks(struct pipeline *p, const struct stage *stage)
     if (losses == NULL || stage->op == NULL) return;
     int64_t until_ms = losses_last_ms(losses);
     /* Permanent marks do not move, and they are already recorded downstream. */
-    if (until_ms > p->scheduler.clock_ms && until_ms != FOREVER_MS) mark_downstream(p, stage, NULL, until_ms);
+    if (until_ms <= p->scheduler.clock_ms || until_ms == FOREVER_MS) return;
+    /* The filter cannot list its keys, so their marks extend to all keys. That must not last. */
+    struct walk walk;
+    begin_walk(&walk, p)->mode = until_ms > losses->all_until_ms ? WALK_MARK_BOUNDED : WALK_MARK_ALL;
+    mark_operators(&walk, stage->stream, stage->index + 1, NULL, until_ms);
 }
 
 /* ---- Selecting cells ---- */

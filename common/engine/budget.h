@@ -1,7 +1,7 @@
 /* Admission control for operator state. All operators of a pipeline share one state budget.
  *
  * At 90% of the budget, stored events are evicted (eviction.h). If that is not enough, new keys are rejected, which
- * leaves space for existing keys to grow. Large keys are already rejected at 80%. At 100%, an event is rejected if it
+ * leaves space for existing keys to grow. Large keys are already rejected at 70%. At 100%, an event is rejected if it
  * needs another row. State of fixed size is still updated, but its strings can grow. Above 110%, a key whose state
  * grows is therefore removed.
  *
@@ -26,7 +26,8 @@ static inline bool budget_has_room(const struct budget *budget)
 }
 static inline bool budget_admits_key(const struct budget *budget, struct key key)
 {
-    if (UNLIKELY(key.length > LIMIT_STATE_VALUE_BYTES_SMALL)) return !budget_is_tight(budget);
+    /* Keys are never evicted, so large ones must not make the budget tight, which would force the watermark. */
+    if (UNLIKELY(key.length > LIMIT_STATE_VALUE_BYTES_SMALL)) return budget->used_bytes * 10 < budget->limit_bytes * 7;
     /* An eviction cannot run during an input, so the input before it gets some slack. */
     return budget_has_room(budget) ||
            (budget->waits.bytes[EVICTION_FOR_KEYS] == 0 && budget->used_bytes * 20 < budget->limit_bytes * 19);

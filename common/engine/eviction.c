@@ -9,6 +9,7 @@
 #include "common/engine/time/ordering.h"
 
 #define WAIT_DIVISOR 32u /* The wait is this part of the budget. It must be less than what an eviction frees. */
+#define OUTLIER_FACTOR 16u /* An outlier is this many times larger than the smallest event of its store. */
 #define HEAD UINT32_MAX
 #define EVICTED_MS INT64_MIN /* The time of a window's row that is about to be removed. */
 
@@ -31,12 +32,14 @@ static struct retained *record_at(const struct stage *stage, struct cell *cell, 
 {
     return row == HEAD ? cell->head : cell_row(&stage->store, cell, row);
 }
-static uint32_t largest_value(const struct retained *values, uint32_t count)
+/* A value can be shared by `events` events, except for the items of a list. */
+static uint32_t largest_value(const struct retained *values, uint32_t count, uint64_t events)
 {
     uint32_t largest = 0;
     for (const struct retained *value = values; value < values + count; value++) {
         uint32_t items = retained_list_count(value);
-        uint32_t bytes = items > 0 ? largest_value(retained_list_item(value, 0), items) : value->length;
+        uint32_t bytes =
+            items > 0 ? largest_value(retained_list_item(value, 0), items, 1) : (uint32_t)(value->length / events);
         if (bytes > largest) largest = bytes;
     }
     return largest;
@@ -51,16 +54,10 @@ static uint64_t events_of_record(const struct stage *stage, struct cell *cell, u
     if (w->has_head) events += head_of(stage, cell)->buffered + head_of(stage, cell)->expired;
     return events + (w->has_panes && cell->rows_count > 0 ? events_of_record(stage, cell, 0) : 0);
 }
-static uint32_t window_event_bytes(const struct stage *stage, struct cell *cell, uint32_t row, uint32_t largest)
-{
-    if (has_group(stage->context) && !is_group(stage, cell)) return 0; /* The rows are the keys of the groups. */
-    uint64_t events = events_of_record(stage, cell, row);
-    return events > 1 ? (uint32_t)(largest / events) : largest;
-}
 static uint32_t match_event_bytes(const struct stage *stage, struct cell *cell, uint32_t row)
 {
     const struct match *m = stage->context;
-    if (row != HEAD) return largest_value(record_at(stage, cell, row), m->program->captures_count);
+    if (row != HEAD) return largest_value(record_at(stage, cell, row), m->program->captures_count, 1);
     uint32_t largest = 0;
     for (uint32_t i = 0; i < m->program->steps_count; i++) {
         uint32_t bytes = match_loop_entry_bytes(m->step_plans[i].loop, cell);
@@ -71,19 +68,35 @@ static uint32_t match_event_bytes(const struct stage *stage, struct cell *cell, 
 /* Returns the size of the largest event or value in a record. The sum of many small events does not count. */
 static uint32_t event_bytes(const struct stage *stage, struct cell *cell, uint32_t row)
 {
-    if (stage->class == &alarm_class) return largest_value(cell->head, RETAINED_EVENT_VALUES);
+    if (stage->class == &alarm_class) return largest_value(cell->head, RETAINED_EVENT_VALUES, 1);
     if (stage->class == &match_class) return match_event_bytes(stage, cell, row);
-    const struct store_layout *layout = &stage->store.layout;
-    uint32_t largest = largest_value(record_at(stage, cell, row), (row == HEAD ? layout->head : layout->row).values);
-    return stage->class == &window_class ? window_event_bytes(stage, cell, row, largest) : largest;
+    bool is_window = stage->class == &window_class;
+    if (is_window && has_group(stage->context) && !is_group(stage, cell)) return 0; /* The rows are keys of groups. */
+    const struct store_record *record = row == HEAD ? &stage->store.layout.head : &stage->store.layout.row;
+    uint64_t events = is_window ? events_of_record(stage, cell, row) : 1;
+    return largest_value(record_at(stage, cell, row), record->values, events > 1 ? events : 1);
 }
-/* Returns the size up to which the stage's events stay. Tables are reference data, and forcing the watermark empties a
- * reorder buffer without a loss. The cells of `latest_by` depend on each other. */
+/* Returns the size above which an event is an outlier in the stage. */
+static uint32_t outlier_bytes(const struct stage *stage)
+{
+    uint32_t smallest = LIMIT_STORED_EVENT_BYTES_MAX / OUTLIER_FACTOR;
+    for (uint32_t i = 0; i < stage->store.cells_used; i++) {
+        struct cell *cell = stage->store.cells[i];
+        for (uint32_t k = 0; cell != NULL && k <= cell->rows_count; k++) {
+            uint32_t bytes = event_bytes(stage, cell, k == cell->rows_count ? HEAD : k);
+            if (bytes > 0 && bytes < smallest) smallest = bytes;
+        }
+    }
+    uint32_t bytes = smallest * OUTLIER_FACTOR;
+    return bytes > LIMIT_STATE_VALUE_BYTES_SMALL ? bytes : LIMIT_STATE_VALUE_BYTES_SMALL;
+}
+/* Returns the size up to which the stage's events stay. Tables are reference data, and the cells of `latest_by` depend
+ * on each other. Forcing the watermark loses no stored event but marks all keys, so only outliers go before that. */
 static uint32_t protected_bytes(const struct stage *stage, enum eviction_purpose purpose)
 {
     if (stage->class == &latest_class) return UINT32_MAX;
-    if (purpose == EVICTION_FOR_WATERMARK || stage->owner != NULL || stage->class == &lookup_class)
-        return LIMIT_STORED_EVENT_BYTES_MAX;
+    if (stage->class == &lookup_class) return LIMIT_STORED_EVENT_BYTES_MAX;
+    if (purpose == EVICTION_FOR_WATERMARK || stage->owner != NULL) return outlier_bytes(stage);
     return stage->class == &alarm_class ? RETAINED_INLINE_BYTES : LIMIT_STATE_VALUE_BYTES_SMALL;
 }
 

@@ -5,6 +5,7 @@
 
 #define PROBES 2u
 #define PROBE_BITS 16u
+#define CROWDED_SLOTS (LOSSES_SLOTS / 256) /* One key in 65,536 is then a false positive. */
 
 struct losses *losses_get_or_create(struct losses **losses)
 {
@@ -47,6 +48,13 @@ int64_t losses_last_ms(const struct losses *losses)
     int64_t until_ms = losses->all_until_ms;
     for (uint32_t i = 0; i < LOSSES_SLOTS; i++) extend(&until_ms, losses->until_ms[i]);
     return until_ms;
+}
+
+bool losses_are_crowded(const struct losses *losses, int64_t since_ms)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; losses != NULL && i < LOSSES_SLOTS; i++) count += losses->until_ms[i] >= since_ms;
+    return count >= CROWDED_SLOTS;
 }
 
 void losses_write(const struct losses *losses, struct bytes_buffer *out)

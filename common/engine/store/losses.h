@@ -22,6 +22,9 @@ void losses_add(struct losses *losses, struct key key, int64_t until_ms);
 /* Returns the latest time until which the key may be affected, or LOSSES_NONE. Accepts NULL. */
 int64_t losses_until_ms(const struct losses *losses, struct key key);
 int64_t losses_last_ms(const struct losses *losses); /* The latest time until which any key may be affected. */
+/* Returns true if so many keys are affected at `since_ms` or later that the filter begins to report other keys.
+ * Accepts NULL. */
+bool losses_are_crowded(const struct losses *losses, int64_t since_ms);
 void losses_write(const struct losses *losses, struct bytes_buffer *out); /* Accepts NULL. */
 /* Merges a serialized record into *losses and advances *in past it. Returns false if the data is malformed. */
 MUST_CHECK bool losses_read(struct losses **losses, struct bytes *in);

@@ -257,6 +257,15 @@ def test_an_input_at_a_limit_is_rejected_instead_of_marking_other_keys(tmp_path,
     assert len(results) == len(exact) + 1 and "exceeded a limit" in report
 
 
+@pytest.mark.parametrize("rule", (".where(range(v) is not null).window(1m)", ".window(1m)"))
+def test_inputs_at_a_limit_with_many_new_keys_mark_no_other_key(tmp_path, rule):
+    program = SOURCES["arrival"] + KEYED + rule
+    events = [{"ts": n, "dev": -1 - n, "v": 99999} for n in range(2000)]
+    events += [{"ts": 3000, "dev": n, "v": 1} for n in range(50)]
+    results, _ = simulate(tmp_path, program + ".aggregate(dev, n: sum(len(range(v))))", events)
+    assert [(r["dev"], "_incomplete" in r) for r in results if r["dev"] >= 0] == [(n, False) for n in range(50)]
+
+
 def test_a_result_at_a_limit_continues_and_marks_no_other_key(tmp_path):
     program = SOURCES["arrival"] + "stream A = In.partition_by(dev).debounce(1s).emit(dev, t: lower(s))\n"
     program += "stream S = A.partition_by(dev).aggregate(dev, n: count(), named: count(t))"
@@ -329,6 +338,31 @@ def test_large_events_in_a_reorder_buffer_do_not_force_the_watermark(tmp_path):
     results, report = simulate(tmp_path, program, events, "--state-budget", "1MiB", "--restart-every", "7")
     assert [(r["dev"], "_incomplete" in r) for r in results] == [(n, False) for n in range(30)]
     assert "watermark_forced" not in report
+
+
+def test_only_outliers_are_evicted_from_a_reorder_buffer(tmp_path):
+    program = SOURCES["event"].replace("ts)", "ts, allowed_lateness: 1m)") + KEYED + ".window(1)" + SUMS
+    large = [{"ts": 100 + n, "dev": 99, "v": 1, "pad": "x" * 20000} for n in range(70)]
+    small = [{"ts": ts, "dev": dev, "v": 1} for dev, ts in enumerate((1, 200))]
+    flags = ("--state-budget", "1MiB", "--standby", "--restart-every", "17")
+    results, report = simulate(tmp_path, program, small[:1] + large + small[1:], *flags)
+    assert [(r["dev"], "_incomplete" in r) for r in results if r["dev"] != 99] == [(0, False), (1, False)]
+    results, report = simulate(tmp_path, program, large, *flags)
+    assert len(results) == len(large) and "watermark_forced" in report
+
+
+def test_large_keys_do_not_force_the_watermark(tmp_path):
+    program = SOURCES["event"].replace("ts)", "ts, allowed_lateness: 1m)") + KEYED + ".window(1s)" + SUMS
+    events = [{"ts": n, "dev": f"{n:020000}", "v": 1} for n in range(70)] + [{"ts": 2000, "dev": 1, "v": 1}]
+    results, report = simulate(tmp_path, program, events, "--state-budget", "1MiB")
+    assert results[-1]["dev"] == 1 and "watermark_forced" not in report
+
+
+def test_large_distinct_values_of_one_key_do_not_displace_other_keys(tmp_path):
+    events = [{"ts": n, "dev": 99, "s": f"{n:020000}"} for n in range(70)] + [{"ts": 99, "dev": 1, "s": "a"}]
+    program = SOURCES["arrival"] + KEYED + ".window(1m).aggregate(dev, n: count_distinct(s)).where(dev == 1)"
+    results, _ = simulate(tmp_path, program, events, "--state-budget", "1MiB")
+    assert [(r["n"], "_incomplete" in r) for r in results] == [(1, False)]
 
 
 def test_an_input_at_a_limit_becomes_a_dead_letter(tmp_path):

@@ -445,6 +445,15 @@ TEST(incomplete_marks_follow_a_forward_clock_step)
     EXPECT("S@5030{\"k\":1} ", SEND, 5030, 0, 0, 1);
 }
 
+TEST(a_clock_step_does_not_mark_other_keys_permanently)
+{
+    OWNED(twins) t = {0};
+    overload(&t, UNTIMED "stream S = In.partition_by(k).window(10s).aggregate(k).where(k == 1).limit(5).emit(k)");
+    EXPECT("", STEP, 1005, 0, 1003);
+    EXPECT("", SEND, 1021, 0, 0, 1);
+    EXPECT("S@1030{\"k\":1} ", WAIT, 1030);
+}
+
 TEST(incomplete_marks_expire_after_a_backward_clock_step)
 {
     OWNED(twins) t = {0};
