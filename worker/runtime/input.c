@@ -1,7 +1,6 @@
 /* The data path from source connections to the engine. acks.c decides when an input is acknowledged. Once
  * buffers have grown, this code makes no allocation, lock or system call per event. */
 #include "common/base/clock.h"
-#include "common/base/topic.h"
 #include "worker/runtime/runtime.h"
 
 static struct input_record record_of(const struct channel *channel, const struct connection_message *message)
@@ -31,21 +30,13 @@ static void count_volatile_input(struct channel *source, struct text topic)
     }
 }
 
-static const struct connection_filter *find_filter(const struct channel *channel, struct text topic)
-{
-    const struct source_session *session = &channel->data->session;
-    for (uint32_t i = 0; i < session->filters_count; i++)
-        if (topic_matches(text_of(session->filters[i].filter), topic)) return &session->filters[i];
-    return NULL;
-}
-
-/* The members of a feed fetch retained messages for themselves. Any other pipeline has received them through its
- * session, unless the filter is new, that was interrupted, or they are not durable. Repeating a table's row is
- * harmless. */
+/* The members of a feed fetch retained messages for themselves. Any other pipeline has already received them
+ * through its session, unless the filter is new, their delivery was interrupted, or they are not durable. Repeating a
+ * table's row is harmless. */
 static bool needs_stored(const struct channel *channel, const struct connection_message *message)
 {
     if (channel->instance->is_carrier) return false;
-    const struct connection_filter *filter = find_filter(channel, message->topic);
+    const struct connection_filter *filter = source_session_find_filter(&channel->data->session, message->topic);
     if (filter == NULL || !filter->is_in_session || filter->repeats_stored) return true;
     return filter->skips_stored || !message->is_durable;
 }
@@ -80,7 +71,7 @@ static bool is_live(const struct channel *channel, const struct connection_messa
 {
     if (LIKELY(!message->is_retained)) return !message->is_probe;
     if (message->is_stored || message->is_probe) return false;
-    const struct connection_filter *filter = find_filter(channel, message->topic);
+    const struct connection_filter *filter = source_session_find_filter(&channel->data->session, message->topic);
     return filter != NULL && filter->skips_stored;
 }
 

@@ -284,11 +284,9 @@ void retained_on_subscribe(const struct channel *channel, enum subscribe_cause c
 /* A live message has the retain flag only if its filter skips the stored messages. */
 static bool was_sent_on_subscription(const struct channel *channel, const struct connection_message *message)
 {
-    const struct source_session *session = &channel->data->session;
-    for (uint32_t i = 0; !message->is_stored && i < session->filters_count; i++)
-        if (topic_matches(text_of(session->filters[i].filter), message->topic))
-            return !session->filters[i].skips_stored;
-    return message->is_stored;
+    if (message->is_stored) return true;
+    const struct connection_filter *filter = source_session_find_filter(&channel->data->session, message->topic);
+    return filter != NULL && !filter->skips_stored;
 }
 
 bool retained_is_outdated(const struct channel *channel, const struct connection_message *message)

@@ -5,6 +5,7 @@
 
 #include "common/base/mem.h"
 #include "common/base/rng.h"
+#include "common/base/topic.h"
 #include "worker/connectors/api/connector.h"
 
 void source_session_add_filter(struct source_session *session, struct connection_filter filter)
@@ -32,6 +33,13 @@ void source_session_mark_subscribed(struct source_session *session)
 void source_session_set_in_session(struct source_session *session, bool is_in_session)
 {
     for (uint32_t i = 0; i < session->filters_count; i++) session->filters[i].is_in_session = is_in_session;
+}
+
+const struct connection_filter *source_session_find_filter(const struct source_session *session, struct text topic)
+{
+    for (uint32_t i = 0; i < session->filters_count; i++)
+        if (topic_matches(text_of(session->filters[i].filter), topic)) return &session->filters[i];
+    return NULL;
 }
 
 void source_session_retire_filters(struct source_session *session)

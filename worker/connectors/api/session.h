@@ -14,8 +14,8 @@ struct connection_filter {
     bool has_read_stored; /* A replaced shard has received the stored messages, so they are not requested again. */
     bool repeats_stored; /* The stored messages are requested even if the session has this subscription. */
     bool was_subscribed; /* The pipeline has run with this filter or with an overlapping one that it replaces. */
-    bool
-        is_in_session; /* An earlier connection has subscribed to this very filter, and received its stored messages. */
+    /* An earlier connection has subscribed to the same filter, and has received its stored messages. */
+    bool is_in_session;
     const char *refusal; /* Why the peer has refused this filter of a shared feed, or NULL. Static. */
     bool expects_commits; /* Logs only. Predecessors have read all topics of the filter, so `start` does not apply. */
     /* Logs only. If `shards` is not 0, the source reads the partitions whose number modulo `shards` is `shard`. */
@@ -41,7 +41,9 @@ void source_session_add_filter(struct source_session *session, struct connection
 /* Records a copy of an earlier version's filter, unless the session already lists it. */
 void source_session_add_previous_filter(struct source_session *session, const char *filter);
 void source_session_mark_subscribed(struct source_session *session); /* Sets was_subscribed of all filters. */
-void source_session_set_in_session(struct source_session *session, bool is_in_session); /* Of all filters. */
+void source_session_set_in_session(struct source_session *session, bool is_in_session); /* Affects all filters. */
+/* Returns the first filter that matches the MQTT topic, or NULL. */
+const struct connection_filter *source_session_find_filter(const struct source_session *session, struct text topic);
 void source_session_retire_filters(struct source_session *session); /* Marks all current filters for unsubscription. */
 bool source_session_has_same_filters(const struct source_session *a, const struct source_session *b);
 bool source_session_is_shared(const struct source_session *session); /* True if it has a shared subscription. */

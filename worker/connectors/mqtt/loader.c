@@ -12,6 +12,7 @@
  * receive their messages again. */
 #include "common/base/mem.h"
 #include "common/base/topic.h"
+#include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/mqtt/shared_ops.h"
 
 #define TICK_MS 50u /* Time is counted in ticks, so that a stall of this process does not count as silence. */
@@ -336,7 +337,7 @@ static struct mqtt_loader *open_loader(const struct load_request *request, const
     if (request->live_ms > 0) {
         start_connecting(loader);
     } else {
-        source_session_add_previous_filter(&loader->session, "perun/unused");
+        source_session_add_previous_filter(&loader->session, MQTT_UNUSED_FILTER);
         list_append(&options.thread->loaders, &loader->node);
     }
     return loader;

@@ -7,6 +7,8 @@
 #include "worker/connectors/api/connector.h"
 #include "common/net/stream.h"
 
+/* No session has this filter, so an UNSUBSCRIBE of it only causes a response. Users allow it in their access rules. */
+#define MQTT_UNUSED_FILTER "perun/unused"
 #define MQTT_FILTERS_PER_REQUEST 8u /* The limit of AWS IoT Core for one SUBSCRIBE or UNSUBSCRIBE. */
 static inline size_t mqtt_request_size(size_t filters_left)
 {

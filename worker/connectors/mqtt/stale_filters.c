@@ -12,8 +12,6 @@
 #define SWEPT_TOPICS_MAX 64u /* Limits the requests that a device causes by repeating its messages. */
 #define COPIES_APART_MS 100u /* Without identifiers, only equal messages within this time raise a suspicion. */
 #define REASON_NO_SUBSCRIPTION 0x11
-/* Leads each request. Some brokers report success for every filter, and then also for this one. */
-#define UNUSED_FILTER "perun/unused"
 
 /* ---- Identifiers ----
  * From its highest set bit, an identifier has a 1, a bit per level that is set for "+", and a bit for a final "#". */
@@ -122,9 +120,10 @@ static uint64_t existed_until(const struct stale_filters *stale, uint32_t id, st
 
 /* ---- Requests ---- */
 
+/* The unused filter reveals a broker that reports success for every filter. */
 void stale_filters_write_request(struct stale_filters *stale, struct bytes_buffer *out, uint16_t id, bool is_v5)
 {
-    const char *filters[MQTT_FILTERS_PER_REQUEST] = {UNUSED_FILTER};
+    const char *filters[MQTT_FILTERS_PER_REQUEST] = {MQTT_UNUSED_FILTER};
     size_t count = 1;
     while (count < ARRAY_COUNT(filters) && stale->sent < stale->count)
         filters[count++] = stale->filters[stale->sent++].filter;
