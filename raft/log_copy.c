@@ -1,3 +1,4 @@
+/* Reads, salvages and writes whole logs, for the repair and the recovery of a data directory. */
 #include "raft/log_copy.h"
 
 #include <stdlib.h>

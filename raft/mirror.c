@@ -1,3 +1,4 @@
+/* A disk that applies each change to two directories, and the update of a mirror at startup. */
 #include "raft/mirror.h"
 
 #include <errno.h>
@@ -159,8 +160,8 @@ struct update {
     struct text_builder *why;
 };
 
-/* Overwrites the file in place. After a crash the copies differ only at their ends, so another crash damages nothing.
- */
+/* Overwrites the file in place. After a crash, the copies differ only at their ends, so an interrupted update damages
+ * no entry. */
 static int overwrite(const struct disk *disk, const char *name, struct bytes content, bool is_new)
 {
     int file = disk->open(disk->self, name, is_new);

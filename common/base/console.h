@@ -25,8 +25,7 @@ void console_flush(void);
 
 /* ---- For a caller that keeps its text until it is written ---- */
 bool console_is_queued(int fd); /* False if the caller can write to `fd` directly. */
-/* Copies `text`, and returns a ticket for console_status. Returns 0 if the queue is full. Requires console_is_queued.
- */
+/* Copies `text`, and returns a ticket for console_status, or 0 if the queue is full. Requires console_is_queued. */
 uint64_t console_submit(int fd, struct text text);
 /* Returns 0 if the text was written, EAGAIN if it is still queued, or the errno of a write that may have lost it. */
 int console_status(int fd, uint64_t ticket);

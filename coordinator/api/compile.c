@@ -752,7 +752,7 @@ static int check_shard_numbers(const struct control *control, const struct spec 
     return 0;
 }
 
-#define READERS_BYTES_MAX 1024u /* Of one pipeline's list. A worker compares each output with all its items. */
+#define READERS_BYTES_MAX 1024u /* Limits one pipeline's list, because a worker compares each output with it. */
 
 /* The lists of readers prevent the loss of messages, so they get their space first. */
 static void collect_outlines(struct compiled *out, struct program *const *programs)

@@ -95,7 +95,8 @@ void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch);
 void host_set_paused(struct host *host, const struct run_assignment *spec);
 void host_set_members(struct host *host, const struct run_assignment *spec); /* Applies run_feed.members. */
 void host_set_brokers(struct host *host, const struct run_assignment *spec); /* Applies run_assignment.brokers. */
-void host_set_output_readers(struct host *host, const struct run_assignment *spec); /* Applies that field. */
+/* Applies run_assignment.output_readers. */
+void host_set_output_readers(struct host *host, const struct run_assignment *spec);
 /* Lets a new version subscribe if run_assignment.sessions now lists its record. */
 void host_set_sessions(struct host *host, const struct run_assignment *spec);
 void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_history history);

@@ -69,7 +69,7 @@ struct host {
     struct host_counts ended; /* Summed counters of closed instances. */
     struct host_connection_view *views; /* Scratch space for host_get and host_each. */
     size_t views_capacity;
-    const char **client_ids; /* The same, for host_view.client_ids. */
+    const char **client_ids; /* Scratch space for host_view.client_ids. */
     struct host_builder builder;
     struct copy_store copies;
     struct map histories; /* The downloads in progress. See host_history.c. */

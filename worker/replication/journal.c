@@ -14,8 +14,7 @@
 #include "worker/replication/fork_snapshot.h"
 #include "worker/replication/standby.h"
 
-/* A retry after a write error blocks the thread, so the pause is RETRY_FACTOR times its duration, within these limits.
- */
+/* A retry blocks the thread, so the pause before the next is RETRY_FACTOR times its duration, within these limits. */
 #define RETRY_MIN_MS 1000u
 #define RETRY_MAX_MS 10000u
 #define RETRY_FACTOR 10u

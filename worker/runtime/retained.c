@@ -47,8 +47,7 @@ static bool is_pending(const struct instance *instance, struct text filter)
            (seen->phase != SEEN_CLOSED && !is_covered(seen->complete, filter));
 }
 
-/* Returns the filters that need a fetch, and sets *has_new if one has had no first batch. The caller frees the array.
- */
+/* Returns the filters that need a fetch. Sets *has_new if one has had no first batch. The caller frees the array. */
 static struct text *pending_filters(const struct instance *instance, uint32_t *count, bool *has_new)
 {
     const struct source_session *session = &instance_source(instance)->data->session;

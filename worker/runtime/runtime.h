@@ -292,7 +292,7 @@ struct table_loads {
 struct retained_fetch { /* The retained messages that a member requests for itself. See retained.c. */
     struct fetch *fetch; /* NULL once all its messages are logged. */
     bool is_first_batch; /* The engine waits until that batch is logged. */
-    bool has_reported; /* The error of the fetch. */
+    bool has_reported; /* The error of the fetch has raised a condition. */
     uint64_t after; /* The sequence number of the queued input that the first batch follows, or 0. */
     struct bytes_buffer batch; /* The result of fetch_take that is being logged. */
     size_t logged_bytes;
@@ -304,7 +304,7 @@ enum subscribe_cause { SUBSCRIBE_NEW_SESSION, SUBSCRIBE_RESUMED_SESSION, SUBSCRI
 
 struct own_retained { /* The retained messages that a channel's own subscription delivers. See retained.c. */
     enum subscribe_cause cause;
-    struct topic_set topics; /* Those that have arrived since the subscription. */
+    struct topic_set topics; /* The topics of those that have arrived since the subscription. */
     uint32_t silent_ms;
 };
 
@@ -619,11 +619,11 @@ static inline void seen_note(const struct channel *channel, struct text topic, s
     if (UNLIKELY(payload.length == 0) && deletions->phase != SEEN_CLOSED)
         (void)topic_set_add(&deletions->topics, topic);
 }
-/* These also compare the payload, for a message with the retain flag on the channel's own subscription. */
+/* Record and look up the topic and payload of a retained message on the channel's own subscription. */
 void seen_note_retained(const struct channel *channel, const struct connection_message *message);
 bool seen_has_retained(const struct channel *channel, const struct connection_message *message);
-/* These three log the set. */
-void seen_open(const struct channel *channel, enum seen_kind kind, const char *complete); /* Empties it. */
+/* The next three functions write the set to the input log. seen_open empties it first. */
+void seen_open(const struct channel *channel, enum seen_kind kind, const char *complete);
 bool seen_close(const struct channel *channel, enum seen_kind kind); /* Returns false if it was closed. */
 void seen_log(const struct channel *channel, enum seen_kind kind);
 void seen_write(const struct channel *channel, enum seen_kind kind, struct bytes_buffer *out);

@@ -32,7 +32,7 @@ MUST_CHECK bool retained_event_get(struct pipeline *p, const struct retained *va
 /* If the stored event exceeds LIMIT_STORED_EVENT_BYTES_MAX, removes the fields that the program does not name. Returns
  * true and counts the event if it has lost a field. */
 bool retained_event_reduce(struct pipeline *p, struct stage *stage, struct retained *values);
-/* The same for a stored result of event_as_part(). */
+/* Like retained_event_reduce(), for a stored result of event_as_part(). */
 bool retained_event_reduce_part(struct pipeline *p, struct stage *stage, struct retained *part);
 /* Returns true if values that were read from a snapshot are a valid event or are empty. */
 bool retained_event_is_valid(struct pipeline *p, const struct retained *values);

@@ -162,8 +162,7 @@ static void create_group(struct put *put)
     put->group = group;
 }
 
-/* Evicts versions for a new one with a spec of `bytes`. The one before it always stays, so that a rollback is possible.
- */
+/* Evicts old versions before a spec of `bytes` is added. The latest one stays, so that a rollback is possible. */
 static void evict_versions(struct group *group, const struct retention *retention, size_t bytes)
 {
     for (uint32_t i = 0; i < group->versions.count; i++) bytes += strlen(group->versions.items[i].spec);

@@ -25,7 +25,7 @@ void send_windows_free(struct send_windows *windows); /* Call after all shares a
  * in order. */
 struct send_share {
     struct connection *connection;
-    uint32_t size; /* Of the whole window, in outputs. */
+    uint32_t size; /* The size of the whole window, in outputs. */
     uint32_t sent; /* The calls of send_share_on_sent. Wraps around. */
     struct send_turn *turn; /* NULL until the first output with a reader. Owned. */
 };
@@ -40,8 +40,8 @@ static inline bool send_share_applies(const struct outbox_item *item)
 /* True if an output for which the window applies may be sent now. Otherwise the connection must try again after each
  * response of the broker, and when its source_ops.resume is called. */
 bool send_share_admits(struct send_share *share, uint32_t in_flight);
-void send_share_on_sent(struct send_share *share,
-                        const struct outbox_item *item); /* For all that `in_flight` counts. */
+/* Call for each output that `in_flight` counts, with or without a reader. */
+void send_share_on_sent(struct send_share *share, const struct outbox_item *item);
 /* Call after each attempt to send the waiting outputs, and with an `in_flight` of 0 after a disconnect. Returns the
  * ticket, unless outputs are in flight or the attempt stopped at send_share_admits. */
 void send_share_update(struct send_share *share, uint32_t in_flight);

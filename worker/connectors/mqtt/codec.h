@@ -80,7 +80,7 @@ MUST_CHECK int mqtt_publish_read(uint8_t first, struct bytes body, bool is_v5, s
 bool mqtt_user_property_next(struct bytes *properties, struct text *name, struct text *value);
 /* Reads the packet id and reason code of a PUBACK, PUBREC, PUBREL or PUBCOMP. A missing code is read as 0. */
 MUST_CHECK int mqtt_ack_read(struct bytes body, bool is_v5, uint16_t *id, uint8_t *code);
-/* Also reads an UNSUBACK of MQTT 5. */
+/* Reads a SUBACK, or an UNSUBACK of MQTT 5. */
 MUST_CHECK int mqtt_suback_read(struct bytes body, bool is_v5, struct mqtt_suback *out);
 /* Reads the reason code of a DISCONNECT. A missing code is read as 0. */
 MUST_CHECK int mqtt_disconnect_read(struct bytes body, uint8_t *code);

@@ -53,7 +53,7 @@ struct mqtt_load {
     struct load_request request;
     struct source_session wanted; /* Has only filters. */
     bool has_paused, is_cancelled;
-    char *reason; /* Of the cancellation. */
+    char *reason; /* Why the load was cancelled, or NULL. */
 };
 
 static void on_tick(uv_timer_t *timer);

@@ -28,7 +28,7 @@ struct stale_filters { /* A zeroed struct is valid. */
         bool has_existed; /* The UNSUBACK has shown that the session had this suspect. */
     } * filters; /* The wanted filters, followed by the suspects in the order in which they are unsubscribed. */
     uint32_t wanted, answered, sent, count; /* Ascending indexes into `filters`. */
-    struct map names; /* Those of `filters`, and the owner's previous filters. */
+    struct map names; /* The names of `filters` and of the owner's previous filters. */
     struct map swept; /* The topics for which all matching filters are suspects. */
     struct latest_message {
         uint64_t hash, at_ms;
@@ -42,7 +42,7 @@ struct stale_filters { /* A zeroed struct is valid. */
 uint32_t stale_filters_id(struct text filter);
 /* Starts again for a new request, and copies its filters. The owner unsubscribes from filters->previous itself. */
 void stale_filters_expect(struct stale_filters *stale, const struct connection_filters *filters);
-/* Call when all messages have been inspected that the broker had before it completed that request. */
+/* Call when all messages have been inspected that the broker had before it completed the latest request. */
 void stale_filters_on_queue_end(struct stale_filters *stale);
 
 enum copy_verdict {
