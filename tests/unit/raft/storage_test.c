@@ -196,6 +196,29 @@ TEST(a_sole_node_repairs_any_damaged_file_and_keeps_it)
     }
 }
 
+TEST(a_mirror_that_an_interrupted_recovery_leaves_is_not_part_of_the_new_log)
+{
+    struct cluster cluster;
+    OWNED(text_builder) why = {0};
+    struct replog_inspection found;
+    struct node *node = stopped_sole_node(&cluster, 0);
+    char *mirror = path_in(node, "mirror"), *previous = NULL;
+    CHECK_INT(replog_recover(node->directory, node->address, bytes_of("state", 5), 5, &why), 0);
+    CHECK_INT(count_files(node, "mirror.old-*", &previous), 1);
+    CHECK_INT(renameat2(AT_FDCWD, previous, AT_FDCWD, mirror, RENAME_EXCHANGE), 0);
+    CHECK_INT(replog_inspect(node->directory, NULL, &found, &why), 0);
+    CHECK(found.is_complete && found.index == 5);
+    text_builder_free(&found.damage);
+    CHECK_INT(count_files(node, "raft/snap-*", &previous), 1);
+    damage_file(previous, FLIPPED, 60);
+    CHECK_INT(replog_inspect(node->directory, NULL, &found, &why), 0);
+    CHECK(!found.is_complete && found.index == 0);
+    text_builder_free(&found.damage);
+    free(mirror);
+    free(previous);
+    cluster_free(&cluster);
+}
+
 TEST(a_sole_node_whose_log_and_mirror_are_damaged_does_not_start_and_names_the_file)
 {
     struct cluster cluster;

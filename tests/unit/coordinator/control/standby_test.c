@@ -305,6 +305,18 @@ static void setup_updating(struct world *w)
     CHECK_STR(world_show(w, "p0"), "p0 Deploying w1@3+w2@2");
 }
 
+TEST(a_stalled_journal_stays_in_sync_at_its_earlier_epoch)
+{
+    struct world w;
+    setup_updating(&w);
+    const struct instance *instance = world_instance(&w, "p0");
+    CHECK_INT(world_report_stalled(&w, instance), 0);
+    CHECK_INT(instance->copies.primary.epoch, 1);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 0), 0);
+    CHECK_INT(instance->copies.primary.epoch, 3);
+    teardown(&w);
+}
+
 TEST(standby_takes_over_with_the_stored_program_before_it_is_renewed)
 {
     struct world w;

@@ -256,6 +256,16 @@ int world_report_sink_down(struct world *w, const struct instance *instance)
     return world_apply(w, cmd);
 }
 
+int world_report_stalled(struct world *w, const struct instance *instance)
+{
+    struct command *cmd = world_command(w, COMMAND_REPORTED);
+    struct command_report *report =
+        one_report(cmd, instance->current.worker->id, instance->pipeline_id, instance->current.epoch, RUN_RUNNING);
+    report->claim = RUN_CLAIM_UNSTORED;
+    report->has_state = true;
+    return world_apply(w, cmd);
+}
+
 int world_move(struct world *w, const struct instance *instance, const char *target)
 {
     struct plan_input in = input_of(w);

@@ -92,5 +92,7 @@ bool world_survives_snapshot(const struct world *w);
 const char *world_events(struct world *w);
 /* Reports that the current worker is ready to edit its feed, and keeps its standby. */
 int world_report_edit(struct world *w, const struct instance *instance);
+/* Reports that the current worker is running the instance, but cannot write its journal. */
+int world_report_stalled(struct world *w, const struct instance *instance);
 /* Reports that the current worker processes its inputs, although the sink `db` is down. */
 int world_report_sink_down(struct world *w, const struct instance *instance);

@@ -153,6 +153,19 @@ TEST(backlog_is_on_disk_and_an_empty_queue_needs_no_file)
     worker_close(&w);
 }
 
+TEST(a_large_record_in_a_backlog_can_be_evicted_without_its_neighbors)
+{
+    struct worker w;
+    worker_open(&w, false);
+    for (uint32_t i = 0; i < 4000; i++) {
+        uint32_t length = i == 3000 ? 40000 : 700;
+        memset(queue_append(&w.queue, i, length), 0, length);
+    }
+    struct queue_range large = queue_find_evictable(&w.queue, 0, QUEUE_LARGE_RECORDS);
+    CHECK(large.index == 3000 && large.count == 1);
+    worker_close(&w);
+}
+
 TEST(damaged_file_affects_only_its_records_on_both_workers)
 {
     struct worker w[2];

@@ -136,6 +136,24 @@ TEST(zeros_are_damage_only_within_the_synced_length)
     }
 }
 
+TEST(a_reader_of_the_history_reports_zeros_within_the_synced_length)
+{
+    for (int is_synced = 0; is_synced < 2; is_synced++) {
+        char directory[] = "/tmp/perun-journal-XXXXXX";
+        OWNED(bytes_buffer) content = {0};
+        struct journal_file *file = create(directory);
+        uint64_t end = file->status.committed_bytes + STATUS_BYTES, index;
+        CHECK(append(file, BLOCK_BYTES));
+        if (is_synced) CHECK(journal_sync_blocks(file->fd, &file->status));
+        zero_from(file, end);
+        struct journal_reader *reader = journal_reader_open(file->path.data);
+        for (int block = 0; block < 3; block++) CHECK_INT(journal_reader_next(reader, &content, &index), 0);
+        CHECK_INT(journal_reader_next(reader, &content, &index), is_synced ? ERR_CORRUPT : ERR_NOT_FOUND);
+        journal_reader_free(reader);
+        destroy(file, directory);
+    }
+}
+
 TEST(append_updates_the_status_but_rewrites_the_header_only_when_the_file_grows)
 {
     char directory[] = "/tmp/perun-journal-XXXXXX", before[STATUS_BYTES], after[STATUS_BYTES];

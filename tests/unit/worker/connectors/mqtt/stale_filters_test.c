@@ -146,6 +146,23 @@ TEST(equal_messages_around_a_change_of_filters_are_kept)
     stale_filters_free(&m.stale);
 }
 
+/* Without proof that the stale filter existed, an equal message without an identifier may be a new one. */
+TEST(an_unsuback_that_reports_success_for_every_filter_proves_nothing)
+{
+    static const uint8_t successes[8] = {0};
+    OWNED(stale_filters) stale = {.has_ids = true};
+    struct mqtt_publish wanted = message("in/1", WANTED), other = message("in/1", NULL);
+    expect(&stale, WANTED, 0);
+    CHECK_INT(stale_filters_inspect(&stale, &wanted, 1, 1), COPY_KEEP);
+    CHECK_INT(stale_filters_inspect(&stale, &other, 2, 1), COPY_WAIT);
+    while (stale_filters_has_request(&stale)) {
+        OWNED(bytes_buffer) request = {0};
+        stale_filters_write_request(&stale, &request, 1, true);
+        stale_filters_on_response(&stale, bytes_of(successes, 1 + stale.sent - stale.answered), 2, "client");
+    }
+    CHECK_INT(stale_filters_inspect(&stale, &other, 2, 1), COPY_KEEP);
+}
+
 TEST(a_stale_filter_is_tried_in_the_shared_group_of_the_wanted_one)
 {
     struct stale_filters stale = {.has_ids = true};
