@@ -208,9 +208,9 @@ TEST(large_versions_are_evicted_early_but_the_previous_one_stays)
     OWNED(text_builder) spec = {0};
     start(&w);
     for (uint32_t i = 1; i <= 12; i++) {
-        if (i == 12) w.control->retention.versions_bytes = 1;
+        w.control->retention.versions_bytes = i == 12 ? 1 : 500000;
         text_builder_clear(&spec);
-        text_append_format(&spec, "{'name':'g','pipelines':[{'name':'p','source':'%0*u'}]}", 500000, i);
+        text_append_format(&spec, "{'name':'g','pipelines':[{'name':'p','source':'%0*u'}]}", 60000, i);
         CHECK_INT(world_put(&w, spec.data, NULL), 0);
         world_settle(&w);
         CHECK_INT(group(&w)->versions.count, i == 12 ? 2 : i < 8 ? i : 8);
