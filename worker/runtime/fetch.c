@@ -90,6 +90,7 @@ static void start_attempt(struct fetch *fetch)
     struct load_request request = {.connection = channel_peer(channel),
                                    .filters = filters,
                                    .filters_count = fetch->wanted.filters_count,
+                                   .is_background = fetch->phase == FETCH_TRAILING,
                                    .on_message = on_message,
                                    .on_pause = on_pause,
                                    .on_done = on_done,

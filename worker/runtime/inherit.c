@@ -224,6 +224,15 @@ static void inherit_subscribed(struct channel *channel, const struct channel *fr
     }
 }
 
+/* A direct pipeline has no snapshot that would continue its retained messages. */
+static void inherit_seen(const struct instance *next, const struct channel *from)
+{
+    OWNED(bytes_buffer) saved = {0};
+    if (from->data->seen[SEEN_MESSAGES].phase != SEEN_RECEIVING) return;
+    seen_write(from, SEEN_MESSAGES, &saved);
+    (void)seen_read(next, bytes_buffer_view(&saved));
+}
+
 static void mark_new_addresses(struct instance *next, const struct instance *before)
 {
     for (uint32_t i = 0; i < next->channels_count; i++) {
@@ -290,6 +299,7 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         for (uint32_t i = 0; is_same_session && !before->is_retired && i < from->data->session.filters_count; i++)
             if (!has_filter(channel, &from->data->session.filters[i]))
                 mark_overlaps(next, from, &from->data->session.filters[i]);
+        if (is_same_session && !before->is_stateful && !channel->data->replaces_own_filter) inherit_seen(next, from);
         for (uint32_t i = 0; i < from->data->session.filters_count; i++)
             source_session_add_previous_filter(&channel->data->session, from->data->session.filters[i].filter);
         for (uint32_t i = 0; i < from->data->session.previous_filters_count; i++)

@@ -266,6 +266,9 @@ void retained_on_subscribe(const struct channel *channel, enum subscribe_cause c
     if (instance->is_carrier || channel->is_retired || session->filters_count == 0 || !channel_may_pause(channel))
         return;
     bool is_interrupted = cause == SUBSCRIBE_RESUMED_SESSION && seen->phase == SEEN_RECEIVING;
+    /* The broker still sends the rest for the filters that an edit keeps. */
+    bool is_continued = is_interrupted ||
+                        (cause == SUBSCRIBE_EDIT && seen->phase != SEEN_CLOSED && !channel->data->replaces_own_filter);
     bool has_new = cause != SUBSCRIBE_RESUMED_SESSION;
     for (struct connection_filter *at = session->filters; at < session->filters + session->filters_count; at++) {
         at->repeats_stored = is_interrupted && !at->skips_stored && !is_covered(seen->complete, text_of(at->filter));
@@ -274,8 +277,8 @@ void retained_on_subscribe(const struct channel *channel, enum subscribe_cause c
     }
     topic_set_free(&channel->data->retained.topics);
     channel->data->retained = (struct own_retained){.cause = cause};
-    if (!is_interrupted && has_new) seen_open(channel, SEEN_MESSAGES, complete.data);
-    if (!is_interrupted && !has_new) close_own(channel);
+    if (!is_continued && has_new) seen_open(channel, SEEN_MESSAGES, complete.data);
+    if (!is_continued && !has_new) close_own(channel);
     replication_flush(instance->replication);
     (void)uv_timer_start(&instance->data->retained.timer, on_own_timer, OWN_POLL_MS, 0);
 }

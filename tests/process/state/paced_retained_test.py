@@ -15,6 +15,8 @@ TABLE = (
     LIMITS + 'stream Over = Level.from(paced, topic: "level").lookup(Limits, tank)'
     '.to(mq, topic: "out/table", qos: 2, payload: Limits.high)'
 )
+DIRECT = LIMITS + 'stream Copy = Limits.to(mq, topic: "out/a", qos: 1, payload: [tank, high])'
+OTHER_FILTER = '\nstream Other = E.from(paced, topic: "other")'
 
 
 def counter(name):
@@ -80,7 +82,7 @@ def test_a_shared_feed_gets_the_rest_once_and_keeps_newer_values(tmp_path, how, 
         interrupt(site, proxy, how, "a")
         if how == "edit":
             site.add("table", TABLE.replace("Over", "Renamed"))
-            site.add("a", counter("a") + '\nstream Other = E.from(paced, topic: "other")')
+            site.add("a", counter("a") + OTHER_FILTER)
         proxy.send_retained()
         rows = [{updated: 2, moved: 3, deleted: None}.get(tank, 1) for tank in range(ROWS)]
         wait_until(lambda: look_up(site) == rows, what="the remaining rows")
@@ -88,15 +90,26 @@ def test_a_shared_feed_gets_the_rest_once_and_keeps_newer_values(tmp_path, how, 
         expect_once(site, "ab", [*stored, [updated, 2], [moved, 3]])
 
 
-@pytest.mark.parametrize("how, client", [("none", "paho"), ("restart", "native")])
-def test_a_single_rule_gets_the_rest_once_and_keeps_newer_values(tmp_path, how, client):
+@pytest.mark.parametrize(
+    "how, client, rule",
+    [
+        ("none", "paho", counter("a")),
+        ("restart", "native", counter("a")),
+        ("edit", "native", counter("a")),
+        ("edit", "native", DIRECT),
+    ],
+    ids=["paho", "restart", "edit", "direct edit"],
+)
+def test_a_single_rule_gets_the_rest_once_and_keeps_newer_values(tmp_path, how, client, rule):
     with paced_site(tmp_path, client=client) as (site, proxy):
-        site.deploy(a=counter("a"))
+        site.deploy(a=rule)
         wait_until(lambda: len(site.results["a"]) == BATCH, what="the first batch")
         updated = min(set(range(ROWS)) - {tank for tank, _ in site.results["a"]})
         send(site, f"limit/{updated}", {"tank": updated, "high": 2})
         wait_until(lambda: [updated, 2] in site.results["a"], what="the update")
         interrupt(site, proxy, how, "a")
+        if how == "edit":
+            site.add("a", rule + OTHER_FILTER)
         proxy.send_retained()
         expect_once(site, "a", [[tank, 2 if tank == updated else 1] for tank in range(ROWS)])
 

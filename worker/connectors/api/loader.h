@@ -17,6 +17,7 @@ struct load_request { /* Callbacks never run inside source_ops.load or loader.ca
     uint32_t filters_count;
     /* If not 0, new messages are delivered too, and the load ends after this time. UINT32_MAX means never. */
     uint32_t live_ms;
+    bool is_background; /* No input waits for this load, so a response may also wait for the broker's pauses. */
     /* Receives one message. There is no backpressure, so this callback should only copy the data. */
     void (*on_message)(void *self, const struct connection_message *message);
     /* Called at most once, when a source that does not mark its last message first pauses. More messages may follow,

@@ -36,6 +36,7 @@ struct mqtt_loader {
     struct list loads;
     enum loader_phase phase;
     uint32_t live_ms;
+    bool is_background; /* See load_request. */
     struct connector_params params;
     struct source_session session;
     char *workdir;
@@ -162,7 +163,9 @@ static void report_pause(const struct mqtt_loader *loader)
 static void check_progress(struct mqtt_loader *loader)
 {
     bool is_subscribed = loader->phase == LOADER_SUBSCRIBED;
-    uint32_t stalled_ms = STALLED_MS + (loader->phase == LOADER_CONFIRMING ? LOAD_PAUSE_MS_MAX : 0);
+    bool may_pause =
+        loader->phase == LOADER_CONFIRMING || (loader->phase == LOADER_SUBSCRIBING && loader->is_background);
+    uint32_t stalled_ms = STALLED_MS + (may_pause ? LOAD_PAUSE_MS_MAX : 0);
     if (loader->live_ms > 0 && loader->total_ms > loader->live_ms)
         end(loader, is_subscribed ? NULL : "the broker did not respond in time");
     else if (loader->live_ms > 0 && is_subscribed)
@@ -352,6 +355,7 @@ struct loader *mqtt_load(const struct load_request *request, struct text_builder
     if (loader == NULL) loader = open_loader(request, id.data, why);
     if (loader == NULL) return NULL;
     if (loader->phase > LOADER_CONNECTING) loader->phase = LOADER_RESTARTING;
+    loader->is_background |= request->is_background;
     struct mqtt_load *load = mem_alloc(sizeof *load);
     *load = (struct mqtt_load){.base.cancel = cancel, .loader = loader, .request = *request};
     for (uint32_t i = 0; i < request->filters_count; i++) add_filter(&load->wanted, request->filters[i]);
