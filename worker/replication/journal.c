@@ -320,10 +320,12 @@ void journal_flush(struct replication *replication)
 {
     struct journal *j = replication->journal;
     if (j->block.length == 0) return;
+    /* The trailer is written after the block's sync. The coordinators will require its epoch, so it cannot wait. */
+    bool must_sync_status = j->file->status.is_synced && j->file->status.held_epoch != replication->epoch;
     j->file->status.generation = replication->copy.generation;
     j->file->status.held_epoch = replication->epoch;
     j->file->status.version = replication->copy.version;
-    if (!journal_file_append(j->file, &j->block)) {
+    if (!journal_file_append(j->file, &j->block) || (must_sync_status && !journal_file_sync(j->file))) {
         abandon(j);
         return;
     }

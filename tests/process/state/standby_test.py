@@ -416,6 +416,25 @@ def test_state_created_during_a_coordinator_outage_survives(tmp_path, first):
         assert cluster.events_of("state_lost") == []
 
 
+def test_power_failure_after_an_edit_reports_no_loss(tmp_path):
+    power, state = PowerCut(tmp_path / "power"), tmp_path / "state"
+    flags = ["--state-dir", state, "--state-sync"]
+    with Cluster(coordinators=1, workers=1, worker_flags=flags, env=power.env) as cluster:
+        deploy(cluster)
+        edited = {"name": "g", "pipelines": [{"name": "p", "source": PROGRAM.replace('"out', '"other')}]}
+        assert cluster.api().put("pipeline-groups/g?wait=9", edited).json["status"] == "running"
+        cluster.workers[0].process.kill()
+        epoch = placement_field(cluster, "epoch")["p"]
+        power.cut(state)
+        cluster.workers[0].start()
+        wait_until(
+            lambda: placement_field(cluster, "epoch")["p"] > epoch and placement_of(cluster)[1] == "Running",
+            30,
+            "the pipeline to run again",
+        )
+        assert cluster.events_of("state_lost") == []
+
+
 @pytest.mark.parametrize(
     "flags, disk, cuts",
     [(["--state-sync"], None, KILLS), ([], None, KILLS), ([], "sync", 1), (["--state-sync"], "lazy", 1)],
