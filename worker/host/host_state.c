@@ -40,8 +40,7 @@ static bool awaits_tables(const struct pipeline_slot *slot)
 }
 static enum run_claim reported_claim(const struct pipeline_slot *slot)
 {
-    if (slot->claim == RUN_CLAIM_NONE && has_current_instance(slot) && slot->instance->status.is_stalled)
-        return RUN_CLAIM_UNSTORED;
+    if (has_current_instance(slot) && slot->instance->status.is_stalled) return RUN_CLAIM_UNSTORED;
     if (slot_is_sink_down(slot)) return RUN_CLAIM_PROCESSING;
     return slot->claim == RUN_CLAIM_READY && awaits_tables(slot) ? RUN_CLAIM_NONE : slot->claim;
 }

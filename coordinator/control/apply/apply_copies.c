@@ -21,7 +21,9 @@ void copies_reported(struct change *change, struct instance *instance, const str
         instance_touch(change, instance);
         return;
     }
-    if (is_stateful && copies_may_claim(instance, worker, report->epoch)) {
+    /* A new state without a journal would count as lost after a crash. Its claim is only useful to get a standby. */
+    bool is_claim_early = report->claim == RUN_CLAIM_UNSTORED && change->c->workers.count == 1;
+    if (is_stateful && !is_claim_early && copies_may_claim(instance, worker, report->epoch)) {
         standby_end(change, instance, NULL, false);
         holders_name_primary(change, instance, worker, report->epoch);
     }

@@ -344,6 +344,20 @@ def test_synced_pipeline_loses_nothing_if_all_disks_are_full_and_all_workers_cra
         assert differences(results.results, expected) == [] and cluster.events_of("state_lost") == []
 
 
+def test_crash_before_the_first_journal_is_no_loss(tmp_path):
+    (tmp_path / "disk").mkdir()
+    with with_state_dirs(Cluster(coordinators=1, workers=1, env=full_disk()), tmp_path / "disk") as cluster:
+        (tmp_path / "disk.full").touch()
+        deploy(cluster, PROGRAM.replace(")\n", ", qos: 2)\n"), state={"disk": "sync"})
+        results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"]).publish(13)
+        wait_until(lambda: "is stalled" in cluster.api().get("conditions").body.decode(), 30, "the condition")
+        cluster.workers[0].kill()
+        (tmp_path / "disk.full").unlink()
+        cluster.workers[0].start()
+        expected = finish(source.publish(7), results)
+        assert differences(results.results, expected) == [] and cluster.events_of("state_lost") == []
+
+
 def limit_file_size(worker, limit):
     """With a limit of 0, the kernel refuses every write of the worker to a file."""
     resource.prlimit(worker.process.pid, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
