@@ -240,7 +240,7 @@ bool backlogs_check(struct instance *instance)
     bool is_full = largest.watch != NULL && largest.watch->is_sustained && is_almost_full(instance, &largest);
     if (is_full)
         observe(instance, CONDITION_BUFFER_FULL, &largest);
-    else if (worst_sink.watch != NULL)
+    else if (worst_sink.watch != NULL && (worst_sink.error != NULL || !instance->replication->is_journal_stalled))
         observe(instance, CONDITION_SINK_BACKLOG, &worst_sink);
     if (!is_full && is_engine_behind(instance, &inputs)) observe(instance, CONDITION_FALLING_BEHIND, &inputs);
     return is_full && largest.backlog.buffer_percent == 100;

@@ -171,6 +171,7 @@ static void check_source(struct channel *channel, struct flow *flow)
     if (uncovered.cause != NULL) observe_channel(channel, uncovered.type, uncovered.cause, uncovered.fix);
     if (channel->instance->data->is_paused) return;
     flow->has_waiting_inputs |= has_backlog;
+    if (channel->instance->replication->is_journal_stalled) return;
     if (data->listening.is_tracked && data->listening.applied == PIPELINE_NOT_LISTENING && !has_backlog)
         observe_channel(channel, CONDITION_LISTENING_PAUSED, NULL, NULL);
 }
