@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "common/base/clock.h"
+#include "common/base/console.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/service.h"
@@ -36,6 +37,7 @@ static void on_fatal(void *self, const char *cause)
 {
     (void)self;
     log_event(EVENT_RAFT_FATAL, "cause=%s", log_quote(cause));
+    console_flush();
     _exit(1); /* Raft tolerates a crashed node, but not a node that continues with incorrect state. */
 }
 
