@@ -13,6 +13,8 @@
 #define NAME_BYTES 32u
 #define MAGIC UINT64_C(0x31474f4ce7bd5550)
 #define ZEROS_BYTES (256u << 10)
+#define SMALLEST_FILE_BYTES (64u << 10)
+#define CRC32C_POLYNOMIAL 0x82f63b78u /* Reflected. */
 
 struct header {
     uint64_t magic;
@@ -96,8 +98,12 @@ static int start_segment(struct log_files *f, struct log_position before, size_t
     if (file < 0 || needed_bytes + sizeof(struct header) > bytes) {
         if (needed_bytes + sizeof(struct header) > bytes) bytes = needed_bytes + sizeof(struct header);
         number = f->next_number++;
-        file = log_files_make_spare(f->disk, number, bytes, why);
-        if (file < 0) return file;
+        /* On a full disk, a smaller segment fits into the space that loading has freed. */
+        while ((file = log_files_make_spare(f->disk, number, bytes, why)) < 0) {
+            bytes /= 2;
+            if (bytes < needed_bytes + sizeof(struct header) || bytes < SMALLEST_FILE_BYTES) return file;
+            text_builder_clear(why);
+        }
     } else {
         f->spare = -1;
     }
@@ -251,14 +257,37 @@ void log_content_free(struct log_content *c)
     *c = (struct log_content){0};
 }
 
-static bool record_at(struct bytes file, size_t at, uint32_t seed, struct record *out)
+static bool record_header_at(struct bytes file, size_t at, struct record *out)
 {
     if (file.length - at < sizeof *out) return false;
     memcpy(out, file.data + at, sizeof *out);
-    if (out->type < RAFT_COMMAND || out->type > RAFT_CHANGE || out->length > file.length - at - sizeof *out)
-        return false;
-    return bytes_crc32c(seed, file.data + at + sizeof out->checksum,
-                        sizeof *out - sizeof out->checksum + out->length) == out->checksum;
+    return out->type >= RAFT_COMMAND && out->type <= RAFT_CHANGE && out->length <= file.length - at - sizeof *out;
+}
+
+/* Returns the difference between the stored and the actual checksum, which is 0 for an intact record. */
+static uint32_t syndrome_of(const uint8_t *start, uint32_t seed, const struct record *record)
+{
+    size_t skipped = sizeof record->checksum;
+    return bytes_crc32c(seed, start + skipped, sizeof *record - skipped + record->length) ^ record->checksum;
+}
+
+static bool record_at(struct bytes file, size_t at, uint32_t seed, struct record *out)
+{
+    return record_header_at(file, at, out) && syndrome_of(file.data + at, seed, out) == 0;
+}
+
+/* Corrects a single damaged byte (error trapping). The CRC is linear, so running it backwards from the syndrome leaves
+ * only the error once it reaches that byte. Returns false for any other damage. */
+static bool correct_payload(uint8_t *payload, uint32_t length, uint32_t syndrome)
+{
+    for (uint32_t at = length; syndrome != 0 && at-- > 0;) {
+        for (int bit = 0; bit < 8; bit++)
+            syndrome = syndrome >> 31 != 0 ? (syndrome ^ CRC32C_POLYNOMIAL) << 1 | 1 : syndrome << 1;
+        if (syndrome > UINT8_MAX) continue;
+        payload[at] ^= (uint8_t)syndrome;
+        return true;
+    }
+    return syndrome == 0;
 }
 
 /* Prepares `c` for the records of a segment. Returns false if the segment does not continue the log. A gap is allowed
@@ -417,8 +446,10 @@ void log_files_scan(const struct disk *disk, void (*visit)(void *arg, uint64_t i
         if (disk_read_file(disk, name, &content) != 0 || content.length < sizeof header) continue;
         memcpy(&header, content.data, sizeof header);
         for (size_t at = sizeof header; at < content.length; at += 8) {
-            if (!record_at(bytes_buffer_view(&content), at, header.seed, &record)) continue;
+            if (!record_header_at(bytes_buffer_view(&content), at, &record)) continue;
             struct raft_buffer payload = {content.data + at + sizeof record, record.length};
+            uint32_t syndrome = syndrome_of(content.data + at, header.seed, &record);
+            if (!correct_payload(payload.base, record.length, syndrome)) continue;
             visit(arg, record.index, &(struct raft_entry){.term = record.term, .type = record.type, .buf = payload});
         }
     }

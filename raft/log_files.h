@@ -67,8 +67,8 @@ MUST_CHECK int log_files_read(struct log_files *files, uint64_t snapshot_index, 
 /* Reports that entries are missing before the first segment (`is_at_start`) or after the last one. Use this when there
  * is no visible damage because a file was truncated, zeroed or deleted. */
 void log_files_report_missing(const struct log_files *files, bool is_at_start, struct text_builder *problems);
-/* Visits every record with a valid checksum in no particular order, even after damage. The entry is borrowed. Skips
- * unreadable files. */
+/* Visits every record with a valid checksum in no particular order, even after damage. Corrects a payload
+ * with one damaged byte, but not its file. The entry is borrowed. Skips unreadable files. */
 void log_files_scan(const struct disk *disk, void (*visit)(void *arg, uint64_t index, const struct raft_entry *entry),
                     void *arg);
 /* Returns the position of the entry at `index`. The term is 0 if the index is out of range. */

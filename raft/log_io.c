@@ -502,7 +502,8 @@ void log_io_start(struct log_io *log)
 {
     log->check_due_ms = uv_now(log->options.loop) + log->options.check_ms;
     log->is_spare_wanted = true;
-    maybe_make_spare(log);
+    /* On a full disk, the attempt would take the space that the first segment needs. */
+    log->spare_retry_ms = uv_now(log->options.loop) + PREALLOCATE_RETRY_MS;
     (void)uv_timer_start(&log->mark_timer, on_mark_timer, SYNC_MARK_MS, SYNC_MARK_MS);
 }
 

@@ -180,7 +180,10 @@ static void update_file(struct update *u, const char *name)
     int rc = disk_read_file(&u->from, name, &wanted), found_rc = disk_read_file(&u->to, name, &found);
     bool is_same = found_rc == 0 && found.length == wanted.length &&
                    (found.length == 0 || memcmp(found.data, wanted.data, found.length) == 0);
-    if (rc == -ENOENT)
+    /* Loading removes a segment that has only zeros. A full disk may have no space for its copy. */
+    bool is_unused = rc == 0 && wanted.length > 0 && wanted.data[0] == 0 &&
+                     memcmp(wanted.data, wanted.data + 1, wanted.length - 1) == 0;
+    if (rc == -ENOENT || is_unused)
         rc = ignore_missing(u->to.remove(u->to.self, name));
     else if (rc == 0 && !is_same)
         rc = overwrite(&u->to, name, bytes_buffer_view(&wanted), found_rc == -ENOENT);

@@ -48,6 +48,10 @@ def flip(data, at):
     return data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
 
 
+def garble(data, at):
+    return data[:at] + b"????" + data[at + 4 :]
+
+
 def zero_tail(data, at):
     return data[:at] + bytes(len(data) - at)
 
@@ -123,7 +127,8 @@ def test_the_advice_recovers_a_site_whose_log_and_mirror_are_damaged(tmp_path, b
         meter.send("in", "later")
         meter.expect(a=[2], b=[10], c=[1])
     meter.send("in", "later")
-    content = damage(data_dir, ["raft", "mirror"], flip, b"out/a")
+    damage(data_dir, ["raft", "mirror"], garble, b"out/a")
+    content = damage(data_dir, ["raft", "mirror"], flip, b"connector_type")  # All rules need this entry.
     site.lines = []
     report = follow_advice(site.start(), tmp_path)
     assert b"Lost entries: 1 of" in report and b"): a b c\n" in report and is_kept(data_dir, content)

@@ -1,5 +1,6 @@
 /* Compares the log store with a model under power failures, I/O errors, corruption and missing files. The store must
  * never lose an acknowledged entry or vote without reporting it. Set STORE_SEEDS=1000 for a longer run. */
+#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -352,4 +353,26 @@ TEST(a_copy_of_the_store_is_refused)
     session_free(s);
     free(copy);
     free(s);
+}
+
+static int (*write_to_fake)(void *self, int file, const void *data, size_t length, uint64_t offset);
+
+static int write_to_small_disk(void *self, int file, const void *data, size_t length, uint64_t offset)
+{
+    return offset + length > (100u << 10) ? -ENOSPC : write_to_fake(self, file, data, length, offset);
+}
+
+TEST(a_smaller_segment_is_used_if_the_disk_is_nearly_full)
+{
+    OWNED(text_builder) why = {0};
+    struct fake_disk disk;
+    struct log_files files;
+    fake_disk_init(&disk);
+    write_to_fake = disk.disk.write;
+    disk.disk.write = write_to_small_disk;
+    log_files_init(&files, &disk.disk, NODE, 1);
+    log_files_add(&files, (struct log_position){0}, &(struct raft_entry){.term = 1, .type = RAFT_COMMAND}, 1);
+    CHECK(log_files_flush(&files, &why) == 0 && why.length == 0);
+    log_files_free(&files);
+    fake_disk_free(&disk);
 }
