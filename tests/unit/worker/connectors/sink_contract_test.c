@@ -302,6 +302,7 @@ static void run_scene(const struct fixture *fixture, void (*test)(struct scene *
                       .bytes_max = UNLIMITED,
                       .response_bytes_left = UNLIMITED,
                       .is_in_call = true};
+    rng_init(&s.thread.rng, 1);
     INVARIANT(uv_loop_init(&s.thread.loop) == 0);
     INVARIANT(mailbox_open(&s.thread.mailbox, &s.thread.loop, thread_task_run, &s.thread) == 0);
     open_receiver(&s);
