@@ -252,7 +252,7 @@ static void on_connack(struct load *l, struct link *link)
     mqtt_subscribe_write(
         &link->out,
         &(struct mqtt_subscribe){
-            .id = 65535, .filters = &(struct mqtt_filter){filter, (uint8_t)l->qos, false, false}, .count = 1},
+            .id = 65535, .filters = &(struct mqtt_filter){.filter = filter, .qos = (uint8_t)l->qos}, .count = 1},
         false);
 }
 static uint32_t parse_number_after(struct bytes payload, const char *key)
