@@ -216,11 +216,12 @@ static void client_send_waiting(struct mqtt_client *c)
     atomic_store_explicit(&c->base.options.stats->inflight_messages, c->outbox.sent, memory_order_relaxed);
 }
 /* True if QoS 2 recovery needs nothing more from the broker: all redelivered inputs have arrived, and the SUBACK has
- * shown whether the broker supports QoS 2. */
+ * shown whether the broker supports QoS 2. A recovery hint also shows that, so a delayed SUBSCRIBE need not delay the
+ * outputs. */
 static bool client_is_recovery_due(const struct mqtt_client *c)
 {
-    return c->qos2.is_recovering && c->qos2.is_redelivery_done && !client_is_subscription_pending(c) &&
-           !c->base.is_muted;
+    if (!c->qos2.is_recovering || !c->qos2.is_redelivery_done || c->base.is_muted) return false;
+    return !client_is_subscription_pending(c) || (c->retained.subscribe_by_ms != 0 && c->base.recovery_hint != 0);
 }
 bool client_is_full(const struct connection *connection)
 {
@@ -803,7 +804,7 @@ void client_send_requests(struct mqtt_client *c)
 }
 static uint32_t client_subscription_id(const struct mqtt_client *c, const struct connection_filter *filters, size_t at)
 {
-    return c->stale.has_ids ? stale_filters_id(text_of(filters[at].filter + filters[at].topic_at)) : 0;
+    return c->stale.has_ids ? stale_filters_id(filters[at].filter, filters[at].topic_at) : 0;
 }
 static void client_queue_subscribe(struct mqtt_client *c, const struct connection_filter *filters, size_t count)
 {

@@ -7,29 +7,34 @@
 #include "common/base/topic.h"
 #include "worker/connectors/mqtt/options.h"
 
-#define ID_LEVELS_MAX 18u /* Keeps the identifiers below MQTT_SUBSCRIPTION_EXCHANGE. */
+#define ID_SHARED (MQTT_SUBSCRIPTION_EXCHANGE >> 1)
+#define ID_LEVELS_MAX 17u /* Keeps the shapes below ID_SHARED. */
 #define SWEPT_LEVELS_MAX 10u /* A topic with n levels matches 3 * 2^n - 1 filters. */
-#define SWEPT_TOPICS_MAX 64u /* Limits the requests that a device causes by repeating its messages. */
+#define SWEPT_BYTES_MAX (4u << 20) /* Limits the memory and requests that a device causes by repeating its messages. \
+                                    */
+#define FILTER_OVERHEAD_BYTES 64u
 #define COPIES_APART_MS 100u /* Without identifiers, only equal messages within this time raise a suspicion. */
 #define REASON_NO_SUBSCRIPTION 0x11
 
 /* ---- Identifiers ----
- * From its highest set bit, an identifier has a 1, a bit per level that is set for "+", and a bit for a final "#". */
+ * From its highest set bit, a shape has a 1, a bit per level that is set for "+", and a bit for a final "#". An
+ * identifier is the shape of a filter, with ID_SHARED for a shared subscription. */
 
-uint32_t stale_filters_id(struct text filter)
+uint32_t stale_filters_id(const char *name, uint32_t topic_at)
 {
-    uint32_t id = 1;
+    struct text filter = text_of(name + topic_at);
+    uint32_t id = 1, shared = topic_at > 0 ? ID_SHARED : 0;
     for (bool has_more = true; has_more;) {
         struct text level;
         has_more = text_cut(filter, '/', &level, &filter);
-        if (text_is(level, "#")) return id << 1 | 1;
+        if (text_is(level, "#")) return shared | id << 1 | 1;
         if (id >> ID_LEVELS_MAX != 0) return 0;
         id = id << 1 | text_is(level, "+");
     }
-    return id << 1;
+    return shared | id << 1;
 }
 
-/* Appends the filter with this identifier that has the literal levels of `topic`. */
+/* Appends the filter with this shape that has the literal levels of `topic`. */
 static void append_filter(struct text_builder *out, uint32_t id, struct text topic)
 {
     for (int bit = 30 - __builtin_clz(id); bit >= 1; bit--) {
@@ -50,7 +55,7 @@ static void add_filter(struct stale_filters *stale, const char *filter, uint32_t
     stale->filters[stale->count++] =
         (struct watched_filter){.filter = mem_strdup(filter),
                                 .topic_at = topic_at,
-                                .id = stale->has_ids ? stale_filters_id(text_of(filter + topic_at)) : 0,
+                                .id = stale->has_ids ? stale_filters_id(filter, topic_at) : 0,
                                 .position = UINT64_MAX};
 }
 
@@ -85,7 +90,7 @@ static void add_suspect(struct stale_filters *stale, uint32_t id, struct text to
     if (like == NULL && stale->wanted > 0) like = &stale->filters[0];
     uint32_t topic_at = like == NULL ? 0 : like->topic_at;
     if (topic_at > 0) text_append(&name, text_slice(like->filter, topic_at));
-    append_filter(&name, id, topic);
+    append_filter(&name, id & ~ID_SHARED, topic);
     const char *filter = text_builder_cstr(&name) + topic_at;
     if (name.length > UINT16_MAX || !topic_is_filter(text_of(filter)) || !topic_matches(text_of(filter), topic)) return;
     add_filter(stale, name.data, topic_at);
@@ -101,15 +106,18 @@ static void suspect(struct stale_filters *stale, uint32_t id, struct text topic)
     }
     uint32_t levels = 1;
     for (size_t i = 0; i < topic.length; i++) levels += topic.data[i] == '/';
-    if (levels > SWEPT_LEVELS_MAX || stale->swept.count == SWEPT_TOPICS_MAX) return;
-    if (map_put(&stale->swept, topic, stale) != NULL) return;
-    for (id = stale_filters_id(TEXT("#")); id < 4u << levels; id++) add_suspect(stale, id, topic);
+    if (levels > SWEPT_LEVELS_MAX) return;
+    size_t bytes = stale->swept_bytes + (3u << levels) * (topic.length + FILTER_OVERHEAD_BYTES);
+    if (bytes > SWEPT_BYTES_MAX || map_put(&stale->swept, topic, stale) != NULL) return;
+    stale->swept_bytes = bytes;
+    for (id = stale_filters_id("#", 0); id < 4u << levels; id++) add_suspect(stale, id, topic);
 }
 
 /* Returns the position up to which the stale filter for this identifier and topic has certainly existed, or 0. */
 static uint64_t existed_until(const struct stale_filters *stale, uint32_t id, struct text topic)
 {
-    uint64_t position = 0;
+    /* A shared subscription in an unknown group cannot be removed. */
+    uint64_t position = stale->is_past_queue && id & ID_SHARED ? UINT64_MAX : 0;
     for (const struct watched_filter *at = stale->filters + stale->wanted; at < stale->filters + stale->count; at++) {
         if ((id != 0 && id != at->id) || !matches(at, topic)) continue;
         if (at->has_existed) return at->position;
@@ -196,8 +204,10 @@ enum copy_verdict stale_filters_inspect(struct stale_filters *stale, const struc
 {
     struct latest_message *latest = &stale->latest;
     uint32_t id = publish->subscription < MQTT_SUBSCRIPTION_EXCHANGE ? publish->subscription : 0;
-    /* To save time, the filters are searched only once per millisecond while all messages have the same identifier. */
-    bool is_checked = now_ms != latest->at_ms || id != latest->ids[0] || (id != 0 && stale->count > stale->wanted);
+    /* To save time, the filters are searched only once per millisecond and identifier until there is a suspect. */
+    uint64_t checked = now_ms == latest->at_ms ? latest->checked_ids : 0;
+    latest->checked_ids = checked | UINT64_C(1) << id % 61;
+    bool is_checked = latest->checked_ids != checked || (id != 0 && stale->count > stale->wanted);
     if (is_checked && check_filter(stale, id, publish->topic, position)) return COPY_DISCARD;
     if (publish->subscriptions_count > 1) { /* The broker has merged the copies. */
         latest->ids_count = 0;

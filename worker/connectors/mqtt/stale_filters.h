@@ -30,16 +30,18 @@ struct stale_filters { /* A zeroed struct is valid. */
     uint32_t wanted, answered, sent, count; /* Ascending indexes into `filters`. */
     struct map names; /* The names of `filters` and of the owner's previous filters. */
     struct map swept; /* The topics for which all matching filters are suspects. */
+    size_t swept_bytes; /* An estimate of the memory for those filters. */
     struct latest_message {
         uint64_t hash, at_ms;
+        uint64_t checked_ids; /* A bit for the hash of each identifier that was checked at `at_ms`. */
         uint64_t equal_since; /* The position from which all messages have had this topic and payload. */
         uint32_t ids[8], ids_count; /* The identifiers of its copies. */
     } latest;
 };
 
-/* Returns the subscription identifier of a filter without its $share prefix, or 0 if it has more than 18 levels.
+/* Returns the subscription identifier of a filter, or 0 if it has more than 17 levels. See connection_filter.topic_at.
  * Brokers store identifiers in their sessions, so the encoding must not change. */
-uint32_t stale_filters_id(struct text filter);
+uint32_t stale_filters_id(const char *name, uint32_t topic_at);
 /* Starts again for a new request, and copies its filters. The owner unsubscribes from filters->previous itself. */
 void stale_filters_expect(struct stale_filters *stale, const struct connection_filters *filters);
 /* Call when all messages have been inspected that the broker had before it completed the latest request. */

@@ -35,7 +35,7 @@ static struct mqtt_publish message(const char *topic, const char *filter)
 {
     return (struct mqtt_publish){.topic = text_of(topic),
                                  .payload = bytes_of("{}", 2),
-                                 .subscription = filter == NULL ? 0 : stale_filters_id(text_of(filter)),
+                                 .subscription = filter == NULL ? 0 : stale_filters_id(filter, 0),
                                  .subscriptions_count = filter != NULL};
 }
 
@@ -126,11 +126,11 @@ TEST(no_message_is_lost_and_extra_copies_are_discarded)
 
 TEST(subscription_identifiers_never_change)
 {
-    CHECK_INT(stale_filters_id(TEXT("#")), 3);
-    CHECK_INT(stale_filters_id(TEXT("a")), 4);
-    CHECK_INT(stale_filters_id(TEXT("a/+//#")), 0x15);
-    CHECK_INT(stale_filters_id(TEXT("+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/#")), MQTT_SUBSCRIPTION_EXCHANGE - 1);
-    CHECK_INT(stale_filters_id(TEXT("+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+")), 0);
+    CHECK_INT(stale_filters_id("#", 0), 3);
+    CHECK_INT(stale_filters_id("a", 0), 4);
+    CHECK_INT(stale_filters_id("a/+//#", 0), 0x15);
+    CHECK_INT(stale_filters_id("$share/g/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/#", 9), MQTT_SUBSCRIPTION_EXCHANGE - 1);
+    CHECK_INT(stale_filters_id("+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+/+", 0), 0);
 }
 
 TEST(equal_messages_around_a_change_of_filters_are_kept)
@@ -172,6 +172,47 @@ TEST(a_stale_filter_is_tried_in_the_shared_group_of_the_wanted_one)
     CHECK_INT(stale.count, 3);
     CHECK_STR(stale.filters[1].filter, "$share/g/+//#");
     CHECK_STR(stale.filters[2].filter, "+//#");
+    stale_filters_free(&stale);
+}
+
+TEST(the_unshared_form_of_a_shared_filter_is_a_suspect)
+{
+    struct stale_filters stale = {.has_ids = true};
+    struct mqtt_publish copy = message("in/1", WANTED);
+    expect(&stale, "$share/g/" WANTED, 9);
+    CHECK_INT(stale_filters_inspect(&stale, &copy, 1, 1), COPY_KEEP);
+    CHECK_INT(stale.count, 2);
+    CHECK_STR(stale.filters[1].filter, WANTED);
+    stale_filters_free(&stale);
+}
+
+TEST(copies_from_an_unknown_shared_group_are_discarded)
+{
+    static const char *const arrivals[] = {"swwsww", "wswwsw"}; /* The group delivers two of four equal messages. */
+    for (size_t i = 0; i < ARRAY_COUNT(arrivals); i++) {
+        struct stale_filters stale = {.has_ids = true};
+        struct mqtt_publish wanted = message("in/1", WANTED), shared = wanted;
+        uint32_t kept = 0;
+        shared.subscription = stale_filters_id("$share/g/" WANTED, 9);
+        expect(&stale, WANTED, 0);
+        stale_filters_on_queue_end(&stale);
+        for (uint32_t at = 0; arrivals[i][at] != '\0'; at++)
+            kept += stale_filters_inspect(&stale, arrivals[i][at] == 's' ? &shared : &wanted, at + 1, 1) == COPY_KEEP;
+        CHECK_INT(kept, 4);
+        stale_filters_free(&stale);
+    }
+}
+
+TEST(a_repetition_on_a_very_long_topic_adds_no_suspects)
+{
+    struct stale_filters stale = {0};
+    char topic[4096] = "in/1/2/3/4/5/6/7/8/";
+    memset(topic + strlen(topic), 'x', 4000);
+    struct mqtt_publish copy = message(topic, NULL);
+    expect(&stale, "in/#", 0);
+    CHECK_INT(stale_filters_inspect(&stale, &copy, 1, 1), COPY_KEEP);
+    CHECK_INT(stale_filters_inspect(&stale, &copy, 2, 1), COPY_KEEP);
+    CHECK(!stale_filters_has_request(&stale));
     stale_filters_free(&stale);
 }
 
