@@ -38,7 +38,9 @@ static bool needs_stored(const struct channel *channel, const struct connection_
     if (channel->instance->is_carrier) return false;
     const struct connection_filter *filter = source_session_find_filter(&channel->data->session, message->topic);
     if (filter == NULL || !filter->is_in_session || filter->repeats_stored) return true;
-    return filter->skips_stored || !message->is_durable;
+    if (filter->skips_stored || !message->is_durable) return true;
+    /* A topic has one retained message. Further ones are live messages on which the broker has left the flag. */
+    return !topic_set_add(&channel->data->retained.topics, message->topic) && !message->is_duplicate;
 }
 
 /* Returns false if the message was skipped as a duplicate. */

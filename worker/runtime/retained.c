@@ -296,7 +296,7 @@ bool retained_is_outdated(const struct channel *channel, const struct connection
     struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];
     struct own_retained *own = &channel->data->retained;
     if (seen->phase == SEEN_CLOSED || !was_sent_on_subscription(channel, message)) return false;
-    bool is_first = topic_set_add(&own->topics, message->topic);
+    bool is_first = message->may_be_queued || topic_set_add(&own->topics, message->topic);
     if (is_first) own->silent_ms = 0;
     if (seen->phase == SEEN_OPEN) {
         seen->phase = SEEN_RECEIVING;
@@ -305,7 +305,8 @@ bool retained_is_outdated(const struct channel *channel, const struct connection
     /* Some brokers keep the retain flag of other messages. A new subscription has one retained message per topic. */
     bool may_be_missed =
         message->may_be_queued || (message->is_stored && !message->is_durable && !seen_has_retained(channel, message));
-    bool may_be_live = own->cause == SUBSCRIBE_RESUMED_SESSION ? may_be_missed : !is_first;
+    bool may_be_live =
+        own->cause == SUBSCRIBE_RESUMED_SESSION ? may_be_missed || (message->is_stored && !is_first) : !is_first;
     bool needs_outputs = message->is_duplicate && !channel->instance->is_stateful;
     return !may_be_live && !needs_outputs && topic_set_has(&seen->topics, message->topic);
 }

@@ -140,6 +140,17 @@ def test_retained_readings_count_once_across_a_restart_with_mqtt_3(site, flags_q
         assert site.counts("a", "b", "table") == [8, 8, 10]
 
 
+def test_live_messages_with_the_retain_flag_count_after_a_restart_with_mqtt_3(site):
+    with Emulator(site.cluster.broker.port, Rules(flags_as_retained=b"flagged")) as emulator:
+        site.cluster.add_mqtt_connector(port=str(emulator.port), version="3.1.1")
+        site.publish(1, retain=True)
+        site.cluster.deploy("single", {"a": counter("a", "in/+")})
+        with site.stopped_worker():
+            pass
+        site.publish(5, flagged=True)
+        assert site.counts("a") == [7]
+
+
 def test_a_resumed_session_subscribes_again_under_traffic_with_mqtt_3(site):
     with Emulator(site.cluster.broker.port, Rules(flags_as_retained=b"queued")) as emulator:
         site.cluster.add_mqtt_connector(port=str(emulator.port), version="3.1.1")
