@@ -83,14 +83,15 @@ def site(tmp_path):
         made.client.loop_stop()
 
 
+@pytest.mark.parametrize("client", ["native", "paho"])
 @pytest.mark.parametrize("old, names, keeps_running", [("in/#", "ab", False), ("+/1", "a", True)])
-def test_readings_count_once_after_the_broker_returns_with_an_older_save(site, old, names, keeps_running):
+def test_readings_count_once_after_the_broker_returns_with_an_older_save(site, old, names, keeps_running, client):
     def deploy(topic):
         spec = {"pipelines": [{"name": name, "source": counter(name, topic)} for name in names]}
         site.cluster.api().put("pipeline-groups/g?wait=9&allow_duplicates=true", spec).require_success()
         site.cluster.wait_running()
 
-    site.cluster.add_mqtt_connector()
+    site.cluster.add_mqtt_connector(client=client)
     deploy(old)
     with site.stopped_broker() as saved:
         older = saved.read_bytes()
@@ -107,10 +108,11 @@ def test_readings_count_once_after_the_broker_returns_with_an_older_save(site, o
     site.worker.process.wait_line("stale_filter_removed")
 
 
+@pytest.mark.parametrize("client", ["native", "paho"])
 @pytest.mark.parametrize("has_ids", [True, False])
-def test_a_stale_filter_without_an_identifier_is_removed(site, has_ids):
+def test_a_stale_filter_without_an_identifier_is_removed(site, has_ids, client):
     with Emulator(site.cluster.broker.port, Rules(subscription_ids=has_ids)) as emulator:
-        site.cluster.add_mqtt_connector(port=str(emulator.port))
+        site.cluster.add_mqtt_connector(port=str(emulator.port), client=client)
         site.cluster.deploy("g", {"a": counter("a", "in/+")})
         with site.stopped_worker():
             site.change_session(emulator, add="+/1/#", remove="in/+")

@@ -10,8 +10,9 @@
 #define ID_SHARED (MQTT_SUBSCRIPTION_EXCHANGE >> 1)
 #define ID_LEVELS_MAX 17u /* Keeps the shapes below ID_SHARED. */
 #define SWEPT_LEVELS_MAX 10u /* A topic with n levels matches 3 * 2^n - 1 filters. */
-#define SWEPT_BYTES_MAX (4u << 20) /* Limits the memory and requests that a device causes by repeating its messages. \
-                                    */
+#define SWEPT_BYTES_MAX \
+    (4u << 20) /* Limits the memory and requests that a device causes by repeating its messages. \
+                */
 #define FILTER_OVERHEAD_BYTES 64u
 #define COPIES_APART_MS 100u /* Without identifiers, only equal messages within this time raise a suspicion. */
 #define REASON_NO_SUBSCRIPTION 0x11
@@ -129,12 +130,19 @@ static uint64_t existed_until(const struct stale_filters *stale, uint32_t id, st
 /* ---- Requests ---- */
 
 /* The unused filter reveals a broker that reports success for every filter. */
+size_t stale_filters_next_request(struct stale_filters *stale, const char **filters)
+{
+    size_t count = 0;
+    filters[count++] = MQTT_UNUSED_FILTER;
+    while (count < MQTT_FILTERS_PER_REQUEST && stale->sent < stale->count)
+        filters[count++] = stale->filters[stale->sent++].filter;
+    return count;
+}
+
 void stale_filters_write_request(struct stale_filters *stale, struct bytes_buffer *out, uint16_t id, bool is_v5)
 {
-    const char *filters[MQTT_FILTERS_PER_REQUEST] = {MQTT_UNUSED_FILTER};
-    size_t count = 1;
-    while (count < ARRAY_COUNT(filters) && stale->sent < stale->count)
-        filters[count++] = stale->filters[stale->sent++].filter;
+    const char *filters[MQTT_FILTERS_PER_REQUEST];
+    size_t count = stale_filters_next_request(stale, filters);
     mqtt_unsubscribe_write(out, id, filters, count, is_v5);
 }
 

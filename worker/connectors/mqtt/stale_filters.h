@@ -59,8 +59,10 @@ static inline bool stale_filters_has_request(const struct stale_filters *stale)
 {
     return stale->sent < stale->count && !stale->is_passive;
 }
-/* Appends an UNSUBSCRIBE for the next suspects. Call it only while the session has the wanted filters, and after the
- * response to the previous one. */
+/* Stores up to MQTT_FILTERS_PER_REQUEST borrowed filters for the next UNSUBSCRIBE, and returns their number. Call it
+ * only while the session has the wanted filters, and after the response to the previous request. */
+size_t stale_filters_next_request(struct stale_filters *stale, const char **filters);
+/* Appends the packet for stale_filters_next_request. */
 void stale_filters_write_request(struct stale_filters *stale, struct bytes_buffer *out, uint16_t id, bool is_v5);
 /* `codes` are the reason codes of the UNSUBACK, of which MQTT 3.1.1 has none. `position` is that of the last message
  * before it, which may not have been inspected yet. Logs the filters that the session had. */

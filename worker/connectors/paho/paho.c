@@ -6,6 +6,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/catalog/broker_traits.h"
 #include "common/net/stream.h"
@@ -16,6 +17,7 @@
 #include "worker/connectors/mqtt/codec.h"
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/mqtt/shared_ops.h"
+#include "worker/connectors/mqtt/stale_filters.h"
 #include "worker/connectors/paho/paho_link.h"
 
 #define BATCH_MESSAGES_MAX 512u /* Yield to the loop's other pipelines after this many messages. */
@@ -29,6 +31,8 @@
 /* Paho's receive thread notices a new socket only when its current poll of up to 1 s has ended. */
 #define CONNECT_DELAY_MS 2500u
 #define TLS_DIAGNOSIS_MS 1000u /* How long the TLS diagnosis waits for the broker to reject the client certificate. */
+/* Limit on COPY_WAIT, from the arrival of the message. Inputs are acknowledged meanwhile, and could fill the queue. */
+#define COPY_WAIT_MS_MAX 5000u
 
 enum paho_phase {
     PHASE_IDLE,
@@ -60,6 +64,10 @@ struct paho {
     _Atomic bool is_awake; /* A wake-up is already posted. */
     uv_timer_t timer; /* Shared by send delays, the TLS diagnosis, drain checks and the close timeout. */
     struct connection_filters unsent; /* The rest of the latest source_ops.subscribe. Borrowed. */
+    struct stale_filters stale;
+    bool is_resumed; /* The session is older than the connection, so it can have stale filters. */
+    bool is_subscribed; /* The latest source_ops.subscribe has succeeded. */
+    bool is_removing; /* The next PAHO_UNSUBSCRIBED is the response for stale filters. */
     uint64_t drain_received; /* Message count at the last drain check. */
     bool is_pinging;
     uint64_t ping_received; /* Message count when the ping was sent. */
@@ -266,6 +274,12 @@ static void paho_on_connected(struct paho *paho, const struct paho_event *event)
     }
     if (paho->phase != PHASE_CONNECTING) return;
     paho->phase = PHASE_UP;
+    stale_filters_free(&paho->stale);
+    paho->stale.has_ids = event->has_subscription_ids && !paho->mqtt.is_clean;
+    /* The request for stale filters may have ended the previous connection, so this one does without. */
+    paho->stale.is_passive = paho->is_removing;
+    paho->is_resumed = event->has_session;
+    paho->is_subscribed = paho->is_removing = false;
     paho->base.delivery_max = event->limits.qos_max;
     paho->base.announced_traits = broker_traits_of_qos(event->limits.qos_max);
     if (publish_limits_wake_ms(&paho->publish_limits) != 0)
@@ -384,19 +398,27 @@ static void paho_on_lost(struct paho *paho, const struct paho_event *event)
 }
 static void paho_on_subscribed(struct paho *paho, const struct paho_event *event);
 
+static uint32_t paho_subscription_id(const struct paho *paho, const struct connection_filter *filter)
+{
+    return paho->stale.has_ids ? stale_filters_id(filter->filter, filter->topic_at) : 0;
+}
 /* Sends the next request. The previous filters are unsubscribed after all current filters are subscribed. */
 static void paho_continue_subscribing(struct paho *paho)
 {
     struct connection_filters *unsent = &paho->unsent;
     size_t count = mqtt_request_size(unsent->count > 0 ? unsent->count : unsent->previous_count);
+    uint32_t id = unsent->count > 0 ? paho_subscription_id(paho, unsent->items) : 0;
+    for (size_t i = 1; unsent->count > 0 && i < count; i++)
+        if (paho_subscription_id(paho, &unsent->items[i]) != id) count = i; /* A request has only one identifier. */
     if (count == 0) {
+        paho->is_subscribed = true;
         paho->base.options.events->on_subscribed(paho->base.options.self, 0, "");
     } else if (unsent->count == 0) {
         /* After a failure, the connection is ending, and PAHO_LOST will follow. */
         if (paho_link_unsubscribe(&paho->link, unsent->previous, count) != 0) return;
         unsent->previous += count;
         unsent->previous_count -= count;
-    } else if (paho_link_subscribe(&paho->link, unsent->items, count) == 0) {
+    } else if (paho_link_subscribe(&paho->link, unsent->items, count, id) == 0) {
         unsent->items += count;
         unsent->count -= count;
     } else { /* Either a filter is not UTF-8, or the connection is ending and PAHO_LOST will follow. */
@@ -415,6 +437,25 @@ static void paho_on_subscribed(struct paho *paho, const struct paho_event *event
     text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(event->code));
     paho->base.options.events->on_subscribed(
         paho->base.options.self, mqtt_is_overload(event->code) ? ERR_BUSY : ERR_REFUSED, text_builder_cstr(&reason));
+}
+static void paho_remove_stale_filters(struct paho *paho)
+{
+    if (paho->phase != PHASE_UP || !paho->is_subscribed || paho->is_removing) return;
+    const char *filters[MQTT_FILTERS_PER_REQUEST];
+    size_t count = stale_filters_next_request(&paho->stale, filters);
+    paho->is_removing = paho_link_unsubscribe(&paho->link, (char *const *)filters, count) == 0;
+    if (paho->is_removing) return;
+    paho->stale.is_passive = true;
+    paho_wake(paho); /* A message may be waiting for the response. */
+}
+static void paho_on_unsubscribed(struct paho *paho, const struct paho_event *event)
+{
+    if (paho->is_removing)
+        stale_filters_on_response(&paho->stale, bytes_of(event->codes, event->codes_count), event->position,
+                                  paho->base.options.session_id);
+    else if (paho->phase == PHASE_UP)
+        paho_continue_subscribing(paho);
+    paho->is_removing = false;
 }
 /* Handles the response to a publication. Returns false if the publication will be retried. */
 static bool paho_on_response(struct paho *paho, const struct paho_event *event)
@@ -451,9 +492,7 @@ static void paho_on_event(struct paho *paho, const struct paho_event *event, uin
     case PAHO_LOST: paho_on_lost(paho, event); return;
     case PAHO_SUBSCRIBED: paho_on_subscribed(paho, event); return;
     case PAHO_PING_RESPONSE: paho_on_ping_response(paho); return;
-    case PAHO_UNSUBSCRIBED:
-        if (paho->phase == PHASE_UP) paho_continue_subscribing(paho);
-        return;
+    case PAHO_UNSUBSCRIBED: paho_on_unsubscribed(paho, event); return;
     case PAHO_PUBLISHED:
     case PAHO_PUBLISH_FAILED:
         /* The publication was not sent. The next connection retries it. */
@@ -488,7 +527,24 @@ static void paho_drain_events(struct paho *paho)
     paho->progress += published + failed;
     if (published + failed > 0) paho->base.options.events->on_settled(paho->base.options.self, failed);
 }
-static void paho_deliver(struct paho *paho, struct bytes record)
+/* This client never calls stale_filters_on_queue_end, because a pause does not prove that the queue has ended. */
+static enum copy_verdict paho_inspect(struct paho *paho, const struct paho_message *head,
+                                      const struct connection_message *message)
+{
+    if (head->generation != paho->link.generation) return COPY_KEEP;
+    if (paho->phase == PHASE_CONNECTING) return COPY_WAIT; /* PAHO_CONNECTED is already queued. */
+    if (!paho->is_resumed || paho->stale.wanted == 0) return COPY_KEEP;
+    struct mqtt_publish publish = {.topic = message->topic,
+                                   .payload = message->payload,
+                                   .subscription = head->subscription,
+                                   .subscriptions_count = head->subscriptions_count};
+    uint64_t received_ms = head->received_ns / 1000000;
+    enum copy_verdict verdict = stale_filters_inspect(&paho->stale, &publish, head->position, received_ms);
+    bool is_overdue = verdict == COPY_WAIT && clock_monotonic_ns() / 1000000 > received_ms + COPY_WAIT_MS_MAX;
+    return is_overdue ? COPY_KEEP : verdict;
+}
+/* Returns false if the message must stay in the queue. */
+static bool paho_deliver(struct paho *paho, struct bytes record)
 {
     struct paho_message head;
     memcpy(&head, record.data, sizeof head);
@@ -502,7 +558,11 @@ static void paho_deliver(struct paho *paho, struct bytes record)
                                          .is_duplicate = head.is_duplicate,
                                          .is_retained = head.is_retained};
     message.is_probe = mqtt_is_probe_message(message.payload);
+    enum copy_verdict verdict = paho_inspect(paho, &head, &message);
+    if (verdict == COPY_WAIT) return false;
+    message.is_redundant = verdict == COPY_DISCARD;
     paho->base.options.events->on_message(paho->base.options.self, &message);
+    return true;
 }
 static void paho_drain_messages(struct paho *paho)
 {
@@ -512,7 +572,7 @@ static void paho_drain_messages(struct paho *paho)
     if (paho->phase == PHASE_DRAINING_OUTPUTS || paho->phase == PHASE_CLOSED) return;
     while (count < BATCH_MESSAGES_MAX && paho_queue_peek(&paho->link.messages, &record) &&
            events->can_take(paho->base.options.self)) {
-        paho_deliver(paho, record);
+        if (!paho_deliver(paho, record)) break;
         paho_queue_pop(&paho->link.messages);
         count++;
     }
@@ -556,6 +616,7 @@ static void on_timer_closed(uv_handle_t *handle)
     void *self = paho->base.options.self;
     paho_drop_messages(paho);
     paho_link_free(&paho->link);
+    stale_filters_free(&paho->stale);
     outbox_close(&paho->outbox, events, self);
     mqtt_options_free(&paho->mqtt);
     free(paho);
@@ -621,6 +682,7 @@ static void on_wake(struct thread_task *task)
         paho->base.options.events->on_capacity(paho->base.options.self);
     }
     paho_drain_messages(paho);
+    if (stale_filters_has_request(&paho->stale)) paho_remove_stale_filters(paho);
     paho_close_step(paho);
 }
 static void on_drain_timer(uv_timer_t *timer)
@@ -646,6 +708,8 @@ static void paho_subscribe(struct connection *connection, const struct connectio
     struct paho *paho = paho_of(connection);
     if (paho->phase != PHASE_UP) return;
     paho->unsent = *filters;
+    paho->is_subscribed = false;
+    stale_filters_expect(&paho->stale, filters);
     paho_continue_subscribing(paho);
 }
 static void paho_ack(struct connection *connection, uint64_t ack)

@@ -45,6 +45,14 @@ static void read_headers(const MQTTProperties *properties, struct text_builder *
         json_object_add_text(out, text_slice(name.data, (size_t)name.len), text_slice(value.data, (size_t)value.len));
     }
 }
+static void read_subscriptions(const MQTTProperties *properties, struct paho_message *head)
+{
+    for (int i = 0; i < properties->count; i++) {
+        if (properties->array[i].identifier != MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER) continue;
+        uint32_t id = properties->array[i].value.integer4;
+        if (head->subscriptions_count++ == 0 || id < head->subscription) head->subscription = id;
+    }
+}
 static int on_message(void *context, char *topic, int topic_length, MQTTAsync_message *message)
 {
     struct paho_link *link = context;
@@ -55,12 +63,15 @@ static int on_message(void *context, char *topic, int topic_length, MQTTAsync_me
     OWNED(text_builder) headers = {0};
     if (link->needs_headers && link->is_v5) read_headers(&message->properties, &headers);
     struct paho_message head = {.received_ns = clock_monotonic_ns(),
+                                .position = ++link->position,
+                                .generation = link->generation,
                                 .payload_bytes = (uint32_t)payload_bytes,
                                 .headers_bytes = (uint32_t)headers.length,
                                 .topic_bytes = (uint16_t)topic_bytes,
                                 .qos = (uint8_t)message->qos,
                                 .is_duplicate = message->dup != 0,
                                 .is_retained = message->retained != 0};
+    read_subscriptions(&message->properties, &head);
     if (paho_queue_waiting_bytes(&link->messages) > WAITING_BYTES_MAX || headers.length > LIMIT_BODY_BATCH_BYTES_MAX) {
         atomic_fetch_add_explicit(&link->stats->messages_dropped, 1, memory_order_relaxed);
     } else {
@@ -105,6 +116,8 @@ static void on_connected5(void *context, MQTTAsync_successData5 *data)
                &(struct paho_event){
                    .kind = PAHO_CONNECTED,
                    .has_session = data->alt.connect.sessionPresent != 0,
+                   .has_subscription_ids =
+                       property_of(&data->properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIERS_AVAILABLE, 1) != 0,
                    .receive_max = property_of(&data->properties, MQTTPROPERTY_CODE_RECEIVE_MAXIMUM, 0),
                    .limits = {property_of(&data->properties, MQTTPROPERTY_CODE_MAXIMUM_PACKET_SIZE, UINT32_MAX),
                               (uint8_t)property_of(&data->properties, MQTTPROPERTY_CODE_MAXIMUM_QOS, 2),
@@ -163,8 +176,12 @@ static void on_unsubscribed(void *context, MQTTAsync_successData *data)
 }
 static void on_unsubscribed5(void *context, MQTTAsync_successData5 *data)
 {
-    (void)data;
-    push_event(context, &(struct paho_event){.kind = PAHO_UNSUBSCRIBED});
+    struct paho_link *link = context;
+    struct paho_event event = {.kind = PAHO_UNSUBSCRIBED, .position = link->position};
+    int count = data->alt.unsub.reasonCodeCount;
+    if (count > 1 && count <= (int)sizeof event.codes) event.codes_count = (uint8_t)count;
+    for (uint8_t i = 0; i < event.codes_count; i++) event.codes[i] = (uint8_t)data->alt.unsub.reasonCodes[i];
+    push_event(link, &event);
 }
 static void on_unsubscribe_failed(void *context, MQTTAsync_failureData *data)
 {
@@ -326,7 +343,7 @@ void paho_link_destroy(struct paho_link *link)
     link->handle = NULL;
     link->generation++;
 }
-int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count)
+int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count, uint32_t id)
 {
     char **topics = mem_zalloc_array(count, sizeof *topics);
     int *qos = mem_zalloc_array(count, sizeof *qos);
@@ -355,7 +372,10 @@ int paho_link_subscribe(struct paho_link *link, const struct connection_filter *
     }
     link->subscribing_count = (uint32_t)count;
     (void)pthread_mutex_lock(&calls_lock);
+    MQTTProperty property = {.identifier = MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER, .value.integer4 = id};
+    if (id != 0) (void)MQTTProperties_add(&options.properties, &property);
     int rc = MQTTAsync_subscribeMany(link->handle, (int)count, topics, qos, &options);
+    MQTTProperties_free(&options.properties);
     (void)pthread_mutex_unlock(&calls_lock);
     free(topics);
     free(qos);

@@ -13,11 +13,11 @@
 #include "worker/connectors/paho/paho_queue.h"
 
 enum paho_kind {
-    PAHO_CONNECTED, /* Sets has_session, receive_max and limits. */
+    PAHO_CONNECTED, /* Sets has_session, has_subscription_ids, receive_max and limits. */
     PAHO_CONNECT_FAILED, /* Sets code and text. */
     PAHO_LOST, /* `code` is the DISCONNECT reason, or 0 if there was no DISCONNECT packet. */
     PAHO_SUBSCRIBED, /* `code` is 0 on success. Otherwise `code` and `filter` describe the first rejected filter. */
-    PAHO_UNSUBSCRIBED, /* Reported on both success and failure. */
+    PAHO_UNSUBSCRIBED, /* Reported on both success and failure. Sets codes and position. */
     PAHO_PING_RESPONSE,
     PAHO_PUBLISHED, /* Sets slot. */
     PAHO_PUBLISH_FAILED, /* Sets slot and code. */
@@ -30,11 +30,16 @@ struct paho_event {
     uint32_t filter;
     uint32_t receive_max; /* 0 if not announced. */
     struct broker_limits limits;
-    bool has_session;
+    bool has_session, has_subscription_ids;
+    uint8_t codes[MQTT_FILTERS_PER_REQUEST], codes_count; /* Set only for several filters, and only with MQTT 5. */
+    uint64_t position; /* The position of the last message before the response. */
     char text[80];
 };
 struct paho_message { /* Header of a queue record. The topic, the payload and the headers follow. */
     uint64_t received_ns;
+    uint64_t position; /* Counts the link's messages from 1. */
+    uint32_t generation; /* See paho_event. */
+    uint32_t subscription, subscriptions_count; /* See mqtt_publish. */
     uint32_t payload_bytes, headers_bytes;
     uint16_t topic_bytes;
     uint8_t qos;
@@ -52,6 +57,7 @@ struct paho_link {
     bool is_v5; /* The handle uses MQTT 5. */
     bool needs_headers;
     uint32_t subscribing_count;
+    uint64_t position; /* The position of the latest message. Only callbacks use it. */
     uint8_t alpn[256]; /* A length byte and the protocol name. */
     struct paho_queue messages;
     struct paho_queue events;
@@ -75,8 +81,10 @@ void paho_link_free(struct paho_link *link); /* The handle must already be destr
 void paho_link_connect(struct paho_link *link, const struct paho_connect *connect);
 /* Destroys the handle, sending DISCONNECT if connected. No callback runs afterwards. Queued records are preserved. */
 void paho_link_destroy(struct paho_link *link);
-/* Returns 0 or a Paho error code. PAHO_SUBSCRIBED follows only on success. */
-MUST_CHECK int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count);
+/* Returns 0 or a Paho error code. PAHO_SUBSCRIBED follows only on success. `id` is the subscription identifier,
+ * or 0 for none. */
+MUST_CHECK int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count,
+                                   uint32_t id);
 /* Returns 0 or a Paho error code. On success, PAHO_UNSUBSCRIBED follows unless the connection ends. */
 MUST_CHECK int paho_link_unsubscribe(struct paho_link *link, char *const *filters, size_t count);
 /* Paho cannot send PINGREQ on demand, so this unsubscribes from an unused filter instead. Returns 0 or a Paho error
