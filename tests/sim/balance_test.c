@@ -25,7 +25,7 @@ TEST(leader_change_does_not_delay_rebalancing_to_a_rejoined_worker)
     CHECK(cluster_is_converged(cluster));
     CHECK_TRACE(cluster->sim, "[310005] c2 migration_started p0 w1>w3@2 rebalance\n"
                               "[310005] c2 migration_started p1 w2>w3@2 rebalance\n"
-                              "[310072] c2 migration_completed p1 w2>w3@2\n"
-                              "[310102] c2 migration_completed p0 w1>w3@2\n");
+                              "[310088] c2 migration_completed p1 w2>w3@2\n"
+                              "[310100] c2 migration_completed p0 w1>w3@2\n");
     cluster_free(cluster);
 }

@@ -39,9 +39,9 @@ TEST(killed_worker_fails_over_within_250_ms)
     CHECK_TRACE(cluster->sim, "[1538] c1 worker_lost w1\n"
                               "[1538] c1 migration_started p0 w1>w2@2 failover\n"
                               "[1538] c1 migration_started p3 w1>w3@2 failover\n"
-                              "[1588] c1 migration_completed p0 w1>w2@2\n"
-                              "[1590] c1 migration_completed p3 w1>w3@2\n"
-                              "[1590] c1 worker_unhealthy w1\n");
+                              "[1577] c1 migration_completed p3 w1>w3@2\n"
+                              "[1586] c1 migration_completed p0 w1>w2@2\n"
+                              "[1586] c1 worker_unhealthy w1\n");
     cluster_free(cluster);
 }
 
@@ -57,11 +57,11 @@ TEST(frozen_worker_times_out_and_rejoins_without_pipelines)
     sim_resume(cluster->sim, "w2");
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 2000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 2000);
-    CHECK_TRACE(cluster->sim, "[2482] c1 worker_lost w2\n"
-                              "[2482] c1 migration_started p1 w2>w1@2 failover\n"
-                              "[2535] c1 migration_completed p1 w2>w1@2\n"
-                              "[2535] c1 worker_unhealthy w2\n"
-                              "[3051] c1 worker_recovered w2\n");
+    CHECK_TRACE(cluster->sim, "[2470] c1 worker_lost w2\n"
+                              "[2470] c1 migration_started p1 w2>w1@2 failover\n"
+                              "[2539] c1 migration_completed p1 w2>w1@2\n"
+                              "[2539] c1 worker_unhealthy w2\n"
+                              "[3044] c1 worker_recovered w2\n");
     cluster_free(cluster);
 }
 
@@ -114,20 +114,20 @@ static struct cluster *killed_with_the_leader(const char *worker)
 TEST(new_leader_fails_over_a_worker_killed_with_the_old_leader)
 {
     struct cluster *cluster = killed_with_the_leader("w2");
-    CHECK_TRACE(cluster->sim, "[2575] c1 worker_lost w2\n"
-                              "[2575] c1 migration_started p1 w2>w1@2 failover\n"
-                              "[2604] c1 migration_completed p1 w2>w1@2\n"
-                              "[2604] c1 worker_unhealthy w2\n");
+    CHECK_TRACE(cluster->sim, "[2574] c1 worker_lost w2\n"
+                              "[2574] c1 migration_started p1 w2>w1@2 failover\n"
+                              "[2590] c1 migration_completed p1 w2>w1@2\n"
+                              "[2590] c1 worker_unhealthy w2\n");
     cluster_free(cluster);
 }
 
 TEST(worker_killed_with_its_coordinator_fails_over_after_the_grace_period)
 {
     struct cluster *cluster = killed_with_the_leader("w3");
-    CHECK_TRACE(cluster->sim, "[5606] c1 worker_lost w3\n"
-                              "[5606] c1 migration_started p2 w3>w1@2 failover\n"
-                              "[5628] c1 migration_completed p2 w3>w1@2\n"
-                              "[5628] c1 worker_unhealthy w3\n");
+    CHECK_TRACE(cluster->sim, "[5604] c1 worker_lost w3\n"
+                              "[5604] c1 migration_started p2 w3>w1@2 failover\n"
+                              "[5650] c1 migration_completed p2 w3>w1@2\n"
+                              "[5650] c1 worker_unhealthy w3\n");
     cluster_free(cluster);
 }
 
@@ -158,10 +158,10 @@ TEST(isolated_worker_fails_over_and_rejoins_without_pipelines)
     sim_run_ms(cluster->sim, 2000);
     sim_heal_all(cluster->sim);
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 3000));
-    CHECK_TRACE(cluster->sim, "[2469] c1 worker_lost w1\n"
-                              "[2469] c1 migration_started p0 w1>w2@2 failover\n"
-                              "[2529] c1 migration_completed p0 w1>w2@2\n"
-                              "[2529] c1 worker_unhealthy w1\n"
+    CHECK_TRACE(cluster->sim, "[2481] c1 worker_lost w1\n"
+                              "[2481] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[2550] c1 migration_completed p0 w1>w2@2\n"
+                              "[2550] c1 worker_unhealthy w1\n"
                               "[3546] c1 worker_recovered w1\n");
     cluster_free(cluster);
 }
@@ -240,10 +240,10 @@ TEST(drained_worker_hands_over_all_pipelines)
     CHECK(cluster_drain(cluster, "w1"));
     sim_run_ms(cluster->sim, 500);
     CHECK(cluster_is_converged(cluster));
-    CHECK_TRACE(cluster->sim, "[1541] c1 worker_draining w1\n"
-                              "[1545] c1 migration_started p0 w1>w2@2 drain\n"
-                              "[1612] c1 migration_completed p0 w1>w2@2\n"
-                              "[1612] c1 worker_drained w1\n");
+    CHECK_TRACE(cluster->sim, "[1543] c1 worker_draining w1\n"
+                              "[1547] c1 migration_started p0 w1>w2@2 drain\n"
+                              "[1604] c1 migration_completed p0 w1>w2@2\n"
+                              "[1604] c1 worker_drained w1\n");
     cluster_free(cluster);
 }
 
@@ -258,17 +258,17 @@ TEST(first_worker_to_return_after_a_total_outage_takes_over)
     uint64_t start_ms = sim_now_ms(cluster->sim);
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 2000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 500);
-    CHECK_TRACE(cluster->sim, "[1541] c1 worker_lost w2\n"
-                              "[1541] c1 placement_failed g/p1 w2@1\n"
-                              "[1542] c1 worker_lost w1\n"
-                              "[1542] c1 placement_failed g/p0 w1@1\n"
-                              "[6604] c1 worker_unhealthy w2\n"
-                              "[6606] c1 worker_unhealthy w1\n"
-                              "[7548] c1 worker_recovered w2\n"
-                              "[7553] c1 placement_assigned g/p1 w2@2\n"
-                              "[7553] c1 placement_assigned g/p0 w2@2\n"
-                              "[7593] c1 placement_running g/p0 w2@2\n"
-                              "[7614] c1 placement_running g/p1 w2@2\n");
+    CHECK_TRACE(cluster->sim, "[1544] c1 worker_lost w1\n"
+                              "[1544] c1 placement_failed g/p0 w1@1\n"
+                              "[1545] c1 worker_lost w2\n"
+                              "[1545] c1 placement_failed g/p1 w2@1\n"
+                              "[6604] c1 worker_unhealthy w1\n"
+                              "[6606] c1 worker_unhealthy w2\n"
+                              "[7551] c1 worker_recovered w2\n"
+                              "[7556] c1 placement_assigned g/p0 w2@2\n"
+                              "[7556] c1 placement_assigned g/p1 w2@2\n"
+                              "[7617] c1 placement_running g/p1 w2@2\n"
+                              "[7628] c1 placement_running g/p0 w2@2\n");
     cluster_free(cluster);
 }
 
