@@ -1029,7 +1029,7 @@ def test_run_logs_output_write_errors(tmp_path, broker):
     running.wait_line("state=running", 20)
     listener = Listener(broker, ["none"])
     listener.client.publish("in", b'{"value":1}', qos=1).wait_for_publish(10)
-    assert "connector=stdout" in running.wait_line("No space left on device", 20)
+    assert "stream=stdout total=1" in running.wait_line("No space left on device", 20)
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
     listener.close()

@@ -10,9 +10,8 @@
 #define ID_SHARED (MQTT_SUBSCRIPTION_EXCHANGE >> 1)
 #define ID_LEVELS_MAX 17u /* Keeps the shapes below ID_SHARED. */
 #define SWEPT_LEVELS_MAX 10u /* A topic with n levels matches 3 * 2^n - 1 filters. */
-#define SWEPT_BYTES_MAX \
-    (4u << 20) /* Limits the memory and requests that a device causes by repeating its messages. \
-                */
+/* Limits the memory and requests that a device causes by repeating its messages. */
+#define SWEPT_BYTES_MAX (4u << 20)
 #define FILTER_OVERHEAD_BYTES 64u
 #define COPIES_APART_MS 100u /* Without identifiers, only equal messages within this time raise a suspicion. */
 #define REASON_NO_SUBSCRIPTION 0x11
