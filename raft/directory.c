@@ -485,7 +485,7 @@ int replog_create(const char *path, uint32_t id, struct bytes state, uint64_t in
         return ERR_CONFLICT;
     }
     int rc = directory_open(&d, path, id, why);
-    set_state(&copy.loaded, d.node, "", state, index);
+    if (rc == 0) set_state(&copy.loaded, d.node, "", state, index);
     if (rc == 0) rc = log_copy_write(d.log_path, d.node, &copy.loaded, why);
     if (rc == 0) rc = directory_mark_used(&d, why);
     directory_close(&d);

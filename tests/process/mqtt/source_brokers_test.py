@@ -255,9 +255,9 @@ def test_identical_inputs_count_once_while_a_filter_is_widened_and_narrowed():
 
         def publish_before_unsubscribe(data):
             unsubscribe = re.search(rb"\xa2.\x03.", data, re.DOTALL)
-            if not unsubscribe:
+            if not unsubscribe or b"perun/unused" in data:  # The latter searches for stale filters.
                 return data
-            _, upstream = bridge.pairs[-1]
+            _, upstream = bridge.pairs[0]  # The later connections check the edits.
             upstream.sendall(data[: unsubscribe.start()])
             publish(1)
             return data[unsubscribe.start() :]

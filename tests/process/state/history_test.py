@@ -200,6 +200,8 @@ stream Silent = In.partition_by(tank).alarm(absent: 250ms).to(mq, topic: "out/si
     wait_until(lambda: [o["transition"] for o in plant.live("out/silent")[-3:]] == ["raised"] * 3, 60, "the alarms")
     count = len(plant.outputs)
     outputs, _ = plant.simulate("g/p", "--since", "1h")
+    if outputs[0].startswith("out/tick") and outputs[0] not in plant.outputs:
+        del outputs[0]  # The history begins a moment before the rule starts, and a period can end in between.
     wait_until(lambda: len(plant.outputs) >= len(outputs), 60, "the live outputs of the same period")
     assert len(outputs) >= count and outputs == plant.outputs[: len(outputs)]
 
