@@ -229,7 +229,7 @@ def suite_jobs(suite, build):
             return [Job(suite, build, {suite: [TESTS / "drills/run", "quick"]}, ["perun", "bench_load"])]
         case "ops":
             run = TESTS / "operations/run"
-            # Together, the seeds 2, 3 and 6 draw every step of tests/operations/changes.py.
+            # Together, the seeds 2, 3 and 6 draw every step of damage.py, and all of changes.py but mistype_connector.
             simulated = [run, "sim", "--steps", "15", "--keys", "100", "500"]
             # The deployment of this seed has every source and sink.
             real = [run, "processes", *"--seed 531 --fanout 3 --tls on --duration 30 --keys 500 --outage 5".split()]
