@@ -279,7 +279,9 @@ def instructions(name, count, is_traced):
         stub.stop()
         worker.process.terminate(60)
         profiles = [path.read_text() for path in cluster.folder.glob("counted-*")]
-        return max(int(re.search(r"^totals: (\d+)", text, re.M)[1]) for text in profiles if "channel_process" in text)
+        return max(
+            int(re.search(r"^totals: (\d+)", text, re.M)[1]) for text in profiles if "channel_on_message" in text
+        )
 
 
 def tracing(name, count):
