@@ -344,10 +344,13 @@ void stage_lose_large_event(struct pipeline *p, struct stage *stage, struct key 
     struct walk walk;
     struct effect effect = effect_of(stage->op);
     int64_t lost_ms = clock_later(p->scheduler.clock_ms, p->event_time != NULL ? p->event_time->newest_ms : 0);
+    /* The other marks would later spread downstream, and a crowded filter would mark other keys permanently. */
+    bool may_mark_stage =
+        effect.renewals == 0 && !effect.ends_when_idle && !losses_are_crowded(stage->store.losses, FOREVER_MS);
     stage->store.rejected++;
     if (!is_loss_harmful(p, stage, &key, lost_ms))
         record_loss(p, stage, &key, lost_ms);
-    else if (effect.renewals == 0 && !effect.ends_when_idle) /* Such marks would later spread downstream. */
+    else if (may_mark_stage)
         (void)mark_stage(begin_walk(&walk, p), stage, &key, lost_ms);
 }
 /* An input with a large key leaves no mark, because many of them would fill the filter of keys. */

@@ -340,6 +340,14 @@ def test_large_events_in_a_reorder_buffer_do_not_force_the_watermark(tmp_path):
     assert "watermark_forced" not in report
 
 
+def test_many_evictions_from_a_running_aggregate_mark_no_other_key(tmp_path):
+    events = [{"ts": n, "dev": -1 - n, "s": "x" * 5000} for n in range(3000)]
+    events += [{"ts": 3000, "dev": n, "s": "ok"} for n in range(50)]
+    program = SOURCES["arrival"] + KEYED + ".aggregate(dev, s: last(s)).where(dev >= 0)"
+    results, _ = simulate(tmp_path, program, events, "--state-budget", "1MiB")
+    assert [(r["dev"], "_incomplete" in r) for r in results] == [(n, False) for n in range(50)]
+
+
 def test_only_outliers_are_evicted_from_a_reorder_buffer(tmp_path):
     program = SOURCES["event"].replace("ts)", "ts, allowed_lateness: 1m)") + KEYED + ".window(1)" + SUMS
     large = [{"ts": 100 + n, "dev": 99, "v": 1, "pad": "x" * 20000} for n in range(70)]
