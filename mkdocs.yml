@@ -82,6 +82,7 @@ nav:
           - reference/vpl/diagnostics.md
           - reference/vpl/limits.md
           - reference/vpl/examples.md
+          - reference/vpl/compatibility.md
       - REST API:
           - reference/api/README.md
           - reference/api/objects.md

@@ -44,9 +44,8 @@ export function highlight(text) {
 }
 
 export const OPERATORS =
-  `from where to emit select window aggregate partition_by having distinct changed debounce throttle alarm
-  delay limit first lookup on within strict once not filter tap
-  print log process allowed_lateness unnest watermark context`.split(/\s+/);
+  `from where to emit select window aggregate partition_by distinct changed debounce throttle alarm
+  delay limit lookup on within strict once not tap print log process unnest`.split(/\s+/);
 
 // Returns completions as [word, text to insert]. It suggests operators after a dot, and connectors after ".from(" or
 // ".to(". There are no suggestions in strings, in comments or in the middle of a word.

@@ -361,10 +361,7 @@ static enum vpl_kind check_function_call(struct checker *c, struct scope *scope,
 static void unknown_function(struct checker *c, const struct expr *call)
 {
     struct suggest suggest = suggest_start(c->front, call->name);
-    for (uint32_t i = 0; i < BUILTIN_COUNT; i++) suggest_offer(&suggest, text_of(builtin_infos[i].name));
-#define X(builtin, alias) suggest_offer(&suggest, TEXT(alias));
-#include "common/vpl/program/builtin_aliases.def"
-#undef X
+    for (uint32_t i = 0; i < BUILTIN_COUNT; i++) suggest_offer_standard(&suggest, builtin_infos[i].name);
     check_suggest_keys(&suggest, &c->functions);
     const char *equivalent = suggest_equivalent(FOREIGN_FUNCTION, call->name),
                *hint = equivalent != NULL ? equivalent : check_aggregate_hint(c, call->name);
@@ -945,10 +942,11 @@ static void check_assignment(struct checker *c, const struct global_decl *global
     if (info == NULL) {
         struct suggest suggest = suggest_start(c->front, global->name.text);
         check_suggest_keys(&suggest, &c->globals);
-        report(c->front, E040, global->name.at, suggest_hint(c->front, &suggest, "declare it with `var`"),
+        report(c->front, E040, global->name.at, suggest_hint(c->front, &suggest, "declare it with `let`"),
                "`%.*s` is not declared", TEXT_ARGS(global->name.text));
     } else if (!info->decl->is_var || !info->is_initialized) {
-        report(c->front, E040, global->name.at, info->decl->is_var ? "move the assignment after the declaration" : NULL,
+        report(c->front, E040, global->name.at,
+               info->decl->is_var ? "move the assignment after the declaration" : "declare a new global with `let`",
                "cannot assign to `%.*s`", TEXT_ARGS(global->name.text));
     }
 }

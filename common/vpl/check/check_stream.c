@@ -770,7 +770,7 @@ static void unknown_operator(struct checker *c, const struct op *op)
     }
     suggest_offer(&suggest, TEXT("from"));
     for (uint32_t i = 0; operator_info_at(i) != NULL; i++)
-        if (operator_info_at(i)->is_supported) suggest_offer(&suggest, text_of(operator_info_at(i)->name));
+        if (operator_info_at(i)->is_supported) suggest_offer_standard(&suggest, operator_info_at(i)->name);
     report(c->front, E021, op->name.at, hint != NULL ? hint : suggest_hint(c->front, &suggest, NULL),
            "unknown operator `%.*s`", TEXT_ARGS(op->name.text));
 }

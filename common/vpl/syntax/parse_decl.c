@@ -559,7 +559,7 @@ static bool reject_misspelled_keyword(struct parser *p)
     if (text_is(first->text, "SELECT") || text_is(first->text, "select"))
         return !parser_fail(p, "a declaration", "write `stream X = Event.where(condition).select(name, ...)`");
     struct suggest suggest = suggest_start(p->front, first->text);
-    for (uint32_t i = 0; i < ARRAY_COUNT(declarations); i++) suggest_offer(&suggest, text_of(declarations[i].word));
+    for (uint32_t i = 0; i < ARRAY_COUNT(declarations); i++) suggest_offer_standard(&suggest, declarations[i].word);
     if (suggest.nearest.best.length == 0) return false;
     parser_fail(p, "a declaration", suggest_hint(p->front, &suggest, NULL));
     return true;

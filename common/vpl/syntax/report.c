@@ -291,6 +291,16 @@ void suggest_offer(struct suggest *suggest, struct text candidate)
     if (suggest->is_over_budget) suggest->nearest.best = TEXT("");
 }
 
+void suggest_offer_standard(struct suggest *suggest, const char *name)
+{
+    static const char *const compatibility_spellings[] = {"filter",           "having",  "first",  "watermark",
+                                                          "allowed_lateness", "context", "config", "type",
+                                                          "coalesce",         "if_null", "is_null"};
+    for (size_t i = 0; i < ARRAY_COUNT(compatibility_spellings); i++)
+        if (strcmp(name, compatibility_spellings[i]) == 0) return;
+    suggest_offer(suggest, text_of(name));
+}
+
 const char *suggest_hint(struct front *front, const struct suggest *suggest, const char *otherwise)
 {
     if (suggest->nearest.best.length == 0) return otherwise;

@@ -103,6 +103,8 @@ const char *suggest_equivalent(enum foreign_name_context where, struct text word
 
 struct suggest suggest_start(struct front *front, struct text wanted);
 void suggest_offer(struct suggest *suggest, struct text candidate);
+/* Offers the name of an operator, function or declaration, unless it is accepted only for compatibility. */
+void suggest_offer_standard(struct suggest *suggest, const char *name);
 #define SUGGESTION_PREFIX "did you mean `"
 /* Returns "did you mean `X`?", or `otherwise` if no candidate is similar enough. */
 const char *suggest_hint(struct front *front, const struct suggest *suggest, const char *otherwise);

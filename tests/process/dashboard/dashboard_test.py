@@ -584,7 +584,8 @@ def test_editor_preserves_passwords_and_offers_completions(deployed, page):
     built = re.findall(
         r'^X\(\w+, "(\w+)", \w+, true,', (ROOT / "common/vpl/syntax/operator_names.def").read_text(), re.M
     )
-    assert sorted(page.run("import('./vpl.js').then(vpl => vpl.OPERATORS)")) == sorted([*built, "from"])
+    standard = set(built) - {"filter", "having", "first", "watermark", "allowed_lateness", "context"}
+    assert sorted(page.run("import('./vpl.js').then(vpl => vpl.OPERATORS)")) == sorted([*standard, "from"])
     assert page.problems == []
 
 

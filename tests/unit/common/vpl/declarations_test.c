@@ -36,7 +36,8 @@ TEST(only_var_globals_can_be_assigned)
     CHECK_CODES("const a = 1\na := 2", "E040 2:1");
     CHECK_CODES("a := 2\nvar a = 1", "E040 1:1");
     CHECK_CODES("abcdef := 2", "E040 1:1");
-    CHECK_STR(messages_of("let a = 1\na := 2"), "f:2:1: error E040: cannot assign to `a` (declare it with `var`)\n");
+    CHECK_STR(messages_of("let a = 1\na := 2"),
+              "f:2:1: error E040: cannot assign to `a` (declare a new global with `let`)\n");
 }
 
 TEST(globals_cannot_read_events)
