@@ -496,7 +496,7 @@ static bool check_program(struct site *site, int *exit_code)
 {
     OWNED(program_file) file = {0};
     struct pipeline_options pipeline = {0};
-    struct vpl_options vpl = {.mode = VPL_RUN};
+    struct vpl_options vpl = {.mode = VPL_RUN, .was_accepted = !site->is_new}; /* The coordinator checks it again. */
     *exit_code = EXIT_FAILED;
     if (site->path == NULL)
         program_file_compile(&file, "-c", text_builder_view(&site->text), &vpl, &pipeline);

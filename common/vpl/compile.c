@@ -177,10 +177,11 @@ static struct program *compile(struct front *front)
     struct program *program = emit_run(front, ast);
     check_expected_keys(front, ast, program);
     check_alarm_sinks(front, program);
-    if (front->errors > 0) {
+    if (front->errors > 0 || (front->new_errors > 0 && !front->options->was_accepted)) {
         program_free(program);
         return NULL;
     }
+    program->new_error = report_first_new_error(front, &program->arena);
     program_pair_windows(program);
     warn_of_feedback(front, ast, program);
     warn_of_mismatches(front, ast, program);

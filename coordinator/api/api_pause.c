@@ -67,6 +67,7 @@ static void respond_notes(struct request *req)
     const struct group *group = find_subject(req, &selected);
     if (group == NULL) return;
     struct vpl_options options = compile_options(control, &arena);
+    options.was_accepted = true;
     struct json_writer *w = request_json(req);
     json_begin_array(w);
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {

@@ -410,6 +410,7 @@ static struct program *compile_deployed(const struct spec_pipeline *deployed, st
     OWNED(arena) arena = {0};
     struct program *program = NULL;
     options.bundle = spec_bundle(&deployed->files, &arena);
+    options.was_accepted = true;
     return vpl_compile(&program, text_of(deployed->source), &options, &ignored) == 0 ? program : NULL;
 }
 
@@ -663,14 +664,38 @@ static struct vpl_options options_for(const struct spec_pipeline *pipeline, cons
     return own;
 }
 
-static int compile_pipeline(struct compiled *out, uint32_t at, struct spec *spec, const struct vpl_options *options,
-                            struct json_writer *warnings, struct compile_failure *why, struct program **out_program)
+static bool has_same_source(const struct spec *spec, const struct spec_pipeline *pipeline)
+{
+    const struct spec_pipeline *stored = spec_pipeline_find(spec, text_of(pipeline->name));
+    return stored != NULL && strcmp(stored->source, pipeline->source) == 0;
+}
+
+/* True if the pipeline has this program now, or in a version to which it can be rolled back. `group` may be NULL. */
+static bool is_stored(const struct group *group, const struct spec_pipeline *pipeline)
+{
+    bool is_found = group != NULL && has_same_source(group->spec, pipeline);
+    for (uint32_t i = 0; group != NULL && !is_found && i < group->versions.count; i++) {
+        struct spec *version = spec_of_normal_form(text_of(group->versions.items[i].spec));
+        is_found = has_same_source(version, pipeline);
+        spec_free(version);
+    }
+    return is_found;
+}
+
+static int compile_pipeline(struct compiled *out, uint32_t at, struct spec *spec, const struct group *group,
+                            const struct vpl_options *options, struct json_writer *warnings,
+                            struct compile_failure *why, struct program **out_program)
 {
     struct spec_pipeline *pipeline = &spec->pipelines.items[at];
     struct program *program = NULL;
     OWNED(diag_list) list = {0};
     struct vpl_options own = options_for(pipeline, options, &out->arena);
     int rc = compile_program(&program, text_of(pipeline->source), &own, &list);
+    if (rc != 0 && is_stored(group, pipeline)) {
+        diag_list_free(&list);
+        own.was_accepted = true;
+        rc = compile_program(&program, text_of(pipeline->source), &own, &list);
+    }
     const char *conflict = rc == 0 ? feed_conflict(pipeline, program) : NULL;
     const char *unshared = rc == 0 ? reads_describe(pipeline, program) : NULL;
     if (rc != 0) {
@@ -798,7 +823,7 @@ int compile_group(struct compiled *out, const struct control *control, struct sp
     if (rc == 0) rc = check_shard_numbers(control, spec, why);
     json_begin_array(&w);
     for (uint32_t i = 0; rc == 0 && i < spec->pipelines.count; i++)
-        rc = compile_pipeline(out, i, spec, &options, &w, why, &programs[i]);
+        rc = compile_pipeline(out, i, spec, control_group(control, spec->name), &options, &w, why, &programs[i]);
     if (rc == 0) rc = assign_feeds(control, spec, why);
     for (uint32_t i = 0; rc == 0 && i < spec->pipelines.count; i++)
         describe_update(out, control, spec, i, &options,

@@ -202,6 +202,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: state_split; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunstatesplit
+      - alert: PerunProgramOutdated
+        expr: max by (group, pipeline) (perun_cluster_condition{type="program_outdated"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline's program has an error that an earlier version of perun did not report."
+          runbook: docs/operations/runbooks.md#perunprogramoutdated
       - alert: PerunGuaranteeWeakened
         expr: max by (group, pipeline) (perun_cluster_condition{type="guarantee_weakened"}) > 0
         for: 0s

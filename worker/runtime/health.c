@@ -368,6 +368,9 @@ static void check_fields(struct instance *instance)
         if (field_watch_describe(instance->pipeline, problem, &field))
             condition_observe(instance, types[problem], NULL, "%s", text_builder_cstr(&field));
     }
+    const struct program_new_error *error = &instance->program->new_error;
+    if (error->message != NULL)
+        condition_observe(instance, CONDITION_PROGRAM_OUTDATED, error->hint, "%s", error->message);
     const struct program_split_state *split = &instance->program->split_state;
     if (split->name != NULL && instance->partition_replicas > 1)
         condition_observe(instance, CONDITION_STATE_SPLIT, NULL,

@@ -773,6 +773,11 @@ struct program_split_state { /* A stateful operator that is not keyed by vpl_opt
     uint32_t line;
 };
 
+struct program_new_error { /* An error that is tolerated because of vpl_options.was_accepted. */
+    const char *message; /* Includes the code and the line. NULL if there is no such error. */
+    const char *hint;
+};
+
 struct program {
     const struct instruction *instructions;
     uint32_t instructions_count;
@@ -810,6 +815,7 @@ struct program {
     uint32_t metrics_count;
     struct state_manifest manifest;
     struct program_split_state split_state; /* The first such operator. It is an error with several replicas. */
+    struct program_new_error new_error; /* The first such error. */
     bool has_dotted_topics, has_slashed_topics; /* The separators of the sources' topic levels. */
     bool has_alarms;
     bool reads_attributes; /* A sink uses the key or the zone of its outputs. */
@@ -862,7 +868,7 @@ struct vpl_options {
     uint32_t shards_count;
     const char *own_shard; /* If this is a topic filter, the sources of events are restricted to it. May be NULL. */
     /* True if a coordinator, possibly of an older version, already accepted the program. Unknown parameters are then
-     * ignored. */
+     * ignored, and errors that were added since are warnings. */
     bool was_accepted;
     /* Also compile the individual clauses of conditions, to explain why an event was filtered out. */
     bool has_clauses;

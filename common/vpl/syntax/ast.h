@@ -386,6 +386,7 @@ struct op {
     enum op_kind kind;
     struct name name; /* The operator name. For `->`, only the position is set. */
     struct program_span span;
+    uint32_t from, to; /* Byte range in the source, including the `.` or `->`. */
     struct name as; /* The event type in `.emit as Type(...)`. */
     struct arg_list args;
     bool copies_all_fields; /* True if a select or emit copies all input fields (`*`) before adding `args`. */

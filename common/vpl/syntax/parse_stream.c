@@ -263,7 +263,7 @@ static struct program_span span_from(const struct parser *p, struct position at)
 static bool parse_ops(struct parser *p, struct stream_decl *stream)
 {
     for (;;) {
-        struct op op = {0};
+        struct op op = {.from = parser_peek(p)->from};
         struct position at = parser_peek(p)->at;
         if (parser_is(p, TOKEN_ARROW)) {
             if (!parse_arrow_op(p, &op)) return false;
@@ -275,6 +275,7 @@ static bool parse_ops(struct parser *p, struct stream_decl *stream)
         if (!parser_check_limit(p, at, stream->ops.count, LIMIT_VPL_OPERATORS_MAX, "operators in this stream"))
             return false;
         op.span = span_from(p, at);
+        op.to = p->tokens.items[p->at - 1].to;
         PUSH(p->front, &stream->ops, op);
     }
 }

@@ -6,12 +6,14 @@
 
 #include "common/base/utf8.h"
 
+enum code_severity { CODE_ERROR, CODE_NEW_ERROR, CODE_WARNING };
+
 static const struct {
     const char *name;
-    enum diag_severity severity;
+    enum code_severity severity;
     const char *hint;
 } codes[CODE_COUNT] = {
-#define X(code, severity, hint) {#code, DIAG_##severity, hint},
+#define X(code, severity, hint) {#code, CODE_##severity, hint},
 #include "common/vpl/syntax/diagnostics.def"
 #undef X
 };
@@ -47,11 +49,11 @@ static uint32_t insertion_index(const struct front *front, struct position at)
 
 /* Chooses the finding to drop from a full list: the last warning, or else the last error. Returns findings_count if the
  * new finding should be dropped. */
-static uint32_t choose_dropped(const struct front *front, enum diag_severity severity, uint32_t place)
+static uint32_t choose_dropped(const struct front *front, enum code_severity severity, uint32_t place)
 {
     uint32_t warnings_end = front->findings_count;
-    while (warnings_end > 0 && codes[front->findings[warnings_end - 1].code].severity == DIAG_ERROR) warnings_end--;
-    bool is_kept = severity == DIAG_ERROR ? warnings_end > 0 || place < front->findings_count : place < warnings_end;
+    while (warnings_end > 0 && codes[front->findings[warnings_end - 1].code].severity != CODE_WARNING) warnings_end--;
+    bool is_kept = severity != CODE_WARNING ? warnings_end > 0 || place < front->findings_count : place < warnings_end;
     if (!is_kept) return front->findings_count;
     return (warnings_end > 0 ? warnings_end : front->findings_count) - 1;
 }
@@ -78,7 +80,8 @@ static bool append_loop_values(const struct front *front, uint32_t index, struct
 void report(struct front *front, enum code code, struct position at, const char *hint, const char *format, ...)
 {
     uint32_t place = insertion_index(front, at);
-    front->errors += codes[code].severity == DIAG_ERROR;
+    front->errors += codes[code].severity == CODE_ERROR;
+    front->new_errors += codes[code].severity == CODE_NEW_ERROR;
     if (is_repeated(front, code, at, place)) return;
     if (front->findings_count == ARRAY_COUNT(front->findings)) {
         uint32_t dropped_index = choose_dropped(front, codes[code].severity, place);
@@ -134,16 +137,31 @@ static void mark_word(struct diag *diag, struct text source)
 
 void report_finish(struct front *front, struct text written, struct diag_list *why)
 {
-    uint32_t errors = why->errors + front->errors;
+    bool is_strict = !front->options->was_accepted;
+    uint32_t errors = why->errors + front->errors + (is_strict ? front->new_errors : 0);
     for (uint32_t i = 0; i < front->findings_count; i++) {
         const struct finding *found = &front->findings[i];
-        struct diag *diag = diag_add(why, codes[found->code].severity, codes[found->code].name, found->at.line,
+        enum code_severity severity = codes[found->code].severity;
+        bool is_error = severity == CODE_ERROR || (severity == CODE_NEW_ERROR && is_strict);
+        struct diag *diag = diag_add(why, is_error ? DIAG_ERROR : DIAG_WARNING, codes[found->code].name, found->at.line,
                                      found->at.column, found->hint, "%s", found->message);
         diag->file = front_file(front, found->at);
         if (found->at.origin == 0) mark_word(diag, written);
     }
     why->errors = errors;
     why->dropped += front->dropped;
+}
+
+struct program_new_error report_first_new_error(struct front *front, struct arena *arena)
+{
+    for (const struct finding *found = front->findings; found < front->findings + front->findings_count; found++) {
+        if (codes[found->code].severity != CODE_NEW_ERROR) continue;
+        const char *message =
+            front_format(front, "%s on line %u: %s", codes[found->code].name, found->at.line, found->message);
+        return (struct program_new_error){arena_text(arena, text_of(message)).data,
+                                          arena_text(arena, text_of(found->hint)).data};
+    }
+    return (struct program_new_error){0};
 }
 
 void *front_grow(struct front *front, void *items, uint32_t count, size_t size_bytes)
@@ -162,6 +180,44 @@ const char *front_format(struct front *front, const char *format, ...)
     text_append_format_list(&built, format, args);
     va_end(args);
     return arena_strndup(&front->arena, text_builder_cstr(&built), built.length);
+}
+
+/* ---- Corrected lines ---- */
+
+const char *front_source(struct front *front, uint32_t from, uint32_t to)
+{
+    return arena_strndup(&front->arena, front->source.data + from, to - from);
+}
+
+/* Appends VPL code without its comments, and with single spaces between its tokens. */
+static void append_as_one_line(struct text_builder *out, const char *code)
+{
+    for (const char *c = code; *c != '\0';) {
+        const char *start = c;
+        while (isspace((uint8_t)*c) || *c == '#' || strncmp(c, "/*", 2) == 0) {
+            const char *end = *c == '/' ? strstr(c + 2, "*/") : NULL;
+            c = end != NULL ? end + 2 : isspace((uint8_t)*c) ? c + 1 : c + strcspn(c, "\n");
+        }
+        if (*c == '\0') return;
+        if (c > start && start > code) text_append_char(out, ' ');
+        start = c++;
+        if (*start == '"')
+            while (*c != '\0' && *c++ != *start) c += c[-1] == '\\' && *c != '\0';
+        text_append(out, text_slice(start, (size_t)(c - start)));
+    }
+}
+
+const char *front_corrected(struct front *front, uint32_t from, uint32_t to, const char *replacement)
+{
+    /* Further errors are rarely shown, and a long line with many of them would take quadratic time. */
+    if (front->errors + front->new_errors > 2 * LIMIT_VPL_DIAGNOSTICS_MAX) return "";
+    OWNED(text_builder) line = {0};
+    uint32_t start = from, end = to;
+    while (start > 0 && front->source.data[start - 1] != '\n') start--;
+    while (end < front->source.length && front->source.data[end] != '\n') end++;
+    append_as_one_line(&line, front_format(front, "%s%s%s", front_source(front, start, from), replacement,
+                                           front_source(front, to, end)));
+    return front_format(front, "write `%s`", text_builder_cstr(&line));
 }
 
 /* ---- Rendering diagnostics with a source excerpt ---- */

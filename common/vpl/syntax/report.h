@@ -62,6 +62,7 @@ struct front {
     struct finding findings[LIMIT_VPL_DIAGNOSTICS_MAX];
     uint32_t findings_count;
     uint32_t errors; /* Total number of errors, including those dropped from `findings`. */
+    uint32_t new_errors; /* Likewise for NEW_ERROR. These are counted separately, because they stop no pass. */
     uint32_t dropped;
     uint32_t suggest_work; /* Work spent on name suggestions, limited by WORK_MAX in report.c. */
 };
@@ -75,6 +76,14 @@ void report(struct front *front, enum code code, struct position at, const char 
 uint32_t front_file(const struct front *front, struct position at);
 /* Describes `at` for a diagnostic located at `from`. Returns "line 3", or "line 3 of lib.vpl" if the files differ. */
 const char *front_line(struct front *front, struct position at, struct position from);
+
+/* Returns "write `LINE`", where LINE is the source line with bytes [from, to) of front->source replaced. The range may
+ * be empty or span several lines. The result is a single line without comments. */
+const char *front_corrected(struct front *front, uint32_t from, uint32_t to, const char *replacement);
+/* Returns bytes [from, to) of front->source as a string. */
+const char *front_source(struct front *front, uint32_t from, uint32_t to);
+/* Returns the first NEW_ERROR, with its strings in `arena`. The result is zeroed if there is none. */
+struct program_new_error report_first_new_error(struct front *front, struct arena *arena);
 
 /* Adds the buffered diagnostics to `why` in position order. `written` is the source before expansion. */
 void report_finish(struct front *front, struct text written, struct diag_list *why);
