@@ -76,6 +76,7 @@ static struct effect effect_of(const struct program_operator *op)
     switch (op->kind) {
     case OPERATOR_WINDOW: return op->window->is_time_weighted ? weighted_effect(op->window) : window_effect(op->window);
     case OPERATOR_DELAY: return (struct effect){.length_ms = op->number};
+    case OPERATOR_REORDER: return (struct effect){0};
     case OPERATOR_PREV: return prev_effect(op->prev);
     case OPERATOR_CHANGED: return changed_effect(op->changed);
     case OPERATOR_DISTINCT:
@@ -117,6 +118,7 @@ static bool is_keyed_by_partition(const struct program_operator *op)
     switch (op->kind) {
     case OPERATOR_WINDOW: return op->window->group.code.count == 0 && op->window->kind != PROGRAM_WINDOW_LATEST;
     case OPERATOR_PREV:
+    case OPERATOR_REORDER:
     case OPERATOR_CHANGED:
     case OPERATOR_LIMIT:
     case OPERATOR_ALARM:

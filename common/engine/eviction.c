@@ -187,10 +187,11 @@ void eviction_run(struct pipeline *p, enum eviction_purpose purpose)
 {
     if (p->budget.waits.bytes[purpose] > 0) return;
     OWNED(bytes_buffer) list = {0};
+    size_t target_bytes = p->budget.limit_bytes * target_percents[purpose] / 100;
+    tables_evict_versions(p, target_bytes);
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) list_candidates(p, i, purpose, &list);
     struct candidate *candidates = (void *)list.data;
     size_t count = list.length / sizeof *candidates;
-    size_t target_bytes = p->budget.limit_bytes * target_percents[purpose] / 100;
     if (count > 0) qsort(candidates, count, sizeof *candidates, compare_candidates);
     struct work_mark mark = work_mark(&p->vm.work);
     for (size_t i = 0; i < count && p->budget.used_bytes > target_bytes; i++) {

@@ -1,6 +1,8 @@
 /* Frees operator state by evicting stored events, largest first, before the budget rejects keys or forces the
  * watermark.
  *
+ * The past versions of table rows go first.
+ *
  * An alarm can lose a stored event of any size, because its state does not depend on it. Other operators lose only
  * large events or values. Where possible, these are first reduced to the fields that the program names.
  *

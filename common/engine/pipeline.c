@@ -46,6 +46,7 @@ static const struct operator_class *class_of(const struct program_operator *op)
     case OPERATOR_MATCH: return &match_class;
     case OPERATOR_JOIN: return &join_class;
     case OPERATOR_LOOKUP: return op->lookup->input == PROGRAM_NONE ? NULL : &lookup_class;
+    case OPERATOR_REORDER: return &reorder_class;
     case OPERATOR_TIMER: return &timer_class;
     default: return NULL;
     }
@@ -74,7 +75,8 @@ static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream,
     if (stage->class == NULL) return;
     add_stateful_stage(p, stage);
     /* An update can remove a window's last ordered call while events are waiting, so every window has a buffer. */
-    if (p->event_time == NULL || (stage->timing.order != TIMING_ORDERED && op->kind != OPERATOR_WINDOW)) return;
+    bool may_wait = stage->timing.order == TIMING_ORDERED || stage->timing.waits_for_watermark;
+    if (p->event_time == NULL || (!may_wait && op->kind != OPERATOR_WINDOW)) return;
     ordering_create(stage);
     add_stateful_stage(p, &stage->ordering->buffer);
     add_stateful_stage(p, &stage->ordering->clocks);

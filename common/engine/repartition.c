@@ -4,6 +4,7 @@
 
 #include "common/base/partition.h"
 #include "common/vpl/program/program_key.h"
+#include "common/engine/operators/retained_event.h"
 #include "common/engine/time/ordering.h"
 
 uint32_t replica_of_value(struct value value, uint32_t replicas)
@@ -69,6 +70,30 @@ static int owns_key(const struct pipeline *p, const struct selector *selector, s
     return 0;
 }
 
+/* A waiting event whose key does not determine its shard goes where its message would go. */
+static bool owns_event(struct pipeline *p, const struct selector *selector, const struct cell *cell)
+{
+    struct work *work = &p->vm.work;
+    struct text topic, name, rest;
+    struct event event;
+    uint32_t count;
+    (void)text_cut(retained_text(&cell->head[RETAINED_EVENT_TOPIC]), '\0', &topic, &rest);
+    struct value value = key_topic_whole(topic);
+    if (selector->share.kind == SHARD_HASH && p->partition.field != PROGRAM_NONE) {
+        work_begin(work);
+        const struct value_member *fields =
+            retained_event_get(p, cell->head, &event) ? event_fields(work, &event, &count) : NULL;
+        value = fields == NULL ? value_null() : value_map(fields, count);
+        for (rest = text_of(p->options.partition_key); rest.length > 0;) {
+            (void)text_cut(rest, '.', &name, &rest);
+            value = value.kind == VALUE_MAP ? value_member(work, value, name) : value_null();
+        }
+    } else if (selector->share.kind == SHARD_HASH && p->partition.level != PARTITION_WHOLE_TOPIC) {
+        value = key_topic_level(p->program, topic, p->partition.level);
+    }
+    return owns_value(p, selector, PARTITION_WHOLE_TOPIC, value);
+}
+
 bool repartition_owns_key(const struct pipeline *p, const struct stage *stage, struct pipeline_share share,
                           struct key key)
 {
@@ -92,6 +117,8 @@ int repartition_write(struct pipeline *p, const struct stage *stage, struct stor
         struct key key = cell_key(&stage->store, cells[i]);
         bool is_owned, is_known = !ordering_is_buffer(stage) && store_find(imported, key) != NULL;
         rc = owns_key(p, &selector, ordering_is_buffer(stage) ? ordering_key(p, cells[i]) : key, &is_owned);
+        if (ordering_is_buffer(stage) && selector.count == 0 && share.kind != SHARD_NONE)
+            is_owned = owns_event(p, &selector, cells[i]);
         if (is_owned && !is_known) cells[owned_count++] = cells[i];
         *has_conflict |= is_owned && is_known && !is_shared;
         if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);

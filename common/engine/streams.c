@@ -740,6 +740,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_LIMIT:
         case OPERATOR_PREV:
         case OPERATOR_DELAY:
+        case OPERATOR_REORDER:
         case OPERATOR_CHANGED:
         case OPERATOR_DEBOUNCE:
         case OPERATOR_THROTTLE:

@@ -113,6 +113,7 @@ struct event_time { /* State of a program whose sources use `time:`. */
     int64_t target_ms; /* The watermark, to which the clock advances. Initially WATERMARK_NONE. */
     int64_t newest_ms; /* The newest event time that the pipeline has accepted. */
     uint64_t arrivals; /* Number of events that have entered a reorder buffer. */
+    uint64_t released; /* While a reorder buffer releases an event, its position among those, from 1. Otherwise 0. */
     bool is_behind; /* The clock paused before target_ms. See pipeline_options.outputs_per_advance. */
     struct outages outages; /* Recorded only if the program has alarms. */
     bool has_element_times; /* An operator can derive events with times of their own from one input. */
@@ -154,6 +155,7 @@ struct current_event {
     struct emission **emitted_end; /* Tail of the list of events emitted by the running `.process`. */
     uint32_t emitted; /* Number of events emitted by the running `.process`. */
     uint32_t input; /* Index of the stream input that delivered the event. */
+    bool has_element_time; /* The event has its time from .unnest. */
     bool is_incomplete; /* The event is derived from state that may have missed an event. */
     bool is_result; /* A stateful operator has emitted the event, or one from which it is derived. */
 };
@@ -449,9 +451,15 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
 /* The following functions take the stage of a lookup. */
 const struct store *lookup_rows(const struct stage *stage);
 bool lookup_is_complete(const struct stage *stage); /* False while the table has to be loaded. */
-/* Sets out->row and out->has_parts from a cell of lookup_rows(). */
+/* Sets out->row and out->has_parts from the newest version in a cell of lookup_rows(). */
 void lookup_read_row(struct pipeline *p, const struct stage *stage, const struct cell *row,
                      struct event_lookup_result *out);
+/* Sets out->row and out->has_parts from the version that applies at `time_ms`, for a key of lookup_rows(). Returns
+ * false and leaves *out unchanged if there is no such row. Does not change the state. */
+bool lookup_row_at(struct pipeline *p, const struct stage *stage, struct key key, int64_t time_ms,
+                   struct event_lookup_result *out);
+/* Returns the time of the first change of that row after `time_ms`, or STORE_NEVER. Does not change the state. */
+int64_t lookup_next_change_ms(const struct stage *stage, struct key key, int64_t time_ms);
 /* Returns the row for the partition key of an alarm with `expect`, or NULL. Does not change the state. */
 const struct cell *lookup_find_expected(struct pipeline *p, struct stage *stage, struct key partition);
 /* Returns a component of such a partition key, or null. */
@@ -467,7 +475,9 @@ void tables_delete_topic(struct pipeline *p);
 void tables_load_deletion(struct pipeline *p, enum table_scope scope); /* Applies a tombstone that a load has read. */
 /* Prepares a restored table for a new load after an upstream edit. Keeps only the rows that a load cannot supply. */
 void table_unload(struct pipeline *p, struct stage *stage);
-uint32_t table_rows_count(struct store *store);
+/* Removes past versions of rows until the state is at most `target_bytes`. */
+void tables_evict_versions(struct pipeline *p, size_t target_bytes);
+uint32_t table_rows_count(struct store *store); /* Includes the deleted rows that still have past versions. */
 bool tables_have_rows_of(const struct pipeline *p, uint32_t source); /* True if the source feeds a non-empty table. */
 /* True if every replica stores the same state in this stage. */
 static inline bool stage_is_replicated(const struct stage *stage)
@@ -649,5 +659,6 @@ extern const struct operator_class window_class, distinct_class, limit_class, pr
     throttle_class, match_class;
 extern const struct operator_class join_class, lookup_class, timer_class, alarm_class;
 extern const struct operator_class latest_class, delay_class; /* Defined in latest.c and delay.c. */
+extern const struct operator_class reorder_class; /* Defined in ordering.c. Its reorder buffer is its only state. */
 /* VM callback for print(). */
 void stream_print_values(void *pipeline, const struct value *args, uint32_t args_count);

@@ -84,7 +84,7 @@ static bool passes_events_unchanged(enum operator_kind kind)
     return kind == OPERATOR_WHERE || kind == OPERATOR_PARTITION_BY || kind == OPERATOR_DISTINCT ||
            kind == OPERATOR_LIMIT || kind == OPERATOR_PREV || kind == OPERATOR_CHANGED || kind == OPERATOR_DEBOUNCE ||
            kind == OPERATOR_THROTTLE || kind == OPERATOR_TO || kind == OPERATOR_PRINT || kind == OPERATOR_LOG ||
-           kind == OPERATOR_TAP || kind == OPERATOR_LOOKUP || kind == OPERATOR_DELAY;
+           kind == OPERATOR_TAP || kind == OPERATOR_LOOKUP || kind == OPERATOR_DELAY || kind == OPERATOR_REORDER;
 }
 
 /* Follows the source's events until they are replaced, or mixed with events that may have other fields. */

@@ -4,6 +4,7 @@
 
 #include "common/base/partition.h"
 #include "common/engine/operators/alarm.h"
+#include "common/engine/operators/row_versions.h"
 
 /* ---- Keys ---- */
 /* True if the component comes from the topic or a header, so that it is always a string. */
@@ -83,7 +84,7 @@ bool alarm_expects(struct pipeline *p, struct stage *stage, struct key key, bool
 /* ---- Rows ---- */
 static void watch_row(struct pipeline *p, struct stage *stage, const struct cell *row, int64_t now_ms)
 {
-    struct key key = key_of_row(p, stage, row);
+    struct key key = version_is_deletion(row->head) ? (struct key){0} : key_of_row(p, stage, row);
     if (key_is_set(key) && is_own_key(p, stage, key)) alarm_watch(p, stage, key, now_ms);
 }
 

@@ -1,25 +1,18 @@
 /* Lookup tables and the .lookup operator.
  *
  * All lookups with the same source and key fields share one table. Its rows are the state of the first of these
- * lookups. A table stores whole rows, so its state does not depend on the fields that the program reads. */
+ * lookups. A table stores whole rows, so its state does not depend on the fields that the program reads.
+ * Rows with `time:` have several versions (row_versions.h). */
 
 #include "common/base/mem.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/time/time_field.h"
-#include "common/engine/store/topic_index.h"
+#include "common/engine/operators/row_versions.h"
 #include "common/engine/diagnose/cell_view.h"
 
-/* The values of a row's cell. For a file, ROW_FIELDS is an index into program_table.rows. */
-enum { ROW_TOPIC = TOPIC_INDEX_VALUE, ROW_FIELDS, ROW_HAS_PARTS, ROW_VALUES };
 /* A cell with this key marks a table as loaded or partial. No row has an empty key. */
 #define LOADED_KEY ((struct key){.data = ""})
-
-struct row_origin { /* The raw bytes of a row's cell. */
-    uint64_t source_id; /* The source that stores a message for the row's topic, or 0 if none is known. */
-    /* The time of the last load that supplied the row, or 0. It is negative if an input has written the row since the
-     * table became partial. In the cell with LOADED_KEY, it is 1 for a partial table. */
-    int64_t load_ms;
-};
+#define UNTIMED UINT64_MAX /* The row_version.event_number of a deletion, or of a row whose time is missing. */
 
 struct table {
     struct stage *stage; /* The first lookup, whose store holds the rows. */
@@ -107,7 +100,8 @@ bool lookup_is_complete(const struct stage *stage)
 const struct cell *lookup_find_expected(struct pipeline *p, struct stage *stage, struct key partition)
 {
     struct key key = expected_key(p, stage, partition);
-    return key_is_set(key) ? store_peek(lookup_rows(stage), key) : NULL;
+    const struct cell *row = key_is_set(key) ? store_peek(lookup_rows(stage), key) : NULL;
+    return row == NULL || version_is_deletion(row->head) ? NULL : row;
 }
 
 static struct value file_row(struct work *work, const struct program_table *file, int64_t index)
@@ -115,13 +109,61 @@ static struct value file_row(struct work *work, const struct program_table *file
     return value_of_scan(work, &(struct scan_value){.kind = SCAN_OBJECT, .text = file->rows[index]});
 }
 
+/* Returns false if `version` is NULL or a deletion. */
+static bool read_version(struct pipeline *p, const struct stage *stage, const struct retained *version,
+                         struct event_lookup_result *out)
+{
+    const struct program_lookup *lookup = stage->op->lookup;
+    if (version == NULL || version_is_deletion(version)) return false;
+    out->row = retained_get(&version[ROW_FIELDS], &p->vm.work);
+    out->has_parts = version[ROW_HAS_PARTS].kind != VALUE_NULL;
+    if (lookup->kind == PROGRAM_TABLE_FILE) out->row = file_row(&p->vm.work, lookup->table, out->row.integer);
+    return true;
+}
+
 void lookup_read_row(struct pipeline *p, const struct stage *stage, const struct cell *row,
                      struct event_lookup_result *out)
 {
-    const struct program_lookup *lookup = stage->op->lookup;
-    out->row = retained_get(&row->head[ROW_FIELDS], &p->vm.work);
-    out->has_parts = row->head[ROW_HAS_PARTS].kind != VALUE_NULL;
-    if (lookup->kind == PROGRAM_TABLE_FILE) out->row = file_row(&p->vm.work, lookup->table, out->row.integer);
+    (void)read_version(p, stage, row->head, out);
+}
+
+static const struct retained *version_at(const struct stage *stage, struct cell *row, int64_t time_ms)
+{
+    if (!stage->op->lookup->is_by_time) return row->head;
+    uint32_t count = versions_up_to(lookup_rows(stage), row, time_ms);
+    return count == 0 ? NULL : versions_get(lookup_rows(stage), row, count - 1);
+}
+
+bool lookup_row_at(struct pipeline *p, const struct stage *stage, struct key key, int64_t time_ms,
+                   struct event_lookup_result *out)
+{
+    struct cell *row = key_is_set(key) ? store_peek(lookup_rows(stage), key) : NULL;
+    return row != NULL && read_version(p, stage, version_at(stage, row, time_ms), out);
+}
+
+int64_t lookup_next_change_ms(const struct stage *stage, struct key key, int64_t time_ms)
+{
+    const struct store *store = lookup_rows(stage);
+    struct cell *row = stage->op->lookup->is_by_time && key_is_set(key) ? store_peek(store, key) : NULL;
+    if (row == NULL || version_start_ms(row->head) <= time_ms) return STORE_NEVER;
+    return version_start_ms(versions_get(store, row, versions_up_to(store, row, time_ms)));
+}
+
+/* The result of a window belongs to its last millisecond. */
+static int64_t event_time_ms(const struct pipeline *p)
+{
+    return p->current.window_end_ms == STORE_NEVER ? p->vm.now_ms : p->current.window_end_ms - 1;
+}
+
+/* A waiting event ignores a later write that has no time, and one that the event itself has caused. */
+static const struct retained *version_for_event(const struct pipeline *p, const struct stage *stage, struct cell *row)
+{
+    const struct retained *found = version_at(stage, row, event_time_ms(p));
+    if (found == NULL || !stage->op->lookup->is_by_time || p->event_time == NULL) return found;
+    bool is_written_later =
+        p->event_time->released > 0 && version_of(found)->position > p->event_time->released &&
+        (version_of(found)->event_number == p->current.number || version_of(found)->event_number == UNTIMED);
+    return is_written_later ? version_at(stage, row, version_start_ms(found) - 1) : found;
 }
 
 void lookup_run(struct pipeline *p, struct stage *stage, const struct event *event)
@@ -134,12 +176,10 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
         lookup->components != NULL ? expected_key(p, stage, p->current.key) : read_key(p, stage, lookup->values, event);
     bool is_key_interrupted = p->vm.work.is_interrupted;
     if (!stage_passes_event(p, stage)) return;
-    const struct cell *cell = key_is_set(key) ? stage_find(p, table->stage, key) : NULL;
+    struct cell *cell = key_is_set(key) ? stage_find(p, table->stage, key) : NULL;
     stage->is_incomplete = is_key_interrupted || (key_is_set(key) && table->stage->is_incomplete);
-    if (cell != NULL) {
-        lookup_read_row(p, stage, cell, &found);
-        if (!found.has_parts) field_watch_offer_row(p, lookup->table->number, &found.row);
-    }
+    if (cell != NULL && read_version(p, stage, version_for_event(p, stage, cell), &found) && !found.has_parts)
+        field_watch_offer_row(p, lookup->table->number, &found.row);
     if (UNLIKELY(stage->value_watch.lookup != NULL))
         value_watch_examine_lookup(&stage->value_watch, &table->stage->store, key, cell != NULL);
     if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, p->current.key);
@@ -154,7 +194,13 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
 static void table_open(struct stage *stage, struct store_layout *layout)
 {
     (void)stage;
-    layout->head = (struct store_record){.values = ROW_VALUES, .bytes = sizeof(struct row_origin)};
+    versions_layout(layout);
+}
+
+static void table_describe(const struct program *program UNUSED, const struct stage *stage UNUSED,
+                           struct schema *schema)
+{
+    versions_describe(schema);
 }
 
 /* Returns an id that is not 0 and that stays the same across edits of other sources. */
@@ -197,10 +243,10 @@ static void count_duplicate(const struct pipeline *p, struct table *table)
 
 /* Call before overwriting the row's topic. A message that is not stored leaves its topic's stored message in place.
  * Returns false if the message is part of a load, and an input has written a newer row. */
-static bool record_origin(struct pipeline *p, struct table *table, struct cell *cell, struct text address)
+static bool record_origin(struct pipeline *p, struct table *table, struct retained *version, struct text address)
 {
-    struct row_origin *origin = origin_of(table, cell);
-    struct value topic = retained_get(&cell->head[ROW_TOPIC], &p->vm.work);
+    struct row_origin *origin = &version_of(version)->origin;
+    struct value topic = retained_get(&version[ROW_TOPIC], &p->vm.work);
     int64_t load_ms = p->input.load_ms;
     bool is_outdated = load_ms != 0 && origin->load_ms < 0 && is_partial(table);
     if (topic.kind != VALUE_STRING || !text_equal(value_text(topic), address)) {
@@ -219,17 +265,65 @@ static bool record_origin(struct pipeline *p, struct table *table, struct cell *
     return !is_outdated;
 }
 
-/* Returns the `time:` of the current message, because rows can bypass the event-time clock. */
-static int64_t row_time_ms(struct pipeline *p, const struct table *table, int64_t fallback_ms)
+/* Returns the time from which a change without a time applies. No event that arrived earlier has a later time. */
+static int64_t untimed_change_ms(const struct pipeline *p)
 {
-    for (uint32_t i = 0; table->lookup->kind == PROGRAM_TABLE_LOADED && i < p->routes.sources_count; i++) {
+    if (p->event_time == NULL) return p->scheduler.clock_ms;
+    int64_t newest_ms = p->event_time->newest_ms;
+    if (p->watermark.is_capped) newest_ms = clock_earlier(newest_ms, p->watermark.wall_ms);
+    return clock_later(newest_ms, p->scheduler.clock_ms);
+}
+
+/* See version_for_event(). */
+static void record_position(const struct pipeline *p, struct retained *version, uint64_t event_number)
+{
+    const struct event_time *time = p->event_time;
+    if (time == NULL) return;
+    version_of(version)->event_number = event_number;
+    version_of(version)->position = time->released > 0 ? time->released : time->arrivals + 1;
+}
+
+/* Reads the time of the current row. Returns false if it has none. Loaded rows can bypass the event-time clock, so the
+ * `time:` of their message is read here. */
+static bool read_row_time(struct pipeline *p, const struct table *table, int64_t *time_ms)
+{
+    *time_ms = event_time_ms(p);
+    if (table->lookup->kind != PROGRAM_TABLE_LOADED || p->current.has_element_time) return true;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
         const struct program_from *from = p->routes.sources[i].from;
-        int64_t ms;
         if (!table->has_source[i] || !p->routes.sources[i].is_matched || from->row_time.code.count == 0) continue;
         struct value time = stage_read(p, &p->input.original, &from->row_time.code, from->row_time.path);
-        if (time_field_read(time, from->time_unit, TEXT(""), NULL, &ms)) return ms;
+        if (time_field_read(time, from->time_unit, TEXT(""), NULL, time_ms)) return true;
     }
-    return fallback_ms;
+    return false;
+}
+
+/* Every change of a row is announced here. `change_ms` is the earliest time at which a lookup finds something else. A
+ * deletion is announced while the newest version is still there, and any other change afterwards. */
+static void announce_change(struct pipeline *p, const struct table *table, const struct cell *row, bool is_deleted,
+                            int64_t change_ms UNUSED, int64_t now_ms)
+{
+    if (p->alarms.count > 0) alarm_on_row(p, table, row, is_deleted, now_ms);
+}
+
+/* Returns the version that a row with the time *start_ms overwrites, or NULL if the state budget rejects a new one. A
+ * deletion has no time of its own, so the next row undoes it even with an earlier time. *start_ms is then adjusted. */
+static struct retained *admit_version(struct pipeline *p, struct table *table, struct cell *cell, int64_t *start_ms)
+{
+    struct store *store = &table->stage->store;
+    if (!table->lookup->has_versions) {
+        cell_shift(store, cell, cell->rows_count); /* An update can remove `time:`. */
+        version_of(cell->head)->start = 0;
+        return cell->head;
+    }
+    if (version_is_deletion(cell->head) && cell->rows_count > 0 && *start_ms < version_start_ms(cell->head)) {
+        versions_remove(store, cell, cell->rows_count);
+        *start_ms = clock_later(*start_ms, version_start_ms(cell->head));
+    }
+    uint32_t count = versions_up_to(store, cell, *start_ms);
+    bool is_new = count == 0 || version_start_ms(versions_get(store, cell, count - 1)) != *start_ms;
+    if (is_new && !version_is_deletion(cell->head) && !stage_may_grow(p, table->stage, cell)) return NULL;
+    return versions_put(store, cell, *start_ms);
 }
 
 static bool table_on_row(struct pipeline *p, struct stage *stage, const struct event *event)
@@ -240,36 +334,92 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     struct cell *cell = stage_accepts_event(p, stage) && key_is_set(key) ? stage_admit(p, stage, key) : NULL;
     if (cell == NULL) return false;
     struct event row = *event;
-    row.time_ms = row_time_ms(p, table, event->time_ms);
+    int64_t start_ms = CLOCK_MS_MIN;
+    bool is_untimed = table->lookup->has_versions && !read_row_time(p, table, &start_ms);
+    if (is_untimed)
+        start_ms = cell->rows_count == 0 && version_is_deletion(cell->head) ? CLOCK_MS_MIN : untimed_change_ms(p);
+    else if (table->lookup->has_versions && table->lookup->kind == PROGRAM_TABLE_LOADED)
+        row.time_ms = start_ms;
+    struct retained *version = admit_version(p, table, cell, &start_ms);
+    if (version == NULL) return false;
     /* Storing an event is free, so that it cannot affect the program's results. */
     uint64_t steps_left = work_suspend(work);
     bool has_parts = event->kind == EVENT_BUILT && event->has_parts;
     struct text address = row_address(p, table, text_builder_view(p->vm.topic));
-    if (table->lookup->kind == PROGRAM_TABLE_LOADED && !record_origin(p, table, cell, address)) {
+    if (table->lookup->kind == PROGRAM_TABLE_LOADED && !record_origin(p, table, version, address)) {
         work_resume(work, steps_left);
         return false;
     }
-    retained_set(&stage->store.pool, &cell->head[ROW_TOPIC], work, value_string(address));
-    retained_set(&stage->store.pool, &cell->head[ROW_FIELDS], work, event_as_part(work, &row));
-    retained_set(&stage->store.pool, &cell->head[ROW_HAS_PARTS], work, has_parts ? value_bool(true) : value_null());
+    retained_set(&stage->store.pool, &version[ROW_TOPIC], work, value_string(address));
+    retained_set(&stage->store.pool, &version[ROW_FIELDS], work, event_as_part(work, &row));
+    retained_set(&stage->store.pool, &version[ROW_HAS_PARTS], work, has_parts ? value_bool(true) : value_null());
+    if (table->lookup->has_versions) record_position(p, version, is_untimed ? UNTIMED : p->current.number);
+    versions_trim(&stage->store, cell, p->scheduler.clock_ms, LIMIT_ROW_PAST_VERSIONS_MAX);
     topic_index_update(&table->topics, &stage->store, work, cell);
     work_resume(work, steps_left);
     stage_renew(p, cell);
-    if (p->alarms.count == 0) return false;
-    alarm_on_row(p, table, cell, false, p->input.load_ms != 0 ? ALARM_LATER : p->scheduler.clock_ms);
+    announce_change(p, table, cell, false, start_ms, p->input.load_ms != 0 ? ALARM_LATER : p->scheduler.clock_ms);
     if (p->input.load_ms != 0 && is_partial(table)) alarm_request_match(p);
     return false;
 }
 
+static void remove_version(struct pipeline *p, struct table *table, struct cell *row, uint32_t index, int64_t now_ms)
+{
+    struct store *store = &table->stage->store;
+    int64_t change_ms = version_start_ms(versions_get(store, row, index));
+    versions_remove(store, row, index);
+    topic_index_update(&table->topics, store, &p->vm.work, row);
+    announce_change(p, table, row, false, change_ms, now_ms);
+}
+
+/* Withdraws the newest version if it has not started yet. Otherwise ends the row, which keeps its past versions. */
 static void delete_row(struct pipeline *p, struct table *table, struct cell *row, int64_t now_ms)
 {
-    if (p->alarms.count > 0) alarm_on_row(p, table, row, true, now_ms);
-    store_remove(&table->stage->store, row);
+    int64_t end_ms = table->lookup->has_versions ? untimed_change_ms(p) : CLOCK_MS_MIN;
+    bool has_started = table->lookup->has_versions && version_start_ms(row->head) <= end_ms;
+    if (!has_started && row->rows_count > 0 && table->lookup->has_versions) {
+        bool is_last = version_is_deletion(cell_row(&table->stage->store, row, row->rows_count - 1));
+        if (is_last) announce_change(p, table, row, true, version_start_ms(row->head), now_ms);
+        remove_version(p, table, row, row->rows_count, now_ms);
+        return;
+    }
+    announce_change(p, table, row, true, end_ms, now_ms);
+    if (!has_started || (row->rows_count == 0 && version_start_ms(row->head) == end_ms))
+        store_remove(&table->stage->store, row);
+    else
+        record_position(p, versions_end(&table->stage->store, row, end_ms), UNTIMED);
 }
 
 static void table_shed(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
-    delete_row(p, stage->context, cell, p->scheduler.clock_ms);
+    announce_change(p, stage->context, cell, true, CLOCK_MS_MIN, p->scheduler.clock_ms);
+    store_remove(&stage->store, cell);
+}
+
+/* Trimming beyond the clock counts as rejected rows, because events that are not late may need them. */
+static void trim_tables(struct pipeline *p, int64_t time_ms, uint32_t count)
+{
+    for (struct table *table = p->tables.items; table < p->tables.items + p->tables.count; table++) {
+        struct store *store = &table->stage->store;
+        for (uint32_t i = 0; table->lookup->kind != PROGRAM_TABLE_FILE && i < store->cells_used; i++) {
+            struct cell *row = store->cells[i];
+            if (row == NULL || row->key_length == 0) continue;
+            uint32_t count_before = row->rows_count;
+            versions_trim(store, row, time_ms, count);
+            if (time_ms > p->scheduler.clock_ms) store->rejected += count_before - row->rows_count;
+            if (row->rows_count == 0 && version_is_deletion(row->head)) store_remove(store, row);
+        }
+    }
+}
+
+/* A window that ends at the clock still needs the version of the previous millisecond. While the watermark stands
+ * still, the versions that the wall clock has superseded go next, so that new rows are not rejected. */
+void tables_evict_versions(struct pipeline *p, size_t target_bytes)
+{
+    for (uint32_t count = LIMIT_ROW_PAST_VERSIONS_MAX / 2; count > 0 && p->budget.used_bytes > target_bytes; count /= 2)
+        trim_tables(p, p->scheduler.clock_ms - 1, count);
+    if (p->budget.used_bytes > target_bytes && p->event_time != NULL && p->watermark.is_capped)
+        trim_tables(p, p->watermark.wall_ms - p->watermark.lateness_ms, 1);
 }
 
 static bool table_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
@@ -277,21 +427,30 @@ static bool table_validate(struct pipeline *p, const struct stage *stage, struct
     struct table *table = stage->context;
     (void)p;
     topic_index_free(&table->topics); /* The index does not contain restored cells. */
-    return state_has_values(stage, cell);
+    return state_has_values(stage, cell) && versions_are_valid(&stage->store, cell);
 }
 
+/* Lists the versions, newest first. */
 static void table_inspect(struct cell_view *view)
 {
     const struct program_lookup *lookup = view->stage->op->lookup;
-    struct value row = cell_view_stored(view, &view->cell->head[ROW_FIELDS]);
-    if (lookup->kind == PROGRAM_TABLE_FILE) row = file_row(&view->p->vm.work, lookup->table, row.integer);
-    cell_view_value_row(view, "values", row);
+    for (uint32_t i = view->cell->rows_count + 1; i > 0; i--) {
+        const struct retained *version = versions_get(&view->stage->store, view->cell, i - 1);
+        if (!cell_view_begin_row(view)) continue;
+        struct value row = cell_view_stored(view, &version[ROW_FIELDS]);
+        if (lookup->kind == PROGRAM_TABLE_FILE) row = file_row(&view->p->vm.work, lookup->table, row.integer);
+        if (lookup->has_versions && version_of(version)->start > 0)
+            cell_view_time(view, "start", version_start_ms(version));
+        cell_view_value(view, "values", row);
+        json_end_object(view->w);
+    }
 }
 
 const struct operator_class lookup_class = {.open = table_open,
                                             .on_event = table_on_row,
                                             .shed = table_shed,
                                             .validate = table_validate,
+                                            .describe = table_describe,
                                             .inspect = table_inspect};
 
 static bool matches_message(const struct pipeline *p, const struct table *table)
@@ -398,27 +557,59 @@ struct text *pipeline_table_filters(const struct pipeline *p, enum table_scope s
     return filters;
 }
 
-static uint64_t sweep_source(struct pipeline *p, struct table *table, struct row_origin loaded, bool may_be_empty)
+struct sweep {
+    struct row_origin loaded;
+    bool keeps_newer; /* Versions that an input has written during the load stay. */
+};
+
+static bool is_missing_from_load(const struct sweep *sweep, const struct retained *version)
+{
+    const struct row_origin *origin = &version_of(version)->origin;
+    return origin->source_id == sweep->loaded.source_id && origin->load_ms != sweep->loaded.load_ms &&
+           !(sweep->keeps_newer && origin->load_ms < 0);
+}
+
+static bool has_loaded_version(const struct sweep *sweep, const struct store *store, struct cell *row)
+{
+    for (uint32_t i = 0; i <= row->rows_count; i++) {
+        const struct row_origin *origin = &version_of(versions_get(store, row, i))->origin;
+        int64_t load_ms = sweep->keeps_newer && origin->load_ms < 0 ? -origin->load_ms : origin->load_ms;
+        if (origin->source_id == sweep->loaded.source_id && load_ms == sweep->loaded.load_ms) return true;
+    }
+    return false;
+}
+
+/* A topic stores only its last message, so the earlier versions stay. A query also lists all future versions. Returns
+ * true if the row was deleted. */
+static bool sweep_row(struct pipeline *p, struct table *table, const struct sweep *sweep, struct cell *row,
+                      bool is_query)
 {
     struct store *store = &table->stage->store;
-    uint32_t count = store->count;
-    bool has_rows = may_be_empty, keeps_newer = is_partial(table);
+    bool is_loaded = has_loaded_version(sweep, store, row);
+    for (uint32_t i = row->rows_count + 1; i > 0 && row->rows_count > 0; i--) {
+        const struct retained *version = versions_get(store, row, i - 1);
+        bool is_future = version_start_ms(version) > untimed_change_ms(p), is_newest = version == row->head;
+        if (is_missing_from_load(sweep, version) && (is_loaded ? is_newest || (is_future && is_query) : is_future))
+            remove_version(p, table, row, i - 1, ALARM_LATER);
+    }
+    if (!is_missing_from_load(sweep, row->head)) return false;
+    delete_row(p, table, row, ALARM_LATER);
+    return true;
+}
+
+static uint64_t sweep_source(struct pipeline *p, struct table *table, struct row_origin loaded, bool is_query)
+{
+    struct store *store = &table->stage->store;
+    struct sweep sweep = {loaded, is_partial(table)};
+    uint64_t deleted = 0;
+    bool has_rows = is_query;
     if (table->duplicates_source_id == loaded.source_id && table->duplicates_load_ms != loaded.load_ms)
         table->duplicates = 0;
-    for (uint32_t i = 0; !has_rows && i < store->cells_used; i++) {
-        if (store->cells[i] == NULL) continue;
-        const struct row_origin *origin = cell_bytes(store, store->cells[i]);
-        has_rows = origin->source_id == loaded.source_id &&
-                   (origin->load_ms == loaded.load_ms || (keeps_newer && origin->load_ms == -loaded.load_ms));
-    }
-    for (uint32_t i = 0; has_rows && i < store->cells_used; i++) {
-        if (store->cells[i] == NULL) continue;
-        const struct row_origin *origin = cell_bytes(store, store->cells[i]);
-        if (origin->source_id == loaded.source_id && origin->load_ms != loaded.load_ms &&
-            !(keeps_newer && origin->load_ms < 0))
-            delete_row(p, table, store->cells[i], ALARM_LATER);
-    }
-    return count - store->count;
+    for (uint32_t i = 0; !has_rows && i < store->cells_used; i++)
+        has_rows = store->cells[i] != NULL && has_loaded_version(&sweep, store, store->cells[i]);
+    for (uint32_t i = 0; has_rows && i < store->cells_used; i++)
+        if (store->cells[i] != NULL) deleted += sweep_row(p, table, &sweep, store->cells[i], is_query);
+    return deleted;
 }
 
 uint64_t pipeline_sweep_rows(struct pipeline *p, enum table_scope scope, uint32_t route, uint64_t load_ms)
@@ -446,6 +637,18 @@ static bool is_row_subscribed(struct pipeline *p, const struct table *table, con
     return false;
 }
 
+/* The load replaces only the newest version. If that has not started yet, the earlier ones still apply. */
+static void unload_row(struct pipeline *p, struct table *table, struct cell *row)
+{
+    struct store *store = &table->stage->store;
+    if (row->rows_count == 0)
+        store_remove(store, row);
+    else if (version_start_ms(row->head) > p->scheduler.clock_ms)
+        versions_remove(store, row, row->rows_count);
+    else
+        (void)versions_end(store, row, p->scheduler.clock_ms);
+}
+
 void table_unload(struct pipeline *p, struct stage *stage)
 {
     struct store *store = &stage->store;
@@ -456,8 +659,10 @@ void table_unload(struct pipeline *p, struct stage *stage)
         struct cell *cell = store->cells[i];
         if (cell == NULL) continue;
         const struct row_origin *origin = cell_bytes(store, cell);
-        if (cell == mark || origin->source_id != 0 || !is_row_subscribed(p, stage->context, cell))
+        if (cell == mark || !is_row_subscribed(p, stage->context, cell))
             store_remove(store, cell);
+        else if (origin->source_id != 0)
+            unload_row(p, stage->context, cell);
         work_reclaim(&p->vm.work, start);
     }
     work_resume(&p->vm.work, steps_left);
@@ -491,8 +696,10 @@ bool pipeline_mark_partial(struct pipeline *p, uint32_t table)
     const struct table *partial = &p->tables.items[table];
     struct store *store = &partial->stage->store;
     for (uint32_t i = 0; i < store->cells_used; i++)
-        if (store->cells[i] != NULL && origin_of(partial, store->cells[i])->load_ms < 0)
-            origin_of(partial, store->cells[i])->load_ms = 0;
+        for (uint32_t k = 0; store->cells[i] != NULL && k <= store->cells[i]->rows_count; k++) {
+            struct row_origin *origin = &version_of(versions_get(store, store->cells[i], k))->origin;
+            if (origin->load_ms < 0) origin->load_ms = 0;
+        }
     origin_of(partial, store_find(store, LOADED_KEY))->load_ms = 1;
     return true;
 }

@@ -91,6 +91,7 @@ static bool combine(struct work *work, struct fields inherited, struct value ele
 /* The message becomes a dead letter once its other elements have been processed. Returns false. */
 static bool reject_element(struct pipeline *p, uint32_t reason)
 {
+    if (p->event_time == NULL || p->input.rows_only != TABLES_NONE) return false; /* The element is a table row. */
     p->event_time->has_rejected_element = p->event_time->is_unsettled = true;
     p->event_time->reject_reason = reason;
     return false;
@@ -145,7 +146,10 @@ static void run_element(struct pipeline *p, struct stage *stage, struct event *e
         return;
     }
     counter_add(&stage->events_out, is_passed);
+    bool had_element_time = p->current.has_element_time;
+    p->current.has_element_time |= stage->op->element_time != NULL;
     if (is_passed) stream_run(p, stage->stream, stage->index + 1, event);
+    p->current.has_element_time = had_element_time;
     p->vm.now_ms = now_ms;
     p->current.window_end_ms = window_end_ms;
 }

@@ -128,7 +128,9 @@ static void buffer_on_timer(struct pipeline *p, struct stage *stage, struct cell
     p->current.input = waiting_of(cell)->input;
     p->current.number = waiting_of(cell)->event_number;
     p->vm.given = NULL; /* The results of a preceding prev() are not buffered. */
+    p->event_time->released = waiting_of(cell)->arrival + 1;
     retained_event_deliver(p, stage->owner, ordering_key(p, cell), cell->head, stage_resume);
+    p->event_time->released = 0;
     store_remove(&stage->store, cell);
 }
 static bool buffer_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
@@ -145,6 +147,12 @@ static bool buffer_validate(struct pipeline *p, const struct stage *stage, struc
 }
 static const struct operator_class buffer_class = {
     .open = buffer_open, .on_timer = buffer_on_timer, .validate = buffer_validate};
+
+static bool reorder_on_event(struct pipeline *p UNUSED, struct stage *stage UNUSED, const struct event *event UNUSED)
+{
+    return true;
+}
+const struct operator_class reorder_class = {.on_event = reorder_on_event};
 
 /* ---- Admission ---- */
 void ordering_create(struct stage *stage)

@@ -72,6 +72,10 @@ struct timing timing_of(const struct program_operator *op, bool is_event_time)
         timing.accepts_late = true;
         break;
     case OPERATOR_ALARM: describe_alarm(op->alarm, &timing); break;
+    case OPERATOR_REORDER:
+        timing.order = TIMING_ARRIVAL;
+        timing.waits_for_watermark = true;
+        break;
     case OPERATOR_DELAY:
         timing.order = TIMING_ARRIVAL;
         timing.timeout_ms = op->number;

@@ -132,6 +132,26 @@ static void finish_source(struct checker *c, struct table_role *type, struct str
                             TEXT_ARGS(stream->name.text)),
                "a query can only fill a lookup table");
     type->lineage += hash_source(&stream->from);
+    type->has_time |= stream->time != NULL;
+}
+
+/* A stream that only fills tables has no event time, and `expect` lists the keys that exist now. */
+static void find_timed_tables(const struct checker *c, struct table_role *types, struct stream_decl *stream)
+{
+    struct table_role *role = &stream->role;
+    for (uint32_t i = 0; i < stream->steps.count; i++) {
+        const struct step *step = stream->steps.items[i];
+        if (is_own_source(stream, step))
+            role->has_time |= stream->time != NULL;
+        else if (!step->is_table)
+            role->has_time |= upstream_of(c, types, step)->has_time;
+    }
+    for (uint32_t i = 0; i < stream->ops.count; i++) {
+        struct op *op = &stream->ops.items[i];
+        if (!op_is(op, OP_ID_LOOKUP) || op->table.file != NULL) continue;
+        op->table.has_versions = upstream_of(c, types, &op->step)->has_time;
+        op->table.is_by_time = op->table.has_versions && role->has_other_use && !op->table.is_expected;
+    }
 }
 
 /* An edit upstream of a loaded table changes its lineage, so that the table is loaded again. */
@@ -159,4 +179,5 @@ void check_tables(struct checker *c)
     for (uint32_t i = 0; i < c->order.count; i++)
         if (streams[i]->source == SOURCE_FROM) finish_source(c, upstream_of(c, types, &streams[i]->step), streams[i]);
     for (uint32_t i = 0; i < c->order.count; i++) hash_lineage(c, types, streams[i]);
+    for (uint32_t i = 0; i < c->order.count; i++) find_timed_tables(c, types, streams[i]);
 }

@@ -408,6 +408,7 @@ static struct program_operator emit_unnest(struct emitter *e, const struct strea
     struct program_element_time time = {.value = emit_time(e, op->args.items[1].value),
                                         .unit = stream->element_source->time_unit,
                                         .ahead_ms_max = stream->element_source->ahead_ms_max};
+    if (!stream->role.has_other_use) time.ahead_ms_max = INT64_MAX; /* Table rows can be published in advance. */
     out.element_time = emit_copy(e, &time, 1, sizeof time);
     return out;
 }
@@ -644,6 +645,16 @@ static uint32_t emit_steps_inputs(struct emitter *e, const struct stream_decl *s
     return count;
 }
 
+static struct program_operator emit_reorder(const struct op *lookup)
+{
+    struct program_operator out = emit_counted(OPERATOR_REORDER, lookup);
+    out.display_name = "reorder";
+    out.identity = lookup->table.reorder;
+    out.line = lookup->name.at.line;
+    out.span = lookup->span;
+    return out;
+}
+
 static struct program_operator emit_table(struct emitter *e, const struct op *op, struct program_stream *out,
                                           struct program_input *inputs)
 {
@@ -696,6 +707,7 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
     if (decl->ops.count == 0) return; /* `items` is NULL for an empty list, and NULL + 0 is undefined in C. */
     for (const struct op *op = decl->ops.items, *end = op + decl->ops.count; op < end; op++) {
         if (op->configures_source || op->info->id == OP_ID_CONTEXT || configures_from(op)) continue;
+        if (op->table.reorder != NULL) operators[out->operators_count++] = emit_reorder(op);
         struct program_operator *first = &operators[out->operators_count++], *next = first;
         const struct op *named = op;
         if (op->info->id == OP_ID_WINDOW || op->info->id == OP_ID_AGGREGATE)

@@ -97,7 +97,9 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
                                       .values = values,
                                       .is_composite = op->table.is_expected && op[1].alarm.key->kind == EXPR_ARRAY,
                                       .components = op->table.is_expected ? emit_components(e, op) : NULL,
-                                      .fields_count = op->args.count};
+                                      .fields_count = op->args.count,
+                                      .has_versions = op->table.has_versions,
+                                      .is_by_time = op->table.is_by_time};
     return (struct program_operator){.kind = OPERATOR_LOOKUP,
                                      .path = PROGRAM_NONE,
                                      .predicate = PROGRAM_NONE,

@@ -522,6 +522,8 @@ struct program_lookup {
      * empty. Otherwise NULL. */
     const uint32_t *components;
     bool is_composite; /* That partition key is an array. */
+    bool has_versions; /* The rows of the table have times, from which they apply. */
+    bool is_by_time; /* The lookup reads the version at the event's time. Otherwise it reads the newest one. */
 };
 
 /* ---- Alarms ---- */

@@ -83,6 +83,7 @@ static bool is_operator_divisible(const struct program_stream *stream, uint32_t 
     struct program_topic_position positions[PROGRAM_TOPIC_POSITIONS_MAX];
     if (!program_stream_is_stateful(&(struct program_stream){.operators = op, .operators_count = 1})) return true;
     if (op->kind == OPERATOR_LOOKUP && op->lookup->kind == PROGRAM_TABLE_LOADED) return true;
+    if (op->kind == OPERATOR_REORDER) return true; /* Without a key, the events themselves determine their shard. */
     if (kind == SHARD_HASH) return program_key_position(stream, at, &positions->position);
     return kind == SHARD_FILTER && program_topic_positions(stream, at, positions) > 0;
 }

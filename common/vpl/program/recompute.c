@@ -41,6 +41,7 @@ static const char *operator_dependency(const struct program_operator *op)
     case OPERATOR_PRINT:
     case OPERATOR_LOG:
     case OPERATOR_TAP:
+    case OPERATOR_REORDER:
     case OPERATOR_PARTITION_BY: return NULL;
     case OPERATOR_WINDOW: return window_dependency(op->window);
     case OPERATOR_JOIN: return op->join->pairs_windows ? NULL : "earlier events of its other side";

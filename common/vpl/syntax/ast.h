@@ -403,6 +403,8 @@ struct op {
         /* The lookup stands for the `expect` of an alarm. The value of each argument is then the index of a component
          * of the partition key. */
         bool is_expected;
+        bool has_versions, is_by_time;
+        struct state_identity *reorder; /* Set if an OPERATOR_REORDER precedes the lookup. */
     } table;
     struct alarm_decl alarm;
     struct { /* For .tap. The expressions are part of `args`. */
@@ -477,6 +479,7 @@ struct stream_decl {
     struct table_role { /* The stream's relation to lookup tables. */
         bool has_state; /* This stream or an upstream one is stateful. */
         bool has_source; /* Events can arrive through a .from. */
+        bool has_time; /* Some of those sources have `time:`. */
         bool has_readers;
         bool feeds_table; /* Its events can reach a PROGRAM_TABLE_LOADED. */
         bool has_other_use; /* Its events can reach an output or any other state. */

@@ -322,6 +322,7 @@ static void dump_operator(const struct program *p, const struct program_operator
             dump_code(p, op->lookup->values[i].code, out);
         }
         return;
+    case OPERATOR_REORDER:
     case OPERATOR_DELAY:
     case OPERATOR_DEBOUNCE:
     case OPERATOR_THROTTLE:
