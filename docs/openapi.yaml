@@ -888,7 +888,8 @@ schemas:
       unknown: integer
       counter_drops: integer
       expired: integer
-    optional: [condition]
+      impossible_rises: integer
+    optional: [condition, impossible_rises]
   Operators:
     properties:
       version: integer

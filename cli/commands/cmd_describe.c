@@ -49,8 +49,9 @@ static void print_value(const struct json *value, int indent)
 
 static void print_operators(const struct json *pipeline)
 {
-    static const char *const numbers[] = {"events_in", "events_out", "partitions", "state_bytes",   "rejected",
-                                          "late",      "mistyped",   "unknown",    "counter_drops", "expired"};
+    static const char *const numbers[] = {"events_in",     "events_out", "partitions",      "state_bytes",
+                                          "rejected",      "late",       "mistyped",        "unknown",
+                                          "counter_drops", "expired",    "impossible_rises"};
     const struct json *operators = json_get(pipeline, "operators");
     OWNED(table) table = {0};
     bool is_running = strcmp(json_text_or(pipeline, "status", ""), "Running") == 0;
@@ -59,7 +60,8 @@ static void print_operators(const struct json *pipeline)
                is_running ? "the worker is not responding" : "the pipeline is not running");
     if (json_count(operators) == 0) return;
     table_open(&table,
-               "STREAM|OPERATOR|IN|OUT|PARTITIONS|STATE_BYTES|EVICTED|LATE|MISTYPED|UNKNOWN|COUNTER_DROPS|EXPIRED");
+               "STREAM|OPERATOR|IN|OUT|PARTITIONS|STATE_BYTES|EVICTED|LATE|MISTYPED|UNKNOWN|COUNTER_DROPS|EXPIRED|"
+               "IMPOSSIBLE_RISES");
     table.hidden = ~0u << 4; /* Hide the columns after OUT unless an operator has a nonzero value in them. */
     for (const struct json *o = json_first(operators); o != NULL; o = json_next(o)) {
         table_cell(&table, "%s", json_text_or(o, "stream", ""));

@@ -660,6 +660,9 @@ static void print_meter_counts(const struct pipeline *pipeline)
         if (op.counter_drops > 0)
             fprintf(stderr, "counter drops: stream=%.*s line=%u readings=%" PRIu64 "\n", TEXT_ARGS(op.stream), op.line,
                     op.counter_drops);
+        if (op.impossible_rises > 0)
+            fprintf(stderr, "impossible rises: stream=%.*s line=%u readings=%" PRIu64 " (%s)\n", TEXT_ARGS(op.stream),
+                    op.line, op.impossible_rises, PIPELINE_IMPOSSIBLE_RISES_FIX);
         if (op.expired > 0)
             fprintf(stderr, "expired values: stream=%.*s line=%u values=%" PRIu64 " (%s)\n", TEXT_ARGS(op.stream),
                     op.line, op.expired, PIPELINE_EXPIRED_FIX);

@@ -384,6 +384,7 @@ struct pipeline_counters {
     uint64_t events_for_other_replicas; /* Events filtered because they belong to another replica. */
     uint64_t watermark_forced; /* Times that the watermark was moved forward to stay within the state budget. */
     uint64_t events_reduced; /* Large stored events that lost the fields that the program does not name. */
+    uint64_t impossible_rises; /* Counter readings that exceeded the `max_per_hour` of increase(). */
     uint64_t values_expired; /* Held values other than zero that expired because their key was silent. */
     uint64_t timer_periods_skipped; /* Periods of timer() that did not fire. See LIMIT_TIMER_EVENTS_MAX. */
     uint64_t rejected_by_reason[PIPELINE_REJECT_REASONS]; /* Indexed like pipeline_reject_reasons. */
@@ -400,6 +401,7 @@ struct pipeline_counters {
 extern const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS];
 const struct pipeline_counters *pipeline_counters(const struct pipeline *pipeline);
 #define PIPELINE_EXPIRED_FIX "if the devices report only changes, set a longer `keep` on the window"
+#define PIPELINE_IMPOSSIBLE_RISES_FIX "if this growth was real, set a higher `max_per_hour`"
 /* Statistics of an operator that can filter or buffer events. The sources of a stream are reported together as one
  * operator. `bytes` includes the operator's reorder buffer. */
 struct pipeline_operator {
@@ -415,8 +417,9 @@ struct pipeline_operator {
             uint64_t events_in, events_out, partitions, bytes, rejected, late, mistyped;
             uint64_t unknown; /* Events that did not change an alarm because its condition or key was unknown. */
             uint64_t counter_drops, expired; /* Readings below the mark of increase(), and held values that expired. */
+            uint64_t impossible_rises; /* Readings that exceeded the `max_per_hour` of increase(). */
         };
-        uint64_t numbers[10];
+        uint64_t numbers[11];
     };
 };
 /* These two functions list the operators in program order and may be called from any thread. State sizes are those of

@@ -91,7 +91,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
     /* If a stream's first condition is tested during routing, events_in omits those events. See stats.c. */
     _Atomic uint64_t events_in, events_out, events_late;
     _Atomic uint64_t events_unknown; /* See pipeline_operator.unknown. */
-    _Atomic uint64_t counter_drops, values_expired; /* See struct weighted_counts. */
+    _Atomic uint64_t counter_drops, impossible_rises, values_expired; /* See struct weighted_counts. */
     _Atomic uint64_t partitions, bytes, rejected; /* Store statistics as of the last pipeline_measure(). */
 };
 

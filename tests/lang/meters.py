@@ -10,6 +10,7 @@ history and compute every result from scratch.
 import argparse
 import collections
 import json
+import math
 import random
 import subprocess
 import sys
@@ -19,6 +20,7 @@ from fractions import Fraction
 
 START_S = 1772359200
 LATENESS_S = 4
+HOUR_S = 3600
 DAY_S = 86400
 KEYS = 3
 
@@ -67,25 +69,90 @@ def number(value):
 
 
 # ---- Counters ----
-def growths(readings):
-    """Yields the growth of each reading, by the rules of the VPL reference."""
-    mark = low = old_mark = None
-    since_restart = step = 0
-    for v in readings:
-        mark, growth = v if mark is None else mark, 0
-        if old_mark is not None and 10 * v >= 9 * old_mark:
-            mark, old_mark = old_mark + since_restart if v - mark > 100 * since_restart else mark, None
-        if 10 * v >= 9 * mark:
-            growth, mark, low = max(v - mark, 0), max(v, mark), None
-        elif mark <= 10 * step:
-            growth = mark = v
-        elif low is None or v <= low:
-            low = v
+def growths(readings, max_per_hour=math.inf):
+    """Yields the growth of each (time, value), by the rules of the VPL reference."""
+
+    def is_possible(start, end):
+        return 0 <= end[1] - start[1] <= max_per_hour * max(Fraction(end[0] - start[0], HOUR_S), 1)
+
+    mark = old_mark = None
+    run, added, level_start = [], [], 0
+    for time, v in readings:
+        mark, regrowth = mark or (time, v), sum(added[level_start:])
+        if old_mark is not None and v >= old_mark:
+            mark, old_mark = (mark[0], min(v, old_mark + regrowth)) if v - mark[1] > 10 * regrowth else mark, None
+        run = [*run, (time, v)] if run and is_possible(run[-1], (time, v)) else [(time, v)]
+        if is_possible(mark, (time, v)):
+            growth = v - mark[1]
+        elif v < mark[1] <= 10 * min(filter(None, added), default=0):
+            growth = v
+        elif len({value for _, value in run}) == 4:
+            growth = v if run[0][1] <= 10 * (v - run[0][1]) else v - run[0][1]
+            old_mark, level_start = mark[1], len(added)
         else:
-            growth = v if low <= 100 * (v - low) else v - low
-            old_mark, since_restart, mark, low = mark, 0, v, None
-        since_restart, step = since_restart + growth, growth or step
+            yield 0
+            continue
+        mark, run = mark if v == mark[1] else (time, v), []
+        added.append(growth)
         yield growth
+
+
+def total_of(growth):
+    return int(sum(growth)) if sum(growth) <= 2**53 else float(sum(growth))
+
+
+def generate_meters(rng):
+    """Returns days of readings in time order, with spikes, corrections, resets and replayed readings."""
+    at, totals, messages = START_S, [[rng.choice([0, 20000, 2**63 - 5000])] for _ in range(KEYS)], []
+    for index in range(400):
+        at, key = at + rng.choice([1, 300, 300, 900, HOUR_S, 3 * HOUR_S]), rng.randrange(KEYS)
+        total = totals[key][-1] + rng.choice([0, 1, 3, 3, 40, 41])
+        if rng.random() < 0.08:
+            total = rng.choice([0, 0, total // 3, max(total - 90, 0), total + 900, *totals[key][-9:]])
+        totals[key].append(total)
+        glitches = [0, -1, total + 500, total + 2**32, total // 4, str(total)]
+        reading = rng.choice(glitches) if rng.random() < 0.12 else total
+        messages.append({"id": index, "at": at, "s": at, "k": key, "n": reading})
+    return messages
+
+
+def counter_rule(window, covers):
+    """`covers(events, now)` is the number of a key's last events that are in the window whose result is due `now`."""
+    text = f"In.where(n >= 0).partition_by(k){window}.aggregate(k, last: max(id), "
+    text += "used: increase(n), limited: increase(n, max_per_hour: 40))"
+
+    def results(messages, found):
+        events = [m for m in messages if counter_reading(m) is not None]
+        own = [[m for m in events if m["k"] == key] for key in range(KEYS)]
+        for field, maximum in ("used", math.inf), ("limited", 40):
+            grown = [list(growths([(m["s"], counter_reading(m)) for m in each], maximum)) for each in own]
+            for result in found:
+                mine = own[result["k"]]
+                end = mine.index(messages[result["last"]]) + 1
+                yield field, result, total_of(grown[result["k"]][end - covers(mine[:end], result["s"]) : end])
+
+    return text, results
+
+
+def newer_than(seconds):
+    return lambda events, now: sum(event["s"] >= now - seconds for event in events)
+
+
+def last_session(events, _now):
+    gaps = [i for i in range(1, len(events)) if events[i]["s"] - events[i - 1]["s"] >= 2 * HOUR_S + 150]
+    return len(events) - max(gaps, default=0)
+
+
+COUNTER_RULES = dict(
+    [
+        counter_rule("", lambda events, _: len(events)),
+        counter_rule(".window(6h)", newer_than(6 * HOUR_S)),
+        counter_rule(".window(6h, sliding: 2h)", newer_than(6 * HOUR_S)),
+        counter_rule(".window(last: 6h)", newer_than(6 * HOUR_S - 1)),
+        counter_rule(".window(5)", lambda events, _: (len(events) - 1) % 5 + 1),
+        counter_rule(".window(session: 7350s)", last_session),
+    ]
+)
 
 
 # ---- Held values ----
@@ -139,7 +206,7 @@ def window_result(placed, keep, start, now):
     flags = held_seconds(placed, lambda fields: fields.get("on"), keep, start, now)
     highs = held_seconds(placed, is_high, keep, start, now)
     readings = [(item[1], v) for item, v in zip(placed, newer_readings(placed, counter_reading)) if v is not None]
-    grown = [growth for (at, _), growth in zip(readings, growths(v for _, v in readings)) if at >= start]
+    grown = [growth for (at, _), growth in zip(readings, growths(readings)) if at >= start]
     if not (inside or values or flags or grown):
         return None
     result = {"n": len(inside)}
@@ -151,8 +218,9 @@ def window_result(placed, keep, start, now):
         result["high"] = 1000 * sum(highs)
     if flags:
         result |= {"ms": 1000 * sum(flags), "duty": sum(flags) / len(flags)}
+    limited = [growth for (at, _), growth in zip(readings, growths(readings, 40)) if at >= start]
     if grown or (inside and readings):
-        result["used"] = int(sum(grown)) if sum(grown) <= 2**53 else float(sum(grown))
+        result |= {"used": total_of(grown), "limited": total_of(limited)}
     return result
 
 
@@ -174,7 +242,7 @@ def held_rule(length, keep, slide=None, early=None, more=""):
     args = f"{length}s, keep: {keep}s" + f", sliding: {slide}s" * bool(slide) + f", early: {early}s" * bool(early)
     items = (
         "k, n: count(), ids: sum(id), mean: time_avg(v), area: integral(v), ms: duration_where(on), duty: time_avg(on),"
-        f" high: duration_where(v > 4), used: increase(n){more}"
+        f" high: duration_where(v > 4), used: increase(n), limited: increase(n, max_per_hour: 40){more}"
     )
     text = f"In.partition_by(k).window({args}).aggregate({items}).emit(*, extra: null)"
     return text, lambda events: held_results(events, length, keep, slide, early)
@@ -283,7 +351,7 @@ def by_key(results):
 
 
 def check(binary, seed):
-    messages = generate(random.Random(seed))
+    messages, meters = generate(random.Random(seed)), generate_meters(random.Random(seed))
     streams = [*RULES, *(text for pair in FINAL_PAIRS for text in pair)]
     for is_event_time in (False, True):
         title = f"seed {seed}, {'event' if is_event_time else 'arrival'} time"
@@ -296,6 +364,10 @@ def check(binary, seed):
         restarted = simulate(binary, streams, messages, is_event_time, ["--standby", "--restart-every", "1"])
         for text in streams:
             yield f"{title}, with restarts: {text}", found[text], restarted[text]
+        for flags in [], ["--standby", "--restart-every", "1"]:
+            for text, results in simulate(binary, [*COUNTER_RULES], meters, is_event_time, flags).items():
+                expected = [result | {field: total} for field, result, total in COUNTER_RULES[text](meters, results)]
+                yield f"{title}, {flags}: {text}", by_key(expected), by_key(2 * results)
 
 
 def main():

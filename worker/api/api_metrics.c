@@ -121,6 +121,7 @@ static void put_operators(struct json_writer *w, const struct host_view *pipelin
         json_field_u64(w, "unknown", operator.unknown);
         json_field_u64(w, "counter_drops", operator.counter_drops);
         json_field_u64(w, "expired", operator.expired);
+        json_field_u64(w, "impossible_rises", operator.impossible_rises);
         json_end_object(w);
     }
     json_end_array(w);

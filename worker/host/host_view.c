@@ -348,6 +348,7 @@ static const struct {
     {"perun_operator_unknown_total", "Events that did not change an alarm because its condition was unknown"},
     {"perun_operator_counter_drops_total", "Counter readings that were below the highest accepted reading"},
     {"perun_operator_expired_total", "Held values other than zero that expired because their key was silent"},
+    {"perun_operator_impossible_rises_total", "Counter readings that rose faster than max_per_hour"},
 };
 static void export_operator(struct host *host, const struct instance *instance,
                             const struct pipeline_operator *operator)

@@ -264,6 +264,21 @@ static void log_expired(struct instance *instance)
     }
 }
 
+static void log_impossible_rises(struct instance *instance)
+{
+    const struct pipeline *pipeline = instance->pipeline;
+    if (instance->replication->standby != NULL) return;
+    if (!should_log(instance, &instance->data->rises_log, pipeline_counters(pipeline)->impossible_rises)) return;
+    for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(pipeline) && lines < MISTYPED_LINES_MAX; i++) {
+        struct pipeline_operator op = pipeline_operator(pipeline, i);
+        if (op.impossible_rises == 0) continue;
+        log_event(EVENT_IMPOSSIBLE_RISES, "pipeline=%s stream=%.*s line=%u readings=%" PRIu64 " fix=%s",
+                  log_quote(instance->label), TEXT_ARGS(op.stream), op.line, op.impossible_rises,
+                  log_quote(PIPELINE_IMPOSSIBLE_RISES_FIX));
+        lines++;
+    }
+}
+
 static void log_tap_overflows(struct instance *instance)
 {
     const struct program *program = instance->program;
@@ -302,6 +317,7 @@ void instance_log_counts(struct instance *instance)
     log_mismatches(instance);
     log_mistyped(instance);
     log_expired(instance);
+    log_impossible_rises(instance);
     log_tap_overflows(instance);
     log_dropped(instance);
     log_discarded(instance);

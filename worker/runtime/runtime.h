@@ -439,8 +439,8 @@ struct instance_data {
     uint64_t last_refusal_ms, refusals_skipped;
     struct log_throttle {
         uint64_t at_ms, count;
-    } budget_log, limits_log, late_log, mistyped_log, expired_log, tap_log, time_logs[TIME_PROBLEM_KINDS], dropped_log,
-        discard_log, input_discard_log, redelivery_log; /* Rate limits for log messages. */
+    } budget_log, limits_log, late_log, mistyped_log, expired_log, rises_log, tap_log, time_logs[TIME_PROBLEM_KINDS],
+        dropped_log, discard_log, input_discard_log, redelivery_log; /* Rate limits for log messages. */
     uint64_t rejected; /* Events that operators rejected at the state budget. */
     struct text_builder scratch;
     struct injection *injection; /* The injection in progress, which captures outputs. */

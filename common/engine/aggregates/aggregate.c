@@ -36,7 +36,7 @@ struct part {
     uint32_t argument;
     enum aggregate weighted; /* The aggregate of a time-weighted part, otherwise 0. */
     uint32_t output_argument; /* The argument that top() outputs, or PROGRAM_NONE. */
-    double number; /* See program_aggregate.number. */
+    double number, max_per_hour; /* See struct program_aggregate. */
     /* For first() and last() of unordered events, the index of the time among the values, otherwise 0. */
     uint32_t time_argument;
     /* Index of the part's first retained value in the record. A sum stores its wide form there, if it needs one.
@@ -119,7 +119,8 @@ static uint32_t part_values(enum part_kind kind)
 static bool is_same_part(const struct part *a, const struct part *b)
 {
     return a->kind == b->kind && a->call_id == b->call_id && a->weighted == b->weighted && a->argument == b->argument &&
-           a->output_argument == b->output_argument && a->number >= b->number && a->number <= b->number;
+           a->output_argument == b->output_argument && a->number >= b->number && a->number <= b->number &&
+           a->max_per_hour >= b->max_per_hour && a->max_per_hour <= b->max_per_hour;
 }
 static uint32_t add_part(struct aggregates *a, enum part_kind kind, const struct program_aggregate *aggregate)
 {
@@ -129,6 +130,7 @@ static uint32_t add_part(struct aggregates *a, enum part_kind kind, const struct
                         .weighted = part_key_bytes(kind) > 0 ? aggregate->kind : 0,
                         .output_argument = aggregate->result_argument,
                         .number = kind == PART_PERCENTILE ? 0 : aggregate->number,
+                        .max_per_hour = aggregate->max_per_hour,
                         .time_argument = a->is_unordered ? a->window->arguments_count : 0,
                         .value = a->record.values,
                         .bytes = a->record.bytes};
@@ -275,6 +277,7 @@ static struct weighted weighted_of(const struct part *part, const struct retaine
                              .latest = &((struct weighted_part *)(void *)numbers_at(head, part->bytes))->latest,
                              .hold = &((struct hold_part *)(void *)numbers_at(head, part[1].bytes))->hold,
                              .counter = has_counter(part) ? (void *)numbers_at(head, part[2].bytes) : NULL,
+                             .max_per_hour = part->max_per_hour,
                              .span = &((struct weighted_part *)(void *)numbers_at(record, part->bytes))->span,
                              .gaps = &((struct hold_part *)(void *)numbers_at(record, part[1].bytes))->gaps};
 }
@@ -863,6 +866,16 @@ static uint64_t column_id(const struct aggregates *a, const struct part *part, d
                             argument_id(a, part->output_argument));
     return bytes_hash(id, &number, sizeof number);
 }
+/* A counter with a maximum has the maximum in its id. Its number identifies it after the maximum has changed. */
+static struct column column_of(const struct aggregates *a, const struct part *part, uint32_t area)
+{
+    struct column column = {.id = column_id(a, part, part->number), .area = area};
+    if (part->max_per_hour > 0) {
+        column.number = (uint32_t)column.id;
+        column.id = bytes_hash(column.id, &part->max_per_hour, sizeof part->max_per_hour);
+    }
+    return column;
+}
 void aggregates_describe(const struct aggregates *a, uint32_t area, uint32_t first_value, struct schema *schema)
 {
     schema_add(schema, (struct column){COLUMN_COUNT, area, .size.bytes = COUNT_BYTES});
@@ -870,24 +883,39 @@ void aggregates_describe(const struct aggregates *a, uint32_t area, uint32_t fir
     for (uint32_t i = 0; i < a->window->aggregates_count; i++)
         schema_add(schema, (struct column){a->window->aggregates[i].id, area, .number = i});
     for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
-        schema_add(schema, (struct column){column_id(a, part, part->number), area,
-                                           .at = {first_value + part->value, part->bytes - a->count_offset},
-                                           .size = {part_values(part->kind), part_bytes(part->kind)}});
+        struct column column = column_of(a, part, area);
+        column.at = (struct store_record){first_value + part->value, part->bytes - a->count_offset};
+        column.size = (struct store_record){part_values(part->kind), part_bytes(part->kind)};
+        schema_add(schema, column);
     }
 }
 static bool has_gap(const uint64_t *gaps, uint64_t call)
 {
     return (gaps[(call + 1) / 64] >> (call + 1) % 64 & 1) != 0;
 }
-/* An increase() whose `strict` has changed continues with the total and the mark that it had. */
+/* Returns the id of the old column from which a part of increase() continues. All parts of a call use the same old
+ * call. That is the one with the same options, or else without options, or with the first maximum, or the strict one.
+ */
+static uint64_t counter_source(const struct aggregates *a, const struct conversion *c, uint32_t area,
+                               const struct part *part)
+{
+    uint64_t same = column_of(a, part, area).id, plain = column_id(a, part, 0);
+    if (conversion_find(c, area, same) != NULL) return same;
+    if (conversion_find(c, area, plain) != NULL) return plain;
+    const struct column *first = NULL;
+    for (const struct column *at = c->old.columns; at < c->old.columns + c->old.header.columns_count; at++)
+        if (at->area == area && at->number == (uint32_t)plain && (first == NULL || at->at.bytes < first->at.bytes))
+            first = at;
+    return first != NULL ? first->id : column_id(a, part, 1);
+}
+/* An increase() whose options have changed continues with the total and the mark that it had. */
 static void convert_counters(const struct aggregates *a, const struct conversion *c, uint32_t area,
                              struct record_view old, struct retained *record)
 {
     for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
-        if (part->weighted != AGGREGATE_INCREASE || conversion_find(c, area, column_id(a, part, part->number)) != NULL)
-            continue;
-        struct record_view from = conversion_get(c, area, column_id(a, part, 1 - part->number), old);
-        if (from.size.bytes == part_bytes(part->kind))
+        if (part->weighted != AGGREGATE_INCREASE) continue;
+        struct record_view from = conversion_get(c, area, counter_source(a, c, area, part), old);
+        if (from.size.bytes <= part_bytes(part->kind))
             memcpy(numbers_at(record, part->bytes), from.bytes, from.size.bytes);
     }
 }

@@ -4,9 +4,9 @@
 #include <float.h>
 #include <math.h>
 
-#define DIP_SHARE 0.9 /* A reading of at least this share of the mark is not a reset. */
-#define SMALL_STEPS 10 /* A counter of at most this many steps is so small that any drop is a reset. */
-#define PLAUSIBLE_STEPS 100 /* A jump of more than this many times the recent growth is not real use. */
+#define LEVEL_RISES 3u /* The number of rises that confirm a new level. */
+#define FEW_STEPS 10 /* A distance of at most this many steps can be real use. */
+#define HOUR_MS 3600000.0
 
 static struct value load(struct counter_number number)
 {
@@ -29,57 +29,84 @@ static bool is_above(struct value a, struct value b)
     return value_compare(a, b) == VALUE_GREATER;
 }
 
-static bool is_near_or_above(struct value reading, struct value mark)
+static bool is_few_steps(struct value distance, double step)
 {
-    return value_as_double(reading) >= DIP_SHARE * value_as_double(mark);
+    return value_as_double(distance) <= FEW_STEPS * step;
 }
 
-/* If the counter jumps back to its old level, the restart was a glitch. The growth since then is not added twice. */
+static bool is_possible(struct value from, int64_t from_ms, struct counter_reading to)
+{
+    if (is_above(from, to.value)) return false;
+    double elapsed_ms = fmax((double)to.at_ms - (double)from_ms, HOUR_MS);
+    return to.max_per_hour <= 0 ||
+           value_as_double(value_subtract(to.value, from)) * HOUR_MS <= to.max_per_hour * elapsed_ms;
+}
+
+/* If the counter jumps back to its old level, the new level was a glitch. The growth since then is not added twice. */
 static void check_return(struct counter *counter, struct value *mark, struct value reading)
 {
     struct value old_mark = load(counter->old_mark), regrowth = load(counter->regrowth);
-    if (value_is_null(old_mark) || !is_near_or_above(reading, old_mark)) return;
-    if (value_as_double(value_subtract(reading, *mark)) > PLAUSIBLE_STEPS * value_as_double(regrowth))
-        *mark = sum_of(old_mark, regrowth);
+    if (value_is_null(old_mark) || is_above(old_mark, reading)) return;
+    if (!is_few_steps(value_subtract(reading, *mark), value_as_double(regrowth))) {
+        struct value booked = sum_of(old_mark, regrowth);
+        *mark = is_above(booked, reading) ? reading : booked;
+    }
     counter->old_mark = counter->regrowth = (struct counter_number){0};
 }
 
-/* The counter has risen from its low. If the low is too large to have grown from zero, the meter was replaced. */
-static struct value restart(struct counter *counter, struct value *mark, struct value reading)
+/* Continues the run or starts one. Returns true if the run has become a new level. */
+static bool extend_run(struct counter *counter, struct counter_reading reading)
 {
-    struct value low = load(counter->low), rise = value_subtract(reading, low);
-    counter->old_mark = store(*mark);
-    counter->regrowth = store(value_int(0));
-    counter->low = (struct counter_number){0};
-    *mark = reading;
-    return value_as_double(low) <= PLAUSIBLE_STEPS * value_as_double(rise) ? reading : rise;
-}
-
-static struct value growth_of(struct counter *counter, struct value *mark, struct value reading)
-{
-    struct value before = *mark;
-    if (is_near_or_above(reading, before)) {
-        counter->low = (struct counter_number){0};
-        if (!is_above(reading, before)) return value_int(0);
-        *mark = reading;
-        return value_subtract(reading, before);
+    struct value last = load(counter->run_rises > 0 ? counter->run_last : counter->run_first);
+    if (!value_is_null(last) && is_possible(last, counter->run_ms, reading)) {
+        counter->run_rises += is_above(reading.value, last);
+    } else {
+        counter->run_first = store(reading.value);
+        counter->run_rises = 0;
     }
-    if (value_as_double(before) <= SMALL_STEPS * counter->step) return *mark = reading;
-    if (counter->low.kind != VALUE_NULL && is_above(reading, load(counter->low)))
-        return restart(counter, mark, reading);
-    counter->low = store(reading);
-    return value_int(0);
+    counter->run_last = store(reading.value);
+    counter->run_ms = reading.at_ms;
+    return counter->run_rises == LEVEL_RISES;
 }
 
-struct value counter_add_reading(struct counter *counter, struct value *mark, struct value reading)
+/* Makes the reading the mark, and returns `growth`. */
+static struct value accept_reading(struct counter *counter, struct value *mark, struct counter_reading reading,
+                                   struct value growth)
 {
-    if (value_is_null(*mark) || value_as_double(*mark) < 0) *mark = reading;
-    check_return(counter, mark, reading);
-    struct value growth = growth_of(counter, mark, reading);
-    if (value_as_double(growth) <= 0) return growth;
-    counter->step = value_as_double(growth);
+    double amount = value_as_double(growth);
+    if (value_compare(reading.value, *mark) != VALUE_EQUAL) {
+        *mark = reading.value;
+        counter->mark_ms = reading.at_ms;
+    }
+    counter->run_first = (struct counter_number){0};
+    counter->run_rises = 0;
+    if (amount <= 0) return value_int(0);
+    if (counter->smallest <= 0 || amount < counter->smallest) counter->smallest = amount;
     if (counter->old_mark.kind != VALUE_NULL) counter->regrowth = store(sum_of(load(counter->regrowth), growth));
     return growth;
+}
+
+struct value counter_add_reading(struct counter *counter, struct value *mark, struct counter_reading reading,
+                                 uint32_t *impossible_rises)
+{
+    struct value v = reading.value;
+    bool is_first = value_is_null(*mark) || value_as_double(*mark) < 0; /* A strict counter can be negative. */
+    if (is_first) *mark = v;
+    if (is_first || !counter->has_mark_ms) counter->mark_ms = is_first ? reading.at_ms : reading.previous_ms;
+    counter->has_mark_ms = true;
+    check_return(counter, mark, v);
+    if (is_possible(*mark, counter->mark_ms, reading))
+        return accept_reading(counter, mark, reading, value_subtract(v, *mark));
+    if (is_above(v, *mark))
+        ++*impossible_rises;
+    else if (is_few_steps(*mark, counter->smallest))
+        return accept_reading(counter, mark, reading, v);
+    if (!extend_run(counter, reading)) return value_int(0);
+    /* A level that is too high to have grown from zero is a correction or a replaced meter. */
+    struct value first = load(counter->run_first), rise = value_subtract(v, first);
+    counter->old_mark = store(*mark);
+    counter->regrowth = store(value_int(0));
+    return accept_reading(counter, mark, reading, is_few_steps(first, value_as_double(rise)) ? v : rise);
 }
 
 bool counter_number_is_valid(struct counter_number number)
@@ -95,6 +122,8 @@ static bool is_number_valid(struct counter_number number)
 
 bool counter_is_valid(const struct counter *counter)
 {
-    return is_number_valid(counter->low) && is_number_valid(counter->old_mark) && is_number_valid(counter->regrowth) &&
+    return is_number_valid(counter->run_first) && is_number_valid(counter->run_last) &&
+           is_number_valid(counter->old_mark) && is_number_valid(counter->regrowth) &&
+           counter->run_rises < LEVEL_RISES && (counter->run_rises == 0 || counter->run_first.kind != VALUE_NULL) &&
            (counter->old_mark.kind == VALUE_NULL) == (counter->regrowth.kind == VALUE_NULL);
 }

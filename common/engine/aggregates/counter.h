@@ -1,6 +1,6 @@
-/* The growth of a counter whose readings contain dips, glitches and resets. The VPL reference lists the rules under
- * "Counters". A single reading cannot distinguish a reset from a glitch, so a drop counts only once the counter rises
- * again. The functions are pure. */
+/* The growth of a counter whose readings contain dips, spikes and resets. The VPL reference lists the rules under
+ * "Counters". A single reading cannot distinguish a reset from a glitch, so a new level counts only after three rises.
+ * The functions are pure. */
 #pragma once
 
 #include "common/engine/value/value.h"
@@ -10,16 +10,29 @@ struct counter_number {
     int64_t bits;
 };
 
-struct counter { /* Plain bytes. A zeroed struct has seen no drop and no growth. */
-    struct counter_number low; /* A drop that no rise has confirmed yet. */
-    struct counter_number old_mark; /* The mark before the last restart, until the counter comes close to it again. */
-    struct counter_number regrowth; /* The growth from that restart on. */
-    double step; /* The latest growth above zero. */
+/* Plain bytes. A zeroed struct has seen no reading. A shorter saved struct is padded with zeros. */
+struct counter {
+    struct counter_number run_first; /* The first reading of the run, which may become a new level. Null if none. */
+    struct counter_number old_mark; /* The mark before the last new level, until the counter reaches it again. */
+    struct counter_number regrowth; /* The growth from that new level on. */
+    double smallest; /* The smallest growth above zero. */
+    struct counter_number run_last; /* The latest reading of the run, if it has rises. */
+    int64_t run_ms; /* The time of the run's latest reading. */
+    int64_t mark_ms; /* The time at which the mark last changed, if `has_mark_ms` is set. */
+    uint32_t run_rises, has_mark_ms;
 };
 
-/* Returns the growth that the number `reading` adds, which is never negative. *mark is the highest accepted reading
- * since the last restart, or null before the first one. `reading` must not be negative. */
-struct value counter_add_reading(struct counter *counter, struct value *mark, struct value reading);
+struct counter_reading {
+    struct value value; /* A number that is not negative. */
+    int64_t at_ms;
+    int64_t previous_ms; /* The time of the previous reading. It dates a mark that the counter has not set itself. */
+    double max_per_hour; /* 0 means no maximum. */
+};
+
+/* Returns the growth that the reading adds, which is never negative. *mark is the accepted level, or null before the
+ * first reading. Increments *impossible_rises if the reading is further above the mark than the maximum allows. */
+struct value counter_add_reading(struct counter *counter, struct value *mark, struct counter_reading reading,
+                                 uint32_t *impossible_rises);
 /* These two validate data from a snapshot. */
 bool counter_number_is_valid(struct counter_number number);
 bool counter_is_valid(const struct counter *counter);

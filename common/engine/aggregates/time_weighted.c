@@ -112,11 +112,13 @@ static struct value strict_growth(struct value *mark, struct value reading)
 }
 
 /* Appends the growth up to a reading, which may be null. Returns the new mark. */
-static struct value append_growth(const struct weighted *w, struct value reading, int64_t at_ms)
+static struct value append_growth(const struct weighted *w, struct counter_reading reading, int64_t at_ms,
+                                  struct weighted_counts *counts)
 {
     struct value mark = value_of(w->latest), growth = value_int(0);
-    if (!value_is_null(reading))
-        growth = w->counter == NULL ? strict_growth(&mark, reading) : counter_add_reading(w->counter, &mark, reading);
+    if (!value_is_null(reading.value))
+        growth = w->counter == NULL ? strict_growth(&mark, reading.value)
+                                    : counter_add_reading(w->counter, &mark, reading, &counts->impossible_rises);
     struct weighted_span added = {.has_samples = true,
                                   .has_floats = growth.kind == VALUE_FLOAT || mark.kind == VALUE_FLOAT,
                                   .before_ms = at_ms,
@@ -151,7 +153,8 @@ void weighted_add(const struct weighted *w, struct value v, struct weighted_time
     }
     weighted_expire(w, at_ms, counts);
     bool is_sample = !value_is_null(v) || (has_value && !time.is_late);
-    struct value mark = is_sample && w->kind == AGGREGATE_INCREASE ? append_growth(w, v, at_ms) : v;
+    struct counter_reading reading = {v, time.event_ms, value_ms, w->max_per_hour};
+    struct value mark = is_sample && w->kind == AGGREGATE_INCREASE ? append_growth(w, reading, at_ms, counts) : v;
     if (is_sample && w->kind != AGGREGATE_INCREASE) append_held(w, at_ms);
     if (!value_is_null(v)) {
         *latest = (struct weighted_sample){.kind = mark.kind, .bits = mark.integer};

@@ -45,6 +45,7 @@ struct weighted { /* The settings of one call, and pointers to its state. */
     struct weighted_sample *latest;
     struct weighted_hold *hold;
     struct counter *counter; /* NULL except for an increase that is not strict. */
+    double max_per_hour; /* The fastest possible growth of the counter, or 0. */
     struct weighted_span *span;
     struct weighted_gaps *gaps;
 };
@@ -56,6 +57,7 @@ struct weighted_time {
 };
 struct weighted_counts {
     uint32_t drops; /* Counter readings below the mark. */
+    uint32_t impossible_rises; /* Counter readings that exceed `max_per_hour`. */
     uint32_t expiries; /* Values other than zero that have expired. */
 };
 

@@ -162,6 +162,7 @@ static void add_stage(const struct pipeline *p, const struct stage *stage, struc
     out->unknown = counter_load(&stage->events_unknown);
     out->late = counter_load(&stage->events_late);
     out->counter_drops = counter_load(&stage->counter_drops);
+    out->impossible_rises = counter_load(&stage->impossible_rises);
     out->expired = counter_load(&stage->values_expired);
     out->rejected = counter_load(&stage->rejected);
     for (uint32_t i = 0; stage->index == 0 && i < stream->inputs_count; i++) {

@@ -136,7 +136,9 @@ static struct weighted_key weighted_key_of(const struct stage *stage, struct cel
 static void count_weighted(struct pipeline *p, struct stage *stage, struct weighted_counts counts)
 {
     counter_add(&stage->counter_drops, counts.drops);
+    counter_add(&stage->impossible_rises, counts.impossible_rises);
     counter_add(&stage->values_expired, counts.expiries);
+    p->counters.impossible_rises += counts.impossible_rises;
     p->counters.values_expired += counts.expiries;
 }
 /* Adds the current event to the time-weighted aggregates of one of the cell's records. */

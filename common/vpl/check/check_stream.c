@@ -434,20 +434,28 @@ static void check_constant_arg(struct checker *c, struct expr *arg, uint32_t ind
     report(c->front, E072, arg->at, aggregate_infos[index].usage, "argument must be a constant from %s", range);
 }
 
-/* Only a strict increase() keeps its second operand. */
-static void check_strict(struct checker *c, struct expr *call)
+/* Leaves `true` or the maximum as the second operand of increase(), or removes it. */
+static void check_counter_option(struct checker *c, struct expr *call)
 {
-    struct constant strict;
-    bool is_named = false;
+    struct expr *option = call->operands.items[1];
+    struct constant value;
+    struct text name = {0};
     for (uint32_t i = 0; i < c->ast->named_args.count; i++) {
         const struct named_arg *arg = &c->ast->named_args.items[i];
-        is_named |= arg->call == call && arg->index == 1 && text_is(arg->name.text, "strict");
+        if (arg->call == call && arg->index == 1) name = arg->name.text;
     }
-    if (!is_named || !check_fold(c, call->operands.items[1], &strict) || strict.kind != CONSTANT_BOOL)
-        report(c->front, E072, call->operands.items[1]->at, aggregate_infos[AGGREGATE_INCREASE].usage,
-               "the second argument of `increase` must be `strict: true` or `strict: false`");
-    else if (!strict.boolean)
+    bool is_constant = check_fold(c, option, &value);
+    if (text_is(name, "max_per_hour")) {
+        if (!is_constant ||
+            !(value.kind == CONSTANT_INT ? value.integer > 0 : value.kind == CONSTANT_FLOAT && value.number > 0))
+            report(c->front, E072, option->at, "write the largest growth of any meter: `increase(x, max_per_hour: 25)`",
+                   "`max_per_hour` must be a constant number above zero");
+    } else if (!text_is(name, "strict") || !is_constant || value.kind != CONSTANT_BOOL) {
+        report(c->front, E072, option->at, aggregate_infos[AGGREGATE_INCREASE].usage,
+               "the second argument of `increase` must be `max_per_hour:`, `strict: true` or `strict: false`");
+    } else if (!value.boolean) {
         call->operands.count = 1;
+    }
 }
 
 static void check_arguments(struct checker *c, struct scope *scope, struct expr *call, uint32_t index)
@@ -475,7 +483,7 @@ static void check_arguments(struct checker *c, struct scope *scope, struct expr 
                "`%.*s` cannot be used with `latest_by`", TEXT_ARGS(call->name));
     scope->has_held_value |= aggregate_has(index, AGG_HOLDS);
     if (index == AGGREGATE_INCREASE && count == 2) {
-        check_strict(c, call);
+        check_counter_option(c, call);
         count = 1;
     }
     scope->is_aggregate = false;

@@ -19,6 +19,11 @@ static uint32_t add_argument(struct emitter *e, struct program_window *window, s
     return window->arguments_count++;
 }
 
+static double number_of(const struct constant *number)
+{
+    return number->kind == CONSTANT_INT ? (double)number->integer : number->number;
+}
+
 static struct program_aggregate aggregate_of(struct emitter *e, struct program_window *window,
                                              struct program_argument *arguments, const struct expr *call)
 {
@@ -34,11 +39,13 @@ static struct program_aggregate aggregate_of(struct emitter *e, struct program_w
         aggregate.argument = add_argument(e, window, arguments, args[value]);
     }
     if (call->operands.count == 3) aggregate.result_argument = add_argument(e, window, arguments, args[2]);
-    if (aggregate_has(aggregate.kind, AGG_CONSTANT_FIRST | AGG_CONSTANT_SECOND)) {
-        const struct constant *number = &args[1 - value]->literal;
-        aggregate.number = number->kind == CONSTANT_INT ? (double)number->integer : number->number;
-    }
-    if (aggregate.kind == AGGREGATE_INCREASE) aggregate.number = call->operands.count == 2;
+    if (aggregate_has(aggregate.kind, AGG_CONSTANT_FIRST | AGG_CONSTANT_SECOND))
+        aggregate.number = number_of(&args[1 - value]->literal);
+    if (aggregate.kind != AGGREGATE_INCREASE || call->operands.count == 1) return aggregate;
+    if (args[1]->literal.kind == CONSTANT_BOOL)
+        aggregate.number = 1;
+    else
+        aggregate.max_per_hour = number_of(&args[1]->literal);
     return aggregate;
 }
 

@@ -283,7 +283,7 @@ static uint64_t hash_call(const struct walk *walk, const struct expr *call, uint
 static uint64_t hash_node(const struct walk *walk, const struct expr *expr)
 {
     uint64_t id = lineage_mix(expr->kind, expr->is_inclusive);
-    /* The `strict` of increase() applies to the existing state. */
+    /* The option of increase() applies to the existing state. */
     bool is_increase = expr->kind == EXPR_CALL && expr->is_given && text_is(expr->name, "increase");
     for (uint32_t i = 0; i < (is_increase ? 1 : expr->operands.count); i++)
         id = lineage_mix(id, hash_expr(walk, expr->operands.items[i]));

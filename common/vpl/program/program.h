@@ -277,6 +277,7 @@ struct program_aggregate {
     uint32_t argument; /* Index into program_window.arguments, or PROGRAM_NONE for count(). */
     uint32_t result_argument; /* The argument whose values top() returns, or PROGRAM_NONE. */
     double number; /* The constant argument of percentile(), ema() or top(). 1 for a strict increase(). */
+    double max_per_hour; /* The option of increase(), or 0. */
 };
 enum program_window_kind {
     /* An .aggregate without a window. Each event produces a running result over all events so far. */

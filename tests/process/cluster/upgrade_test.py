@@ -12,6 +12,7 @@ from tests.harness.process import ROOT
 from tests.harness.site import Site
 from tests.upgrade import stopped_cluster
 from tests.upgrade.checkpoints import simulate
+from tests.upgrade.counters import update_increase
 from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster, contents, fixed_ports, refusal, unpack
 
 PREVIOUS = ROOT / "tests/upgrade/0.3.0"
@@ -44,7 +45,9 @@ def by_stream(lines):
 def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
     start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
     found = simulate(program, events, start, "--state", program.with_suffix(".checkpoint.json"))
-    assert by_stream(found) == by_stream(program.with_suffix(".out").read_text().splitlines())
+    expected = by_stream(program.with_suffix(".out").read_text().splitlines())
+    update_increase(expected, program.stem == "event_time")
+    assert by_stream(found) == expected
 
 
 def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():

@@ -681,6 +681,7 @@ def test_operator_statistics_include_state_size():
             "unknown": 0,
             "counter_drops": 0,
             "expired": 0,
+            "impossible_rises": 0,
         }
         metrics = cluster.workers[0].api.get("/metrics").body.decode()
         assert (
