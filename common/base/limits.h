@@ -223,9 +223,10 @@
 /* After an outage, the watermark stands still for at most this long, so that devices can deliver their backlog. */
 #define LIMIT_OUTAGE_GRACE_MS 10000
 #define LIMIT_CLOCK_STEP_MS 1000 /* A larger jump of the wall clock is a clock step. */
-/* How far an event's timestamp may be ahead of its arrival time. Such an event can make other events late for this
+/* An event that is at most this far ahead of the wall clock moves the watermark. It can make other events late for this
  * long. */
 #define LIMIT_TIME_AHEAD_MS 60000
+#define LIMIT_MAX_AHEAD_DEFAULT_MS (7 * 24 * 3600 * 1000) /* Allows prices or forecasts a week in advance. */
 #define LIMIT_PREV_EVENTS_MAX 1000u /* Maximum n in prev(e, n). */
 #define LIMIT_OUTAGES_MAX 16u /* The latest outages that postpone the timers of alarms on event time. */
 #define LIMIT_EXPECT_COLUMNS_MAX 8u /* Parts of the key of an alarm with `expect`. */

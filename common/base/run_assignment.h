@@ -196,6 +196,7 @@ struct run_assignment {
     struct run_origin origin;
     /* If not 0, the pipeline starts from a restored backup, and the worker downloads that many parts of its state. */
     uint32_t backup_parts;
+    bool has_gap; /* The state was lost or is an old copy, and the pipeline has not run since. */
     struct run_standby standby;
     /* The target of a move, which replicates the state as a second standby. With is_paused, the worker only serves its
      * stopped copy to that target. Both then have the same epoch and program. */

@@ -387,6 +387,14 @@ void budget_mark_discarded(struct pipeline *p, struct stage *stage, int64_t lost
         record_loss(p, stage, NULL, lost_ms);
 }
 
+void budget_mark_cell(struct stage *stage, struct cell *cell)
+{
+    int64_t until_ms = effect_of(stage->op).ends_with_cell ? FOREVER_MS : affected_until_ms(stage, stage->now_ms);
+    (void)losses_get_or_create(&stage->store.losses);
+    cell->incomplete_until_ms = clock_later(cell->incomplete_until_ms, until_ms);
+    stage->is_incomplete = true;
+}
+
 /* An event's time can be ahead of its arrival, so a missing input can belong to a window after `until_ms`. */
 void pipeline_miss_inputs(struct pipeline *p, int64_t until_ms)
 {
@@ -396,6 +404,7 @@ void pipeline_miss_inputs(struct pipeline *p, int64_t until_ms)
         const struct program_from *from = p->routes.sources[i].from;
         if (from->time.code.count > 0) ahead_ms = clock_later(ahead_ms, from->ahead_ms_max);
     }
+    ahead_ms = clock_earlier(ahead_ms, LIMIT_TIME_AHEAD_MS);
     begin_walk(&walk, p);
     for (uint32_t i = 0; i < p->program->streams_count; i++) {
         const struct program_stream *stream = &p->program->streams[i];

@@ -74,6 +74,9 @@ void budget_mark_forced(struct pipeline *p, int64_t to_ms);
 /* Marks the time windows of the stage that contain `lost_ms`, because their events so far were discarded. Other
  * operators start again as they do after a reset. */
 void budget_mark_discarded(struct pipeline *p, struct stage *stage, int64_t lost_ms);
+/* Marks the windows of one cell that contain stage->now_ms, and no other operator. The windows must be bounded by time
+ * or end with the cell. */
+void budget_mark_cell(struct stage *stage, struct cell *cell);
 /* Moves the end of the stage's marks along with its state. `from_ms` is the program clock before the move. */
 void stage_shift_marks(struct stage *stage, int64_t from_ms, int64_t by_ms);
 /* Extends the marks of downstream operators to cover those of the stage. Call it after all marks have been shifted. */

@@ -264,7 +264,7 @@ void pipeline_advance(struct pipeline *pipeline, uint64_t now_ms);
 /* Advances the clock to the next timer and fires it, for use after the last input. Returns false if no timer remains.
  * timer() sources and the reminders of alarms stop after the last event. */
 bool pipeline_fire_next_timer(struct pipeline *pipeline);
-/* Advances the watermark to the newest event time, which empties the reorder buffers. For use after the last input. */
+/* Advances the watermark until the reorder buffers are empty. For use after the last input. */
 void pipeline_drain_reorder_buffer(struct pipeline *pipeline);
 /* Emits all open windows and buffered events, in stream and operator order. For use after the last input. */
 void pipeline_flush(struct pipeline *pipeline);
@@ -293,11 +293,15 @@ void pipeline_report_partitions(struct pipeline *pipeline, uint32_t route, struc
  * If `now_ms` is more than LIMIT_CLOCK_STEP_MS before that reading, applies a clock step and returns its negative size.
  * Otherwise returns 0. */
 int64_t pipeline_restart(struct pipeline *pipeline, uint64_t now_ms);
+/* Reports that the state was lost or is an old copy, so that it lacks the inputs until `now_ms`, or on event time until
+ * the first new event. Time windows that end in this gap emit nothing, other overlapping windows are marked as
+ * incomplete, and the timers of alarms restart. Call it directly before pipeline_restart(). */
+void pipeline_open_gap(struct pipeline *pipeline, uint64_t now_ms);
 /* Reports that the inputs from the last clock reading until `until_ms` are unknown. The results of open and later
  * windows that could contain such an input are marked as incomplete. The caller must supply the rows of lookup tables.
  */
 void pipeline_miss_inputs(struct pipeline *pipeline, int64_t until_ms);
-/* Reports that the wall clock jumped. Timeouts keep their remaining duration. */
+/* Reports that the wall clock jumped. Timeouts keep their remaining duration, and event time does not move back. */
 void pipeline_step_clock(struct pipeline *pipeline, uint64_t from_ms, uint64_t to_ms);
 
 /* ---- State and snapshots ---- */

@@ -1,7 +1,8 @@
 /* Writes operator state to snapshots, and validates and restores them.
  *
  * A snapshot consists of the clocks, the partitioning id, the program's state manifest and one section per store.
- * The decoders, the point clock, the outages, the partitions and the eviction have further sections. */
+ * The decoders, the point clock, the outages, the partitions, the eviction, the gap and the clock steps have further
+ * sections. */
 
 #include "common/base/condition.h"
 #include "common/base/mem.h"
@@ -23,7 +24,7 @@ static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
                       strlen(p->options.partition_key));
 }
 
-/* Distinguishes an operator's stage from its helper stages. The last five roles belong to no operator. */
+/* Distinguishes an operator's stage from its helper stages. The roles from ROLE_DECODERS on belong to no operator. */
 enum role {
     ROLE_OPERATOR = 0,
     ROLE_KEY_CLOCKS = 1,
@@ -32,7 +33,9 @@ enum role {
     ROLE_POINT_CLOCK = 4,
     ROLE_OUTAGES = 5,
     ROLE_PARTITIONS = 6,
-    ROLE_EVICTION = 7
+    ROLE_EVICTION = 7,
+    ROLE_GAP = 8,
+    ROLE_CLOCK_STEP = 9
 };
 
 static enum role role_of(const struct stage *stage)
@@ -127,11 +130,14 @@ static void write_partitions(const struct pipeline *p, struct bytes_buffer *out)
     bytes_buffer_append(out, saved.data, saved.length);
 }
 
-static void write_eviction(const struct eviction_waits *waits, struct bytes_buffer *out)
+/* Omits the section if all its bytes are zero. */
+static void write_struct(enum role role, const void *data, size_t bytes, struct bytes_buffer *out)
 {
-    if (memcmp(waits, &(struct eviction_waits){0}, sizeof *waits) == 0) return;
-    bytes_buffer_append(out, &(struct section){.bytes = sizeof *waits, .role = ROLE_EVICTION}, sizeof(struct section));
-    bytes_buffer_append(out, waits, sizeof *waits);
+    size_t zeros = 0;
+    while (zeros < bytes && ((const uint8_t *)data)[zeros] == 0) zeros++;
+    if (zeros == bytes) return;
+    bytes_buffer_append(out, &(struct section){.bytes = bytes, .role = role}, sizeof(struct section));
+    bytes_buffer_append(out, data, bytes);
 }
 
 static void write_state(const struct pipeline *p, bool has_stores, struct bytes_buffer *out)
@@ -147,7 +153,9 @@ static void write_state(const struct pipeline *p, bool has_stores, struct bytes_
     write_point_clock(&p->output.encoding.clock, out);
     write_outages(p, out);
     write_partitions(p, out);
-    write_eviction(&p->budget.waits, out);
+    write_struct(ROLE_EVICTION, &p->budget.waits, sizeof p->budget.waits, out);
+    write_struct(ROLE_GAP, &p->gap, sizeof p->gap, out);
+    write_struct(ROLE_CLOCK_STEP, &p->watermark.stepped_from_ms, sizeof p->watermark.stepped_from_ms, out);
     bytes_buffer_append_crc(out, begin);
 }
 
@@ -225,6 +233,8 @@ struct snapshot { /* A snapshot that is being restored. */
     struct bytes point_clock, partitions;
     struct outages outages;
     struct eviction_waits waits;
+    struct gap gap;
+    int64_t stepped_from_ms;
     uint64_t partitioning_id;
     struct state_manifest manifest;
     struct bytes sections;
@@ -366,6 +376,11 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, struct te
     if (section.role == ROLE_OUTAGES) return outages_read(&snapshot->outages, content) ? 0 : ERR_CORRUPT;
     if (section.role == ROLE_EVICTION)
         return bytes_take(&content, &snapshot->waits, sizeof snapshot->waits) ? 0 : ERR_CORRUPT;
+    if (section.role == ROLE_GAP) return gap_read(&snapshot->gap, content) ? 0 : ERR_CORRUPT;
+    if (section.role == ROLE_CLOCK_STEP) {
+        bool is_read = bytes_take(&content, &snapshot->stepped_from_ms, sizeof snapshot->stepped_from_ms);
+        return is_read && clock_is_valid(snapshot->stepped_from_ms) ? 0 : ERR_CORRUPT;
+    }
     if (section.role == ROLE_POINT_CLOCK) {
         snapshot->point_clock = content;
         return 0;
@@ -392,10 +407,14 @@ static int read_sections(struct pipeline *p, struct snapshot *snapshot, struct t
     while (rc == 0 && snapshot->sections.length > 0) rc = read_section(p, snapshot, reset_reason);
     if (rc != 0) pipeline_clear_state(p);
     if (rc != 0 || !snapshot->keeps_clock) p->vm.now_ms = p->scheduler.clock_ms = clock_ms;
-    if (!snapshot->keeps_clock) alarm_restart_timers(p);
+    if (!snapshot->keeps_clock) alarm_restart_timers(p, ALARM_LATER);
     bool has_outages = snapshot->share == NULL || snapshot->outages.count > 0;
     if (rc == 0 && snapshot->keeps_clock && p->event_time != NULL && has_outages)
         p->event_time->outages = snapshot->outages;
+    /* A new shard keeps the latest gap of the shards that it replaces. */
+    if (rc == 0 && snapshot->keeps_clock && (snapshot->share == NULL || snapshot->gap.until_ms > p->gap.until_ms))
+        p->gap = snapshot->gap;
+    if (rc == 0) p->watermark.stepped_from_ms = clock_later(p->watermark.stepped_from_ms, snapshot->stepped_from_ms);
     alarm_request_match(p);
     return rc;
 }
@@ -447,6 +466,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     struct point_clock point_clock = p->output.encoding.clock;
     struct outages outages = p->event_time == NULL ? (struct outages){0} : p->event_time->outages;
     struct eviction_waits waits = p->budget.waits;
+    struct gap gap = p->gap;
     p->output.encoding.clock = (struct point_clock){0};
     wall_clock_write(p, &written_clocks);
     formats_write_state(p, &decoders);
@@ -468,6 +488,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     if (rc != 0) p->output.encoding.clock = point_clock;
     if (rc != 0 && p->event_time != NULL) p->event_time->outages = outages;
     if (rc != 0) p->budget.waits = waits;
+    if (rc != 0) p->gap = gap;
     if (rc != 0) formats_read_state(p, bytes_buffer_view(&decoders));
     if (rc != 0) partitions_restore(p, bytes_buffer_view(&partitions));
     struct bytes in = bytes_buffer_view(&written_clocks);

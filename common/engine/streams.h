@@ -16,6 +16,7 @@
 #include "common/engine/vm/predicate.h"
 #include "common/engine/store/store.h"
 #include "common/engine/operators/tables.h"
+#include "common/engine/time/gap.h"
 #include "common/engine/time/outages.h"
 #include "common/engine/time/timing.h"
 #include "common/engine/diagnose/type_watch.h"
@@ -111,7 +112,7 @@ struct pending_events { /* The unprocessed events of a message that contains sev
 
 struct event_time { /* State of a program whose sources use `time:`. */
     int64_t target_ms; /* The watermark, to which the clock advances. Initially WATERMARK_NONE. */
-    int64_t newest_ms; /* The newest event time that the pipeline has accepted. */
+    int64_t newest_ms; /* The newest accepted event time, except for events from the future. */
     uint64_t arrivals; /* Number of events that have entered a reorder buffer. */
     uint64_t released; /* While a reorder buffer releases an event, its position among those, from 1. Otherwise 0. */
     bool is_behind; /* The clock paused before target_ms. See pipeline_options.outputs_per_advance. */
@@ -337,6 +338,7 @@ struct pipeline {
     struct prefetch prefetch;
     struct output_writer output;
     /* Used only by some programs, or between events. */
+    struct gap gap;
     struct format_set formats;
     struct table_set tables;
     struct alarm_set alarms;
@@ -390,6 +392,12 @@ struct source {
     struct value_watch value_watch;
     struct mismatch mismatch;
 };
+
+/* True if the source is a partitioned log, which retains its records. */
+static inline bool source_is_log(const struct pipeline *p, const struct source *source)
+{
+    return program_connector_has(&p->program->connectors[source->from->connector], CONNECTOR_LOG);
+}
 
 /* A stream input that receives events from a source or by event type. */
 struct feed {
@@ -625,11 +633,15 @@ void event_time_report_late(struct pipeline *p, struct stage *stage);
 /* Records that a stage has stored an event that may be ahead of the watermark. */
 static inline void event_time_note_pending(struct pipeline *p, int64_t time_ms)
 {
-    p->event_time->newest_ms = clock_later(p->event_time->newest_ms, time_ms);
+    if (time_ms > p->event_time->newest_ms && !watermark_is_future(&p->watermark, time_ms))
+        p->event_time->newest_ms = time_ms;
     p->event_time->is_unsettled = true;
 }
-/* Emits all pending results and restarts the watermark, after the wall clock was set back to before it. */
-void event_time_reset(struct pipeline *p);
+/* Reports an event from the future, and returns false if it must be rejected. A table row may be published in advance,
+ * so only `max_ahead` applies to it. */
+MUST_CHECK bool event_time_check_ahead(struct pipeline *p, int64_t time_ms, int64_t ahead_ms_max, bool is_row);
+/* Advances the watermark to `to_ms` without pausing, even if it stands still. */
+void event_time_drain(struct pipeline *p, int64_t to_ms);
 
 /* ---- window.c ---- */
 struct key window_result_key(const struct stage *stage, const struct cell *cell); /* The key of the results. */
@@ -638,6 +650,8 @@ int64_t window_start_of(const struct stage *stage, int64_t due_ms);
 /* Postpones the expiry of the held values by `by_ms`, after an outage or a clock step that ends at `now_ms`. Call it
  * before stage->paused_ms or the program clock changes. */
 void window_skip_time(struct pipeline *p, struct stage *stage, int64_t by_ms, int64_t now_ms);
+/* Marks open sessions, and forgets the samples of keys without an open window. Call it when p->gap closes. */
+void window_cross_gap(struct pipeline *p, struct stage *stage);
 
 /* ---- streams.c ---- */
 void stream_publish(struct pipeline *p, const struct event *event, const struct program_sink *sink); /* Runs a `.to`. */

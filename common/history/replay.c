@@ -84,9 +84,10 @@ static void set_listening(struct history_replay *replay, uint32_t route, enum pi
     pipeline_set_listening(replay->pipeline, route, state, replay->now_ms);
 }
 
-static void restart(struct history_replay *replay, uint64_t time_ms)
+static void restart(struct history_replay *replay, const struct history_record *record)
 {
-    if (pipeline_restart(replay->pipeline, time_ms) != 0) replay->now_ms = time_ms;
+    if (record->detail != 0) pipeline_open_gap(replay->pipeline, record->time_ms);
+    if (pipeline_restart(replay->pipeline, record->time_ms) != 0) replay->now_ms = record->time_ms;
     for (uint32_t i = 0; i < replay->count; i++) replay->is_down[i] = true;
 }
 
@@ -179,7 +180,7 @@ int history_replay_apply(struct history_replay *replay, const struct history_rec
     case HISTORY_BEGIN:
     case HISTORY_END:
     case HISTORY_CLOCK: pipeline_advance(replay->pipeline, replay->now_ms); break;
-    case HISTORY_RESTART: restart(replay, record->time_ms); break;
+    case HISTORY_RESTART: restart(replay, record); break;
     case HISTORY_CLOCK_STEP:
         pipeline_step_clock(replay->pipeline, record->number, record->time_ms);
         replay->now_ms = record->time_ms;

@@ -25,7 +25,9 @@ enum history_record_kind {
     HISTORY_CLOCK = 9,
     HISTORY_CLOCK_STEP = 10, /* The wall clock jumped from `number` to `time_ms`. */
     HISTORY_LISTENING = 11, /* `detail` is the connector's enum pipeline_listening. */
-    HISTORY_RESTART = 12, /* The pipeline was down since the previous record. */
+    /* The pipeline was down since the previous record. If `detail` is 1, its state was lost or restored, so the inputs
+     * of that time are missing. */
+    HISTORY_RESTART = 12,
     HISTORY_PARTITIONS = 13, /* `payload` and `number` are the fields of a struct partition_report. */
     HISTORY_ALARM_REMOVED = 14, /* `topic` is the name of the alarm's stream, and `payload` is its key as JSON. */
     HISTORY_ROWS_PAUSE = 15, /* The connector's lookup tables are partial until HISTORY_ROWS_END. */

@@ -177,6 +177,7 @@ static const struct wire_field assignment_rows[] = {
     {.key = "sessions", WIRE_STRING, AT(run_assignment, sessions), .max = LIMIT_WS_MESSAGE_BYTES_MAX},
     {.key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields},
     {.key = "backup_parts", WIRE_U32, AT(run_assignment, backup_parts), .max = UINT32_MAX},
+    {.key = "has_gap", WIRE_BOOL, AT(run_assignment, has_gap)},
     {.key = "standby", WIRE_OBJECT, AT(run_assignment, standby), .inner = &standby_fields},
     {.key = "target", WIRE_OBJECT, AT(run_assignment, target), .inner = &standby_fields},
     {.key = "feed", WIRE_OBJECT, AT(run_assignment, feed), .inner = &feed_fields},

@@ -282,6 +282,8 @@ static struct run_assignment assignment_of(const struct control *control, const 
     assignment.has_run = instance->has_run;
     assignment.sessions = instance->sessions;
     assignment.origin = origin_of(instance, role);
+    /* A standby gets the gap from the log of its primary. */
+    assignment.has_gap = instance->copies.has_gap && (role->is_local || instance->copies.generation == 0);
     assignment.backup_parts = instance->copies.backup.is_chosen ? instance->copies.backup.parts : 0;
     assignment.feed = feed_of(instance, arena);
     assignment.is_standby = role->is_standby;

@@ -232,6 +232,17 @@ static bool instance_writes_tables(const struct instance *instance)
         if (instance->channels[i]->targets.tables_count > 0) return true;
     return false;
 }
+static bool instance_reads_only_logs(const struct instance *instance)
+{
+    bool reads_log = false;
+    for (const struct source_input *input = instance->inputs; input < instance->inputs + instance->inputs_count;
+         input++) {
+        bool is_log = instance->channels[input->channel]->class->log != NULL;
+        if (!is_log && !input->from->is_table_only) return false;
+        reads_log |= is_log;
+    }
+    return reads_log;
+}
 /* Returns `next`, ready for its data thread. */
 static struct instance *slot_take_next(struct pipeline_slot *slot, struct slot_metrics *metrics)
 {
@@ -246,6 +257,9 @@ static struct instance *slot_take_next(struct pipeline_slot *slot, struct slot_m
     instance_set_brokers(instance, slot->brokers);
     instance->handoff.is_paused = instance->status.is_paused = slot->is_group_paused;
     instance->handoff.cleared_before = slot->origin.cleared_before;
+    /* A log repeats the inputs that an old copy lacks. */
+    instance->handoff.has_gap =
+        slot->restore.has_gap && (instance->handoff.is_state_new || !instance_reads_only_logs(instance));
     instance->handoff.sessions_reported = slot->sessions_reported;
     mem_replace(&instance->handoff.members, slot->members);
     mem_replace(&instance->handoff.output_readers, slot->output_readers);
@@ -693,6 +707,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot->origin = spec->origin;
     slot_reset_restore(slot);
     slot->restore.backup_parts = spec->backup_parts;
+    slot->restore.has_gap = spec->has_gap;
     slot->state = RUN_STARTING;
     slot->started_wall_ms = clock_wall_ms();
     mem_replace(&slot->error, NULL);

@@ -113,6 +113,7 @@ struct restore {
     struct savepoint *savepoint; /* The copy being restored, or NULL. */
     struct state_job *download; /* The job that awaits host_end_download, or NULL. */
     uint32_t backup_parts, downloaded_parts; /* See run_assignment.backup_parts. */
+    bool has_gap; /* See run_assignment.has_gap. */
     struct bytes_buffer downloaded; /* The chunks of the savepoint in those parts. */
 };
 /* Owns a standby's feed, which is on its data thread from the first tunnel until the stop task returns. */

@@ -40,7 +40,9 @@ enum input_kind {
     INPUT_VERSION = 11, /* `topic` is the new struct state_version. INPUT_STATE carries the version in the same way. */
     INPUT_SERIES = 12, /* `number` is output_id.series for the outputs of the following records. */
     INPUT_LISTENING = 14, /* `subscription` is the channel's new listening state. */
-    INPUT_RESTART = 15, /* The pipeline was down since the previous record. */
+    /* The pipeline was down since the previous record. If `subscription` is 1, the state also lacks the inputs of that
+     * time, because it was lost or restored. See pipeline_open_gap(). */
+    INPUT_RESTART = 15,
     INPUT_CLOCK_STEP = 16, /* The wall clock jumped from `position.offset` to `number`. */
     INPUT_ROWS_END = 18, /* Follows the INPUT_ROWS records of a complete load, with the same time and offset. */
     INPUT_TABLES_STALE = 19, /* The channel's lookup tables may have missed updates. */

@@ -182,6 +182,7 @@ static void apply_time(struct instance *instance, const struct input_record *rec
         pipeline_step_clock(instance->pipeline, record->position.offset, record->number);
         step_ms = (int64_t)record->number - (int64_t)record->position.offset;
     } else {
+        if (record->subscription != 0) pipeline_open_gap(instance->pipeline, record->number);
         step_ms = pipeline_restart(instance->pipeline, record->number);
     }
     activity_end();

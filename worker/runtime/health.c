@@ -271,7 +271,12 @@ static void check_watermark(struct instance *instance)
 {
     struct health *health = &instance->data->health;
     struct pipeline_time_progress before = health->time;
+    char at[CLOCK_RFC3339_BYTES] = "not set";
     health->time = pipeline_time_progress(instance->pipeline);
+    if (health->time.watermark_ms > (int64_t)clock_wall_ms() + LIMIT_TIME_AHEAD_MS) {
+        clock_format_rfc3339(health->time.watermark_ms, at);
+        condition_observe(instance, CONDITION_WATERMARK_AHEAD, NULL, "the watermark is %s", at);
+    }
     health->watermark_idle_checks++;
     health->watermark_input_checks += health->time.events > before.events;
     if (has_watermark_moved(health) || !health->time.is_overdue)
@@ -284,7 +289,6 @@ static void check_watermark(struct instance *instance)
     if (idle_ms > 0 && health->watermark_age_ms < idle_ms + SUSTAINED_CHECKS * CHECK_MS) return;
     const struct time_problem *unit = &instance->data->time_problems.of[TIME_WRONG_UNIT];
     if (unit->count > 0) condition_observe(instance, CONDITION_WATERMARK_STALLED, unit->fix, "%s", unit->cause);
-    char at[CLOCK_RFC3339_BYTES] = "not set";
     if (clock_is_valid(health->time.watermark_ms)) clock_format_rfc3339(health->time.watermark_ms, at);
     if (idle_ms > 0)
         condition_observe(instance, CONDITION_WATERMARK_STALLED, NULL,
@@ -295,6 +299,13 @@ static void check_watermark(struct instance *instance)
 }
 
 /* ---- Inputs and state ---- */
+
+static void check_future_events(struct instance *instance)
+{
+    const struct time_problem *ahead = &instance->data->time_problems.of[TIME_WAITING];
+    if (condition_count(instance, CONDITION_INPUTS_AHEAD, growth(&instance->data->health.future_events, ahead->count)))
+        condition_observe(instance, CONDITION_INPUTS_AHEAD, NULL, "topic %s: %s", ahead->topic, ahead->cause);
+}
 
 static void check_streams(struct instance *instance)
 {
@@ -597,6 +608,7 @@ static void on_check(uv_timer_t *timer)
     check_fields(instance);
     check_aliases(instance);
     check_mistyped(instance);
+    check_future_events(instance);
     (void)condition_count(instance, CONDITION_EVALUATION_FAILED, now->errors_eval - health->counters.errors_eval);
     if (!instance->is_member) check_copies(instance);
     check_reads(instance);

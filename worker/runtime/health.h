@@ -75,6 +75,7 @@ struct health {
     struct pipeline_time_progress time;
     struct silence_watch silence;
     uint64_t *operators_mistyped; /* Indexed like pipeline_operator. NULL until a value is mistyped. */
+    uint64_t future_events;
     uint32_t backlog_samples; /* One bit per check. The lowest bit is the latest. */
     uint32_t watermark_idle_checks, watermark_input_checks; /* Since the watermark last moved. */
     int64_t watermark_ms; /* As of its last move. */

@@ -213,7 +213,7 @@ static void put(const struct history_reader *r, struct history_record record)
     if (r->query.is_only_injected && !is_injected) return;
     if (record.time_ms < r->query.since_ms) {
         if (is_injected || record.kind == HISTORY_CLOCK || record.kind == HISTORY_CLOCK_STEP) return;
-        if (record.kind == HISTORY_RESTART) record.time_ms = r->begin_ms;
+        if (record.kind == HISTORY_RESTART) record = (struct history_record){HISTORY_RESTART, .time_ms = r->begin_ms};
         if (record.kind == HISTORY_MESSAGE) {
             record.kind = HISTORY_ROWS;
             record.number = 0;
@@ -298,7 +298,7 @@ static void put_at_cursor(const struct history_reader *r, const struct sources *
     if (record->kind == INPUT_STATE) {
         put_tables(r, record->payload);
     } else if (record->kind == INPUT_RESTART) {
-        put(r, (struct history_record){.kind = HISTORY_RESTART, .time_ms = record->number});
+        put(r, (struct history_record){HISTORY_RESTART, (uint8_t)record->subscription, .time_ms = record->number});
     } else if (record->kind == INPUT_MEMBER) {
         put_retained(r, sources, record->payload);
     } else if (record->kind == INPUT_EVENT || record->kind == INPUT_ALARM_REMOVED) {
@@ -323,6 +323,7 @@ static void put_broadcast(const struct history_reader *r, const struct input_rec
         put_for_channel(r, r->main.sources, record, out);
     } else if (record->kind == INPUT_RESTART || record->kind == INPUT_CLOCK_STEP) {
         out.kind = record->kind == INPUT_RESTART ? HISTORY_RESTART : HISTORY_CLOCK_STEP;
+        out.detail = (uint8_t)record->subscription;
         if (record->kind == INPUT_RESTART && r->has_earlier_inputs) put_downtime(r, record->number);
         put(r, out);
     }

@@ -65,6 +65,15 @@ void weighted_postpone(const struct weighted *w, int64_t from_ms, int64_t by_ms)
     if (weighted_held_until(w) >= from_ms) w->hold->extension_ms = bounded(w->hold->extension_ms + by_ms);
 }
 
+void weighted_forget(const struct weighted *w)
+{
+    if (w->counter != NULL) *w->counter = (struct counter){0};
+    if (w->kind == AGGREGATE_INCREASE)
+        w->latest->kind = VALUE_NULL, w->latest->bits = 0;
+    else if (w->latest->kind != VALUE_NULL && w->hold->expired_ms == 0)
+        w->hold->expired_ms = w->latest->at_ms == 0 ? -1 : w->latest->at_ms; /* 0 means that it has not expired. */
+}
+
 void weighted_restart(const struct weighted *w, int64_t now_ms)
 {
     w->hold->extension_ms = bounded(w->hold->extension_ms + w->latest->at_ms - now_ms);

@@ -79,6 +79,8 @@ void weighted_expire(const struct weighted *w, int64_t now_ms, struct weighted_c
 int64_t weighted_held_until(const struct weighted *w);
 /* Postpones the expiry by `by_ms`, unless it was before `from_ms`. */
 void weighted_postpone(const struct weighted *w, int64_t from_ms, int64_t by_ms);
+/* Lets the latest value expire at its own time, or forgets the mark of a counter. */
+void weighted_forget(const struct weighted *w);
 /* Lets the latest value apply from `now_ms` on, with the same expiry. The key must have no spans. */
 void weighted_restart(const struct weighted *w, int64_t now_ms);
 

@@ -310,13 +310,15 @@ static void shift(struct pipeline *p UNUSED, struct stage *stage, struct cell *c
     state->start_ms = clock_shifted(state->start_ms, by_ms);
     state->announced_ms = clock_shifted(state->announced_ms, by_ms);
 }
-void alarm_restart_timers(struct pipeline *p)
+void alarm_restart_timers(struct pipeline *p, int64_t now_ms)
 {
     for (struct stage **stage = p->alarms.stages; stage < p->alarms.stages + p->alarms.count; stage++)
         for (uint32_t i = 0; i < (*stage)->store.cells_used; i++) {
             struct cell *cell = (*stage)->store.cells[i];
             if (cell == NULL) continue;
-            alarm_state_of(*stage, cell)->is_deferred = true;
+            struct alarm_state *state = alarm_state_of(*stage, cell);
+            state->is_deferred = now_ms == ALARM_LATER;
+            if (!state->is_retired) state->start_ms = clock_later(state->start_ms, now_ms);
             schedule(p, *stage, cell);
         }
 }

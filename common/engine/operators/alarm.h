@@ -59,8 +59,8 @@ void alarm_retire(struct pipeline *p, struct stage *stage, struct cell *cell, in
 void alarm_remove(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Emits `raised` for a key that is already active. Call it only between inputs. */
 void alarm_raise_again(struct pipeline *p, struct stage *stage, struct cell *cell);
-/* Restarts the timers of all alarms after the program clock was reset. */
-void alarm_restart_timers(struct pipeline *p);
+/* Restarts the pending timers of all alarms at `now_ms`, after a gap or a reset of the program clock. */
+void alarm_restart_timers(struct pipeline *p, int64_t now_ms);
 bool alarm_is_clearing(const struct stage *stage, struct cell *cell);
 
 /* ---- alarm_output.c ---- */

@@ -98,16 +98,15 @@ static bool reject_element(struct pipeline *p, uint32_t reason)
 }
 
 /* Gives the event its own time. Returns false after recording a time that is invalid or too far ahead. */
-static bool assign_time(struct pipeline *p, const struct program_element_time *time, struct event *event)
+static bool assign_time(struct pipeline *p, const struct stage *stage, struct event *event)
 {
+    const struct program_element_time *time = stage->op->element_time;
     struct value field = stage_read(p, event, &time->value.code, time->value.path);
     struct text topic = text_builder_view(p->vm.topic);
     if (!time_field_read(field, time->unit, topic, p->options.time_problems, &event->time_ms))
         return reject_element(p, PIPELINE_REJECTED_NO_TIME);
-    if (p->watermark.is_capped && event->time_ms - p->watermark.wall_ms > time->ahead_ms_max) {
-        time_field_record_ahead(p->options.time_problems, topic, event->time_ms, p->watermark.wall_ms);
+    if (!event_time_check_ahead(p, event->time_ms, time->ahead_ms_max, p->program->streams[stage->stream].feeds_table))
         return reject_element(p, PIPELINE_REJECTED_AHEAD);
-    }
     p->vm.now_ms = event->time_ms;
     p->current.window_end_ms = STORE_NEVER;
     return true;
@@ -139,10 +138,10 @@ bool pipeline_has_foreign_element(const struct pipeline *p)
 static void run_element(struct pipeline *p, struct stage *stage, struct event *event)
 {
     int64_t now_ms = p->vm.now_ms, window_end_ms = p->current.window_end_ms;
-    bool has_time = stage->op->element_time == NULL || assign_time(p, stage->op->element_time, event);
+    bool has_time = stage->op->element_time == NULL || assign_time(p, stage, event);
     bool is_passed = stage_passes_event(p, stage);
     if (!has_time) {
-        mistyped_count(&p->vm.work, "an element was dropped because its time is missing, invalid or beyond max_ahead");
+        mistyped_count(&p->vm.work, "an element was dropped because its time is missing, invalid or too far ahead");
         return;
     }
     counter_add(&stage->events_out, is_passed);

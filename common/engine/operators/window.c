@@ -490,10 +490,18 @@ static inline bool compute_aggregates(struct pipeline *p, struct stage *stage, s
     aggregates_hide_partial(w->aggregates, record, w->given + 1);
     return has_front;
 }
+/* Returns false if the window that ends at `end` ends in a gap. Marks its result if it only starts in or before one. */
+static inline bool survives_gap(const struct pipeline *p, struct stage *stage, int64_t end)
+{
+    if (LIKELY(p->gap.phase == GAP_NONE) || !has_time_bounds(stage)) return true;
+    stage->is_incomplete |= window_start(stage->context, end) < p->gap.until_ms;
+    return !stage->timing.is_time_window || !gap_includes(&p->gap, end);
+}
 static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell, struct key key, int64_t end)
 {
     const struct window *w = stage->context;
     struct aggregate_rows rows;
+    if (!survives_gap(p, stage, end)) return;
     stage_check_interrupt(p, stage);
     if (!load_values(p, stage, cell, &rows)) {
         stage_mark_result(p, stage, key);
@@ -507,6 +515,7 @@ static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell
 static void emit_events(struct pipeline *p, struct stage *stage, const struct cell *cell, struct key key, int64_t end)
 {
     struct work_mark mark = work_mark(&p->vm.work);
+    if (!survives_gap(p, stage, end)) return;
     for (uint32_t i = 0, count = events_before(stage, cell, end); i < count; i++) {
         retained_event_emit(p, stage, key, cell_row(&stage->store, cell, i));
         work_reclaim(&p->vm.work, mark);
@@ -651,6 +660,36 @@ void window_skip_time(struct pipeline *p, struct stage *stage, int64_t by_ms, in
     }
 }
 
+/* ---- Gaps ---- */
+static void forget_samples(const struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    struct weighted call;
+    for (uint32_t at = 0; w->program->is_time_weighted &&
+                          aggregates_next_weighted(weighted_key_of(stage, cell), record_of(w, cell), &at, &call);)
+        weighted_forget(&call);
+}
+void window_cross_gap(struct pipeline *p, struct stage *stage)
+{
+    const struct program_window *program = stage->op->window;
+    const struct period *period = stage->timing.period;
+    bool has_end = stage->timing.is_time_window &&
+                   (period == NULL || gap_includes(&p->gap, period_end(period, p->scheduler.clock_ms)));
+    bool is_session = program->kind == PROGRAM_WINDOW_SESSION && !program->is_time_weighted;
+    for (uint32_t i = 0; i < stage->store.cells_used; i++) {
+        struct cell *cell = stage->store.cells[i];
+        if (cell != NULL && has_end && cell->due_ms == STORE_NEVER) forget_samples(stage, cell);
+        if (cell != NULL && is_session) budget_mark_cell(stage, cell);
+    }
+}
+/* A window also marks the result that it computes from an incomplete result. */
+static inline struct cell *admit_event(struct pipeline *p, struct stage *stage)
+{
+    struct cell *cell = stage_admit(p, stage, p->current.key);
+    if (UNLIKELY(p->current.is_incomplete) && cell != NULL && has_time_bounds(stage)) budget_mark_cell(stage, cell);
+    return cell;
+}
+
 /* ---- Timers ---- */
 /* Emits the current contents of the cell as the window that ends at `end`. */
 static void emit_window(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end, bool is_flush)
@@ -693,6 +732,7 @@ static int64_t close_window(struct pipeline *p, struct stage *stage, struct cell
     if (w->has_panes && cell->rows_count > 0) slide_to(p, stage, cell, end);
     bool is_kept = emits_empty(p, stage, cell, end), has_events = !is_empty(stage, cell);
     if (is_kept || has_input(p, stage, cell, end)) emit_window(p, stage, cell, end, false);
+    if (gap_includes(&p->gap, end) && stage->timing.is_time_window) forget_samples(stage, cell);
     if (UNLIKELY(w->program->hold > 0)) is_kept |= expire_held(p, stage, cell, end);
     if (w->is_sliding) return is_kept || (has_events && w->aggregates != NULL) ? end : first_end(stage, cell);
     if (!is_kept && (!w->is_unordered || cell->rows_count == 0)) return STORE_NEVER;
@@ -723,7 +763,7 @@ static bool emit_early(struct pipeline *p, struct stage *stage, struct cell *cel
     if (due_ms > p->scheduler.clock_ms) {
         due_ms = p->scheduler.target_ms;
         if (due_ms >= end || due_ms < window_start(w, end)) return false;
-    } else {
+    } else if (!gap_includes(&p->gap, due_ms)) {
         if (w->has_panes) close_panes(p, stage, cell, end);
         if (has_input(p, stage, cell, end) || (keep > 0 && end - head_of(stage, cell)->last_ms <= keep))
             emit_window(p, stage, cell, end, false);
@@ -894,7 +934,7 @@ static void add_unordered(struct pipeline *p, struct stage *stage, const struct 
     if (UNLIKELY(end <= p->scheduler.clock_ms) && p->current.window_end_ms == STORE_NEVER)
         due_ms = report_late(p, stage);
     if (UNLIKELY(due_ms == STORE_NEVER) || !read_values(p, stage, event)) return;
-    struct cell *cell = stage_admit(p, stage, p->current.key);
+    struct cell *cell = admit_event(p, stage);
     if (cell == NULL) return;
     p->outcome.is_buffered = true;
     if (UNLIKELY(w->program->early > 0))
@@ -923,7 +963,7 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
     }
     bool is_while = program->kind == PROGRAM_WINDOW_WHILE;
     struct value value = is_while ? stage_read(p, event, &program->value.code, program->value.path) : value_null();
-    struct cell *cell = read_values(p, stage, event) ? stage_admit(p, stage, p->current.key) : NULL;
+    struct cell *cell = read_values(p, stage, event) ? admit_event(p, stage) : NULL;
     if (cell == NULL) return false;
     int64_t now_ms = stage->now_ms;
     p->outcome.is_buffered = true;

@@ -6,7 +6,6 @@
 #include "common/base/mem.h"
 #include "common/json/number_short.h"
 #include "common/engine/eviction.h"
-#include "common/engine/operators/alarm.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/time/partitions.h"
 #include "common/engine/time/time_field.h"
@@ -61,7 +60,7 @@ void event_time_advance(struct pipeline *p)
 }
 
 /* Returns the next watermark that releases a waiting event or closes a window of the past. Returns STORE_NEVER if such
- * state is only a small part of the budget. */
+ * state is only a small part of the budget. Events from the future do not count. */
 static int64_t next_release_ms(struct pipeline *p)
 {
     int64_t next_ms = STORE_NEVER, past_ms = p->event_time->newest_ms;
@@ -70,7 +69,9 @@ static int64_t next_release_ms(struct pipeline *p)
     for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
         struct stage *stage = p->scheduler.stages[i];
         int64_t due_ms = store_due_ms(&stage->store);
-        if (!ordering_is_buffer(stage) && (stage->timing.order != TIMING_PANES || due_ms > past_ms)) continue;
+        if (ordering_is_buffer(stage) ? due_ms > p->event_time->newest_ms
+                                      : stage->timing.order != TIMING_PANES || due_ms > past_ms)
+            continue;
         pending_bytes += stage->store.pool.logical_bytes;
         next_ms = clock_earlier(next_ms, due_ms);
     }
@@ -88,30 +89,22 @@ static void force_watermark(struct pipeline *p)
     }
 }
 
-void pipeline_drain_reorder_buffer(struct pipeline *p)
+void event_time_drain(struct pipeline *p, int64_t to_ms)
 {
-    struct event_time *time = p->event_time;
-    while (time != NULL && (time->is_behind || p->scheduler.clock_ms < time->newest_ms)) advance_to(p, time->newest_ms);
+    while (p->event_time->is_behind || p->scheduler.clock_ms < to_ms) advance_to(p, to_ms);
 }
 
-void event_time_reset(struct pipeline *p)
+/* The events from the future remain in the buffers after the first step. */
+void pipeline_drain_reorder_buffer(struct pipeline *p)
 {
-    pipeline_flush(p);
+    if (p->event_time == NULL) return;
+    event_time_drain(p, p->event_time->newest_ms);
     for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
-        struct stage *stage = p->scheduler.stages[i];
-        for (uint32_t k = 0; stage->class != &alarm_class && k < stage->store.cells_used; k++) {
-            struct cell *cell = stage->store.cells[k];
-            if (cell != NULL && (cell->due_ms != STORE_NEVER || stage->owner != NULL))
-                store_remove(&stage->store, cell);
-        }
+        struct store *store = &p->scheduler.stages[i]->store;
+        while (ordering_is_buffer(p->scheduler.stages[i]) && store_due_ms(store) != STORE_NEVER &&
+               store_due_ms(store) > p->scheduler.clock_ms)
+            event_time_drain(p, store_due_ms(store));
     }
-    for (uint32_t i = 0; i < p->watermark.connections_count; i++)
-        p->watermark.connections[i].newest_ms = WATERMARK_NONE;
-    partitions_reset_times(p);
-    p->event_time->target_ms = WATERMARK_NONE;
-    p->event_time->newest_ms = p->scheduler.clock_ms = p->scheduler.due_ms = 0;
-    p->event_time->outages.count = 0;
-    alarm_restart_timers(p);
 }
 
 /* ---- Inputs ---- */
@@ -139,18 +132,36 @@ static inline bool read_time(struct pipeline *p, const struct source *source, st
     return true;
 }
 
-static bool is_too_far_ahead(const struct pipeline *p, const struct program_from *from, int64_t time_ms)
+/* A wall clock before the year 2000 is not set yet, so it proves nothing against a plausible time. */
+static bool is_too_far_ahead(const struct watermark *w, int64_t time_ms, int64_t ahead_ms_max)
 {
-    return p->watermark.is_capped && time_ms - (int64_t)p->counters.last_event_ms > from->ahead_ms_max;
+    int64_t latest_ms = clock_later(w->wall_ms, w->stepped_from_ms);
+    return w->is_capped && time_ms - latest_ms > ahead_ms_max && (latest_ms >= TIME_PLAUSIBLE_MIN_MS || !time_is_plausible(time_ms));
+}
+
+bool event_time_check_ahead(struct pipeline *p, int64_t time_ms, int64_t ahead_ms_max, bool is_row)
+{
+    const struct watermark *w = &p->watermark;
+    enum time_ahead kind = TIME_AHEAD_WAITS;
+    if (is_too_far_ahead(w, time_ms, ahead_ms_max))
+        kind = TIME_AHEAD_TOO_FAR;
+    else if (is_row || !watermark_is_future(w, time_ms))
+        return true;
+    else if (p->budget.used_bytes * 2 >= p->budget.limit_bytes)
+        kind = TIME_AHEAD_NO_CAPACITY;
+    time_field_record_ahead(p->options.time_problems, text_builder_view(p->vm.topic), time_ms, w->wall_ms, kind);
+    return kind == TIME_AHEAD_WAITS;
 }
 
 static inline void record_progress(struct pipeline *p, const struct source *source, int64_t time_ms)
 {
     struct event_time *time = p->event_time;
     if (UNLIKELY(time->has_element_times)) time->is_unsettled = time->must_wait = true;
+    if (UNLIKELY(watermark_is_future(&p->watermark, time_ms))) return;
     bool has_risen = watermark_observe(&p->watermark, source->connection, time_ms);
     if (source->log->count > 0) has_risen |= partitions_observe(p, source, time_ms);
     if (!has_risen) return;
+    if (UNLIKELY(p->gap.phase == GAP_OPEN)) gap_close(p, source, time_ms);
     time->newest_ms = clock_later(time->newest_ms, time_ms);
     if (LIKELY(!time->is_unsettled)) event_time_advance(p);
 }
@@ -163,7 +174,8 @@ bool event_time_peek(struct pipeline *p, const struct source *source, int64_t *t
 void event_time_observe(struct pipeline *p, const struct source *source)
 {
     int64_t time_ms;
-    if (read_time(p, source, NULL, &time_ms) && !is_too_far_ahead(p, source->from, time_ms))
+    if (read_time(p, source, NULL, &time_ms) &&
+        !is_too_far_ahead(&p->watermark, time_ms, source->from->ahead_ms_max))
         record_progress(p, source, time_ms);
 }
 
@@ -175,9 +187,8 @@ bool event_time_admit(struct pipeline *p, const struct source *source, struct te
         input_reject(p, PIPELINE_REJECTED_NO_TIME, payload, result);
         return false;
     }
-    if (UNLIKELY(is_too_far_ahead(p, source->from, time_ms))) {
-        time_field_record_ahead(p->options.time_problems, text_builder_view(&p->matched.topic), time_ms,
-                                (int64_t)p->counters.last_event_ms);
+    if (time_ms > p->watermark.wall_ms &&
+        !event_time_check_ahead(p, time_ms, source->from->ahead_ms_max, source->from->feeds_table)) {
         input_reject(p, PIPELINE_REJECTED_AHEAD, payload, result);
         return false;
     }

@@ -43,14 +43,6 @@ bool partitions_observe(struct pipeline *p, const struct source *source, int64_t
     return affects_slowest;
 }
 
-void partitions_reset_times(struct pipeline *p)
-{
-    for (uint32_t i = 0; i < p->watermark.connections_count; i++) {
-        EACH_PARTITION (partition, &p->watermark.logs[i]) partition->newest_ms = WATERMARK_NONE;
-        find_slowest(&p->watermark, &p->watermark.logs[i]);
-    }
-}
-
 /* ---- Reports ---- */
 
 static bool is_timed_log(const struct source *source)

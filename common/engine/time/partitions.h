@@ -12,8 +12,6 @@
 
 /* Records an accepted event of the current input. Returns true if the progress of its connection may have risen. */
 bool partitions_observe(struct pipeline *p, const struct source *source, int64_t time_ms);
-/* Forgets all event times. */
-void partitions_reset_times(struct pipeline *p);
 /* Fills in the members that describe the slowest partition. */
 void partitions_describe(const struct pipeline *p, struct pipeline_time_progress *out);
 void partitions_clear(struct watermark *w); /* Removes the partitions of all connections. */

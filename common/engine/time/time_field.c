@@ -109,15 +109,23 @@ bool time_field_read(struct value field, enum program_time_unit unit, struct tex
     return is_valid;
 }
 
-void time_field_record_ahead(struct time_problems *problems, struct text topic, int64_t time_ms, int64_t arrival_ms)
+void time_field_record_ahead(struct time_problems *problems, struct text topic, int64_t time_ms, int64_t arrival_ms,
+                             enum time_ahead outcome)
 {
+    static const char *const outcomes[] = {[TIME_AHEAD_WAITS] = "so the event waits",
+                                           [TIME_AHEAD_TOO_FAR] = "which exceeds max_ahead",
+                                           [TIME_AHEAD_NO_CAPACITY] = "and half of the state budget is used"};
     /* time_field_read has already recorded an implausible time. */
     if (problems == NULL || !time_is_plausible(time_ms)) return;
-    struct time_problem *problem = &problems->of[TIME_AHEAD];
+    struct time_problem *problem = &problems->of[outcome == TIME_AHEAD_WAITS ? TIME_WAITING : TIME_AHEAD];
     char date[CLOCK_RFC3339_BYTES];
     problem->count++;
     if (problem->has_sample) return;
     clock_format_rfc3339(time_ms, date);
-    set_sample(problem, topic, "check the device's clock and time zone and the worker's clock, or increase max_ahead",
-               "the time %s is %" PRId64 " s after the event's arrival", date, (time_ms - arrival_ms) / 1000);
+    set_sample(problem, topic,
+               outcome == TIME_AHEAD_TOO_FAR
+                   ? "check the device's clock and time zone and the worker's clock, or increase max_ahead"
+                   : "check the device's clock and time zone and the worker's clock",
+               "the time %s is %" PRId64 " s after the event's arrival, %s", date, (time_ms - arrival_ms) / 1000,
+               outcomes[outcome]);
 }

@@ -15,7 +15,8 @@ enum time_problem_kind {
     TIME_UNREADABLE,
     TIME_WRONG_UNIT,
     TIME_TOO_OLD, /* Before the year 2000. The event is still accepted. */
-    TIME_AHEAD, /* Beyond `max_ahead`, or after the year 2099. */
+    TIME_AHEAD, /* Rejected for being ahead of the wall clock, or after the year 2099. */
+    TIME_WAITING, /* From the future, but accepted. */
     TIME_PROBLEM_KINDS,
 };
 struct time_problem {
@@ -32,5 +33,7 @@ struct time_problems { /* A zeroed struct is empty. It is not part of the pipeli
 /* Like time_field_convert, but also records an invalid or implausible time. `problems` may be NULL. */
 bool time_field_read(struct value field, enum program_time_unit unit, struct text topic, struct time_problems *problems,
                      int64_t *ms);
-/* Records an event that was rejected for exceeding `max_ahead`. `problems` may be NULL. */
-void time_field_record_ahead(struct time_problems *problems, struct text topic, int64_t time_ms, int64_t arrival_ms);
+enum time_ahead { TIME_AHEAD_WAITS, TIME_AHEAD_TOO_FAR, TIME_AHEAD_NO_CAPACITY };
+/* Records an event from the future and its outcome. `problems` may be NULL. */
+void time_field_record_ahead(struct time_problems *problems, struct text topic, int64_t time_ms, int64_t arrival_ms,
+                             enum time_ahead outcome);

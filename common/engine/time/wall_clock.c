@@ -125,7 +125,7 @@ static void record_outage(struct pipeline *p, const struct source *source)
 {
     const struct watermark_connection *c = source->connection;
     if (p->event_time == NULL || p->alarms.count == 0 || !c->is_timed || p->event_time->target_ms == WATERMARK_NONE ||
-        program_connector_has(&p->program->connectors[source->from->connector], CONNECTOR_LOG))
+        source_is_log(p, source))
         return;
     /* The source may have been silent before the outage, while its event time stood still. */
     int64_t from_ms = clock_later(p->event_time->target_ms, clock_shifted(c->newest_ms, c->down_ms - c->raised_ms));
@@ -177,23 +177,13 @@ static void step_processing_time(struct pipeline *p, int64_t to_ms)
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) stage_propagate_marks(p, p->stages.stateful[i]);
 }
 
-static void step_event_time_back(struct pipeline *p, int64_t to_ms)
-{
-    int64_t from_ms = p->scheduler.clock_ms;
-    event_time_reset(p);
-    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
-        stage_shift_marks(p->stages.stateful[i], from_ms, to_ms - from_ms);
-}
-
 void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
 {
     int64_t before_ms = clock_later((int64_t)from_ms, last_reading(p));
     pipeline_advance(p, (uint64_t)before_ms);
     while (!pipeline_catch_up(p, (uint64_t)before_ms)) continue;
-    if (p->event_time == NULL)
-        step_processing_time(p, (int64_t)to_ms);
-    else if ((int64_t)to_ms < clock_earlier(before_ms, p->scheduler.clock_ms))
-        step_event_time_back(p, (int64_t)to_ms);
+    if (p->event_time == NULL) step_processing_time(p, (int64_t)to_ms);
+    gap_step_clock(p, before_ms, (int64_t)to_ms);
     watermark_shift(&p->watermark, (int64_t)to_ms - before_ms);
 }
 

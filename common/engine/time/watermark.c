@@ -80,6 +80,7 @@ void watermark_set_listening(struct watermark *w, struct watermark_connection *c
 
 void watermark_shift(struct watermark *w, int64_t by_ms)
 {
+    w->stepped_from_ms = clock_later(w->stepped_from_ms, w->wall_ms);
     w->wall_ms = clock_shifted(w->wall_ms, by_ms);
     w->follows_wall = true;
     for (struct watermark_connection *c = w->connections, *end = c + w->connections_count; c < end; c++) {

@@ -10,6 +10,7 @@
  * All times are milliseconds since the Unix epoch. The functions read no clock and do not allocate. */
 #pragma once
 
+#include "common/base/limits.h"
 #include "common/engine/pipeline.h"
 
 #define WATERMARK_NONE INT64_MIN
@@ -41,6 +42,7 @@ struct watermark {
     int64_t lateness_ms;
     int64_t idle_ms; /* Progress follows the wall clock after this long without a newer event. 0 disables this. */
     int64_t wall_ms; /* The latest reading of the wall clock. */
+    int64_t stepped_from_ms; /* The highest reading before a clock step, or 0. */
     bool is_capped; /* False for recorded events, whose arrival time says nothing about their event time. */
     bool follows_wall; /* The last result of watermark_compute() may change when only wall_ms does. */
 };
@@ -52,6 +54,13 @@ static inline bool watermark_observe(const struct watermark *w, struct watermark
     c->newest_ms = time_ms;
     c->raised_ms = c->listening == PIPELINE_NOT_LISTENING ? c->down_ms : w->wall_ms;
     return true;
+}
+/* True for an event from the future, which must not count as progress. After a step back, either reading of the wall
+ * clock may be the right one. After a long step, only the new one counts, so that a wrong date has no lasting effect. */
+static inline bool watermark_is_future(const struct watermark *w, int64_t time_ms)
+{
+    if (LIKELY(time_ms - w->wall_ms <= LIMIT_TIME_AHEAD_MS) || !w->is_capped) return false;
+    return time_ms - w->stepped_from_ms > LIMIT_TIME_AHEAD_MS || w->stepped_from_ms - w->wall_ms > LIMIT_MAX_AHEAD_DEFAULT_MS;
 }
 /* Returns the watermark at w->wall_ms, or WATERMARK_NONE if it must stand still. The result can be lower than an
  * earlier one, so the caller keeps the maximum. */

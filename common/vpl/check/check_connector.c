@@ -735,7 +735,7 @@ static void check_subscription(struct checker *c, struct stream_decl *stream)
     const struct expr *connector = stream->args.items[0].value;
     stream->from.connector = check_connector_use(c, connector, true, &has_topics);
     bool is_found = stream->from.connector != PROGRAM_NONE;
-    stream->from.ahead_ms_max = LIMIT_TIME_AHEAD_MS;
+    stream->from.ahead_ms_max = LIMIT_MAX_AHEAD_DEFAULT_MS;
     stream->from.time_unit = PROGRAM_TIME_DETECTED;
     stream->from.delivery = is_found ? check_default_qos(c, stream->from.connector) : 1;
     if (is_database(c, stream->from.connector, &stream->args, "query")) {

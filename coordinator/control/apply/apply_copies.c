@@ -33,6 +33,7 @@ void copies_reported(struct change *change, struct instance *instance, const str
     if (!is_stateful) standby_end(change, instance, NULL, false);
     instance->copies.lacks_share = false;
     instance->copies.backup = (struct backup_copy){0};
+    instance->copies.has_gap &= !is_running;
     mem_free_at(&instance->copies.damage);
     if (!is_stateful && (instance->copies.holders.count > 0 || copies_are_needed(instance)))
         holders_release_all(change, instance, report->epoch);

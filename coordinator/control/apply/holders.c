@@ -175,14 +175,17 @@ const struct holder *holders_reset(struct change *change, struct instance *insta
         if (copies_reachable_worker(change->c, instance, copies->holders.items[i - 1].worker) == NULL)
             holders_remove(change, instance, &copies->holders.items[i - 1]);
     const struct holder *best = NULL;
+    bool has_last_copy = copies->restored_from != NULL; /* A restored log does not know the last primary. */
     for (uint32_t i = 0; i < copies->holders.count; i++) {
         const struct holder *holder = &copies->holders.items[i];
         bool is_newer = best == NULL || holder->epoch > best->epoch ||
                         (holder->epoch == best->epoch && holder->index > best->index);
         if (holder->is_listed && is_newer) best = holder;
+        has_last_copy |= holder->epoch >= copies->primary.epoch && holder->held_epoch == holder->epoch;
     }
     copies->backup.is_chosen = copies_backup_is_newest(instance);
     if (copies->backup.is_chosen) best = NULL;
+    copies->has_gap |= best == NULL || !has_last_copy;
     copies->generation = 0;
     set_role(&copies->primary, best == NULL ? NULL : best->worker, best == NULL ? 0 : best->held_epoch);
     set_role(&copies->previous, NULL, 0);

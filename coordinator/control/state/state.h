@@ -216,6 +216,7 @@ struct copies {
     char *damage; /* Why an in-sync copy was found unusable since the instance last ran, or NULL. */
     char *restored_from; /* The cluster whose backup was restored, until a copy is chosen. Otherwise NULL. */
     struct backup_copy backup; /* Zeroed once the instance has a primary again. */
+    bool has_gap; /* A reset has chosen an empty or old state, and the instance has not run since. */
     bool had_one_worker; /* The restored cluster had one worker, so no standby's copy is expected. */
     bool lacks_share; /* The last start failed because the state of a predecessor was unavailable. */
 };

@@ -817,7 +817,7 @@ stream Next = E.from(Mq, topic: "in", time: ts, dead_letter: "dead").changed(x).
     running.wait_line("state=running", 20)
     now_ms = int(time.time() * 1000)
     # Event 2 exceeds max_ahead, and event 4 is late.
-    for x, ahead_ms in ((1, -31_000), (2, 600_000), (3, -1_000), (4, -30_000), (5, 0)):
+    for x, ahead_ms in ((1, -31_000), (2, 8 * 86_400_000), (3, -1_000), (4, -30_000), (5, 0)):
         listener.client.publish("in", json.dumps({"x": x, "ts": now_ms + ahead_ms}), qos=1).wait_for_publish(10)
         wait_until(lambda: len(listener.got) == x, 60, "an output or a dead letter")
     assert [json.loads(payload)["x"] for topic, payload, *_ in listener.got if topic == "dead"] == [2, 4]

@@ -17,7 +17,7 @@ from tests.harness.load import new_client
 from tests.harness.logs import Record
 from tests.harness.nats import JetStream
 from tests.harness.payloads import sparkplug
-from tests.harness.preload import failing_sync, faulty_sin
+from tests.harness.preload import failing_sync, faulty_sin, rewindable_clock
 from tests.harness.process import ROOT, Process, free_port, wait_until
 
 TABLE, TEXT = (ROOT / "common/base/conditions.def").read_text(), r'\s+"([^"]*)"'
@@ -322,6 +322,22 @@ def stuck_clock(rule):
     rule.expect("inputs_late", "stuck_clock/in", 1)
     rule.publish({"ts": 1700000200000})
     rule.expect_cleared("watermark_stalled", "inputs_late")
+
+
+@scenario
+def wrong_clocks(rule):
+    trigger = rule.folder / "ahead"
+    trigger.touch()
+    rule.own_cluster(workers=1, env=rewindable_clock(trigger, -7200))
+    rule.deploy(TIMED)
+    rule.publish({"ts": int(time.time()) + 4 * 3600})
+    rule.expect("inputs_ahead", "wrong_clocks/in", 1)
+    rule.publish({"ts": int(time.time()) + 3600})
+    rule.expect_cleared("inputs_ahead")
+    trigger.unlink()
+    rule.expect("watermark_ahead", "the watermark is")
+    rule.cli("reset-state", f"{rule.name}/p", "--yes")
+    rule.expect_cleared("watermark_ahead")
 
 
 @scenario

@@ -3,6 +3,7 @@ import base64
 import json
 import re
 import shutil
+import time
 
 import pytest
 
@@ -215,6 +216,58 @@ def test_a_backup_wins_over_an_older_disk_and_is_not_dropped_if_its_files_are_mi
         total.feed()
         assert total.results.results["out/fives"][-1]["sum"] == sum(range(30))
         assert re.search(PERIOD, losses(cluster)["p"])
+
+
+# ---- Gaps ----
+
+
+@pytest.mark.parametrize("loss", ["none", "backup", "empty"])
+def test_windows_never_contradict_the_results_of_a_lost_state(loss):
+    """The rules share a feed. Without a loss, they continue from the workers' directories, as in an upgrade."""
+    with Cluster(coordinators=1, workers=2, coordinator_flags=SHORT_WAIT) as cluster, Webhook() as web:
+        cluster.add_mqtt_connector()
+        cluster.add_connector("web", "http", {"url": web.url, "batch": 1000})
+
+        def rule(name, options=""):
+            return f"""stream In = R.from(mq, topic: "in"{options})
+stream Short = In.window(200ms).aggregate(rule: "{name}", end: to_int(window_end()), kw: time_avg(kw)).to(web)
+stream Long = In.window(1h, trailing: true).aggregate(rule: "{name}-long", kw: last(kw)).to(web)"""
+
+        names = ["a", "b", "timed"]
+        cluster.deploy("g", {"a": rule("a"), "b": rule("b"), "timed": rule("timed", ", time: ts")})
+        publisher = new_client("publisher")
+        publisher.connect("127.0.0.1", cluster.broker.port)
+        publisher.loop_start()
+
+        def results(name, kw):
+            return [e for e in web.events() if e["rule"] == name and e["kw"] == kw]
+
+        def report(kw):
+            def has_results():
+                publisher.publish("in", json.dumps({"kw": kw, "ts": int(time.time() * 1000)}), qos=1)
+                time.sleep(0.1)
+                return all(len(results(name, kw)) >= 3 for name in names)
+
+            wait_until(has_results, 90, f"windows with {kw} kW")
+
+        report(50)
+        save(cluster)
+        report(1)
+        if loss == "empty":
+            [worker.kill() for worker in cluster.workers]
+        else:
+            restore(cluster, cluster.workers)
+        if loss != "none":
+            shutil.rmtree(cluster.folder / "perun-state")
+        [worker.start() for worker in cluster.workers]
+        cluster.wait_running()
+        report(3)
+        publisher.loop_stop()
+        for name in names:
+            windows = {(e["end"], e["kw"]) for e in web.events() if e["rule"] == name and "_incomplete" not in e}
+            assert len(windows) == len(dict(windows)), name
+            assert "_incomplete" not in results(name, 3)[-1]
+            assert {"_incomplete" in e for e in results(f"{name}-long", 3)} == {loss != "none"}
 
 
 # ---- Older disks ----

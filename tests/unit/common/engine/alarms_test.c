@@ -250,14 +250,14 @@ TEST(a_clock_step_keeps_active_alarms_and_remaining_durations)
     EXPECT("a:cleared@540 ", WAIT, 540);
 }
 
-TEST(a_clock_step_back_on_event_time_restarts_the_timers)
+TEST(a_clock_step_back_on_event_time_only_delays_the_timers)
 {
     OWNED(twins) t = {0};
     twins_open(&t, TIMED(", idle: 5s") ".alarm(clear_for: 60s)");
     EXPECT("a:raised@1000 ", SEND, 1000, "d/a", AT(1000, 0));
     EXPECT_STEP("", 1020, 500);
-    EXPECT("b:raised@510 ", SEND, 510, "d/b", AT(510, 0));
-    EXPECT("a:cleared@570 b:cleared@570 ", WAIT, 570);
+    EXPECT("", WAIT, 1059);
+    EXPECT("a:cleared@1060 ", WAIT, 1060);
 }
 
 /* ---- Old messages ---- */

@@ -16,7 +16,7 @@ struct twins {
     struct text_builder outputs[2];
 };
 struct action {
-    enum { SEND, WAIT, LISTEN, RESTART, STEP, REPORT } kind;
+    enum { SEND, WAIT, LISTEN, RESTART, RESTORE, STEP, REPORT } kind;
     uint64_t at_s;
     uint32_t route;
     uint64_t value; /* The event time, the listening state, the time after the step or the observed time. */
@@ -90,9 +90,15 @@ static void apply(struct pipeline *p, struct action a, struct text_builder *outp
     case WAIT: pipeline_advance(p, now_ms); break;
     case LISTEN: pipeline_set_listening(p, a.route, (enum pipeline_listening)a.value, now_ms); break;
     case RESTART: (void)pipeline_restart(p, now_ms); break;
+    case RESTORE:
+        pipeline_open_gap(p, now_ms);
+        (void)pipeline_restart(p, now_ms);
+        for (uint32_t route = 0; route < 2; route++) pipeline_set_listening(p, route, PIPELINE_LISTENING, now_ms);
+        break;
     case STEP: pipeline_step_clock(p, now_ms, a.value * 1000); break;
     }
     if (result.is_late) text_append_cstr(output, "late");
+    if (result.outcome == PIPELINE_REJECTED) text_append_cstr(output, result.reason);
     pipeline_batch_end(p);
 }
 
@@ -255,15 +261,72 @@ TEST(idle_counts_only_listening_time)
     EXPECT("D@50 ", WAIT, 316);
 }
 
-TEST(a_step_back_before_the_watermark_flushes_and_restarts_it)
+TEST(the_watermark_waits_after_a_step_back)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") "stream W = In" COUNT
-                             "stream P = In.emit(p: prev(ts))\nstream R = In.aggregate(e: ema(k, 3))");
-    EXPECT("P@901{} R@901{\"e\":4.0} ", SEND, 901, 0, 901, 4);
-    EXPECT("W@901{\"n\":1} ", STEP, 902, 0, 100);
-    EXPECT("P@101{\"p\":901000} R@101{\"e\":2.0} ", SEND, 101, 0, 101);
-    EXPECT("W@110{\"n\":1} P@110{\"p\":101000} R@110{\"e\":1.0} ", SEND, 110, 0, 110);
+    twins_open(&t, TIMED("") "stream W = In" COUNT);
+    EXPECT("", SEND, 901, 0, 901);
+    EXPECT("", STEP, 902, 0, 100);
+    EXPECT("late", SEND, 101, 0, 101);
+    EXPECT("", SEND, 101, 0, 903);
+    EXPECT("", SEND, 108, 0, 910);
+    EXPECT("W@910{\"n\":2} ", WAIT, 910);
+}
+
+TEST(an_event_from_the_future_waits_and_moves_no_watermark)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED(", max_ahead: 1h") "stream W = In" COUNT "stream P = In.changed(k).emit(k)");
+    EXPECT("", SEND, 100, 0, 161, 7);
+    EXPECT("time_ahead", SEND, 100, 0, 3701);
+    EXPECT("P@95{\"k\":1} ", SEND, 200, 0, 95, 1);
+    EXPECT("W@100{\"n\":1} P@161{\"k\":7} W@170{\"n\":1} ", SEND, 200, 0, 200, 7);
+    EXPECT("", SEND, 200, 0, 900, 8);
+    text_builder_clear(&t.outputs[0]);
+    pipeline_drain_reorder_buffer(t.pipelines[0]);
+    CHECK_STR(text_builder_cstr(&t.outputs[0]), "W@210{\"n\":1} P@900{\"k\":8} ");
+}
+
+TEST(events_from_the_future_get_half_of_the_budget_and_force_nothing)
+{
+    OWNED(twins) t = {.options.state_budget_bytes = 16384};
+    twins_open(&t, TIMED(", allowed_lateness: 1d") "stream S = In.changed(ts)");
+    uint64_t count = 0;
+    while (count < 1000 && act(&t, (struct action){SEND, 5000, 0, .value = 9000 + count})[0] == '\0') count++;
+    CHECK_STR(text_builder_cstr(&t.outputs[0]), "time_ahead");
+    CHECK(count > 0 && pipeline_memory_bytes(t.pipelines[0]) * 10 < 16384 * 6);
+    for (uint64_t s = 10; s <= 4000; s += 10) (void)act(&t, (struct action){SEND, 5000, 0, .value = s});
+    const struct pipeline_counters *c = pipeline_counters(t.pipelines[0]);
+    CHECK(c->watermark_forced > 0 && c->events_late == 0 && c->events_rejected == 1);
+    CHECK(pipeline_time_progress(t.pipelines[0]).watermark_ms <= 4000000);
+}
+
+#define TODAY 1800000000
+TEST(a_gateway_that_boots_in_the_past_loses_nothing)
+{
+    /* Without state, the clock starts in 1970. With state, it is a month behind. */
+    for (uint32_t has_state = 0; has_state < 2; has_state++) {
+        OWNED(twins) t = {0};
+        uint64_t boot_s = has_state ? TODAY - 30 * 86400 : 5;
+        twins_open(&t, TIMED("") "stream W = In" COUNT);
+        if (has_state) EXPECT("", WAIT, TODAY - 3600);
+        EXPECT("", RESTART, boot_s);
+        EXPECT("", LISTEN, boot_s, 0, PIPELINE_LISTENING);
+        EXPECT("", SEND, boot_s + 1, 0, TODAY + 1);
+        EXPECT("", SEND, boot_s + 11, 0, TODAY + 11);
+        EXPECT("", STEP, boot_s + 30, 0, TODAY + 30);
+        EXPECT("W@1800000010{\"n\":1} W@1800000020{\"n\":1} ", SEND, TODAY + 31, 0, TODAY + 31);
+    }
+}
+
+TEST(a_wrong_date_of_the_wall_clock_does_not_let_a_fast_device_move_the_watermark)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED("") "stream W = In" COUNT);
+    EXPECT("", STEP, 100, 0, TODAY);
+    EXPECT("", STEP, TODAY, 0, 100);
+    EXPECT("", SEND, 100, 0, 4000);
+    EXPECT("", SEND, 111, 0, 109);
 }
 
 TEST(a_tight_budget_forces_the_watermark_and_loses_nothing)
@@ -474,6 +537,89 @@ TEST(a_forced_watermark_marks_the_results_of_ordered_operators)
 }
 
 /* ---- Batches ---- */
+/* ---- Gaps ---- */
+#define MARK ",\"_incomplete\":true} "
+#define METER(length) ".window(" length ", keep: 1h).aggregate(a: time_avg(k), i: increase(k))\n"
+
+TEST(windows_that_end_in_a_gap_emit_nothing_and_pass_on_nothing)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream S = In" METER("10s") "stream L = In.window(200s).aggregate(i: increase(k))");
+    EXPECT("", SEND, 5, 0, 0, 50);
+    EXPECT("", RESTORE, 135);
+    EXPECT("", SEND, 136, 0, 0, 70);
+    EXPECT("S@140{\"a\":70.0,\"i\":0" MARK, SEND, 140, 0, 0, 71);
+    EXPECT("S@150{\"a\":71.0,\"i\":1} ", WAIT, 150);
+    CHECK(strstr(act(&t, (struct action){WAIT, .at_s = 200}), "L@200{\"i\":21" MARK) != NULL);
+}
+
+TEST(a_counter_without_an_open_window_keeps_its_mark_only_if_no_window_ends_in_the_gap)
+{
+    static const char *const results[] = {"S@30{\"i\":20" MARK, "S@40{\"i\":0" MARK};
+    for (uint64_t i = 0; i < 2; i++) {
+        OWNED(twins) t = {0};
+        twins_open(&t, UNTIMED "stream S = In.window(10s).aggregate(i: increase(k))");
+        EXPECT("", SEND, 5, 0, 0, 50);
+        EXPECT("S@10{\"i\":0} ", WAIT, 21);
+        EXPECT("", RESTORE, 25 + 10 * i);
+        EXPECT("", SEND, 26 + 10 * i, 0, 0, 70);
+        EXPECT(results[i], WAIT, 100);
+    }
+}
+
+TEST(a_gap_on_event_time_ends_at_the_first_new_event)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED(", allowed_lateness: 5s") "stream S = In" METER("10s"));
+    EXPECT("", SEND, 8, 0, 8, 50);
+    EXPECT("", RESTORE, 1000);
+    EXPECT("", SEND, 1020, 0, 7, 50);
+    EXPECT("", SEND, 1020, 0, 5000, 90);
+    EXPECT("", SEND, 1020, 0, 535, 70);
+    EXPECT("S@540{\"a\":70.0,\"i\":0" MARK "S@550{\"a\":70.0} ", SEND, 1020, 0, 555, 72);
+}
+
+TEST(a_gap_marks_what_is_derived_from_it_but_nothing_permanently)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream S = In.window(20s, sliding: 10s).aggregate(n: count())\n"
+                           "stream R = S.window(10s).aggregate(n: max(n))\n"
+                           "stream E = In.window(session: 100s).aggregate(n: count())");
+    EXPECT("", SEND, 5, 0);
+    EXPECT("", RESTORE, 105);
+    EXPECT("", SEND, 106, 0);
+    EXPECT("R@110{\"n\":1" MARK, SEND, 111, 0);
+    EXPECT("R@120{\"n\":2" MARK "R@130{\"n\":1} E@211{\"n\":3" MARK, SEND, 300, 0);
+    EXPECT("R@310{\"n\":1} R@320{\"n\":1} E@400{\"n\":1} ", WAIT, 400);
+}
+
+TEST(a_gap_follows_the_correction_of_a_wrong_clock)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream W = In" COUNT);
+    EXPECT("", RESTORE, 9005);
+    EXPECT("", STEP, 9005, 0, 105);
+    EXPECT("", SEND, 111, 0);
+    EXPECT("W@120{\"n\":1} ", WAIT, 120);
+}
+
+TEST(the_timers_of_alarms_restart_after_a_gap)
+{
+    static const char *const programs[] = {UNTIMED, TIMED(""), TIMED(", allowed_lateness: 3s")};
+    for (size_t i = 0; i < ARRAY_COUNT(programs); i++) {
+        OWNED(twins) t = {0};
+        OWNED(text_builder) source = {0};
+        text_append_format(&source, "%sstream S = In.alarm(when: k > 0, for: 60s).emit(k)", programs[i]);
+        twins_open(&t, text_builder_cstr(&source));
+        EXPECT("", SEND, 100, 0, 100, 1);
+        if (i < 2) EXPECT("", SEND, 150, 0, 150, 1);
+        EXPECT("", RESTORE, 1000);
+        EXPECT("", SEND, 1000, 0, 1000, 1);
+        EXPECT("", SEND, 1059, 0, 1059, 1);
+        EXPECT("S@1060{\"k\":1} ", SEND, 1070, 0, 1070, 1);
+    }
+}
+
 TEST(a_resumed_array_continues_in_time_order)
 {
     OWNED(twins) t = {0};

@@ -1,0 +1,32 @@
+/* A gap is a period whose inputs are missing from the state, because the state was lost or restored from an old copy.
+ *
+ * The lost state may already have published the results of that period, so windows must not replace them with worse
+ * ones. Only the end of the latest gap is stored, because every open window ends after the start of that gap. Use
+ * these functions only on the pipeline's thread. */
+#pragma once
+
+#include "common/base/bytes.h"
+#include "common/base/err.h"
+
+struct pipeline;
+struct source;
+
+enum gap_phase {
+    GAP_NONE = 0,
+    GAP_OPEN = 1, /* On event time, no new event has arrived yet. `until_ms` is the wall-clock time of the restore. */
+    GAP_CLOSED = 2,
+};
+struct gap { /* Written to snapshots as it is. A zeroed struct means that there was no gap. */
+    int64_t until_ms; /* On the program clock. */
+    uint64_t phase; /* An enum gap_phase. */
+};
+
+static inline bool gap_includes(const struct gap *gap, int64_t time_ms)
+{
+    return UNLIKELY(gap->phase != GAP_NONE) && time_ms <= gap->until_ms;
+}
+/* Ends an open gap at the time of an event that is newer than the restored state. This can fire timers. */
+void gap_close(struct pipeline *p, const struct source *source, int64_t time_ms);
+/* Adapts the gap to a step of the wall clock. */
+void gap_step_clock(struct pipeline *p, int64_t from_ms, int64_t to_ms);
+MUST_CHECK bool gap_read(struct gap *out, struct bytes in); /* Returns false if the data is malformed. */
