@@ -165,8 +165,15 @@ groups:
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: events arrive, but event time does not advance."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: watermark_stalled; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunwatermarkstalled
+      - alert: PerunInputsAhead
+        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_ahead"}) > 0
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: events arrived with a time more than a minute in the future."
+          runbook: docs/operations/runbooks.md#peruninputsahead
       - alert: PerunOutputsRejected
         expr: max by (group, pipeline) (perun_cluster_condition{type="outputs_rejected"}) > 0
         for: 0s
