@@ -136,7 +136,8 @@ static inline bool read_time(struct pipeline *p, const struct source *source, st
 static bool is_too_far_ahead(const struct watermark *w, int64_t time_ms, int64_t ahead_ms_max)
 {
     int64_t latest_ms = clock_later(w->wall_ms, w->stepped_from_ms);
-    return w->is_capped && time_ms - latest_ms > ahead_ms_max && (latest_ms >= TIME_PLAUSIBLE_MIN_MS || !time_is_plausible(time_ms));
+    return w->is_capped && time_ms - latest_ms > ahead_ms_max &&
+           (latest_ms >= TIME_PLAUSIBLE_MIN_MS || !time_is_plausible(time_ms));
 }
 
 bool event_time_check_ahead(struct pipeline *p, int64_t time_ms, int64_t ahead_ms_max, bool is_row)
@@ -174,8 +175,7 @@ bool event_time_peek(struct pipeline *p, const struct source *source, int64_t *t
 void event_time_observe(struct pipeline *p, const struct source *source)
 {
     int64_t time_ms;
-    if (read_time(p, source, NULL, &time_ms) &&
-        !is_too_far_ahead(&p->watermark, time_ms, source->from->ahead_ms_max))
+    if (read_time(p, source, NULL, &time_ms) && !is_too_far_ahead(&p->watermark, time_ms, source->from->ahead_ms_max))
         record_progress(p, source, time_ms);
 }
 

@@ -56,11 +56,13 @@ static inline bool watermark_observe(const struct watermark *w, struct watermark
     return true;
 }
 /* True for an event from the future, which must not count as progress. After a step back, either reading of the wall
- * clock may be the right one. After a long step, only the new one counts, so that a wrong date has no lasting effect. */
+ * clock may be the right one. After a long step, only the new one counts, so that a wrong date has no lasting effect.
+ */
 static inline bool watermark_is_future(const struct watermark *w, int64_t time_ms)
 {
     if (LIKELY(time_ms - w->wall_ms <= LIMIT_TIME_AHEAD_MS) || !w->is_capped) return false;
-    return time_ms - w->stepped_from_ms > LIMIT_TIME_AHEAD_MS || w->stepped_from_ms - w->wall_ms > LIMIT_MAX_AHEAD_DEFAULT_MS;
+    return time_ms - w->stepped_from_ms > LIMIT_TIME_AHEAD_MS ||
+           w->stepped_from_ms - w->wall_ms > LIMIT_MAX_AHEAD_DEFAULT_MS;
 }
 /* Returns the watermark at w->wall_ms, or WATERMARK_NONE if it must stand still. The result can be lower than an
  * earlier one, so the caller keeps the maximum. */
