@@ -10,14 +10,12 @@
 #include "cli/core/commands.h"
 #include "cli/core/input.h"
 #include "cli/core/pipeline_name.h"
-#include "cli/local/event_file.h"
-#include "cli/local/known_connectors.h"
 #include "cli/local/missing_fields.h"
-#include "cli/local/program_file.h"
 #include "cli/ui/progress.h"
 #include "cli/ui/screen.h"
 #include "cli/commands/simulate.h"
 #include "cli/commands/simulate_deliver.h"
+#include "cli/commands/simulate_report.h"
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
@@ -27,18 +25,9 @@
 #include "common/json/scan.h"
 #include "common/json/value.h"
 #include "common/base/base64.h"
-#include "common/engine/diagnose/explanation.h"
 #include "common/engine/diagnose/inspect.h"
-#include "common/engine/operators/rule_metrics.h"
-#include "common/engine/time/time_field.h"
-#include "common/history/replay.h"
+#include "common/vpl/program/feedback.h"
 
-struct simulate_options {
-#define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
-#include "cli/commands/simulate_options.def"
-#undef X
-    struct known_connectors_options known;
-};
 static const struct option option_rows[] = {
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct simulate_options, field, names, kind, fallback, help)
 #include "cli/commands/simulate_options.def"
@@ -46,46 +35,7 @@ static const struct option option_rows[] = {
 #undef X
 };
 
-struct discarded { /* Counts the events that were discarded for one cause (rejected, unrouted or late). */
-    uint64_t count;
-    uint64_t first; /* Position of the first such event in the input. */
-    struct text_builder reason;
-};
-
-struct simulation {
-    const struct simulate_options *options;
-    const char *command; /* Command name to use in error messages. */
-    const struct bytes_buffer *checkpoint; /* State of a deployed pipeline to start from, or NULL. */
-    struct program_file file;
-    struct pipeline_options pipeline;
-    struct event_file *input;
-    struct client *client; /* NULL unless the input is a history. `input` then stays zeroed. */
-    struct input_history_query history;
-    struct history_replay replay;
-    struct delivery *delivery; /* NULL without --deliver. */
-    const struct recorded_event *event; /* The current event. */
-    FILE *late_file; /* NULL without --late. */
-    struct time_problems time_problems;
-    struct progress progress;
-    int64_t start_ms;
-    uint64_t now_ms;
-    uint64_t events;
-    uint64_t outputs;
-    struct discarded rejected;
-    struct discarded unrouted;
-    struct discarded late;
-    struct missing_fields missing;
-    struct explanation explanation; /* Explains the outcome of the current event. Used with -v. */
-    int write_errno; /* errno of a failed write to stdout, or 0. */
-    /* Callback argument of the pipeline. The extra indirection lets a takeover redirect the callbacks to another
-     * simulation. */
-    struct simulation **callback_target;
-    struct simulation *standby; /* Second simulation that processes the same inputs silently, or NULL. */
-    bool is_standby;
-    struct bytes_buffer recorded; /* Outputs and outcomes since the primary and the standby were last compared. */
-    bool has_diverged; /* The primary and the standby produced different outputs or state. */
-    bool is_embedded; /* Called by `perun test` or `perun why`, which print no statistics. */
-};
+#define UNMATCHED_SHOWN 5u
 
 /* ---- Signals: the first signal stops reading input, and the second terminates the process ---- */
 static volatile sig_atomic_t is_interrupted;
@@ -148,6 +98,36 @@ static void record_output(struct simulation *s, const struct pipeline_output *ou
     record_text(s, text_slice((const char *)output->payload.data, output->payload.length));
 }
 
+/* The output of a rule arrives only at the broker of its `sender`. A message of the input has none, and arrives at all.
+ */
+static bool receives(const struct simulation *s, uint32_t connector, const struct program_connector *sender,
+                     struct text topic)
+{
+    return pipeline_is_subscribed(s->file.pipeline, connector, topic) &&
+           (sender == NULL || feedback_is_same_broker(sender, &s->file.program->connectors[connector]));
+}
+
+static bool subscribes(const struct simulation *s, const struct program_connector *sender, struct text topic)
+{
+    for (uint32_t c = 0; c < s->file.program->connectors_count; c++)
+        if (receives(s, c, sender, topic)) return true;
+    return false;
+}
+
+/* Subscribers receive a retained output without the retain flag, because they are already connected. */
+static void publish(const struct simulation *s, uint32_t connector, struct text topic, struct bytes payload,
+                    struct text headers)
+{
+    if (LIKELY(!s->site->is_chained) || s->is_standby || topic.length == 0) return;
+    struct site_message message = {.connector = &s->file.program->connectors[connector],
+                                   .topic = topic,
+                                   .payload = text_slice((const char *)payload.data, payload.length),
+                                   .metadata.headers = headers};
+    bool has_subscriber = false;
+    RULES_EACH (rule, s->site) has_subscriber |= subscribes(rule, message.connector, topic);
+    if (has_subscriber) site_broker_publish(&s->site->broker, message);
+}
+
 static void on_output(void *self, const struct pipeline_output *output)
 {
     struct simulation *s = *(struct simulation **)self;
@@ -164,6 +144,7 @@ static void on_output(void *self, const struct pipeline_output *output)
     if (s->options->is_verbose) explanation_add_output(&s->explanation, output);
     if (UNLIKELY(s->delivery != NULL)) delivery_on_output(s->delivery, output);
     print_output(s, output->topic, output->payload);
+    publish(s, output->connector, output->topic, output->payload, output->headers);
 }
 
 static void on_invalid_output(void *self, uint32_t connector, struct text topic UNUSED, struct bytes payload,
@@ -186,6 +167,7 @@ static void advance(struct simulation *s, int64_t to_ms)
     pipeline_advance(s->file.pipeline, s->now_ms);
     explanation_clear(&s->explanation); /* Do not attribute timer outputs to the next event. */
     pipeline_batch_end(s->file.pipeline);
+    if (UNLIKELY(s->standby != NULL)) advance(s->standby, to_ms);
 }
 
 /* Creates a new pipeline and loads the serialized `state` into it. */
@@ -237,10 +219,15 @@ static int load_checkpoint_file(struct simulation *s, const char *path)
 }
 
 /* ---- Standby: a second engine processes the same inputs and must match the primary ---- */
-static void start_standby(struct simulation *s, struct simulation *standby)
+static void start_standby(struct simulation *s, const struct simulate_options *silent)
 {
     OWNED(bytes_buffer) state = {0};
-    *standby->callback_target = standby;
+    struct simulation *standby = s + s->site->count;
+    *standby = (struct simulation){.site = s->site,
+                                   .options = silent,
+                                   .callback_target = &standby->callback_slot,
+                                   .callback_slot = standby,
+                                   .is_standby = true};
     standby->file.program = s->file.program;
     standby->pipeline = s->pipeline;
     standby->pipeline.seed++; /* Use a different seed to verify that results do not depend on it. */
@@ -298,8 +285,8 @@ static void compare_with_standby(struct simulation *s, const char *when)
     pipeline_write_state(s->file.pipeline, &primary_state);
     pipeline_write_state(f->file.pipeline, &standby_state);
     bool has_same_outputs = is_same(&s->recorded, &f->recorded);
-    s->has_diverged = !has_same_outputs || !is_same(&primary_state, &standby_state);
-    if (s->has_diverged) {
+    if (!has_same_outputs || !is_same(&primary_state, &standby_state)) {
+        s->site->has_diverged = true;
         fflush(stdout);
         progress_clear(&s->progress);
         fprintf(stderr, "perun simulate: %s event %" PRIu64 ", the standby %s\n", when, s->events,
@@ -333,15 +320,9 @@ static void end_of_input(struct simulation *s)
 }
 
 /* ---- Inputs ---- */
-/* An export is sorted and has a header, so its events are identified by line. */
-static bool counts_lines(const struct simulation *s)
-{
-    return s->input->reader.input.is_csv || s->input->is_in_time_order;
-}
-
 static uint64_t event_position(const struct simulation *s)
 {
-    return counts_lines(s) ? s->event->line : s->events;
+    return simulation_counts_lines(s) ? s->event->line : s->events;
 }
 
 static void write_late_event(const struct simulation *s, struct bytes event)
@@ -371,18 +352,31 @@ static void count_discarded(const struct simulation *s, struct discarded *discar
     screen_sanitize(&discarded->reason);
 }
 
+static void record_match(const struct simulation *s, const struct pipeline_result *result)
+{
+    struct site *site = s->site;
+    struct text topic = s->event->topic;
+    if (site->broker.current.connector != NULL) return;
+    bool is_malformed = topic.length == 0 && result->outcome == PIPELINE_REJECTED;
+    site->has_match |= result->outcome != PIPELINE_UNROUTED && !is_malformed;
+    if (topic.length > 0 && site->unmatched.count < UNMATCHED_SHOWN) map_put(&site->unmatched, topic, site);
+}
+
 static void finish_input(struct simulation *s, const struct pipeline_result *result)
 {
+    if (UNLIKELY(s->site->requires_match && !s->site->has_match)) record_match(s, result);
     if (UNLIKELY(result->decoded != NULL)) missing_fields_scan(&s->missing, *result->decoded);
     if (UNLIKELY(result->is_late) && s->late_file != NULL) write_late_event(s, result->rejected);
     if (UNLIKELY(result->is_late)) count_discarded(s, &s->late, result);
     if (is_compared(s)) bytes_buffer_append(&s->recorded, &result->outcome, sizeof result->outcome);
     if (UNLIKELY(result->outcome == PIPELINE_REJECTED)) count_discarded(s, &s->rejected, result);
     if (UNLIKELY(result->outcome == PIPELINE_REJECTED || result->is_late)) {
+        s->untimed += result->reason == pipeline_reject_reasons[PIPELINE_REJECTED_NO_TIME];
         /* Dead letters have the same size limit as other outputs. */
         if (result->dead_letter_topic.length > 0 && result->rejected.length <= LIMIT_PAYLOAD_BYTES_MAX) {
             s->outputs++;
             print_output(s, result->dead_letter_topic, result->rejected);
+            publish(s, result->dead_letter_connector, result->dead_letter_topic, result->rejected, TEXT(""));
         }
     }
     if (UNLIKELY(result->outcome == PIPELINE_UNROUTED)) count_discarded(s, &s->unrouted, result);
@@ -393,7 +387,7 @@ static void finish_input(struct simulation *s, const struct pipeline_result *res
         explanation_append_line(&s->explanation, result, &line);
         explanation_clear(&s->explanation);
         screen_sanitize(&line);
-        fprintf(stderr, "%s %" PRIu64 ": %s\n", counts_lines(s) ? "line" : "event", event_position(s),
+        fprintf(stderr, "%s %" PRIu64 ": %s\n", simulation_counts_lines(s) ? "line" : "event", event_position(s),
                 text_builder_cstr(&line));
     }
     pipeline_batch_end(s->file.pipeline);
@@ -414,7 +408,7 @@ static void input_on_topic(struct simulation *s, struct text topic, struct text 
     struct pipeline_result result = {.outcome = PIPELINE_UNROUTED, .reason = EXPLANATION_NO_SOURCE};
     bool is_routed = false;
     for (uint32_t c = 0; c < s->file.program->connectors_count; c++) {
-        if (!pipeline_is_subscribed(s->file.pipeline, c, topic)) continue;
+        if (!receives(s, c, s->site->broker.current.connector, topic)) continue;
         is_routed = true;
         pipeline_input(s->file.pipeline, c, topic, bytes_of(payload.data, payload.length), s->now_ms, &result);
         finish_inputs(s, &result);
@@ -468,16 +462,121 @@ static void run_line(struct simulation *s, struct arena *arena, const struct rec
     if (UNLIKELY(s->options->restart_every > 0 && s->events % s->options->restart_every == 0)) restart(s);
 }
 
-/* Stops early on a signal or if the standby diverges. */
+/* ---- Chained rules share one clock and receive each other's outputs ---- */
+static bool has_stopped(const struct site *site)
+{
+    return is_interrupted || site->has_diverged || site->broker.has_loop;
+}
+
+/* Returns false if no rule subscribes to the event. */
+static bool run_subscribers(struct site *site, struct arena *arena, const struct recorded_event *event)
+{
+    bool is_delivered = false;
+    RULES_EACH (s, site) {
+        if (event->topic.length > 0 && !subscribes(s, site->broker.current.connector, event->topic)) continue;
+        if (site->broker.current.hops > s->depth) s->depth = site->broker.current.hops;
+        missing_fields_scan(&s->missing, event->payload);
+        run_line(s, arena, event);
+        is_delivered = true;
+    }
+    return is_delivered;
+}
+
+/* Delivers outputs until the rules publish no more. They are attributed to `line` of the input. */
+static void run_outputs(struct site *site, uint64_t line)
+{
+    const struct site_message *message = &site->broker.current;
+    while (!has_stopped(site) && site_broker_next(&site->broker))
+        (void)run_subscribers(site, NULL,
+                              &(struct recorded_event){.topic = message->topic,
+                                                       .payload = message->payload,
+                                                       .metadata = message->metadata,
+                                                       .line = line,
+                                                       .offset_ms = EVENT_NO_TIME,
+                                                       .time_ms = EVENT_NO_TIME});
+}
+
+/* The clock stops at every timer, so that its outputs arrive at that time. */
+static void advance_site(struct site *site, int64_t to_ms, uint64_t line)
+{
+    for (;;) {
+        run_outputs(site, line);
+        site_broker_clear(&site->broker);
+        int64_t now_ms = (int64_t)site->rules->now_ms, next_ms = to_ms;
+        if (to_ms <= now_ms || has_stopped(site)) return;
+        RULES_EACH (s, site) next_ms = clock_earlier(next_ms, pipeline_due_ms(s->file.pipeline));
+        RULES_EACH (s, site) advance(s, clock_later(next_ms, now_ms + 1));
+    }
+}
+
+static void run_site_line(struct site *site, struct arena *arena, const struct recorded_event *event)
+{
+    struct simulation *first = site->rules;
+    int64_t at_ms = event->offset_ms == EVENT_NO_TIME ? EVENT_NO_TIME : first->start_ms + event->offset_ms;
+    if (first->input->has_arrival_times) at_ms = clock_later(at_ms, event->time_ms);
+    /* The first arrival time starts the clock. */
+    if (first->input->has_arrival_times && (int64_t)first->now_ms == first->start_ms)
+        RULES_EACH (s, site) advance(s, at_ms);
+    advance_site(site, at_ms, event->line);
+    /* The first rule reports a message that no rule subscribes to. */
+    if (!has_stopped(site) && !run_subscribers(site, arena, event)) run_line(first, arena, event);
+    advance_site(site, EVENT_NO_TIME, event->line);
+}
+
+/* Returns the rule whose timer is next after the end of the input, or NULL. Sets *at_ms to its time on the clock. A
+ * rule on event time waits for the rules upstream of it, because their remaining outputs would otherwise be late. */
+static struct simulation *find_next_timer(const struct site *site, int64_t lag_ms, int64_t *at_ms)
+{
+    struct simulation *next = NULL;
+    uint32_t depth = UINT32_MAX;
+    RULES_EACH (s, site) {
+        if (s->standby != NULL) (void)pipeline_next_timer_ms(s->standby->file.pipeline);
+        if (pipeline_next_timer_ms(s->file.pipeline) != INT64_MAX && s->depth < depth) depth = s->depth;
+    }
+    RULES_EACH (s, site) {
+        int64_t due_ms = pipeline_next_timer_ms(s->file.pipeline);
+        bool has_event_time = pipeline_time_progress(s->file.pipeline).has_event_time;
+        if (due_ms == INT64_MAX || (has_event_time && s->depth > depth)) continue;
+        if (has_event_time) due_ms += lag_ms;
+        if (next == NULL || due_ms < *at_ms) next = s, *at_ms = due_ms;
+    }
+    return next;
+}
+
+/* Fires the remaining timers of all rules in order. Event time continues at its current distance from the clock. */
+static void run_out_site(struct site *site)
+{
+    int64_t watermark_ms = INT64_MIN;
+    RULES_EACH (s, site) {
+        struct pipeline_time_progress progress = pipeline_time_progress(s->file.pipeline);
+        if (progress.has_event_time) watermark_ms = clock_later(watermark_ms, progress.watermark_ms);
+    }
+    int64_t lag_ms = watermark_ms == INT64_MIN ? 0 : (int64_t)site->rules->now_ms - watermark_ms;
+    for (run_outputs(site, 0); !has_stopped(site); run_outputs(site, 0)) {
+        int64_t next_ms = 0;
+        struct simulation *next = find_next_timer(site, lag_ms, &next_ms);
+        if (next == NULL) return;
+        for (struct simulation *s = next; s != NULL; s = s->standby) {
+            pipeline_fire_timers(s->file.pipeline, pipeline_next_timer_ms(s->file.pipeline));
+            pipeline_batch_end(s->file.pipeline);
+        }
+        RULES_EACH (s, site) advance(s, next_ms);
+    }
+}
+
+/* ---- Reading the input ---- */
 static void run_batch(struct simulation *s, const struct event_batch *batch, struct arena *arena)
 {
     uint32_t ahead = pipeline_should_prefetch(s->file.pipeline) ? 0 : batch->count;
-    for (uint32_t i = 0; i < batch->count && !is_interrupted && !s->has_diverged; i++) {
+    for (uint32_t i = 0; i < batch->count && !has_stopped(s->site); i++) {
         for (; ahead < batch->count && ahead <= i + PIPELINE_PREFETCH_DISTANCE; ahead++) {
             struct text payload = batch->events[ahead].payload;
             pipeline_prefetch(s->file.pipeline, bytes_of(payload.data, payload.length));
         }
-        run_line(s, arena, &batch->events[i]);
+        if (UNLIKELY(s->site->is_chained))
+            run_site_line(s->site, arena, &batch->events[i]);
+        else
+            run_line(s, arena, &batch->events[i]);
     }
     arena_reset(arena);
 }
@@ -487,7 +586,7 @@ static int run_events(struct simulation *s)
     struct event_batch batch;
     OWNED(arena) arena = {0};
     int rc = 0;
-    while (!s->has_diverged && !is_interrupted && !ferror(stdout) && (rc = event_file_next(s->input, &batch)) == 0) {
+    while (!has_stopped(s->site) && !ferror(stdout) && (rc = event_file_next(s->input, &batch)) == 0) {
         run_batch(s, &batch, &arena);
         /* The input is a pipe or terminal, so flush before a read that may block. */
         if (s->input->reader.lines.bytes_total == 0) fflush(stdout);
@@ -552,191 +651,15 @@ static int run_history(struct simulation *s)
     return exit_code;
 }
 
-/* ---- Discarded events ---- */
-/* Summarizes discarded events, so that missing outputs are explained even without -v. */
-static void print_discarded(const struct simulation *s, const char *outcome, const struct discarded *discarded)
-{
-    if (s->options->is_verbose || discarded->count == 0) return;
-    fprintf(stderr, "%s: %" PRIu64 ", first at %s %" PRIu64 ": %.*s (use -v to list all)\n", outcome, discarded->count,
-            counts_lines(s) ? "line" : "event", discarded->first, TEXT_ARGS(text_builder_view(&discarded->reason)));
-}
-
-static void print_time_problems(const struct simulation *s)
-{
-    /* Handwritten tests count time from 0, where the virtual clock starts. */
-    uint64_t old_count = s->time_problems.of[TIME_TOO_OLD].count;
-    bool is_handwritten = !counts_lines(s) && 2 * old_count > s->events - s->rejected.count - s->unrouted.count;
-    for (enum time_problem_kind kind = 0; kind < TIME_PROBLEM_KINDS; kind++) {
-        const struct time_problem *problem = &s->time_problems.of[kind];
-        if (problem->count == 0 || (kind == TIME_TOO_OLD && is_handwritten)) continue;
-        OWNED(text_builder) line = {0};
-        text_append_format(&line, "event time: %s; %s (%" PRIu64 " event%s", problem->cause, problem->fix,
-                           problem->count, problem->count == 1 ? "" : "s");
-        if (problem->topic[0] != '\0') text_append_format(&line, ", first on %s", problem->topic);
-        screen_sanitize(&line);
-        fprintf(stderr, "%s)\n", text_builder_cstr(&line));
-    }
-    if (s->late.count > 0 && s->client == NULL && !s->input->is_in_time_order && !s->is_embedded && !is_handwritten)
-        fprintf(stderr, "if the events are not in arrival order, sort them with --order time\n");
-}
-
-/* ---- Runtime limits, reported under the same names as in the worker's log ---- */
-#define LIMIT_PREFIX "the program reached limits: "
-
-static void print_limit(const char *name, uint64_t count, const char *meaning)
-{
-    if (count > 0) fprintf(stderr, LIMIT_PREFIX "%s=%" PRIu64 " (%s)\n", name, count, meaning);
-}
-
-static void print_evaluations(const struct simulation *s)
-{
-    static const char *const meaning = "too many steps, iterations, calls or values, so the result was null or omitted";
-    const struct pipeline *pipeline = s->file.pipeline;
-    /* Errors outside any stream, for example in the `time:` expression of a source. */
-    uint64_t outside_streams = pipeline_counters(pipeline)->errors_eval;
-    for (uint32_t i = 0; i < pipeline_streams_count(pipeline); i++) {
-        uint64_t count = pipeline_stream_errors(pipeline, i);
-        outside_streams -= count;
-        if (count > 0)
-            fprintf(stderr, LIMIT_PREFIX "stream=%.*s evaluations=%" PRIu64 " (%s)\n",
-                    TEXT_ARGS(s->file.program->streams[i].name), count, meaning);
-    }
-    print_limit("evaluations", outside_streams, meaning);
-}
-
-static void print_rejections(struct pipeline *pipeline)
-{
-    if (pipeline_measure(pipeline) == 0) return;
-    for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
-        struct pipeline_operator operator= pipeline_operator(pipeline, i);
-        if (operator.rejected == 0) continue;
-        fprintf(stderr,
-                LIMIT_PREFIX "stream=%.*s operator=\"%u %s\" rejected=%" PRIu64
-                             " (results are missing or marked as incomplete; raise --state-budget)\n",
-                TEXT_ARGS(operator.stream), operator.position, operator.name, operator.rejected);
-    }
-}
-
-static void print_limits(const struct simulation *s)
-{
-    const struct pipeline_counters *c = pipeline_counters(s->file.pipeline);
-    print_evaluations(s);
-    print_rejections(s->file.pipeline);
-    print_limit("outputs_without_topic", c->outputs_dropped_topic,
-                "dropped because the topic was invalid or contained a null or nested value");
-    print_limit("outputs_not_encoded", c->outputs_dropped_format,
-                "dropped because the output format cannot represent them; use -v for the causes");
-    print_limit("outputs_too_large", c->outputs_dropped_size, "dropped");
-    print_limit("outputs_withheld", c->outputs_dropped_incomplete,
-                "dropped because only a JSON object can be marked as incomplete");
-    print_limit("watermark_forced", c->watermark_forced,
-                "events waiting for the watermark filled the state budget, so the watermark was moved forward");
-    print_limit("events_reduced", c->events_reduced,
-                "large events were stored with only the fields that the program names");
-    print_limit("timer_periods_skipped", c->timer_periods_skipped,
-                "too many periods of a timer were due at once, so only the last one fired");
-}
-
-/* ---- Summary and command entry point ---- */
-static void print_mistyped(const struct pipeline *pipeline)
-{
-    for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
-        struct pipeline_operator op = pipeline_operator(pipeline, i);
-        if (op.unknown > 0)
-            fprintf(stderr,
-                    "unknown inputs: stream=%.*s operator=%s line=%u events=%" PRIu64
-                    " (they did not change the alarm)\n",
-                    TEXT_ARGS(op.stream), op.name, op.line, op.unknown);
-        if (op.mistyped == 0) continue;
-        fprintf(stderr, "mistyped values: stream=%.*s operator=%s line=%u values=%" PRIu64 " (%s)\n",
-                TEXT_ARGS(op.stream), op.name, op.line, op.mistyped, op.mistyped_fix);
-    }
-}
-
-static void print_meter_counts(const struct pipeline *pipeline)
-{
-    for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
-        struct pipeline_operator op = pipeline_operator(pipeline, i);
-        if (op.counter_drops > 0)
-            fprintf(stderr, "counter drops: stream=%.*s line=%u readings=%" PRIu64 "\n", TEXT_ARGS(op.stream), op.line,
-                    op.counter_drops);
-        if (op.impossible_rises > 0)
-            fprintf(stderr, "impossible rises: stream=%.*s line=%u readings=%" PRIu64 " (%s)\n", TEXT_ARGS(op.stream),
-                    op.line, op.impossible_rises, PIPELINE_IMPOSSIBLE_RISES_FIX);
-        if (op.expired > 0)
-            fprintf(stderr, "expired values: stream=%.*s line=%u values=%" PRIu64 " (%s)\n", TEXT_ARGS(op.stream),
-                    op.line, op.expired, PIPELINE_EXPIRED_FIX);
-    }
-}
-
-static void print_rule_metrics(const struct simulation *s)
-{
-    OWNED(text_builder) text = {0};
-    struct metrics *registry = metrics_new();
-    (void)rule_metrics_export(s->file.pipeline, registry, "", UINT32_MAX);
-    metrics_render(registry, &text);
-    metrics_free(registry);
-    fputs(text_builder_cstr(&text), stderr);
-    for (uint32_t i = 0; i < s->file.program->metrics_count; i++) {
-        uint64_t count = rule_metrics_overflows(s->file.pipeline, i);
-        if (count > 0)
-            fprintf(stderr, LIMIT_PREFIX "metric=%s overflow=%" PRIu64 " (" RULE_METRICS_OVERFLOW_FIX ")\n",
-                    s->file.program->metrics[i].name, count);
-    }
-}
-
-static void print_mismatches(const struct simulation *s)
-{
-    struct pipeline_mismatch found;
-    /* After a restart, the current pipeline has seen only part of the input. */
-    if (s->options->restart_every > 0) return;
-    while (pipeline_next_mismatch(s->file.pipeline, &found)) {
-        OWNED(text_builder) line = {0};
-        text_append_format(&line, "`%.*s` accepted no message: it expects the type `%.*s` and received `%.*s` (",
-                           TEXT_ARGS(found.stream), TEXT_ARGS(found.expected), TEXT_ARGS(found.received));
-        program_append_type_fix(&line, found.stream, found.received);
-        screen_sanitize(&line);
-        fprintf(stderr, "%s)\n", text_builder_cstr(&line));
-    }
-}
-
-static void print_summary(const struct simulation *s, uint64_t start_ns)
-{
-    double seconds = (double)(clock_monotonic_ns() - start_ns) / 1e9;
-    double rate = seconds > 0 ? (double)s->events / seconds : 0;
-    if (s->client == NULL) event_file_print_summary(s->input);
-    print_discarded(s, "rejected", &s->rejected);
-    print_discarded(s, "unmatched", &s->unrouted);
-    print_discarded(s, "late", &s->late);
-    print_time_problems(s);
-    print_mismatches(s);
-    print_mistyped(s->file.pipeline);
-    print_meter_counts(s->file.pipeline);
-    print_limits(s);
-    if (s->events > 0) missing_fields_print(&s->missing, s->file.pipeline);
-    if (s->checkpoint != NULL && s->events + s->input->reader.bad_lines == 0)
-        fprintf(stderr, "perun why: %s contains no events\n", s->options->events);
-    if (s->is_embedded) return;
-    print_rule_metrics(s);
-    /* Keep stdout valid NDJSON, unless --quiet suppresses the outputs. */
-    FILE *out = s->options->is_quiet ? stdout : stderr;
-    fprintf(out, "Events processed: %" PRIu64 "\nOutput events emitted: %" PRIu64 "\nEvent rate: %.0f events/s\n",
-            s->events, s->outputs, rate);
-    fflush(stdout);
-    fprintf(stderr,
-            "simulate: events=%" PRIu64 " outputs=%" PRIu64 " rejected=%" PRIu64 " late=%" PRIu64
-            " seconds=%.3f rate=%.0f\n",
-            s->events, s->outputs, s->rejected.count, s->late.count, seconds, rate);
-}
-
+/* ---- Command entry point ---- */
 static int fail_late_file(const struct simulation *s)
 {
     fprintf(stderr, "perun %s: cannot write %s: %s\n", s->command, s->options->late, strerror(errno));
     return EXIT_FAILED;
 }
 
-/* Flushes stdout and returns exit_code. Returns EXIT_FAILED instead if a write failed, the run was interrupted or the
- * standby diverged. */
+/* Flushes stdout and returns exit_code. Returns EXIT_FAILED instead if a write failed or the run
+ * stopped early. */
 static int finish(struct simulation *s, int exit_code)
 {
     if (s->late_file != NULL) {
@@ -749,7 +672,7 @@ static int finish(struct simulation *s, int exit_code)
     if (is_interrupted)
         fprintf(stderr, "perun %s: interrupted before the end of %s\n", s->command,
                 s->client != NULL ? "the history" : s->options->events);
-    return is_written && !is_interrupted && !s->has_diverged ? exit_code : EXIT_FAILED;
+    return is_written && !has_stopped(s->site) ? exit_code : EXIT_FAILED;
 }
 
 static struct event_file_flags input_flags(const struct simulate_options *options)
@@ -767,12 +690,13 @@ static int open_files(struct simulation *s)
     struct event_file_flags flags = input_flags(s->options);
     struct event_input input = {.command = s->command,
                                 .path = s->options->events,
+                                .readers = {s->site->programs, s->site->count},
                                 .is_interrupted = &is_interrupted,
                                 .progress = &s->progress,
                                 .missing = &s->missing};
     /* No outputs appear while the input is being sorted, so the bar cannot disturb them yet. */
     progress_begin(&s->progress, true);
-    missing_fields_open(&s->missing, s->file.program);
+    RULES_EACH (rule, s->site) missing_fields_open(&rule->missing, rule->file.program);
     if (s->client == NULL && event_file_open(s->input, input, &flags, s->file.program) != 0)
         return finish(s, EXIT_FAILED);
     progress_begin(&s->progress, s->options->is_quiet || !isatty(STDOUT_FILENO));
@@ -794,36 +718,101 @@ static bool open_delivery(struct simulation *s, const struct vpl_options *vpl)
     return s->delivery != NULL;
 }
 
+static void start(struct simulation *s, const struct simulate_options *silent)
+{
+    /* The arrival times of a recording are detected only after the pipeline was created. */
+    if (s->pipeline.is_replay && s->input->has_arrival_times && s->checkpoint == NULL) {
+        s->pipeline.is_replay = false;
+        restart(s);
+    }
+    /* Start the timers at the --start time. */
+    if (s->client == NULL && !s->input->has_arrival_times) pipeline_advance(s->file.pipeline, s->now_ms);
+    if (s->options->has_standby) start_standby(s, silent);
+}
+
 static int run_program(struct simulation *s, const struct vpl_options *vpl)
 {
     static char buffer[1u << 16];
     /* The buffer is static because stdout uses it until the process exits. */
     (void)setvbuf(stdout, buffer, _IOFBF, sizeof buffer);
-    program_file_print(&s->file);
-    if (s->file.pipeline == NULL || (s->options->deliver != NULL && !open_delivery(s, vpl))) return EXIT_FAILED;
+    if (s->options->deliver != NULL && !open_delivery(s, vpl)) return EXIT_FAILED;
     if (s->options->state != NULL && load_checkpoint_file(s, s->options->state) != EXIT_OK) return EXIT_FAILED;
     if (s->checkpoint != NULL && load_checkpoint(s, s->checkpoint, s->options->program) != EXIT_OK) return EXIT_FAILED;
     uint64_t start_ns = clock_monotonic_ns();
     if (open_files(s) != EXIT_OK) return EXIT_FAILED;
     if (s->options->is_verbose && !s->is_embedded)
         fprintf(stderr, "program: %u streams\n", pipeline_streams_count(s->file.pipeline));
-    /* Start the timers at the --start time. */
-    if (s->client == NULL && !s->input->has_arrival_times) pipeline_advance(s->file.pipeline, s->now_ms);
+    struct site *site = s->site;
     struct simulate_options silent = {.is_quiet = true, .end = s->options->end};
-    struct simulation standby = {
-        .options = &silent, .callback_target = &(struct simulation *){NULL}, .is_standby = true};
-    if (s->options->has_standby) start_standby(s, &standby);
+    RULES_EACH (rule, site) start(rule, &silent);
     int exit_code = s->client != NULL ? run_history(s) : run_events(s);
     bool is_cut_short = s->client != NULL && exit_code != EXIT_OK;
-    if (!s->has_diverged && !is_cut_short) end_of_input(s);
-    stop_standby(s);
+    if (site->is_chained && strcmp(s->options->end, "run-out") == 0) run_out_site(site);
+    RULES_EACH (rule, site) {
+        if (!site->has_diverged && !site->broker.has_loop && !is_cut_short) end_of_input(rule);
+        stop_standby(rule);
+    }
     exit_code = finish(s, exit_code);
-    if (!is_cut_short) print_summary(s, start_ns);
-    explanation_free(&s->explanation);
-    text_builder_free(&s->rejected.reason);
-    text_builder_free(&s->unrouted.reason);
-    text_builder_free(&s->late.reason);
-    return exit_code;
+    return is_cut_short || simulation_report(s, start_ns) ? exit_code : EXIT_FAILED;
+}
+
+/* Adds a copy of `settings` that runs the program in `path`. Prints the diagnostics, and returns false on errors. */
+static bool add_rule(struct site *site, const struct simulation *settings, const char *path, const char *source,
+                     const struct vpl_options *vpl)
+{
+    struct simulation *s = &site->rules[site->count++];
+    *s = *settings;
+    s->site = site;
+    s->callback_slot = s;
+    s->pipeline.self = s->callback_target = &s->callback_slot;
+    s->pipeline.time_problems = &s->time_problems;
+    if (source != NULL)
+        program_file_compile(&s->file, path, text_of(source), vpl, &s->pipeline);
+    else if (!program_file_load(&s->file, path, vpl, &s->pipeline))
+        return false;
+    program_file_print(&s->file);
+    site->programs[site->count - 1] = s->file.program;
+    return s->file.pipeline != NULL;
+}
+
+static void site_free(struct site *site)
+{
+    RULES_EACH (s, site) {
+        delivery_free(s->delivery);
+        missing_fields_close(&s->missing);
+        program_file_free(&s->file);
+        explanation_free(&s->explanation);
+        text_builder_free(&s->rejected.reason);
+        text_builder_free(&s->unrouted.reason);
+        text_builder_free(&s->late.reason);
+    }
+    site_broker_free(&site->broker);
+    map_free(&site->unmatched);
+    free((void *)site->programs);
+    free(site->rules);
+}
+
+static int run_site(const struct simulation *settings, const struct simulate_context *context,
+                    const struct vpl_options *vpl)
+{
+    const struct simulate_options *options = settings->options;
+    OWNED(option_list) paths = {0};
+    OWNED(site) site = {.is_chained = context->is_site, .requires_match = context->is_test};
+    if (!site.is_chained)
+        option_list_add(&paths, text_of(options->program));
+    else if (options->state != NULL || options->late != NULL || strcmp(options->end, "flush") == 0)
+        return command_usage("test", "--state, --late and --end flush do not apply to a folder");
+    else if (site_list_rules(options->program, &paths) != 0)
+        return EXIT_FAILED;
+    site.rules = mem_zalloc_array(2 * paths.count, sizeof *site.rules);
+    site.programs = mem_zalloc_array(paths.count, sizeof *site.programs);
+    bool is_valid = true;
+    for (size_t i = 0; i < paths.count; i++)
+        is_valid &= add_rule(&site, settings, paths.items[i], context->source, vpl);
+    if (!is_valid) return EXIT_FAILED;
+    catch_signals();
+    int exit_code = run_program(site.rules, vpl);
+    return exit_code == EXIT_OK && site.rules->delivery != NULL ? delivery_finish(site.rules->delivery) : exit_code;
 }
 
 static int simulate(const struct simulate_options *options, const struct simulate_context *context)
@@ -836,14 +825,11 @@ static int simulate(const struct simulate_options *options, const struct simulat
                            .command = is_deployed && client == NULL ? "why" : "simulate",
                            .client = client,
                            .checkpoint = is_deployed ? context->checkpoint : NULL,
-                           .callback_target = &(struct simulation *){&s},
                            .is_embedded = context != NULL && client == NULL};
     if (client != NULL)
         s.history = (struct input_history_query){
             .group = context->group, .pipeline = context->pipeline, .since = options->since, .until = options->until};
     s.pipeline = (struct pipeline_options){.on_output = on_output,
-                                           .self = s.callback_target,
-                                           .time_problems = &s.time_problems,
                                            .log_lines_per_s_max = UINT32_MAX,
                                            .is_replay = client == NULL && text_of(options->time).length == 0,
                                            .has_virtual_clock = true,
@@ -868,18 +854,8 @@ static int simulate(const struct simulate_options *options, const struct simulat
     vpl.mode = VPL_SIMULATE;
     vpl.has_clauses = options->has_reasons;
     int exit_code = context == NULL ? known_connectors_load(&known, &options->known, &vpl) : EXIT_OK;
-    if (is_deployed)
-        program_file_compile(&s.file, options->program, text_of(context->source), &vpl, &s.pipeline);
-    else if (exit_code == EXIT_OK && !program_file_load(&s.file, options->program, &vpl, &s.pipeline))
-        exit_code = EXIT_FAILED;
-    if (exit_code != EXIT_OK) return exit_code;
-    catch_signals();
-    exit_code = run_program(&s, &vpl);
-    if (exit_code == EXIT_OK && s.delivery != NULL) exit_code = delivery_finish(s.delivery);
-    delivery_free(s.delivery);
-    missing_fields_close(&s.missing);
-    program_file_free(&s.file);
-    return exit_code;
+    return exit_code != EXIT_OK ? exit_code
+                                : run_site(&s, context != NULL ? context : &(struct simulate_context){0}, &vpl);
 }
 
 struct simulate_context simulate_context_of(const struct deployed_program *program)

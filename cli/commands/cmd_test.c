@@ -1,7 +1,8 @@
 /* Implements `perun test`, which runs programs on recorded events and compares the output with expected files.
  *
  * For example, hot.vpl is run on hot.evt and must produce exactly the contents of hot.out. The pair hot.night.evt and
- * hot.night.out defines a second test for the same program. A program without an events file is only compiled. */
+ * hot.night.out defines a second test for the same program. A program without an events file is only compiled.
+ * Unless there is a site.vpl, site.evt and site.out test all rules of their folder together. */
 #include <dirent.h>
 #include <errno.h>
 #include <signal.h>
@@ -44,9 +45,10 @@ static const struct option option_rows[] = {
 };
 
 struct test {
-    char *program;
+    char *program; /* Path of a program, or of the folder that a site test runs. */
     char *events; /* Path of the events file, or NULL if the program is only compiled. */
     char *expected; /* Path of the .out file, or NULL if there is no events file. */
+    bool is_site;
     double seconds;
     struct text_builder failure; /* Failure report. Empty if the test passed. */
 };
@@ -94,6 +96,22 @@ static char *find_program(const char *events)
         while (stem.length > 0 && stem.data[stem.length] != '.' && stem.data[stem.length] != '/');
     }
     return NULL;
+}
+/* True for site.evt and site.CASE.evt, unless they belong to a program of that name. */
+static bool is_site_events(const char *path)
+{
+    const char *slash = strrchr(path, '/');
+    if (!text_starts_with(text_of(slash == NULL ? path : slash + 1), "site.") || !text_ends_with(text_of(path), ".evt"))
+        return false;
+    char *program = find_program(path);
+    bool is_site = program == NULL;
+    free(program);
+    return is_site;
+}
+static void add_site_test(struct tests *tests, const char *events)
+{
+    add_test(tests, input_folder_of(events), events);
+    tests->items[tests->count - 1].is_site = true;
 }
 static int is_visible(const struct dirent *entry)
 {
@@ -147,7 +165,10 @@ static void find_in_directory(struct tests *tests, const char *directory)
                            names[i]->d_name);
         const char *at = text_builder_cstr(&path);
         bool is_program = text_ends_with(text_of(at), ".vpl");
-        if (is_program && !add_program_tests(tests, at, names, count)) add_test(tests, mem_strdup(at), NULL);
+        if (is_program && !add_program_tests(tests, at, names, count))
+            add_test(tests, mem_strdup(at), NULL);
+        else if (is_site_events(at))
+            add_site_test(tests, at);
         /* Do not follow symbolic links, which could form a cycle. */
         else if (!is_program && lstat(at, &info) == 0 && S_ISDIR(info.st_mode))
             find_in_directory(tests, at);
@@ -178,8 +199,11 @@ static void find_tests(struct tests *tests, const char *path)
         find_program_tests(tests, path);
     } else if (text_ends_with(text_of(path), ".evt") && (program = find_program(path)) != NULL) {
         add_test(tests, program, path);
+    } else if (is_site_events(path)) {
+        add_site_test(tests, path);
     } else {
-        fprintf(stderr, "perun test: %s: expected a .vpl file, an .evt file next to its program, or a directory\n",
+        fprintf(stderr,
+                "perun test: %s: expected a .vpl file, an .evt file next to its program, site.evt or a directory\n",
                 path);
         tests->is_incomplete = true;
     }
@@ -298,8 +322,8 @@ static void add_reasons(struct text_builder *failure, struct arguments *argument
     rest = text_builder_view(&messages);
     for (uint32_t shown = 0; rest.length > 0 && shown < LINES_SHOWN;) {
         (void)text_cut(rest, '\n', &line, &rest);
-        if (!text_starts_with(line, "event ") || !text_cut(line, ':', &outcome, &reason) ||
-            !text_cut(reason, ':', &outcome, &reason))
+        if (!(text_starts_with(line, "event ") || text_starts_with(line, "line ")) ||
+            !text_cut(line, ':', &outcome, &reason) || !text_cut(reason, ':', &outcome, &reason))
             continue;
         /* Skip events that produced output and were not filtered out by any stream. */
         if (text_is(outcome, " out") && memchr(reason.data, ';', reason.length) == NULL) continue;
@@ -364,6 +388,18 @@ static void run(struct test *test, const struct test_options *options, const str
     for (int i = 0; i < arguments.count; i++) free(arguments.items[i]);
 }
 
+/* The connectors in the folder show which rules share a broker, unless the flags name other connectors. */
+static void run_site(struct test *test, const struct test_options *options, struct simulate_context context)
+{
+    OWNED(known_connectors) known = {0};
+    struct known_connectors_options folder = {.checked = test->program};
+    context.is_site = true;
+    if (context.vpl.has_all_connectors || known_connectors_load(&known, &folder, &context.vpl) == EXIT_OK)
+        run(test, options, &context);
+    else
+        text_append_format(&test->failure, "  cannot read the connectors in %s\n", test->program);
+}
+
 /* ---- Test results ---- */
 static const char *test_name(const struct test *test)
 {
@@ -419,7 +455,10 @@ static int run_all(struct tests *tests, const struct test_options *options, cons
     int exit_code = tests->is_incomplete ? EXIT_FAILED : EXIT_OK;
     for (size_t i = 0; i < tests->count; i++) {
         struct test *test = &tests->items[i];
-        run(test, options, context);
+        if (test->is_site)
+            run_site(test, options, *context);
+        else
+            run(test, options, context);
         failed += test->failure.length > 0;
         if (test->failure.length > 0)
             printf("FAIL %s\n%s", test_name(test), text_builder_cstr(&test->failure));
@@ -435,7 +474,7 @@ static int run_all(struct tests *tests, const struct test_options *options, cons
 static int test_files(const struct test_options *options, const struct option_rest *rest)
 {
     OWNED(known_connectors) known = {0};
-    struct simulate_context context = {0};
+    struct simulate_context context = {.is_test = true};
     struct tests tests = {0};
     int exit_code = known_connectors_load(&known, &options->known, &context.vpl);
     if (exit_code != EXIT_OK) return exit_code;

@@ -15,6 +15,8 @@ struct simulate_context {
     const struct bytes_buffer *checkpoint; /* State of the deployed pipeline, or NULL. */
     struct client *client; /* If set, the input is the history of the pipeline with these names. */
     const char *group, *pipeline;
+    bool is_test; /* The simulation fails if its messages match no source. */
+    bool is_site; /* --program is a folder. Its rules run together and receive each other's outputs. */
 };
 struct simulate_context simulate_context_of(const struct deployed_program *program); /* Borrows *program. */
 /* Runs `perun simulate` with the given arguments and returns its exit code. `context` is borrowed and may be NULL. */

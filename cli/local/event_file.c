@@ -14,8 +14,9 @@ static bool is_flag(const char *flag, const char *value)
 
 const char *event_file_check_flags(const struct event_file_flags *flags)
 {
-    if (flags->format != NULL && !is_flag(flags->format, "csv") && !is_flag(flags->format, "ndjson"))
-        return "--format must be csv or ndjson";
+    if (flags->format != NULL && !is_flag(flags->format, "csv") && !is_flag(flags->format, "ndjson") &&
+        !is_flag(flags->format, "mosquitto"))
+        return "--format must be csv, ndjson or mosquitto";
     if (flags->order != NULL && !is_flag(flags->order, "time") && !is_flag(flags->order, "file"))
         return "--order must be time or file";
     if (flags->time_unit != NULL && program_find_time_unit(text_of(flags->time_unit)) == PROGRAM_TIME_UNITS)
@@ -64,6 +65,17 @@ static struct text find_column(const struct csv_reader *csv, const char *name)
     return TEXT("");
 }
 
+/* Flags that select other columns turn the detection off. */
+static enum recording_format detect_recording(const struct event_reader *reader, const struct event_file_flags *flags)
+{
+    const char *topic = flags->columns[COLUMN_TOPIC], *payload = flags->columns[COLUMN_PAYLOAD];
+    if ((topic != NULL && !is_flag(topic, "topic")) || (payload != NULL && !is_flag(payload, "payload")))
+        return RECORDING_NONE;
+    enum recording_format format = recording_detect(event_reader_peek(reader), reader->input.readers);
+    if (format == RECORDING_JSON || flags->format == NULL) return format;
+    return is_flag(flags->format, "mosquitto") ? RECORDING_VERBOSE : RECORDING_NONE;
+}
+
 static void select_columns(struct event_file *file, const struct event_file_flags *flags, const struct program *program)
 {
     static const char *const usual_times[] = {"timestamp", "datetime", "time", "_time", "ts"};
@@ -73,7 +85,11 @@ static void select_columns(struct event_file *file, const struct event_file_flag
     if (flags->columns[COLUMN_TOPIC] == NULL) names[COLUMN_TOPIC] = find_column(csv, "topic");
     if (flags->columns[COLUMN_PAYLOAD] == NULL && names[COLUMN_TOPIC].length > 0)
         names[COLUMN_PAYLOAD] = find_column(csv, "payload");
-    if (flags->columns[COLUMN_TIME] == NULL) {
+    file->columns.recording = detect_recording(&file->reader, flags);
+    if (flags->columns[COLUMN_TIME] == NULL && file->columns.recording == RECORDING_JSON)
+        names[COLUMN_TIME] = TEXT("tst");
+    file->requires_times = names[COLUMN_TIME].length > 0;
+    if (flags->columns[COLUMN_TIME] == NULL && !file->requires_times) {
         if (select_program_time(file, program)) return;
         for (size_t i = 0; i < ARRAY_COUNT(usual_times) && names[COLUMN_TIME].length == 0; i++)
             names[COLUMN_TIME] = find_column(csv, usual_times[i]);
@@ -218,18 +234,36 @@ int event_file_next(struct event_file *file, struct event_batch *batch)
     return 0;
 }
 
+static bool has_no_valid_time(const struct event_file *file)
+{
+    return file->requires_times && file->untimed > 0 && file->untimed == file->returned;
+}
+
+bool event_file_check_times(const struct event_file *file)
+{
+    if (!has_no_valid_time(file)) return true;
+    fprintf(stderr,
+            "perun %s: %s: no valid time in `%.*s` in any event; check --time, or describe the times with "
+            "--time-format or --time-unit\n",
+            file->reader.input.command, file->reader.input.path, TEXT_ARGS(file->columns.names[COLUMN_TIME]));
+    return false;
+}
+
 void event_file_print_summary(const struct event_file *file)
 {
     struct text time = file->columns.names[COLUMN_TIME];
     event_reader_print_summary(&file->reader);
-    if (file->untimed > 0)
+    if (file->untimed > 0 && !has_no_valid_time(file))
         fprintf(stderr,
                 "no valid time in `%.*s`: %" PRIu64 ", first at line %" PRIu64
                 ": the previous event's time was used; check --time, or describe the times with --time-format\n",
                 TEXT_ARGS(time), file->untimed, file->first_untimed_line);
     struct text path = text_of(file->reader.input.path);
     bool is_ndjson = text_ends_with(path, ".ndjson") || text_ends_with(path, ".jsonl");
-    if (file->reader.input.is_csv ? time.length == 0 : is_ndjson && file->lacks_times)
+    if (file->columns.recording == RECORDING_VERBOSE && file->lacks_times)
+        fprintf(stderr,
+                "the recording has no times, so all messages arrived at once; record with mosquitto_sub -F %%j\n");
+    else if (file->reader.input.is_csv ? time.length == 0 : is_ndjson && file->lacks_times)
         fprintf(stderr, "no time column found, so all rows arrived at once and in file order; name it with --time\n");
 }
 

@@ -21,6 +21,7 @@ struct event_file {
     struct event_sort *sort; /* NULL if the events are read in file order. */
     uint64_t sorted, returned; /* Numbers of events. */
     bool lacks_times; /* The program is stateful and uses arrival time, but no event has had one. */
+    bool requires_times; /* The time column was named by a flag, or is that of a recording. */
     uint64_t untimed, first_untimed_line;
 };
 
@@ -32,5 +33,7 @@ MUST_CHECK int event_file_open(struct event_file *out, struct event_input input,
                                const struct program *program);
 /* Returns the next events and updates the progress bar. Errors are those of lines_next. */
 MUST_CHECK int event_file_next(struct event_file *file, struct event_batch *batch);
+/* Prints an error and returns false if a time column was requested, but no event had a valid time in it. */
+bool event_file_check_times(const struct event_file *file);
 void event_file_print_summary(const struct event_file *file); /* Reports problems of the input on stderr. */
 void event_file_free(struct event_file *file);

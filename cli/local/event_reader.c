@@ -9,6 +9,7 @@
 #include "common/engine/time/time_field.h"
 
 #define BAD_LINES_SHOWN 20u
+#define TIMESTAMP_BYTES_MAX 64u
 
 static void report_line(struct event_reader *reader, uint64_t line, const char *message)
 {
@@ -47,6 +48,16 @@ static bool has_offset(struct text timestamp, int64_t ms)
     return text_ends_with(timestamp, "UTC") || (clock_parse_time(timestamp, 1, &other_ms) == 0 && other_ms == ms);
 }
 
+/* Mosquitto 2.0.11 writes a Z between the local time and its offset, as in 11:10:00Z+0100. */
+static struct text without_stray_z(struct text text, char copy[static TIMESTAMP_BYTES_MAX])
+{
+    size_t at = text.length - strlen("Z+0100");
+    if (text.length > TIMESTAMP_BYTES_MAX || at > text.length || text.data[at] != 'Z') return text;
+    memcpy(copy, text.data, at);
+    memcpy(copy + at, text.data + at + 1, text.length - at - 1);
+    return text_slice(copy, text.length - 1);
+}
+
 static int64_t parse_time(const struct event_columns *columns, struct text text)
 {
     int64_t ms;
@@ -54,6 +65,8 @@ static int64_t parse_time(const struct event_columns *columns, struct text text)
         bool is_time = time_pattern_parse(text, columns->time_pattern, columns->zone, &ms);
         return is_time && clock_is_valid(ms) ? ms : EVENT_NO_TIME;
     }
+    char copy[TIMESTAMP_BYTES_MAX];
+    text = without_stray_z(text, copy);
     struct value value = parse_number(text);
     enum program_time_unit unit = columns->time_unit;
     bool may_be_ms = unit == PROGRAM_TIME_MS || unit == PROGRAM_TIME_DETECTED;
@@ -143,6 +156,48 @@ static int read_line(struct event_reader *reader, struct recorded_event *out)
     return ERR_PARSE;
 }
 
+/* ---- Recordings ---- */
+/* True if the next block may continue the message at the end of this one. A pipe is not waited for without a reason. */
+static bool may_continue(const struct lines *lines, struct text payload)
+{
+    if (lines->is_at_end || lines->is_in_long_line || payload.length > LINES_LINE_BYTES_MAX) return false;
+    return lines->bytes_total > 0 || lines->buffer.length > lines->block_length ||
+           ((text_starts_with(payload, "{") || text_starts_with(payload, "[")) &&
+            scan_document(payload, &(struct scan_value){0}) != SCAN_OK);
+}
+
+static int read_recorded(struct event_reader *reader, struct recorded_event *out)
+{
+    struct text *rest = &reader->evt.rest, text, after;
+    struct recording_message message = {0};
+    for (; rest->length > 0; *rest = after, reader->evt.line++) {
+        (void)text_cut(*rest, '\n', &text, &after);
+        if (text_trim(text).length > 0 && text.data[0] != '#') break;
+    }
+    if (rest->length == 0) return ERR_NOT_FOUND;
+    bool is_verbose = reader->columns.recording == RECORDING_VERBOSE;
+    text = is_verbose ? recording_next_verbose(*rest) : text_slice(rest->data, rest->length - after.length);
+    const char *problem = is_verbose ? recording_parse_verbose(text, reader->input.readers, &message)
+                                     : recording_parse_json(text, &reader->arena, &message);
+    if (is_verbose && text.length == rest->length && may_continue(&reader->lines, message.payload))
+        return ERR_NOT_FOUND;
+    *out = (struct recorded_event){.topic = message.topic,
+                                   .payload = message.payload,
+                                   .metadata = message.metadata,
+                                   .line = reader->evt.line + 1,
+                                   .offset_ms = EVENT_NO_TIME,
+                                   .time_ms = EVENT_NO_TIME};
+    for (size_t i = 0; i < text.length; i++) reader->evt.line += text.data[i] == '\n';
+    *rest = text_slice(rest->data + text.length, rest->length - text.length);
+    if (problem != NULL) {
+        report_line(reader, out->line, problem);
+        return ERR_PARSE;
+    }
+    if (!is_verbose) out->time_ms = read_json_time(reader, message.envelope);
+    if (out->time_ms == EVENT_NO_TIME) out->time_ms = read_json_time(reader, message.payload);
+    return 0;
+}
+
 /* ---- CSV ---- */
 static struct text read_cell(struct event_reader *reader, enum column_role role)
 {
@@ -185,6 +240,11 @@ static int read_row(struct event_reader *reader, struct recorded_event *out)
 }
 
 /* ---- Blocks ---- */
+static void skip_byte_order_mark(struct text *text)
+{
+    if (text_starts_with(*text, "\xef\xbb\xbf")) *text = text_slice(text->data + 3, text->length - 3);
+}
+
 static int read_block(struct event_reader *reader)
 {
     struct text *rest = reader->input.is_csv ? &reader->csv.rest : &reader->evt.rest;
@@ -195,8 +255,7 @@ static int read_block(struct event_reader *reader)
     if (rc != 0) return rc;
     if (reader->input.is_csv && reader->lines.is_in_long_line)
         report_line(reader, reader->csv.line, "the line is too long and was truncated; end each row with a line feed");
-    if (reader->has_columns && text_starts_with(*rest, "\xef\xbb\xbf"))
-        *rest = text_slice(rest->data + 3, rest->length - 3);
+    if (reader->has_columns) skip_byte_order_mark(rest);
     if (!reader->input.is_time_scan) missing_fields_scan(reader->input.missing, *rest);
     return 0;
 }
@@ -205,7 +264,8 @@ int event_reader_open(struct event_reader *out, const struct event_input *input)
 {
     *out = (struct event_reader){.input = *input, .evt.allows_malformed = true};
     int rc = lines_open(&out->lines, input->path, input->is_interrupted);
-    if (rc != 0 || !input->is_csv) return rc;
+    if (rc != 0) return rc;
+    if (!input->is_csv) return read_block(out) == ERR_IO ? ERR_IO : 0;
     do {
         rc = read_block(out);
         if (rc == 0 || rc == ERR_NOT_FOUND) rc = csv_read_header(&out->csv);
@@ -214,14 +274,23 @@ int event_reader_open(struct event_reader *out, const struct event_input *input)
     return rc == 0 ? 0 : ERR_IO;
 }
 
+struct text event_reader_peek(const struct event_reader *reader)
+{
+    struct text lines = reader->evt.rest;
+    skip_byte_order_mark(&lines);
+    return lines;
+}
+
 void event_reader_select(struct event_reader *reader, const struct event_columns *columns)
 {
     reader->columns = *columns;
+    reader->has_columns = columns->recording != RECORDING_NONE;
     for (enum column_role role = 0; role < COLUMN_ROLES; role++) {
         struct text name = columns->names[role];
         reader->has_columns |= name.length > 0;
         reader->cells[role] = name.length == 0 ? CSV_NO_COLUMN : csv_find_column(&reader->csv, name);
     }
+    if (reader->has_columns) skip_byte_order_mark(&reader->evt.rest);
     if (columns->names[COLUMN_TIME].length > 0) reader->time_key = scan_keys_create(&columns->names[COLUMN_TIME], 1);
 }
 
@@ -230,7 +299,9 @@ int event_reader_next(struct event_reader *reader, struct event_batch *batch)
     arena_reset(&reader->arena);
     for (batch->count = 0; batch->count < EVENT_BATCH_MAX;) {
         struct recorded_event *event = &batch->events[batch->count];
-        int rc = reader->input.is_csv ? read_row(reader, event) : read_line(reader, event);
+        int rc = reader->input.is_csv                          ? read_row(reader, event)
+                 : reader->columns.recording != RECORDING_NONE ? read_recorded(reader, event)
+                                                               : read_line(reader, event);
         batch->count += rc == 0;
         if (rc != ERR_NOT_FOUND) continue;
         if (batch->count > 0) break;

@@ -1,9 +1,10 @@
-/* Reads the events of a CSV, NDJSON or .evt file in file order. Memory use does not depend on the size of the file.
- * Invalid lines are reported on stderr and skipped. */
+/* Reads the events of a CSV, NDJSON or .evt file, or of a mosquitto_sub recording, in file order. Memory use does not
+ * depend on the size of the file. Invalid lines are reported on stderr and skipped. */
 #pragma once
 
 #include "cli/local/lines.h"
 #include "cli/local/missing_fields.h"
+#include "cli/local/recording.h"
 #include "cli/ui/progress.h"
 #include "common/base/csv.h"
 #include "common/base/time_pattern.h"
@@ -35,11 +36,13 @@ struct event_columns {
     enum program_time_unit time_unit;
     struct text time_pattern; /* A strftime pattern, or empty. */
     const struct zone *zone; /* Applies to timestamps without an offset. NULL means UTC. */
+    enum recording_format recording; /* A recording has its own topics and payloads. */
 };
 
 struct event_input { /* All pointers are borrowed. */
     const char *command, *path;
     bool is_csv;
+    struct recording_readers readers;
     const volatile sig_atomic_t *is_interrupted;
     struct progress *progress;
     struct missing_fields *missing;
@@ -62,8 +65,9 @@ struct event_reader {
     struct arena arena;
 };
 
-/* Opens the file and reads its CSV header. Returns ERR_IO after printing a message. Free *out in either case. */
+/* Opens the file and reads its first lines. Returns ERR_IO after printing a message. Free *out in either case. */
 MUST_CHECK int event_reader_open(struct event_reader *out, const struct event_input *input);
+struct text event_reader_peek(const struct event_reader *reader); /* Returns those lines, except in a CSV file. */
 /* Selects the columns. Call it once, before reading. The names are borrowed. */
 void event_reader_select(struct event_reader *reader, const struct event_columns *columns);
 /* Reads at least one event. Blocks only if no complete line is buffered. Errors are those of lines_next. */

@@ -264,6 +264,10 @@ void pipeline_advance(struct pipeline *pipeline, uint64_t now_ms);
 /* Advances the clock to the next timer and fires it, for use after the last input. Returns false if no timer remains.
  * timer() sources and the reminders of alarms stop after the last event. */
 bool pipeline_fire_next_timer(struct pipeline *pipeline);
+/* These two functions run out the timers of several pipelines in a common order, so they leave the reorder buffers to
+ * their own timers. Times are on the program clock. INT64_MAX means that no timer remains. */
+int64_t pipeline_next_timer_ms(struct pipeline *pipeline);
+void pipeline_fire_timers(struct pipeline *pipeline, int64_t until_ms);
 /* Advances the watermark until the reorder buffers are empty. For use after the last input. */
 void pipeline_drain_reorder_buffer(struct pipeline *pipeline);
 /* Emits all open windows and buffered events, in stream and operator order. For use after the last input. */
@@ -457,6 +461,7 @@ bool pipeline_next_mismatch(struct pipeline *pipeline, struct pipeline_mismatch 
 /* Iterates over the sources that have accepted no input. Start with *at = 0. `received` is empty without a mismatch. */
 bool pipeline_next_unused_source(const struct pipeline *pipeline, uint32_t *at, struct pipeline_mismatch *out);
 struct pipeline_time_progress { /* Zeroed if the program does not use event time. */
+    bool has_event_time;
     int64_t watermark_ms; /* INT64_MIN until the first watermark. */
     uint64_t events; /* Grows when a source with event time accepts an event. */
     bool is_overdue; /* A timer would have fired if event time had followed the wall clock. */

@@ -429,7 +429,7 @@ def main():
     paths = [pathlib.Path(name) for name in sys.argv[2:]] or found
     golden = [path for path in paths if path.resolve().parent.name == "golden"]
     paths = [path for path in paths if path not in golden]
-    golden += [] if sys.argv[2:] else sorted(ROOT.glob("examples/*/*.vpl"))
+    golden += [] if sys.argv[2:] else sorted([*ROOT.glob("examples/*/*.vpl"), *ROOT.glob("examples/*/site.evt")])
     with tempfile.TemporaryDirectory() as directory:
         scripts = [Script(path, pathlib.Path(directory)) for path in paths]
         if sys.argv[1] == "--index":

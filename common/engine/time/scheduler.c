@@ -185,7 +185,8 @@ struct pipeline_time_progress pipeline_time_progress(const struct pipeline *p)
     if (p->event_time == NULL) return (struct pipeline_time_progress){0};
     int64_t due_ms;
     (void)next_due(p, &due_ms);
-    struct pipeline_time_progress progress = {.watermark_ms = p->event_time->target_ms,
+    struct pipeline_time_progress progress = {.has_event_time = true,
+                                              .watermark_ms = p->event_time->target_ms,
                                               .is_overdue = due_ms < p->watermark.wall_ms - p->watermark.lateness_ms};
     for (const struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count;
          source++) {
@@ -283,15 +284,27 @@ static void stop_timer_sources(struct pipeline *p)
     }
 }
 
-bool pipeline_fire_next_timer(struct pipeline *p)
+int64_t pipeline_next_timer_ms(struct pipeline *p)
 {
     int64_t due_ms;
-    pipeline_drain_reorder_buffer(p);
-    stop_timer_sources(p);
+    bool has_started = p->event_time != NULL && p->event_time->target_ms != WATERMARK_NONE;
+    if (has_started && next_due(p, &due_ms) != NULL && due_ms <= p->event_time->newest_ms) return due_ms;
+    if (!p->scheduler.has_ended) stop_timer_sources(p);
     p->scheduler.has_ended = true;
-    if (next_due(p, &due_ms) == NULL) return false;
-    (void)clock_advance(p, due_ms);
-    return true;
+    return next_due(p, &due_ms) == NULL ? INT64_MAX : due_ms;
+}
+
+void pipeline_fire_timers(struct pipeline *p, int64_t until_ms)
+{
+    (void)clock_advance(p, until_ms);
+}
+
+bool pipeline_fire_next_timer(struct pipeline *p)
+{
+    pipeline_drain_reorder_buffer(p);
+    int64_t due_ms = pipeline_next_timer_ms(p);
+    if (due_ms != INT64_MAX) pipeline_fire_timers(p, due_ms);
+    return due_ms != INT64_MAX;
 }
 
 /* ---- End of input ---- */

@@ -195,9 +195,7 @@ static bool is_same_url(struct text a, struct text b)
     }
 }
 
-/* Cluster connectors with the same name are identical. Other connectors are compared by address, because their names
- * are local to a program. */
-static bool is_same_broker(const struct program_connector *a, const struct program_connector *b)
+bool feedback_is_same_broker(const struct program_connector *a, const struct program_connector *b)
 {
     if (a == b || (a->is_external && b->is_external && text_equal(a->name, b->name))) return true;
     struct text url = param_of(a, "url", TEXT("")), host = param_of(a, "host", TEXT(""));
@@ -260,7 +258,7 @@ static bool receives(struct graph *graph, const struct program *program, const s
     graph->steps += (input->from.topic.length + sent->filter.length) / TOPIC_BYTES_PER_STEP;
     return input->kind == PROGRAM_INPUT_FROM &&
            may_match(program->connectors[input->from.connector].topics, input->from.topic, sent) &&
-           is_same_broker(&program->connectors[input->from.connector], sent->connector);
+           feedback_is_same_broker(&program->connectors[input->from.connector], sent->connector);
 }
 
 static bool has_default_typing(const struct program_from *from)

@@ -52,6 +52,9 @@ void feedback_list_expected_types(const struct program *const *programs, uint32_
 void feedback_list_readers(const struct program *const *programs, uint32_t programs_count, size_t bytes_max,
                            struct text_builder *lists);
 
+/* Cluster connectors with the same name are identical. Other connectors are compared by address, because their names
+ * are local to a program. */
+bool feedback_is_same_broker(const struct program_connector *a, const struct program_connector *b);
 /* Returns the event types that the `.to` at index `at` publishes. An empty name means any type. The caller frees the
  * array. */
 struct text *feedback_sink_types(const struct program *program, const struct program_stream *stream, uint32_t at,

@@ -132,6 +132,9 @@ def test_why_uses_the_state_of_a_running_pipeline_without_changing_it(single):
         ], result
     result = perun(single, "why", "why/p", "-", stdin=event_lines.replace('"seq":7', '"seq":17'))
     assert json.loads(result.stdout.strip().split("\t")[-1])["sum"] == 35 and inputs_processed() == 7, result
+    recorded = '{"tst":"2026-03-02T11:10:00.000000Z+0100","topic":"in/0","payloadlen":10,"payload":{"seq":17}}\n'
+    for recording in ('in/0 {"seq":17}\n', recorded):
+        assert '"sum":35' in perun(single, "why", "why/p", "-", stdin=recording).stdout
     pretty = json.dumps({"event_type": "SensorReading", "seq": 1}, indent=2)  # Pretty-printed JSON is also accepted.
     for end in ("", "\n"):
         result = perun(single, "why", "why/p", "-", stdin=pretty + end)
