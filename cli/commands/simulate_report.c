@@ -103,9 +103,10 @@ static void print_mistyped(const struct pipeline *pipeline)
         struct pipeline_operator op = pipeline_operator(pipeline, i);
         if (op.unknown > 0)
             fprintf(stderr,
-                    "unknown inputs: stream=%.*s operator=%s line=%u events=%" PRIu64
-                    " (they did not change the alarm)\n",
-                    TEXT_ARGS(op.stream), op.name, op.line, op.unknown);
+                    "unknown inputs: stream=%.*s operator=%s line=%u events=%" PRIu64 " (%s)\n",
+                    TEXT_ARGS(op.stream), op.name, op.line, op.unknown,
+                    strcmp(op.name, "to") == 0 ? "not published because the payload was null"
+                                               : "they did not change the alarm");
         if (op.mistyped == 0) continue;
         fprintf(stderr, "mistyped values: stream=%.*s operator=%s line=%u values=%" PRIu64 " (%s)\n",
                 TEXT_ARGS(op.stream), op.name, op.line, op.mistyped, op.mistyped_fix);

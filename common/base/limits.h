@@ -228,6 +228,7 @@
 #define LIMIT_TIME_AHEAD_MS 60000
 #define LIMIT_MAX_AHEAD_DEFAULT_MS (7 * 24 * 3600 * 1000) /* Allows prices or forecasts a week in advance. */
 #define LIMIT_PREV_EVENTS_MAX 1000u /* Maximum n in prev(e, n). */
+#define LIMIT_CHANGED_ABSENT_FIELDS_MAX 256u /* Fields of earlier events that `.changed()` stores for each key. */
 #define LIMIT_OUTAGES_MAX 16u /* The latest outages that postpone the timers of alarms on event time. */
 #define LIMIT_EXPECT_COLUMNS_MAX 8u /* Parts of the key of an alarm with `expect`. */
 #define LIMIT_ALARM_LABEL_BYTES_MAX 1024u /* Longer label values are truncated, because they are never evicted. */

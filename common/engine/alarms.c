@@ -124,7 +124,7 @@ static void publish(struct pipeline *p, struct stage *stage, struct key key, con
     const struct stage *sink = ((const struct alarm_context *)stage->context)->output->self;
     p->vm.work.stream = sink->stream;
     p->current.key = sink->stream == stage->stream ? key : (struct key){0};
-    stream_publish(p, event, &sink->op->sink);
+    stream_publish(p, &p->stages.by_stream[sink->stream][sink->index], event);
 }
 
 static void render_alarm(struct reader *reader)

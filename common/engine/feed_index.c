@@ -23,6 +23,7 @@ struct path_index { /* All indexed comparisons on one path. */
     struct text_entry *texts;
     uint32_t texts_count;
     uint32_t texts_mask;
+    uint32_t text_bytes_max; /* The length of the longest string in `texts`. */
 };
 
 struct feed_index {
@@ -109,6 +110,7 @@ static bool add(struct feed_index *index, const struct predicate_comparison *com
     if (at->texts == NULL || at->texts_count * 2 > at->texts_mask) grow_texts(at);
     put_text(at, value_text(comparison->value), feed);
     at->texts_count++;
+    if (comparison->value.count > at->text_bytes_max) at->text_bytes_max = comparison->value.count;
     return true;
 }
 
@@ -205,16 +207,15 @@ static void mark_thresholds(struct feed_index *index, const struct path_index *a
     }
 }
 
-/* Selects the feeds that test the path with <, <=, > or >=, so that each counts the mistyped value. */
+/* Selects all feeds that compare the path with a number. Each of them converts the value or counts it as mistyped. */
 static void mark_mistyped(struct feed_index *index, const struct path_index *at)
 {
-    for (uint32_t i = 0; i < at->counts[ORDER_ABOVE]; i++) mark(index, at->thresholds[ORDER_ABOVE][i].feed);
-    for (uint32_t i = 0; i < at->counts[ORDER_BELOW]; i++) mark(index, at->thresholds[ORDER_BELOW][i].feed);
+    for (uint32_t k = 0; k < ORDER_KINDS; k++)
+        for (uint32_t i = 0; i < at->counts[k]; i++) mark(index, at->thresholds[k][i].feed);
 }
 
 static void mark_texts(struct feed_index *index, const struct path_index *at, struct text text)
 {
-    if (at->texts == NULL) return;
     for (uint32_t slot = text_slot(at, text); at->texts[slot].feed != 0; slot = (slot + 1) & at->texts_mask)
         if (text_equal(at->texts[slot].text, text)) mark(index, at->texts[slot].feed - 1);
 }
@@ -233,7 +234,9 @@ void feed_index_find(struct feed_index *index, struct vm *vm, const struct event
             mark_thresholds(index, &index->paths[i], number);
         else if (!value_is_null(v))
             mark_mistyped(index, &index->paths[i]);
-        if (v.kind == VALUE_STRING) mark_texts(index, &index->paths[i], value_text(v));
+        if (index->paths[i].texts == NULL || value_is_null(v)) continue;
+        v = operand_text(&vm->work, v, index->paths[i].text_bytes_max);
+        if (!value_is_null(v)) mark_texts(index, &index->paths[i], value_text(v));
     }
 }
 

@@ -423,7 +423,7 @@ struct pipeline_operator {
     union {
         struct {
             uint64_t events_in, events_out, partitions, bytes, rejected, late, mistyped;
-            uint64_t unknown; /* Events that did not change an alarm because its condition or key was unknown. */
+            uint64_t unknown; /* Events with an unknown alarm condition or key, or with a null `payload:`. */
             uint64_t counter_drops, expired; /* Readings below the mark of increase(), and held values that expired. */
             uint64_t impossible_rises; /* Readings that exceeded the `max_per_hour` of increase(). */
         };

@@ -94,13 +94,10 @@ __attribute__((noinline)) static void append_nulls(struct pipeline *p, const str
     }
 }
 
-/* Evaluates `payload:`. The value is written as JSON, except for a string that needs no encoding. Returns false if the
- * result is too large. */
-static bool write_value(struct pipeline *p, const struct event *event, const struct program_sink *sink,
-                        struct bytes *payload)
+/* Writes the value of `payload:` as JSON, except for a string that needs no encoding. Returns false if the result is
+ * too large. */
+static bool write_value(struct pipeline *p, struct value v, const struct program_sink *sink, struct bytes *payload)
 {
-    /* Evaluate before clearing p->output.payload, because print() in the expression uses the same buffer. */
-    struct value v = stage_read(p, event, &sink->payload.code, sink->payload.path);
     struct value_text_limits limits = {.depth = VALUE_DEPTH_MAX, .length = LIMIT_PAYLOAD_BYTES_MAX};
     text_builder_clear(&p->output.payload);
     if (v.kind == VALUE_STRING && sink->format == CODEC_JSON)
@@ -295,9 +292,9 @@ static bool write_point_key(struct pipeline *p, const struct program_sink *sink,
 
 /* Writes the JSON that a codec receives. A point has its own places for the event's type and time. */
 static bool write_codec_input(struct pipeline *p, const struct event *event, const struct program_sink *sink,
-                              struct bytes *json)
+                              struct value payload, struct bytes *json)
 {
-    if (sink->payload.code.count > 0) return write_value(p, event, sink, json);
+    if (sink->payload.code.count > 0) return write_value(p, payload, sink, json);
     if (!(codec_types[sink->format].traits & CODEC_WRITES_POINTS)) return write_payload(p, event, json);
     text_builder_clear(&p->output.payload);
     bool is_written = event_append_fields(&p->vm.work, event, &p->output.payload);
@@ -306,14 +303,15 @@ static bool write_codec_input(struct pipeline *p, const struct event *event, con
 }
 
 __attribute__((noinline)) static void publish_encoded(struct pipeline *p, const struct event *event,
-                                                      const struct program_sink *sink, struct pipeline_output *output)
+                                                      const struct program_sink *sink, struct value payload,
+                                                      struct pipeline_output *output)
 {
     struct point_source point = {.replica = p->options.replica};
     point.measurement = read_optional(p, event, &sink->measurement, value_string(event->type));
     point.time = read_optional(p, event, &sink->time, value_timestamp(event->time_ms));
     if (sink->layout.copies_points && event->kind == EVENT_ORIGINAL && !p->current.is_incomplete)
         point.source = event->point;
-    bool is_written = write_point_key(p, sink, &point) && write_codec_input(p, event, sink, &output->payload);
+    bool is_written = write_point_key(p, sink, &point) && write_codec_input(p, event, sink, payload, &output->payload);
     if (!finish_payload(p, is_written, &output->payload)) return;
     if (!encoding_run(&p->output.encoding, sink, &point, &output->payload)) {
         p->counters.outputs_dropped_format++;
@@ -326,11 +324,17 @@ __attribute__((noinline)) static void publish_encoded(struct pipeline *p, const 
     deliver_output(p, output, event);
 }
 
-__attribute__((noinline)) void stream_publish(struct pipeline *p, const struct event *event,
-                                              const struct program_sink *sink)
+__attribute__((noinline)) void stream_publish(struct pipeline *p, struct stage *stage, const struct event *event)
 {
+    const struct program_sink *sink = &stage->op->sink;
     struct pipeline_output output;
     if (UNLIKELY(p->input.rows_only != TABLES_NONE)) return;
+    struct value payload = read_optional(p, event, &sink->payload, value_bool(true));
+    if (UNLIKELY(value_is_null(payload))) {
+        counter_add(&stage->events_unknown, 1);
+        if (p->options.on_reason != NULL) reason_report_null_payload(p, stage);
+        return;
+    }
     begin_output(&output, PIPELINE_OUTPUT_PUBLISH, sink->connector);
     output.delivery = sink->delivery;
     output.retain = sink->is_retained;
@@ -344,12 +348,12 @@ __attribute__((noinline)) void stream_publish(struct pipeline *p, const struct e
     if (UNLIKELY(sink->is_keyed)) output.traits = keyed_traits(p, event, sink);
     if (UNLIKELY(sink->has_time)) output.headers = write_time(p, event, sink);
     if (UNLIKELY(sink->format != CODEC_JSON)) {
-        publish_encoded(p, event, sink, &output);
+        publish_encoded(p, event, sink, payload, &output);
         return;
     }
     output.has_event_payload = sink->payload.code.count == 0;
     bool is_written = LIKELY(output.has_event_payload) ? write_payload(p, event, &output.payload)
-                                                       : write_value(p, event, sink, &output.payload);
+                                                       : write_value(p, payload, sink, &output.payload);
     if (UNLIKELY(sink->fields_count > 0) && is_written) append_nulls(p, event, sink, &output.payload);
     if (!finish_payload(p, is_written, &output.payload)) return;
     p->counters.outputs_published++;
@@ -727,7 +731,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         }
         case OPERATOR_PROCESS: run_process(p, index, i, event); return;
         case OPERATOR_UNNEST: unnest_run(p, &stages[i], event); return;
-        case OPERATOR_TO: stream_publish(p, event, &op->sink); break;
+        case OPERATOR_TO: stream_publish(p, &stages[i], event); break;
         case OPERATOR_PRINT: run_print(p, event, op); break;
         case OPERATOR_LOG: run_log(p, event, &op->log); break;
         case OPERATOR_TAP: rule_metrics_update(p, op, event); break;
@@ -768,7 +772,7 @@ void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct
     const struct program_stream *stream = &p->program->streams[index];
     if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO) {
         stage_enter(p, &p->stages.by_stream[index][first], event);
-        stream_publish(p, event, &stream->operators[first++].sink);
+        stream_publish(p, &p->stages.by_stream[index][first++], event);
     }
     if (first >= stream->operators_count) {
         run_end(p, stream, event);

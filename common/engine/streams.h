@@ -654,7 +654,7 @@ void window_skip_time(struct pipeline *p, struct stage *stage, int64_t by_ms, in
 void window_cross_gap(struct pipeline *p, struct stage *stage);
 
 /* ---- streams.c ---- */
-void stream_publish(struct pipeline *p, const struct event *event, const struct program_sink *sink); /* Runs a `.to`. */
+void stream_publish(struct pipeline *p, struct stage *stage, const struct event *event); /* Runs a `.to`. */
 void output_writer_free(struct output_writer *output);
 /* Returns true if the event satisfies the merge condition of `input`. */
 bool stream_input_accepts(struct pipeline *p, uint32_t stream, const struct program_input *input,

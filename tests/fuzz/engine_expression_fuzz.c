@@ -78,7 +78,7 @@ static void append_expected(struct text_builder *out, struct oracle *o, const st
     append_head(out, "Again");
     append_field(out, TEXT("r"), oracle_walk(o, node));
     text_append_cstr(out, "}\n");
-    if (!has_conditions) return;
+    if (!has_conditions || oracle_flag(v).kind == O_NULL) return;
     const char *name = oracle_is_true(v) ? "Yes" : "No";
     append_head(out, name);
     text_append_cstr(out, "}\n");

@@ -80,6 +80,9 @@ struct oracle_value oracle_unquote(struct oracle_value v);
 struct oracle_value oracle_flag(struct oracle_value v); /* Returns a bool, or null if the value is not a flag. */
 bool oracle_is_true(struct oracle_value v);
 bool oracle_equal(struct oracle_value a, struct oracle_value b);
+bool oracle_is_same(struct oracle_value a, struct oracle_value b); /* A quoted number also equals that number. */
+/* Converts a number to a key for a map, and a quoted number to a position for other containers. */
+struct oracle_value oracle_as_index(struct oracle *o, struct oracle_value container, struct oracle_value index);
 bool oracle_can_order(struct oracle_value a, struct oracle_value b);
 bool oracle_less(struct oracle_value a, struct oracle_value b);
 bool oracle_in(struct oracle_value element, struct oracle_value container);

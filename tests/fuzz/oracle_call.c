@@ -93,10 +93,8 @@ static struct oracle_value integer_divide(struct oracle *o, struct oracle_value 
 
 static struct oracle_value min_or_max(struct oracle_value a, struct oracle_value b, bool is_min)
 {
-    if (oracle_is_number(oracle_unquote(a)) && oracle_is_number(oracle_unquote(b))) {
-        a = oracle_unquote(a);
-        b = oracle_unquote(b);
-    }
+    a = oracle_unquote(a);
+    b = oracle_unquote(b);
     if (!oracle_can_order(a, b)) return oracle_null();
     return (is_min ? oracle_less(b, a) : oracle_less(a, b)) ? b : a;
 }
@@ -256,6 +254,13 @@ static struct oracle_value format(struct oracle *o, struct text t, const struct 
 }
 
 /* ---- Arrays and maps ---- */
+static bool has_same(struct oracle_value array, struct oracle_value v)
+{
+    for (size_t i = 0; i < array.count; i++)
+        if (oracle_is_same(array.items[i], v)) return true;
+    return false;
+}
+
 static struct oracle_value collect(struct oracle *o, const char *name, struct oracle_value a)
 {
     size_t total = 0;
@@ -266,7 +271,7 @@ static struct oracle_value collect(struct oracle *o, const char *name, struct or
         struct oracle_value v = a.items[i];
         if (strcmp(name, "reverse") == 0)
             out.items[out.count++] = a.items[a.count - 1 - i];
-        else if (strcmp(name, "unique") == 0 && !oracle_in(v, out))
+        else if (strcmp(name, "unique") == 0 && !has_same(out, v))
             out.items[out.count++] = v;
         else if (strcmp(name, "flatten") == 0 && v.kind != O_ARRAY)
             out.items[out.count++] = v;
@@ -281,11 +286,16 @@ static struct oracle_value collect(struct oracle *o, const char *name, struct or
 static struct oracle_value sort(struct oracle *o, struct oracle_value a)
 {
     struct oracle_value out = oracle_array(o, a.count);
+    bool are_numbers = true;
+    for (size_t i = 0; i < a.count; i++) are_numbers &= oracle_is_number(oracle_unquote(a.items[i]));
     for (size_t i = 0; i < a.count; i++) {
-        bool fits = oracle_is_number(a.items[0]) ? oracle_is_number(a.items[i]) : a.items[i].kind == O_STRING;
         size_t at = i;
-        if (!fits) return oracle_null();
-        for (; at > 0 && oracle_less(a.items[i], out.items[at - 1]); at--) out.items[at] = out.items[at - 1];
+        if (!are_numbers && a.items[i].kind != O_STRING) return oracle_null();
+        for (; at > 0; at--) {
+            struct oracle_value x = a.items[i], y = out.items[at - 1];
+            if (!(are_numbers ? oracle_less(oracle_unquote(x), oracle_unquote(y)) : oracle_less(x, y))) break;
+            out.items[at] = y;
+        }
         out.items[at] = a.items[i];
     }
     return out;
@@ -304,6 +314,8 @@ static struct oracle_value zip(struct oracle *o, struct oracle_value a, struct o
 
 static struct oracle_value range(struct oracle *o, struct oracle_value from, struct oracle_value to)
 {
+    from = oracle_unquote(from);
+    to = oracle_unquote(to);
     if (!oracle_is_index(from) || !oracle_is_index(to)) return oracle_null();
     oracle_wide_int count = (oracle_wide_int)to.integer - from.integer;
     o->is_undecided |= count > 200;
@@ -363,7 +375,7 @@ static struct oracle_value call_any(struct oracle *o, const char *name, const st
         return oracle_null();
     }
     if (is(name, "type_of")) return oracle_string(text_of(oracle_type_name(a[0].kind)));
-    if (is(name, "to_string")) return oracle_string(oracle_to_string(o, a[0]));
+    if (is(name, "to_string")) return a[0].kind == O_NULL ? a[0] : oracle_string(oracle_to_string(o, a[0]));
     if (is(name, "to_int")) return to_int(a[0]);
     if (is(name, "to_float")) return to_float(a[0]);
     if (is(name, "timestamp")) return to_timestamp(a[0]);
@@ -424,10 +436,10 @@ static struct oracle_value call_container(struct oracle *o, const char *name, co
         return join(o, reversed.items, reversed.count, TEXT(""), false);
     }
     if (is(name, "get")) {
-        struct oracle_value found = is_string ? oracle_null() : oracle_index(a[0], a[1]);
+        struct oracle_value found = is_string ? oracle_null() : oracle_index(a[0], oracle_as_index(o, a[0], a[1]));
         return found.kind == O_NULL && count == 3 ? a[2] : found;
     }
-    if (is(name, "set")) return set(o, a[0], a[1], a[2]);
+    if (is(name, "set")) return set(o, a[0], oracle_as_index(o, a[0], a[1]), a[2]);
     if (is(name, "keys") || is(name, "values"))
         return is_map ? keys_or_values(o, a[0], is(name, "keys")) : oracle_null();
     if (is(name, "sum") || is(name, "avg")) return sum_or_average(a[0], is(name, "avg"));

@@ -122,12 +122,23 @@ static long double as_real(struct oracle_value v)
     return v.kind == O_INT ? (long double)v.integer : (long double)v.number;
 }
 
+bool oracle_is_same(struct oracle_value a, struct oracle_value b)
+{
+    return a.kind == b.kind ? oracle_equal(a, b) : oracle_equal(oracle_unquote(a), oracle_unquote(b));
+}
+
+struct oracle_value oracle_as_index(struct oracle *o, struct oracle_value container, struct oracle_value index)
+{
+    if (container.kind != O_MAP) return oracle_unquote(index);
+    return oracle_is_number(index) ? oracle_string(oracle_to_string(o, index)) : index;
+}
+
 static bool maps_equal(struct oracle_value a, struct oracle_value b)
 {
     for (size_t i = 0; i < a.count; i++) {
         bool is_found = false;
         for (size_t j = 0; j < b.count; j++)
-            is_found |= text_equal(a.keys[i], b.keys[j]) && oracle_equal(a.items[i], b.items[j]);
+            is_found |= text_equal(a.keys[i], b.keys[j]) && oracle_is_same(a.items[i], b.items[j]);
         if (!is_found) return false;
     }
     return a.count == b.count;
@@ -143,7 +154,7 @@ bool oracle_equal(struct oracle_value a, struct oracle_value b)
     if (a.kind == O_MAP) return maps_equal(a, b);
     if (a.kind != O_ARRAY) return a.integer == b.integer;
     for (size_t i = 0; a.count == b.count && i < a.count; i++)
-        if (!oracle_equal(a.items[i], b.items[i])) return false;
+        if (!oracle_is_same(a.items[i], b.items[i])) return false;
     return a.count == b.count;
 }
 
@@ -276,10 +287,8 @@ struct oracle_value oracle_arithmetic(struct oracle *o, const char *operator, st
                                       struct oracle_value b)
 {
     bool is_power = operator[1] == '*';
-    if (a.kind != O_STRING || b.kind != O_STRING || operator[0] != '+') {
-        a = oracle_unquote(a);
-        b = oracle_unquote(b);
-    }
+    a = oracle_unquote(a);
+    b = oracle_unquote(b);
     if (a.kind == O_INT && b.kind == O_INT) return int_arithmetic(operator[0], is_power, a.integer, b.integer);
     if (oracle_is_number(a) && oracle_is_number(b))
         return float_arithmetic(operator[0], is_power, as_double(a), as_double(b));

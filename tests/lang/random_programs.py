@@ -54,6 +54,10 @@ class Generator:
             "v is not null",
             's != "x"',
             "(v ?? 0) %% 2 == %d" % self.pick(0, 1),
+            "not (v > 3 %s k != 1)" % self.pick("and", "or"),
+            "v != %s" % self.pick("k", "1", '"a"', '"1"', "true"),
+            "not (v in [%s])" % self.pick("1, 10", '"a", "10"', "k, w"),
+            "(if v > 3 then w > 30 else k == 1)",
         )
 
     # ---- Aggregates ----
@@ -185,9 +189,12 @@ class Generator:
         steps = [
             ".select(k, s, v, w, d: w - prev(w))",
             ".select(k, s, w, n: (prev(n) ?? 0) + 1)",
+            ".select(k, s, v, w, total: (prev(total) ?? 0) + v)",
             ".where(w > (%s ?? 0))" % self.previous(),
+            ".emit(k, s, w, d: v - %s, p: %s)" % (self.previous(), self.previous()),
             ".emit(k, s, w, p: %s, q: %s)" % (self.previous(), self.previous()),
-            ".changed(%s)" % self.pick("", "v", "k, s"),
+            ".changed(%s)" % self.pick("", "v", "k, s", "v > 3"),
+            ".select(v, k).changed(%s)" % self.pick("", "by: 2"),
             ".changed(%s)" % self.pick("w, by: 5", "w, by: 0.5", "v, by: 0.1", "v, by: 1.3"),
             ".changed(s, every: %s)" % d,
             ".debounce(%s)" % d,

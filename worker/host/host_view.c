@@ -345,7 +345,7 @@ static const struct {
     {"perun_operator_rejected_total", "Events that the operator rejected at the state budget"},
     {"perun_operator_late_total", "Late events received from the source"},
     {"perun_operator_mistyped_total", "Values that the operator could not use because of their type"},
-    {"perun_operator_unknown_total", "Events that did not change an alarm because its condition was unknown"},
+    {"perun_operator_unknown_total", "Events that were skipped because an alarm condition or a payload was null"},
     {"perun_operator_counter_drops_total", "Counter readings that were below the highest accepted reading"},
     {"perun_operator_expired_total", "Held values other than zero that expired because their key was silent"},
     {"perun_operator_impossible_rises_total", "Counter readings that rose faster than max_per_hour"},

@@ -53,7 +53,7 @@ bool field_watch_is_table_optional(const struct program *program, struct text ta
     for (uint32_t i = 0; i < program->instructions_count; i++) {
         const struct instruction *at = &program->instructions[i];
         if (at->opcode != OP_LOOKED_UP || !text_equal(program->tables[at->a]->name, table)) continue;
-        if (tolerates_null(program, i) || at[1].opcode == OP_NOT) return true;
+        if (tolerates_null(program, i)) return true;
     }
     return false;
 }

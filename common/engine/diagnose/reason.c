@@ -189,6 +189,12 @@ void reason_report_waiting(const struct pipeline *p, const struct stage *stage)
                                      .rule = text_of(stage->op->display_name)});
 }
 
+void reason_report_null_payload(const struct pipeline *p, const struct stage *stage)
+{
+    report(p, stage->stream,
+           &(struct pipeline_reason){.line = stage->op->line, .text = TEXT("`payload` is null"), .rule = TEXT("")});
+}
+
 const char *reason_format_failure(struct pipeline *p, bool is_fault)
 {
     struct work_fault failure = is_fault ? p->vm.work.fault : p->outcome.drop;

@@ -18,3 +18,4 @@ void reason_report_branch(struct pipeline *p, uint32_t stream, const struct prog
 __attribute__((cold)) const char *reason_format_failure(struct pipeline *p, bool is_fault);
 /* Reports that the current event has entered the reorder buffer of the stage. */
 void reason_report_waiting(const struct pipeline *p, const struct stage *stage);
+void reason_report_null_payload(const struct pipeline *p, const struct stage *stage);

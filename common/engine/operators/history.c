@@ -5,7 +5,7 @@
 #include "common/base/mem.h"
 #include "common/engine/operators/retained_event.h"
 #include "common/engine/diagnose/cell_view.h"
-#include "common/engine/value/operand.h"
+#include "common/engine/value/mistyped.h"
 
 /* ---- prev() ---- */
 /* The history of one expression. The ring has one extra slot so that storing the current value does not overwrite a
@@ -13,12 +13,23 @@
 struct ring {
     uint32_t first; /* Index of the ring's first slot in the cell head. */
     uint32_t size;
+    uint64_t id; /* The id of the ring's column. */
 };
 struct history { /* Context of the implicit operator that is inserted before each operator that calls prev(). */
     struct ring *rings; /* One ring per expression. */
     struct value *given; /* The values that the next operator reads with OP_GIVEN. */
 };
 
+/* An expression that is read both as a number and as any value has two rings. The numeric one then has its own id. */
+static uint64_t ring_id(const struct program_prev *prev, uint32_t index)
+{
+    const struct program_prev_value *value = &prev->values[index];
+    for (const struct program_prev_value *other = prev->values; other < prev->values + prev->values_count; other++)
+        if (other->value.id == value->value.id && other->is_item == value->is_item &&
+            value->prefers_numbers > other->prefers_numbers)
+            return SCHEMA_ID(value->value.id, value->is_item, 1);
+    return SCHEMA_ID(value->value.id, value->is_item);
+}
 static void prev_open(struct stage *stage, struct store_layout *layout)
 {
     const struct program_prev *program = stage->op->prev;
@@ -26,7 +37,8 @@ static void prev_open(struct stage *stage, struct store_layout *layout)
     history->rings = mem_zalloc_array(program->values_count, sizeof *history->rings);
     history->given = mem_zalloc_array(program->refs_count + program->values_count, sizeof *history->given);
     for (uint32_t i = 0; i < program->values_count; i++) {
-        history->rings[i] = (struct ring){.first = layout->head.values, .size = program->values[i].events + 1};
+        history->rings[i] = (struct ring){
+            .first = layout->head.values, .size = program->values[i].events + 1, .id = ring_id(program, i)};
         layout->head.values += history->rings[i].size;
     }
     layout->head.bytes = program->values_count * sizeof(uint64_t); /* The number of values stored in each ring. */
@@ -39,10 +51,9 @@ static void prev_close(struct stage *stage)
     free(history->given);
     free(history);
 }
-static bool follows_number(struct pipeline *p, const struct cell *cell, struct ring ring, uint64_t seen)
+static struct value newest(struct pipeline *p, const struct cell *cell, struct ring ring, uint64_t seen)
 {
-    return value_is_number(
-        operand_number(retained_get(&cell->head[ring.first + (seen + ring.size - 1) % ring.size], &p->vm.work)));
+    return retained_get(&cell->head[ring.first + (seen + ring.size - 1) % ring.size], &p->vm.work);
 }
 static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
@@ -64,9 +75,10 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
     if (!stage_accepts_event(p, stage)) return false;
     uint32_t stored = 0;
     for (uint32_t i = 0; i < program->values_count; i++) {
-        if (value_is_null(now[i]) && !program->values[i].keeps_nulls) continue;
-        if (program->prefers_numbers && !value_is_number(operand_number(now[i])) &&
-            follows_number(p, cell, history->rings[i], seen[i]))
+        const struct program_prev_value *value = &program->values[i];
+        if (value_is_null(now[i]) ? !value->keeps_nulls
+                                  : value->prefers_numbers && !value_is_number(now[i]) &&
+                                        operand_displaces_number(now[i], newest(p, cell, history->rings[i], seen[i])))
             continue;
         retained_set(&stage->store.pool, &cell->head[history->rings[i].first + seen[i]++ % history->rings[i].size],
                      &p->vm.work, now[i]);
@@ -75,27 +87,27 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
     if (stored == program->values_count) stage_renew(p, cell);
     return true;
 }
-static uint64_t ring_id(const struct program_prev_value *value)
-{
-    return SCHEMA_ID(value->value.id, value->keeps_nulls);
-}
 static void prev_describe(const struct program *program UNUSED, const struct stage *stage, struct schema *schema)
 {
     const struct history *history = stage->context;
     for (uint32_t i = 0; i < stage->op->prev->values_count; i++)
-        schema_add(schema, (struct column){.id = ring_id(&stage->op->prev->values[i]),
+        schema_add(schema, (struct column){.id = history->rings[i].id,
                                            .at = {history->rings[i].first, i * (uint32_t)sizeof(uint64_t)},
                                            .size = {history->rings[i].size, sizeof(uint64_t)}});
 }
-/* Copies the newest values of each ring whose size has changed. */
+/* Copies the newest values of each ring whose size has changed. A new numeric ring starts with the values of the other
+ * ring of its expression. */
 static void prev_convert(const struct conversion *c, uint32_t area, struct record_view old, struct record_view new)
 {
     const struct history *history = c->stage->context;
     for (uint32_t i = 0; i < c->stage->op->prev->values_count; i++) {
         struct ring ring = history->rings[i];
-        struct record_view from = conversion_get(c, area, ring_id(&c->stage->op->prev->values[i]), old);
+        const struct program_prev_value *value = &c->stage->op->prev->values[i];
+        bool is_new = conversion_find(c, area, ring.id) == NULL;
+        struct record_view from =
+            conversion_get(c, area, is_new ? SCHEMA_ID(value->value.id, value->is_item) : ring.id, old);
         uint32_t size = from.size.values;
-        if (from.size.bytes != sizeof(uint64_t) || size == ring.size) continue;
+        if (from.size.bytes != sizeof(uint64_t) || (size == ring.size && !is_new)) continue;
         for (uint32_t back = 1; back < size && back < ring.size; back++)
             retained_copy(&c->stage->store.pool, &new.values[ring.first + ring.size - back],
                           &from.values[(*(uint64_t *)from.bytes + size - back) % size]);
@@ -154,31 +166,54 @@ static bool is_within_deadband(struct value a, struct value b, struct value by)
 }
 static bool is_same(struct pipeline *p, const struct program_changed *changed, struct value a, struct value b)
 {
-    if (changed->by == PROGRAM_NONE) return value_equal(&p->vm.work, a, b);
+    if (changed->by == PROGRAM_NONE) return value_equal_unquoted(&p->vm.work, a, b);
     a = operand_number(a);
     b = operand_number(b);
     if (!value_is_number(a) || !value_is_number(b)) return value_equal(&p->vm.work, a, b);
     return is_within_deadband(a, b, p->vm.constants[changed->by]);
 }
-/* Returns true if every field of `a` has the same value in `b`. A missing field counts as null. */
-static bool are_fields_same(struct pipeline *p, const struct program_changed *changed, struct value a, struct value b)
+struct change { /* The result of comparing one event with the stored values. */
+    bool has_value;
+    bool is_changed;
+};
+/* Compares one value. Returns false if it is skipped: null always, and with `by` also another type after a number. */
+static bool compare(struct pipeline *p, const struct program_changed *changed, struct value v, struct value stored,
+                    struct change *change)
 {
-    uint32_t count, other_count;
-    const struct value_member *fields = value_members(&p->vm.work, a, &count),
-                              *others = value_members(&p->vm.work, b, &other_count);
-    for (uint32_t i = 0; i < count; i++) {
-        bool is_in_place = i < other_count && text_equal(fields[i].key, others[i].key);
-        if (!is_same(p, changed, fields[i].value,
-                     is_in_place ? others[i].value : value_member(&p->vm.work, b, fields[i].key)))
-            return false;
+    if (value_is_null(v)) return false;
+    if (changed->by != PROGRAM_NONE && operand_displaces_number(v, stored)) {
+        mistyped_count(&p->vm.work, MISTYPED_NOT_A_NUMBER);
+        return false;
     }
+    change->has_value = true;
+    change->is_changed = change->is_changed || !is_same(p, changed, v, stored);
     return true;
 }
-static struct value all_fields(struct work *work, const struct event *event)
+/* Compares all fields. Returns the map to store, which keeps the stored values of skipped and absent fields. */
+static struct value compare_fields(struct pipeline *p, const struct program_changed *changed, const struct event *event,
+                                   struct value stored, struct change *change)
 {
-    struct value fields = event_as_part(work, event);
-    fields.has_time = false;
-    return fields;
+    struct work *work = &p->vm.work;
+    struct value all = event_as_part(work, event);
+    uint32_t count = 0, stored_count = 0, kept = 0;
+    all.has_time = false;
+    const struct value_member *fields = all.kind == VALUE_MAP ? value_members(work, all, &count) : NULL,
+                              *others = stored.kind == VALUE_MAP ? value_members(work, stored, &stored_count) : NULL;
+    struct value_member *merged = work_alloc_uncharged(work, ((size_t)count + stored_count + 1) * sizeof *merged);
+    bool is_complete = true;
+    if (merged == NULL) return all;
+    for (uint32_t i = 0; i < count; i++) {
+        bool is_in_place = i < stored_count && text_equal(fields[i].key, others[i].key);
+        struct value before = is_in_place ? others[i].value : value_member(work, stored, fields[i].key);
+        bool is_used = compare(p, changed, fields[i].value, before, change);
+        merged[i] = (struct value_member){fields[i].key, is_used ? fields[i].value : before};
+        is_complete &= is_used;
+    }
+    for (uint32_t i = 0; i < stored_count && kept < LIMIT_CHANGED_ABSENT_FIELDS_MAX; i++) {
+        bool is_in_place = i < count && text_equal(fields[i].key, others[i].key);
+        if (!is_in_place && !value_in(work, value_string(others[i].key), all)) merged[count + kept++] = others[i];
+    }
+    return is_complete && kept == 0 ? all : value_map(merged, count + kept);
 }
 static bool changed_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
@@ -190,24 +225,21 @@ static bool changed_on_event(struct pipeline *p, struct stage *stage, const stru
     uint32_t count = changed->values_count;
     struct value all, *values = count == 0 ? &all : work_alloc_uncharged(work, count * sizeof *values);
     if (values == NULL) return false;
-    bool has_value = count == 0;
-    bool should_forward =
-        !forwarded->is_set || (changed->every_ms > 0 && stage->now_ms - forwarded->at_ms >= changed->every_ms);
-    if (count == 0) {
-        struct value before = retained_get(&cell->head[0], work);
-        all = all_fields(work, event);
-        should_forward =
-            should_forward || !are_fields_same(p, changed, all, before) || !are_fields_same(p, changed, before, all);
-    }
+    struct change change = {.is_changed =
+                                changed->every_ms > 0 && stage->now_ms - forwarded->at_ms >= changed->every_ms};
+    if (count == 0) all = compare_fields(p, changed, event, retained_get(&cell->head[0], work), &change);
     for (uint32_t i = 0; i < count; i++) {
         values[i] = stage_read(p, event, &changed->values[i].code, changed->values[i].path);
-        if (value_is_null(values[i])) continue; /* Null means unchanged. */
-        has_value = true;
-        should_forward = should_forward || !is_same(p, changed, values[i], retained_get(&cell->head[i], work));
+        if (!compare(p, changed, values[i], retained_get(&cell->head[i], work), &change)) values[i] = value_null();
     }
-    if (!stage_accepts_event(p, stage) || !should_forward || !has_value) return false;
-    for (uint32_t i = 0; i < stage->store.layout.head.values; i++)
-        if (!value_is_null(values[i])) retained_set(&stage->store.pool, &cell->head[i], work, values[i]);
+    if (!stage_accepts_event(p, stage) || !change.has_value || (forwarded->is_set && !change.is_changed)) return false;
+    for (uint32_t i = 0; i < stage->store.layout.head.values; i++) {
+        if (value_is_null(values[i])) continue;
+        struct retained next = {0}; /* A merged map points into the stored value, so that is released last. */
+        retained_set(&stage->store.pool, &next, work, values[i]);
+        retained_clear(&stage->store.pool, &cell->head[i]);
+        cell->head[i] = next;
+    }
     *forwarded = (struct forwarded){.at_ms = stage->now_ms, .is_set = true};
     stage_renew(p, cell);
     return true;

@@ -29,6 +29,7 @@ struct offer { /* An event being offered to the runs, with cached results that a
     uint64_t prefilters_ready, shared_ready;
     bool is_consumed; /* A run added the event to its leading loop, so the event does not start a new run. */
     bool has_other_key; /* The event does not have the inferred key of `cell`. */
+    bool has_null_key; /* A component of the event's inferred key is null, so it equals no other key. */
     bool is_late; /* A run of another key has already captured a later event. */
     bool is_over_limit; /* An evaluation limit has rejected the event, so it satisfies no further condition. */
     bool is_rejected; /* The state budget has rejected the event for `cell`. */
@@ -156,10 +157,10 @@ static double bound_of(const struct retained *retained)
                ? (double)retained->integer
                : (double)NAN;
 }
-/* An equality can also rule out runs by the hash of a string. */
+/* An equality can also rule out runs by the hash of a string. A quoted number has no bound. */
 static inline double bound_of_value(enum predicate_kind kind, struct value v)
 {
-    if (UNLIKELY(v.kind == VALUE_STRING) && kind == PREDICATE_EQUAL)
+    if (UNLIKELY(v.kind == VALUE_STRING) && kind == PREDICATE_EQUAL && operand_number(v).kind == VALUE_STRING)
         return STRING_BOUND_MIN + (double)text_hash(BYTES_HASH_SEED, value_text(v));
     return bound_of(&(struct retained){.kind = v.kind, .integer = v.integer});
 }
@@ -201,24 +202,6 @@ static inline void capture(struct offer *offer, const struct match *m, struct re
 }
 
 /* ---- Conditions ---- */
-static uint8_t orders_of(enum predicate_kind kind)
-{
-    switch (kind) {
-    case PREDICATE_LESS: return 1 << VALUE_LESS;
-    case PREDICATE_LESS_EQUAL: return 1 << VALUE_LESS | 1 << VALUE_EQUAL;
-    case PREDICATE_GREATER: return 1 << VALUE_GREATER;
-    case PREDICATE_GREATER_EQUAL: return 1 << VALUE_GREATER | 1 << VALUE_EQUAL;
-    case PREDICATE_EQUAL: return 1 << VALUE_EQUAL;
-    case PREDICATE_NOT_EQUAL: return 1 << VALUE_GREATER | 1 << VALUE_LESS;
-    default: return 0;
-    }
-}
-static bool is_comparison_true(struct work *work, enum predicate_kind kind, struct value a, struct value b)
-{
-    if (kind == PREDICATE_EQUAL) return value_equal(work, a, b);
-    if (kind == PREDICATE_NOT_EQUAL) return !value_equal(work, a, b);
-    return (orders_of(kind) >> mistyped_compare(work, a, b) & 1) != 0;
-}
 static inline bool is_within_limits(struct offer *offer)
 {
     if (UNLIKELY(!stage_accepts_event(offer->p, offer->stage))) offer->is_over_limit = true;
@@ -246,7 +229,7 @@ static bool test_captures(struct offer *offer, const struct program_condition *c
     for (uint32_t i = 0; is_true && i < condition->comparisons_count; i++) {
         const struct program_comparison *comparison = &condition->comparisons[i];
         struct value event_value = read_argument(offer, &comparison->event_value);
-        is_true = is_comparison_true(work, comparison->kind, event_value, run_value_of(offer, comparison, row));
+        is_true = predicate_compare(work, comparison->kind, event_value, run_value_of(offer, comparison, row), 0);
     }
     if (is_true && condition->rest.count > 0) is_true = mistyped_is_true(work, evaluate(offer, &condition->rest, row));
     end_evaluation(offer, mark);
@@ -715,7 +698,7 @@ static void match_on_timer(struct pipeline *p, struct stage *stage, struct cell 
 
 /* ---- Event processing ---- */
 /* Returns the event's partition key, or the inferred key that `components` computes if that is not NULL. */
-static inline struct key key_at(const struct offer *offer, const struct program_argument *components)
+static inline struct key key_at(struct offer *offer, const struct program_argument *components)
 {
     struct stage *stage = offer->stage;
     const struct program_operator *op = stage->op;
@@ -725,10 +708,13 @@ static inline struct key key_at(const struct offer *offer, const struct program_
     if (LIKELY(op->code.count > 0))
         return key_of(work, &stage->key, stage_read(offer->p, offer->event, &op->code, op->path));
     if (components == NULL) return (struct key){0};
-    if (op->match->key_count == 1) return key_of(work, &stage->key, read_argument(offer, components));
     stage->key.length = 0;
-    for (uint32_t i = 0; i < op->match->key_count; i++)
-        key_append(work, &stage->key, read_argument(offer, &components[i]));
+    for (uint32_t i = 0; i < op->match->key_count; i++) {
+        struct value component = read_argument(offer, &components[i]);
+        offer->has_null_key |= value_is_null(component);
+        if (op->match->key_count == 1) return key_of(work, &stage->key, component);
+        key_append(work, &stage->key, component);
+    }
     return (struct key){.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
 }
 static void enter_cell(struct offer *offer, struct cell *cell)
@@ -867,7 +853,7 @@ static void offer_event(struct pipeline *p, struct stage *stage, const struct ev
     const struct program_argument *lookup = program->key_count > 0 ? program->input_keys[offer.input] : NULL;
     struct key key = key_at(&offer, lookup);
     if (!is_within_limits(&offer)) return;
-    if (m->affects_runs[offer.input]) offer.cell = stage_find(p, stage, key);
+    if (m->affects_runs[offer.input] && !offer.has_null_key) offer.cell = stage_find(p, stage, key);
     if (UNLIKELY(program->key_count > 0) && affects_other_keys(&offer)) offer_to_all_cells(&offer);
     if (LIKELY(offer.cell != NULL)) {
         offer_to_runs(&offer, offer.cell);

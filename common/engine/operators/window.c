@@ -888,7 +888,7 @@ static void advance_while_window(struct pipeline *p, struct stage *stage, struct
 {
     if (value_is_null(value)) return;
     bool is_same = is_empty(stage, cell) || cell->head[0].kind == VALUE_NULL ||
-                   value_equal(&p->vm.work, value, retained_get(&cell->head[0], &p->vm.work));
+                   value_equal_unquoted(&p->vm.work, value, retained_get(&cell->head[0], &p->vm.work));
     if (!is_same) {
         emit_window(p, stage, cell, p->vm.now_ms, false);
         clear_all(stage, cell);

@@ -25,37 +25,21 @@ void mistyped_count(struct work *work, const char *fix)
 }
 
 /* ---- Comparisons and conditions ---- */
-void mistyped_check_strings(struct work *work, struct value a, struct value b)
-{
-    if (value_is_number(operand_number(a)) && value_is_number(operand_number(b)))
-        mistyped_count(work, "both operands are numbers in quotes, so convert one of them with to_float()");
-}
-
 enum value_order mistyped_compare_slow(struct work *work, struct value a, struct value b)
 {
     if (value_is_null(a) || value_is_null(b)) return VALUE_UNORDERED;
-    if (a.kind == VALUE_STRING && b.kind == VALUE_STRING) {
-        mistyped_check_strings(work, a, b);
-        return value_compare_charged(work, a, b);
-    }
-    enum value_order order = value_compare(operand_number(a), operand_number(b));
+    enum value_order order = value_compare_charged(work, operand_number(a), operand_number(b));
     if (order == VALUE_UNORDERED && !work_is_exhausted(work))
         mistyped_count(work, "the operands of a comparison have no order, so convert them to the same type");
     return order;
 }
 
-struct value mistyped_read_bool(struct work *work, struct value v)
+struct value mistyped_read_bool_slow(struct work *work, struct value v)
 {
     struct value flag = operand_bool(v);
     if (value_is_null(flag) && !value_is_null(v))
         mistyped_count(work, "a condition is not true, false, 1 or 0, so compare it with the expected value");
     return flag;
-}
-
-bool mistyped_equals_constant(struct work *work, struct value v, struct value constant)
-{
-    return value_equal(work, constant.kind == VALUE_BOOL ? mistyped_read_bool(work, v) : operand_like(v, constant),
-                       constant);
 }
 
 /* ---- Arithmetic and functions ---- */
@@ -164,9 +148,8 @@ static bool can_count(const struct program *program, struct program_code code)
     for (uint32_t i = 0; i < code.count; i++) {
         const struct instruction *instruction = &program->instructions[code.start + i];
         uint16_t opcode = instruction->opcode;
-        if (opcode >= OP_LESS && opcode <= OP_GREATER_EQUAL) return true;
-        if ((opcode == OP_EQUAL || opcode == OP_NOT_EQUAL) && instruction->a != 0) return true;
-        if (opcode == OP_NOT || opcode == OP_TRUTH || opcode == OP_JUMP_UNLESS_TRUE) return true;
+        if (opcode >= OP_EQUAL && opcode <= OP_NOT_IN && instruction->a != CONSTANT_OPERAND_NULL) return true;
+        if (opcode == OP_NOT || opcode == OP_TRUTH) return true;
         if (opcode == OP_CALL || operand_types[opcode][0].left != 0) return true;
         if (opcode == OP_BUILTIN && can_count_call(instruction)) return true;
     }
@@ -175,13 +158,13 @@ static bool can_count(const struct program *program, struct program_code code)
 
 bool mistyped_is_possible(const struct program *program, const struct program_operator *op)
 {
-    if (op->kind == OPERATOR_TAP && op->code.count > 0) return true;
+    if ((op->kind == OPERATOR_TAP && op->code.count > 0) || op->sink.payload.code.count > 0) return true;
     for (uint32_t i = 0; i < op->items_count; i++)
         if (can_count(program, op->items[i].code)) return true;
     for (uint32_t i = 0; i < op->sink.pieces_count; i++)
         if (can_count(program, op->sink.pieces[i].code)) return true;
-    return can_count(program, op->code) || can_count(program, op->sink.payload.code) ||
-           can_count(program, op->sink.key.code) || can_count(program, op->sink.headers.code) ||
-           can_count(program, op->sink.measurement.code) || can_count(program, op->sink.time.code) ||
-           can_count(program, op->log.message) || can_count(program, op->log.data);
+    return can_count(program, op->code) || can_count(program, op->sink.key.code) ||
+           can_count(program, op->sink.headers.code) || can_count(program, op->sink.measurement.code) ||
+           can_count(program, op->sink.time.code) || can_count(program, op->log.message) ||
+           can_count(program, op->log.data);
 }

@@ -12,10 +12,10 @@ struct mistyped { /* The count of one operator. Only the pipeline's thread write
     const char *_Atomic fix; /* A static string that explains the most recent value. */
 };
 
+#define MISTYPED_NOT_A_NUMBER "a value that is not a number was skipped, because the previous value is a number"
+
 /* Counts a value at the operator that is running. `fix` must be a static string. */
 void mistyped_count(struct work *work, const char *fix);
-/* Counts `+` or an ordering comparison of two strings if both are quoted numbers. */
-void mistyped_check_strings(struct work *work, struct value a, struct value b);
 /* Counts an arithmetic or bitwise operation that returned null, if the operand types were the cause. A unary operation
  * passes its operand twice. */
 void mistyped_count_arithmetic(struct work *work, uint16_t opcode, struct value a, struct value b);
@@ -29,15 +29,17 @@ static inline enum value_order mistyped_compare(struct work *work, struct value 
     enum value_order order = LIKELY(a.kind != VALUE_STRING) ? value_compare(a, b) : VALUE_UNORDERED;
     return LIKELY(order != VALUE_UNORDERED) ? order : mistyped_compare_slow(work, a, b);
 }
+struct value mistyped_read_bool_slow(struct work *work, struct value v);
 /* Like operand_bool(), but counts a value that is neither null nor convertible. */
-struct value mistyped_read_bool(struct work *work, struct value v);
+static inline struct value mistyped_read_bool(struct work *work, struct value v)
+{
+    return LIKELY(v.kind == VALUE_BOOL) ? v : mistyped_read_bool_slow(work, v);
+}
 /* Tests the value of a condition. */
 static inline bool mistyped_is_true(struct work *work, struct value v)
 {
-    return LIKELY(v.kind == VALUE_BOOL) ? v.boolean : value_is_true(mistyped_read_bool(work, v));
+    return value_is_true(mistyped_read_bool(work, v));
 }
-/* Evaluates `v == constant`. A comparison with a bool counts the same values as a condition does. */
-bool mistyped_equals_constant(struct work *work, struct value v, struct value constant);
 
 struct argument_types { /* The types of one aggregate argument, as bit sets of enum value_kind. */
     uint32_t usable; /* Types that all aggregates of the argument support. */
@@ -53,5 +55,5 @@ static inline void mistyped_check(struct work *work, struct argument_types *type
     if (UNLIKELY((types->verified >> v->kind & 1) == 0)) mistyped_check_slow(work, types, *v);
 }
 
-/* True if an expression of a stateless operator can count mistyped values. */
+/* True if an expression of a stateless operator can count mistyped values or null payloads. */
 bool mistyped_is_possible(const struct program *program, const struct program_operator *op);

@@ -27,28 +27,18 @@ struct value operand_bool(struct value v)
     return number == 0 || number == 1 ? value_bool(number == 1) : value_null();
 }
 
-struct value operand_like(struct value v, struct value constant)
+struct value operand_text(struct work *work, struct value v, size_t bytes_max)
 {
-    if (value_is_number(constant)) return operand_number(v);
-    struct value flag = constant.kind == VALUE_BOOL ? operand_bool(v) : value_null();
-    return value_is_null(flag) ? v : flag;
+    if (v.kind == VALUE_STRING) return v;
+    text_builder_clear(&work->text);
+    bool fits = value_append_text(&work->text, v, bytes_max);
+    return work_charge(work, work->text.length / WORK_BYTES_PER_STEP) && fits
+               ? value_string(text_builder_view(&work->text))
+               : value_null();
 }
 
-bool operand_is_in_constants(struct work *work, struct value element, struct value array)
+struct value operand_index(struct work *work, struct value container, struct value index)
 {
-    if (array.kind != VALUE_ARRAY) return false;
-    struct value number = operand_number(element), flag = operand_bool(element);
-    return (number.kind != element.kind && value_in(work, number, array)) ||
-           (flag.kind == VALUE_BOOL && element.kind != VALUE_BOOL && value_in(work, flag, array));
-}
-
-bool operand_has_constant(struct work *work, struct value array, struct value constant)
-{
-    uint32_t count;
-    if (array.kind != VALUE_ARRAY || (!value_is_number(constant) && constant.kind != VALUE_BOOL)) return false;
-    const struct value *items = value_items(work, array, &count);
-    if (!work_charge(work, count / 16)) return false;
-    for (uint32_t i = 0; i < count; i++)
-        if (value_equal(work, operand_like(items[i], constant), constant)) return true;
-    return false;
+    if (container.kind != VALUE_MAP) return operand_number(index);
+    return value_is_number(index) ? value_string_copy(work, value_text(operand_text(work, index, SIZE_MAX))) : index;
 }

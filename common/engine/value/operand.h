@@ -1,5 +1,5 @@
 /* Implicit conversions of operands. Devices often send numbers in quotes and flags as 0 or 1. Operations convert such
- * values only after their fast path for numbers and bools has failed. Keys and payloads are never converted. */
+ * values only after their fast path for numbers and bools has failed. Payloads are never converted. */
 #pragma once
 
 #include "common/engine/value/value.h"
@@ -24,12 +24,17 @@ static inline struct value operand_summand(struct value v)
 {
     return UNLIKELY(v.kind == VALUE_BOOL) ? value_int(v.boolean) : operand_quantity(v);
 }
+/* True if storing `v` in place of `stored` would replace a number with another type. */
+static inline bool operand_displaces_number(struct value v, struct value stored)
+{
+    return !value_is_number(operand_number(v)) && value_is_number(operand_number(stored));
+}
 /* Returns the bool for a bool, 0, 1, "0", "1", "false" or "true". Returns null for any other value. */
 struct value operand_bool(struct value v);
 
-/* Returns the number or bool that `v` stands for in a comparison with `constant`, or else `v`. */
-struct value operand_like(struct value v, struct value constant);
-/* Returns true if the constant array has the number or the bool that `element` stands for. */
-bool operand_is_in_constants(struct work *work, struct value element, struct value array);
-/* Returns true if an element of the array stands for the constant number or bool. */
-bool operand_has_constant(struct work *work, struct value array, struct value constant);
+/* Returns a non-null value as a string, as to_string() does. Returns null if a converted value exceeds `bytes_max`. The
+ * result is valid until work->text is used again. */
+struct value operand_text(struct work *work, struct value v, size_t bytes_max);
+/* Converts an index to the type that the container requires: a number to a map key, or a quoted number to a position.
+ */
+struct value operand_index(struct work *work, struct value container, struct value index);

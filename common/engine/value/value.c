@@ -7,6 +7,7 @@
 #include <math.h>
 
 #include "common/engine/value/array_index.h"
+#include "common/engine/value/operand.h"
 
 const char *value_kind_name(enum value_kind kind)
 {
@@ -101,13 +102,18 @@ static const struct value *find_member(struct work *work, const struct value_mem
     return NULL;
 }
 
+bool value_equal_unquoted(struct work *work, struct value a, struct value b)
+{
+    return a.kind == b.kind ? value_equal(work, a, b) : value_equal(work, operand_number(a), operand_number(b));
+}
+
 __attribute__((noinline)) static bool arrays_equal(struct work *work, struct value a, struct value b)
 {
     uint32_t a_count, b_count;
     const struct value *a_items = value_items(work, a, &a_count), *b_items = value_items(work, b, &b_count);
     if (a_count != b_count || !work_charge(work, a_count)) return false;
     for (uint32_t i = 0; i < a_count; i++)
-        if (!value_equal(work, a_items[i], b_items[i])) return false;
+        if (!value_equal_unquoted(work, a_items[i], b_items[i])) return false;
     return true;
 }
 
@@ -121,7 +127,7 @@ __attribute__((noinline)) static bool maps_equal(struct work *work, struct value
         const struct value *other = text_equal(a_members[i].key, b_members[i].key)
                                         ? &b_members[i].value
                                         : find_member(work, b_members, b_count, a_members[i].key);
-        if (other == NULL || !value_equal(work, a_members[i].value, *other)) return false;
+        if (other == NULL || !value_equal_unquoted(work, a_members[i].value, *other)) return false;
     }
     return true;
 }
@@ -178,6 +184,7 @@ static uint64_t hash_array(struct work *work, uint64_t seed, struct value v)
 
 uint64_t value_hash(struct work *work, struct value v)
 {
+    v = operand_number(v);
     uint64_t seed = BYTES_HASH_SEED + (uint64_t)(value_is_number(v) ? VALUE_INT : v.kind) * 0x9e3779b97f4a7c15u;
     switch ((enum value_kind)v.kind) {
     case VALUE_NULL:
@@ -276,6 +283,7 @@ static bool get_length(struct work *work, struct value container, int64_t *lengt
 
 struct value value_index(struct work *work, struct value container, struct value index)
 {
+    index = operand_index(work, container, index);
     if (container.kind == VALUE_MAP)
         return index.kind == VALUE_STRING ? value_member(work, container, value_text(index)) : value_null();
     int64_t length;
@@ -290,8 +298,9 @@ struct value value_index(struct work *work, struct value container, struct value
 static bool read_bound(const struct value *bound, int64_t length, int64_t *out)
 {
     if (bound == NULL) return true;
-    if (bound->kind != VALUE_INT) return false;
-    int64_t at = bound->integer < 0 ? bound->integer + length : bound->integer;
+    struct value number = operand_number(*bound);
+    if (number.kind != VALUE_INT) return false;
+    int64_t at = number.integer < 0 ? number.integer + length : number.integer;
     *out = at < 0 ? 0 : at > length ? length : at;
     return true;
 }
@@ -312,6 +321,8 @@ struct value value_slice(struct work *work, struct value container, const struct
 
 struct value value_range(struct work *work, struct value from, struct value to, bool is_inclusive)
 {
+    from = operand_number(from);
+    to = operand_number(to);
     if (from.kind != VALUE_INT || to.kind != VALUE_INT) return value_null();
     int128 count = (int128)to.integer - from.integer + is_inclusive;
     if (count <= 0) return value_array(NULL, 0);

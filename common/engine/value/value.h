@@ -211,8 +211,10 @@ static inline uint32_t value_rank(uint8_t kind)
 }
 enum value_order value_compare_charged(struct work *work, struct value a, struct value b);
 bool value_equal(struct work *work, struct value a, struct value b);
+/* Like value_equal(), but a quoted number also equals that number. Elements of containers are always compared so. */
+bool value_equal_unquoted(struct work *work, struct value a, struct value b);
 bool value_in(struct work *work, struct value element, struct value container);
-uint64_t value_hash(struct work *work, struct value v); /* Equal values, such as 1 and 1.0, have the same hash. */
+uint64_t value_hash(struct work *work, struct value v); /* Values such as 1, 1.0 and "1" have the same hash. */
 
 /* ---- Arithmetic ---- */
 struct value value_add(struct work *work, struct value a, struct value b);

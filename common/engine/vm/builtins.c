@@ -47,7 +47,8 @@ BUILTIN(BUILTIN_TOPIC)
     struct text topic = vm->topic == NULL ? text_slice(NULL, 0) : text_builder_view(vm->topic);
     if (topic.length == 0 || !work_charge(&vm->work, topic.length / 8)) return value_null();
     if (count == 0) return key_topic_whole(topic);
-    return args[0].kind == VALUE_INT ? key_topic_level(vm->program, topic, args[0].integer) : value_null();
+    struct value level = operand_number(args[0]);
+    return level.kind == VALUE_INT ? key_topic_level(vm->program, topic, level.integer) : value_null();
 }
 
 /* The text is validated here, because it may come from a snapshot. */
@@ -97,10 +98,13 @@ BUILTIN(BUILTIN_IF_NULL)
 {
     return run_BUILTIN_COALESCE(vm, args, count);
 }
-/* The compiler passes prev(e) as a second argument. */
+/* The compiler adds two arguments: prev(e), and whether the result is used in arithmetic or ordering. */
 BUILTIN(BUILTIN_LATEST)
 {
-    return run_BUILTIN_COALESCE(vm, args, count);
+    if (value_is_null(args[0])) return args[1];
+    if (!args[2].boolean || !operand_displaces_number(args[0], args[1])) return args[0];
+    mistyped_count(&vm->work, MISTYPED_NOT_A_NUMBER);
+    return args[1];
 }
 BUILTIN(BUILTIN_PREV)
 {

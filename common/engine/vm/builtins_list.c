@@ -105,7 +105,7 @@ static bool insert_if_new(struct vm *vm, uint32_t *slots, uint32_t mask, const s
     uint64_t hash = value_hash(&vm->work, v);
     uint32_t slot = (uint32_t)(hash ^ hash >> 29) & mask;
     for (; slots[slot] != 0; slot = (slot + 1) & mask)
-        if (!work_charge(&vm->work, 1) || value_equal(&vm->work, unique[slots[slot] - 1], v)) return false;
+        if (!work_charge(&vm->work, 1) || value_equal_unquoted(&vm->work, unique[slots[slot] - 1], v)) return false;
     slots[slot] = unique_count + 1;
     return true;
 }
@@ -165,32 +165,35 @@ BUILTIN(BUILTIN_ZIP)
 }
 
 /* ---- sort() and range() ---- */
+static bool is_number_below(const void *a, const void *b)
+{
+    return value_compare(operand_number(*(const struct value *)a), operand_number(*(const struct value *)b)) ==
+           VALUE_LESS;
+}
+
 static bool is_below(const void *a, const void *b)
 {
     return value_compare(*(const struct value *)a, *(const struct value *)b) == VALUE_LESS;
 }
 
-/* Returns true if the elements are all numbers or all strings. Also charges for the sort, assuming 14 comparisons per
- * element. */
-static bool are_sortable(struct vm *vm, const struct value *items, uint32_t count)
-{
-    for (uint32_t i = 0; i < count; i++) {
-        bool fits = value_is_number(items[0]) ? value_is_number(items[i]) : items[i].kind == VALUE_STRING;
-        uint32_t bytes = items[i].kind == VALUE_STRING ? items[i].count : 0;
-        if (!fits || !work_charge(&vm->work, 1 + 14u * (bytes / WORK_BYTES_PER_STEP))) return false;
-    }
-    return true;
-}
-
+/* Sorts numbers, which may be quoted, or else strings. Charges for 14 comparisons per element. */
 BUILTIN(BUILTIN_SORT)
 {
     uint32_t length;
+    bool are_numbers = true, are_strings = true;
     if (args[0].kind != VALUE_ARRAY) return value_null();
     const struct value *items = value_items(&vm->work, args[0], &length);
     struct value *sorted = new_items(vm, length), *scratch = new_items(vm, length);
-    if (sorted == NULL || scratch == NULL || !are_sortable(vm, items, length)) return value_null();
+    for (uint32_t i = 0; i < length; i++) {
+        uint32_t bytes = items[i].kind == VALUE_STRING ? items[i].count : 0;
+        are_numbers = are_numbers && value_is_number(operand_number(items[i]));
+        are_strings &= items[i].kind == VALUE_STRING;
+        if (!(are_numbers || are_strings) || !work_charge(&vm->work, 1 + 14u * (bytes / WORK_BYTES_PER_STEP)))
+            return value_null();
+    }
+    if (sorted == NULL || scratch == NULL) return value_null();
     copy_items(sorted, items, length);
-    sort_stable(sorted, scratch, length, sizeof *sorted, is_below);
+    sort_stable(sorted, scratch, length, sizeof *sorted, are_numbers ? is_number_below : is_below);
     return value_array(sorted, length);
 }
 
@@ -245,11 +248,12 @@ static struct value set_member(struct vm *vm, struct value map, struct text key,
 BUILTIN(BUILTIN_SET)
 {
     uint32_t length;
-    if (args[0].kind == VALUE_MAP && args[1].kind == VALUE_STRING)
-        return set_member(vm, args[0], value_text(args[1]), args[2]);
-    if (args[0].kind != VALUE_ARRAY || args[1].kind != VALUE_INT) return value_null();
+    struct value index = operand_index(&vm->work, args[0], args[1]);
+    if (args[0].kind == VALUE_MAP && index.kind == VALUE_STRING)
+        return set_member(vm, args[0], value_text(index), args[2]);
+    if (args[0].kind != VALUE_ARRAY || index.kind != VALUE_INT) return value_null();
     const struct value *items = value_items(&vm->work, args[0], &length);
-    int64_t at = args[1].integer < 0 ? args[1].integer + length : args[1].integer;
+    int64_t at = index.integer < 0 ? index.integer + length : index.integer;
     struct value *copy = at < 0 || at >= length ? NULL : new_items(vm, length);
     if (copy == NULL) return value_null();
     copy_items(copy, items, length);

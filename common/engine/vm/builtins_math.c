@@ -95,14 +95,9 @@ BUILTIN(BUILTIN_ROUND)
 
 static struct value choose(struct vm *vm, struct value a, struct value b, enum value_order wanted)
 {
-    if (UNLIKELY(a.kind == VALUE_STRING || b.kind == VALUE_STRING) && value_is_number(operand_number(a)) &&
-        value_is_number(operand_number(b))) {
-        a = operand_number(a);
-        b = operand_number(b);
-    }
     enum value_order order = mistyped_compare(&vm->work, b, a);
     if (order == VALUE_UNORDERED) return value_null();
-    return order == wanted ? b : a;
+    return operand_number(order == wanted ? b : a);
 }
 
 /* Like the aggregates min and max, considers only the elements with the highest value_rank(). */
@@ -115,6 +110,7 @@ static struct value choose_element(struct vm *vm, struct value array, enum value
     if (!work_charge(&vm->work, count / 4)) return best;
     for (uint32_t i = 0; i < count; i++) {
         struct value item = operand_number(items[i]);
+        vm->work.has_gaps |= value_is_null(item) || (i > 0 && value_rank(item.kind) != value_rank(best.kind));
         if (value_rank(item.kind) > value_rank(best.kind) || value_compare_charged(&vm->work, item, best) == wanted)
             best = item;
     }
@@ -162,6 +158,7 @@ static bool sum_array(struct vm *vm, struct value array, struct total *total)
     if (!work_charge(&vm->work, count / 8)) return false;
     for (uint32_t i = 0; i < count; i++) {
         struct value item = operand_summand(items[i]);
+        vm->work.has_gaps |= !value_is_number(item);
         if (!value_is_number(item)) continue;
         total->count++;
         total->has_float |= item.kind == VALUE_FLOAT;

@@ -192,7 +192,7 @@ BUILTIN(BUILTIN_CONCAT)
 /* ---- Conversions ---- */
 BUILTIN(BUILTIN_TO_STRING)
 {
-    if (args[0].kind == VALUE_STRING) return args[0];
+    if (args[0].kind == VALUE_STRING || value_is_null(args[0])) return args[0];
     (void)scratch(vm);
     return append(vm, args[0]) ? finish(vm) : value_null();
 }
@@ -225,6 +225,7 @@ BUILTIN(BUILTIN_MATCHES)
 BUILTIN(BUILTIN_EXTRACT)
 {
     struct text group;
-    if (args[2].kind != VALUE_INT || !value_is_true(run_BUILTIN_MATCHES(vm, args, 2))) return value_null();
-    return regex_group(vm->matcher, (uint64_t)args[2].integer, &group) ? value_string(group) : value_null();
+    struct value number = operand_number(args[2]);
+    if (number.kind != VALUE_INT || !value_is_true(run_BUILTIN_MATCHES(vm, args, 2))) return value_null();
+    return regex_group(vm->matcher, (uint64_t)number.integer, &group) ? value_string(group) : value_null();
 }

@@ -4,31 +4,24 @@
 #include <math.h>
 
 #include "common/base/mem.h"
+#include "common/engine/vm/logic.h"
 
 /* Exceeds the digits of any struct number_short, so a range that ends here is effectively unbounded. */
 #define DECIMAL_LIMIT 1000000000
 
 #define ORDER_BIT(order) (1u << (order))
 
-static uint8_t orders_of(enum predicate_kind kind)
+uint8_t predicate_orders(enum predicate_kind kind)
 {
     switch (kind) {
     case PREDICATE_LESS: return ORDER_BIT(VALUE_LESS);
     case PREDICATE_LESS_EQUAL: return ORDER_BIT(VALUE_LESS) | ORDER_BIT(VALUE_EQUAL);
     case PREDICATE_GREATER: return ORDER_BIT(VALUE_GREATER);
     case PREDICATE_GREATER_EQUAL: return ORDER_BIT(VALUE_GREATER) | ORDER_BIT(VALUE_EQUAL);
-    case PREDICATE_AND:
-    case PREDICATE_OR:
-    case PREDICATE_NOT:
-    case PREDICATE_TRUE:
-    case PREDICATE_EQUAL:
-    case PREDICATE_NOT_EQUAL:
-    case PREDICATE_IN:
-    case PREDICATE_NOT_IN:
-    case PREDICATE_IS_NULL:
-    case PREDICATE_IS_NOT_NULL: return 0;
+    case PREDICATE_EQUAL: return ORDER_BIT(VALUE_EQUAL);
+    case PREDICATE_NOT_EQUAL: return ORDER_BIT(VALUE_LESS) | ORDER_BIT(VALUE_GREATER);
+    default: return 0;
     }
-    UNREACHABLE();
 }
 
 /* ---- Converting numeric comparisons to ranges ---- */
@@ -151,7 +144,6 @@ struct predicate_set *predicate_set_create(const struct vm *vm)
             test->value = vm->globals[from->global];
         bool is_field = from->path != PROGRAM_NONE && program->paths[from->path].segments_count == 1;
         test->field = is_field ? program->paths[from->path].field : PROGRAM_NONE;
-        test->orders = orders_of(test->kind);
         test->is_range =
             is_comparison(test->kind) && (test->value.kind == VALUE_INT || test->value.kind == VALUE_FLOAT);
         test->is_negated = test->kind == PREDICATE_NOT_EQUAL;
@@ -168,10 +160,15 @@ void predicate_set_free(struct predicate_set *set)
     free(set);
 }
 
-bool predicate_is_inside_slow(struct vm *vm, const struct predicate_test *test, struct value v)
+bool predicate_compare(struct work *work, enum predicate_kind kind, struct value a, struct value b, uint32_t constants)
 {
-    if (test->orders == 0) return mistyped_equals_constant(&vm->work, v, test->value);
-    return (test->orders >> mistyped_compare(&vm->work, v, test->value) & 1) != 0;
+    switch (kind) {
+    case PREDICATE_EQUAL: return logic_truth(logic_equal(work, a, b, constants)) == PROGRAM_TRUE;
+    case PREDICATE_NOT_EQUAL: return logic_truth(logic_equal(work, a, b, constants)) == PROGRAM_FALSE;
+    case PREDICATE_IN: return logic_truth(logic_in(work, a, b, constants)) == PROGRAM_TRUE;
+    case PREDICATE_NOT_IN: return logic_truth(logic_in(work, a, b, constants)) == PROGRAM_FALSE;
+    default: return value_is_true(logic_order(work, a, b, predicate_orders(kind)));
+    }
 }
 
 __attribute__((noinline)) static bool range_is_true_slow(struct vm *vm, const struct predicate_test *test)
@@ -222,59 +219,23 @@ static bool any_child(const struct predicate_set *set, struct vm *vm, const stru
     return false;
 }
 
-static bool is_equal(struct work *work, struct value v, struct value constant)
-{
-    return v.kind == constant.kind ? value_equal(work, v, constant) : mistyped_equals_constant(work, v, constant);
-}
-
-static bool is_in(struct work *work, struct value v, struct value constant)
-{
-    return value_in(work, v, constant) || operand_is_in_constants(work, v, constant);
-}
-
 static bool leaf_is_true(struct vm *vm, const struct predicate_test *test)
 {
     struct value v = event_path(&vm->work, vm->event, vm->program, test->path);
-    if (test->orders != 0) return (test->orders >> mistyped_compare(&vm->work, v, test->value) & 1) != 0;
     switch (test->kind) {
+    case PREDICATE_FALSE: return logic_truth(mistyped_read_bool(&vm->work, v)) == PROGRAM_FALSE;
     case PREDICATE_TRUE: return mistyped_is_true(&vm->work, v);
-    case PREDICATE_EQUAL: return is_equal(&vm->work, v, test->value);
-    case PREDICATE_NOT_EQUAL: return !is_equal(&vm->work, v, test->value);
-    case PREDICATE_IN: return is_in(&vm->work, v, test->value);
-    case PREDICATE_NOT_IN: return !is_in(&vm->work, v, test->value);
     case PREDICATE_IS_NULL: return value_is_null(v);
     case PREDICATE_IS_NOT_NULL: return !value_is_null(v);
-    case PREDICATE_AND:
-    case PREDICATE_OR:
-    case PREDICATE_NOT: break;
-    case PREDICATE_LESS:
-    case PREDICATE_LESS_EQUAL:
-    case PREDICATE_GREATER:
-    case PREDICATE_GREATER_EQUAL: break;
+    default: return predicate_compare(&vm->work, test->kind, v, test->value, CONSTANT_OPERAND_RIGHT);
     }
-    UNREACHABLE();
 }
 
 static bool is_true(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test)
 {
     if (test->is_range) return range_is_true(vm, test);
-    switch (test->kind) {
-    case PREDICATE_AND: return all_children(set, vm, test);
-    case PREDICATE_OR: return any_child(set, vm, test);
-    case PREDICATE_NOT: return !is_child_true(set, vm, test->child);
-    case PREDICATE_TRUE:
-    case PREDICATE_EQUAL:
-    case PREDICATE_NOT_EQUAL:
-    case PREDICATE_LESS:
-    case PREDICATE_LESS_EQUAL:
-    case PREDICATE_GREATER:
-    case PREDICATE_GREATER_EQUAL:
-    case PREDICATE_IN:
-    case PREDICATE_NOT_IN:
-    case PREDICATE_IS_NULL:
-    case PREDICATE_IS_NOT_NULL: return leaf_is_true(vm, test);
-    }
-    UNREACHABLE();
+    if (test->kind == PREDICATE_AND) return all_children(set, vm, test);
+    return test->kind == PREDICATE_OR ? any_child(set, vm, test) : leaf_is_true(vm, test);
 }
 
 /* Not inlined, so that predicate_evaluate() needs no stack frame. */

@@ -26,7 +26,6 @@ struct predicate_test {
     bool is_range; /* The test is a numeric comparison, so `ranges` is valid. */
     bool is_negated; /* The range test is negated (for !=). */
     bool is_path_shared; /* Other tests read the same path, so the parsed number is worth caching. */
-    uint8_t orders; /* For <, <=, > and >=, a bitmap of the enum value_order results that satisfy the test. */
     uint32_t path;
     uint32_t field; /* Index of the field if the path is a top-level field, otherwise PROGRAM_NONE. */
     uint32_t child;
@@ -51,8 +50,10 @@ static inline const struct predicate_test *predicate_get(const struct predicate_
     return &set->tests[index];
 }
 
-/* Tests a value that is neither a VALUE_INT nor a VALUE_FLOAT, and ignores test->is_negated. */
-bool predicate_is_inside_slow(struct vm *vm, const struct predicate_test *test, struct value v);
+/* True if the comparison or `in` is true. `constants` is a set of enum constant_operand. */
+bool predicate_compare(struct work *work, enum predicate_kind kind, struct value a, struct value b, uint32_t constants);
+/* Returns a bitmap of the enum value_order results that satisfy a comparison, or 0 for other kinds. */
+uint8_t predicate_orders(enum predicate_kind kind);
 /* Applies a range test to `v`. Requires test->is_range. */
 static inline bool predicate_is_within(struct vm *vm, const struct predicate_test *test, struct value v)
 {
@@ -63,7 +64,7 @@ static inline bool predicate_is_within(struct vm *vm, const struct predicate_tes
     else if (v.kind == VALUE_INT)
         is_inside = (r->int_low <= v.integer) & (v.integer <= r->int_high);
     else
-        is_inside = predicate_is_inside_slow(vm, test, v);
+        return predicate_compare(&vm->work, test->kind, v, test->value, CONSTANT_OPERAND_RIGHT);
     return is_inside != test->is_negated;
 }
 

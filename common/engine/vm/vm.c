@@ -243,40 +243,11 @@ static struct value read_event(struct vm *vm)
     return work_charge(&vm->work, fields.count) ? fields : value_null();
 }
 
-static bool is_order(struct vm *vm, uint16_t opcode, struct value a, struct value b)
-{
-    enum value_order order = mistyped_compare(&vm->work, a, b);
-    switch (opcode) {
-    case OP_LESS: return order == VALUE_LESS;
-    case OP_LESS_EQUAL: return order == VALUE_LESS || order == VALUE_EQUAL;
-    case OP_GREATER: return order == VALUE_GREATER;
-    default: return order == VALUE_GREATER || order == VALUE_EQUAL;
-    }
-}
-
-/* `constants` is a set of enum constant_operand. */
-static bool is_equal_converted(struct work *work, struct value a, struct value b, uint32_t constants)
-{
-    if (constants == CONSTANT_OPERAND_RIGHT) return mistyped_equals_constant(work, a, b);
-    if (constants == CONSTANT_OPERAND_LEFT) return mistyped_equals_constant(work, b, a);
-    return value_equal(work, operand_like(a, b), b) || value_equal(work, a, operand_like(b, a));
-}
-
-static inline bool is_equal(struct work *work, struct value a, struct value b, uint32_t constants)
-{
-    return a.kind == b.kind || constants == 0 ? value_equal(work, a, b) : is_equal_converted(work, a, b, constants);
-}
-
-static bool is_in(struct work *work, struct value element, struct value container, uint32_t constants)
-{
-    return value_in(work, element, container) ||
-           ((constants & CONSTANT_OPERAND_RIGHT) != 0 && operand_is_in_constants(work, element, container)) ||
-           ((constants & CONSTANT_OPERAND_LEFT) != 0 && operand_has_constant(work, container, element));
-}
-
+/* Leaves a quoted number to unquote_operands(), instead of joining it with another string. */
 static struct value add(struct work *work, struct value a, struct value b)
 {
-    if (UNLIKELY(a.kind == VALUE_STRING) && b.kind == VALUE_STRING) mistyped_check_strings(work, a, b);
+    if (UNLIKELY(a.kind == VALUE_STRING) && (value_is_number(operand_number(a)) || value_is_number(operand_number(b))))
+        return value_null();
     return value_add(work, a, b);
 }
 
@@ -287,11 +258,10 @@ __attribute__((noinline)) static bool unquote_operands(struct work *work, uint16
 {
     struct value a = operand_number(*first), b = operand_number(*last);
     bool is_changed = a.kind != first->kind || b.kind != last->kind;
-    bool is_concatenation = opcode == OP_ADD && first->kind == VALUE_STRING && last->kind == VALUE_STRING;
     if (!is_changed) mistyped_count_arithmetic(work, opcode, a, b);
     *first = a;
     *last = b;
-    return is_changed && !is_concatenation;
+    return is_changed;
 }
 
 static struct value slice(struct vm *vm, const struct value *args, uint32_t bounds)
@@ -309,6 +279,7 @@ static struct value slice(struct vm *vm, const struct value *args, uint32_t boun
         top--; \
         top[-1] = (expression); \
     } while (0)
+#define ORDER(first, second) BINARY(logic_order(work, left, right, 1u << (first) | 1u << (second)))
 #define ARITHMETIC(arity, expression) \
     do { \
         UNUSED struct value left = top[-(arity)]; \
@@ -367,29 +338,21 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_BIT_NOT: ARITHMETIC(1, value_bit_not(right)); break;
         case OP_SHIFT_LEFT: ARITHMETIC(2, value_shift_left(left, right)); break;
         case OP_SHIFT_RIGHT: ARITHMETIC(2, value_shift_right(left, right)); break;
-        case OP_EQUAL: BINARY(value_bool(is_equal(work, left, right, in.a))); break;
-        case OP_NOT_EQUAL: BINARY(value_bool(!is_equal(work, left, right, in.a))); break;
-        case OP_LESS:
-        case OP_LESS_EQUAL:
-        case OP_GREATER:
-        case OP_GREATER_EQUAL: BINARY(value_bool(is_order(vm, in.opcode, left, right))); break;
-        case OP_IN: BINARY(value_bool(is_in(work, left, right, in.a))); break;
-        case OP_NOT_IN: BINARY(value_bool(!is_in(work, left, right, in.a))); break;
+        case OP_EQUAL: BINARY(logic_equal(work, left, right, in.a)); break;
+        case OP_NOT_EQUAL: BINARY(logic_not(logic_equal(work, left, right, in.a))); break;
+        case OP_LESS: ORDER(VALUE_LESS, VALUE_LESS); break;
+        case OP_LESS_EQUAL: ORDER(VALUE_LESS, VALUE_EQUAL); break;
+        case OP_GREATER: ORDER(VALUE_GREATER, VALUE_GREATER); break;
+        case OP_GREATER_EQUAL: ORDER(VALUE_GREATER, VALUE_EQUAL); break;
+        case OP_IN: BINARY(logic_in(work, left, right, in.a)); break;
+        case OP_NOT_IN: BINARY(logic_not(logic_in(work, left, right, in.a))); break;
         case OP_IS_NULL: UNARY(value_bool(value_is_null(top[-1]))); break;
         case OP_IS_NOT_NULL: UNARY(value_bool(!value_is_null(top[-1]))); break;
-        case OP_NOT: UNARY(value_bool(!mistyped_is_true(work, top[-1]))); break;
-        case OP_TRUTH: UNARY(value_bool(mistyped_is_true(work, top[-1]))); break;
-        case OP_COMPARE: BINARY(logic_compare(work, (enum opcode)in.a, left, right)); break;
-        case OP_CONDITION: UNARY(logic_condition(work, top[-1], in.a != 0)); break;
-        case OP_COMBINE: BINARY(logic_combine(in.a != 0, left, right)); break;
+        case OP_TRUTH: UNARY(mistyped_read_bool(work, top[-1])); break;
+        case OP_NOT: UNARY(logic_not(mistyped_read_bool(work, top[-1]))); break;
+        case OP_AND: BINARY(logic_combine(PROGRAM_FALSE, left, right)); break;
+        case OP_OR: BINARY(logic_combine(PROGRAM_TRUE, left, right)); break;
         case OP_REQUIRE: UNARY(logic_require(work, top[-1], in.a)); break;
-        case OP_NOTE_GAPS: logic_note_gaps(work, top[-1], in.a); break;
-        case OP_BUILTIN_KNOWN:
-            top -= in.b;
-            *top = logic_are_known(top, in.b) ? builtin_call(vm, (enum builtin)in.a, top, in.b) : value_null();
-            top++;
-            break;
-        case OP_ADD_NUMBERS: BINARY(logic_add(work, left, right)); break;
         case OP_JUMP_IF:
             if (logic_truth(top[-1]) == in.b) at = &program->instructions[in.a];
             break;
@@ -406,23 +369,7 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_RANGE: BINARY(value_range(work, left, right, in.a == 1)); break;
         case OP_JUMP: at = &program->instructions[in.a]; break;
         case OP_JUMP_UNLESS_TRUE:
-            if (!mistyped_is_true(work, *--top)) at = &program->instructions[in.a];
-            break;
-        case OP_AND:
-            if (mistyped_is_true(work, top[-1])) {
-                top--;
-            } else {
-                top[-1] = value_bool(false);
-                at = &program->instructions[in.a];
-            }
-            break;
-        case OP_OR:
-            if (mistyped_is_true(work, top[-1])) {
-                top[-1] = value_bool(true);
-                at = &program->instructions[in.a];
-            } else {
-                top--;
-            }
+            if (!value_is_true(*--top)) at = &program->instructions[in.a];
             break;
         case OP_COALESCE:
             if (!value_is_null(top[-1]))

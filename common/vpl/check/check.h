@@ -328,6 +328,8 @@ void check_shards(struct checker *c); /* Call it after all streams have been che
 bool check_allows_prev(const struct op *op); /* True if the operator's expressions may call prev(). */
 void check_prev(struct checker *c, const struct scope *scope, struct expr *call);
 /* Resolves prev() arguments that refer to items of the same select or emit list. */
+/* Notes that a checked expression is used in arithmetic or ordering. See expr.is_numeric. */
+void check_numeric_use(struct expr *expr);
 void check_prev_items(struct checker *c, const struct op *op);
 void check_changed(struct checker *c, struct stream_state *state, struct op *op);
 void check_interval(struct checker *c, struct op *op); /* Checks the interval of .debounce, .throttle or .delay. */

@@ -71,6 +71,9 @@ void check_builtin_arguments(struct checker *c, const struct expr *call, enum vp
 {
     if (call->operands.count == 0) return;
     check_first_type(c, call, first);
+    bool is_numeric = builtin_has(call->builtin, FN_COMPARES) || call->builtin == BUILTIN_SUM ||
+                      call->builtin == BUILTIN_AVG || (builtin_infos[call->builtin].params[0] & ARG_NUMBER) != 0;
+    for (uint32_t i = 0; is_numeric && i < call->operands.count; i++) check_numeric_use(call->operands.items[i]);
     if (call->builtin == BUILTIN_FORMAT) check_format(c, call);
     if (call->builtin == BUILTIN_UNPACK) check_binary_type(c, call, 2);
     if (call->builtin == BUILTIN_PACK) check_binary_type(c, call, 1);

@@ -17,13 +17,6 @@ static bool is_op(const struct op *op, enum op_id id)
 {
     return op->info != NULL && op->info->id == id;
 }
-static bool is_condition(const struct expr *expr)
-{
-    if (expr->kind == EXPR_IS_NULL || (expr->kind == EXPR_UNARY && expr->opcode == OP_NOT)) return true;
-    if (expr->kind != EXPR_CHAIN) return false;
-    enum opcode opcode = expr->links.items[0].opcode;
-    return opcode == OP_AND || opcode == OP_OR || (opcode >= OP_EQUAL && opcode <= OP_NOT_IN);
-}
 
 /* ---- Keys ---- */
 static void check_key(struct checker *c, const struct expr *key)
@@ -49,7 +42,7 @@ static void check_keys(struct checker *c, const struct op *op)
 static bool check_aggregated_condition(void *self, struct expr *expr)
 {
     struct checker *c = self;
-    if (is_call(expr, "count") && expr->operands.count == 1 && is_condition(expr->operands.items[0]))
+    if (is_call(expr, "count") && expr->operands.count == 1 && expr_is_condition(expr->operands.items[0]))
         report(c->front, W035, expr->at, "to count them, write `sum(v > 5)`",
                "`count` applied to a condition does not count the events that satisfy it");
     return true;
@@ -591,9 +584,10 @@ static enum vpl_kind kind_as_compared(const struct expr *comparison, const enum 
 {
     struct expr *operand = comparison->operands.items[side];
     enum opcode opcode = comparison->links.items[0].opcode;
-    bool is_ordering = opcode >= OP_LESS && opcode <= OP_GREATER_EQUAL;
     bool is_equality = opcode == OP_EQUAL || opcode == OP_NOT_EQUAL;
-    if (!is_ordering && !(is_equality && expr_is_constant(comparison->operands.items[1 - side]))) return kinds[side];
+    if (opcode == OP_IN || opcode == OP_NOT_IN) return kinds[side];
+    if (is_equality && kinds[1 - side] == KIND_STRING && expr_is_constant(comparison->operands.items[1 - side]))
+        return KIND_STRING;
     if (kinds[1 - side] == KIND_BOOL && is_equality) return kind_as_bool(operand, kinds[side]);
     return kinds[1 - side] == KIND_NUMBER ? kind_as_number(operand, kinds[side]) : kinds[side];
 }
@@ -613,8 +607,9 @@ static void check_comparison(struct checker *c, struct chain_link link, enum vpl
     bool is_equality = link.opcode == OP_EQUAL || link.opcode == OP_NOT_EQUAL;
     if (link.opcode == OP_IN || link.opcode == OP_NOT_IN) {
         bool has_strings = b == KIND_STRING || b == KIND_MAP;
-        if (has_strings ? a != KIND_UNKNOWN && a != KIND_STRING : b != KIND_UNKNOWN && b != KIND_ARRAY)
-            report(c->front, W024, link.at, "write the values as an array: `x in [1, 2]`", "`%s in %s` is always false",
+        bool is_key = a == KIND_UNKNOWN || a == KIND_STRING || (a == KIND_NUMBER && b == KIND_MAP);
+        if (has_strings ? !is_key : b != KIND_UNKNOWN && b != KIND_ARRAY)
+            report(c->front, W024, link.at, "write the values as an array: `x in [1, 2]`", "`%s in %s` is always null",
                    kind_name(a), kind_name(b));
         return;
     }
@@ -624,13 +619,12 @@ static void check_comparison(struct checker *c, struct chain_link link, enum vpl
                    symbol_of(link.opcode), kind_name(b));
         else if (!kind_can_order(a, a) || !kind_can_order(b, b))
             report(c->front, W024, link.at, "only numbers, strings, timestamps and durations have an order",
-                   "comparison of %s and %s is always false", kind_name(a), kind_name(b));
+                   "comparison of %s and %s is always null", kind_name(a), kind_name(b));
         return;
     }
     bool is_known = a != KIND_UNKNOWN && b != KIND_UNKNOWN && a != KIND_NULL && b != KIND_NULL;
     if (is_known && a != b)
-        report(c->front, W024, link.at, NULL, "comparison of %s and %s is always %s", kind_name(a), kind_name(b),
-               link.opcode == OP_EQUAL ? "false" : "true");
+        report(c->front, W024, link.at, NULL, "comparison of %s and %s is always null", kind_name(a), kind_name(b));
 }
 
 static bool has_wildcard_level(struct text topic)
@@ -706,6 +700,8 @@ static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct 
                    "to test for one of several values, write `x in [1, 2]`", "operand of type %s is not a condition",
                    kind_name(kinds[i]));
     if (opcode == OP_AND || opcode == OP_OR) return KIND_BOOL;
+    for (uint32_t i = 0; i < count && opcode >= OP_LESS && opcode <= OP_GREATER_EQUAL; i++)
+        check_numeric_use(expr->operands.items[i]);
     if (opcode >= OP_EQUAL && opcode <= OP_NOT_IN) {
         check_comparison(c, expr->links.items[0], kind_as_compared(expr, kinds, 0), kind_as_compared(expr, kinds, 1));
         for (uint32_t i = 0; i < 2; i++)
@@ -729,6 +725,8 @@ static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct 
             kind = link->is_concat ? KIND_STRING : check_arithmetic(c, *link, kind, kinds[i]);
         }
     }
+    for (uint32_t i = 0; i < count && opcode != OP_COALESCE; i++)
+        if (!expr->links.items[i == 0 ? 0 : i - 1].is_concat) check_numeric_use(expr->operands.items[i]);
     return kind;
 }
 
@@ -736,6 +734,7 @@ static enum vpl_kind check_unary(struct checker *c, struct scope *scope, struct 
 {
     enum vpl_kind kind = check_expr(c, scope, expr->operands.items[0]);
     if (expr->opcode == OP_NOT) return KIND_BOOL;
+    check_numeric_use(expr->operands.items[0]);
     bool is_minus = expr->opcode == OP_NEGATE;
     kind = kind_as_number(expr->operands.items[0], kind);
     if (kind == KIND_UNKNOWN || kind == KIND_NUMBER || (is_minus && kind == KIND_DURATION)) return kind;

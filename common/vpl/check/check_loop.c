@@ -116,7 +116,8 @@ void check_loop_can_start(struct checker *c, const struct step *step, const stru
 {
     if (condition->kind != EXPR_CHAIN) return;
     enum opcode opcode = condition->links.items[0].opcode;
-    if (opcode == OP_AND || opcode == OP_OR || opcode == OP_COALESCE || opcode == OP_NOT_EQUAL || opcode == OP_NOT_IN)
+    if (opcode == OP_AND || opcode == OP_OR || opcode == OP_COALESCE) return;
+    if (expr_is_null_literal(condition->operands.items[0]) || expr_is_null_literal(condition->operands.items[1]))
         return;
     for (uint32_t i = 0; i < condition->operands.count; i++) {
         struct expr *operand = condition->operands.items[i];

@@ -127,12 +127,25 @@ void check_prev(struct checker *c, const struct scope *scope, struct expr *call)
                "`prev` looks back too many events");
 }
 
+/* Also marks the operands that can become the result. The elements of an array count too, as in `max([a, b])`. */
+void check_numeric_use(struct expr *expr)
+{
+    bool has_results = expr->kind == EXPR_IF || expr->kind == EXPR_ARRAY ||
+                       (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_EARLIER_ITEM) ||
+                       (expr->kind == EXPR_CHAIN && expr->links.items[0].opcode == OP_COALESCE) ||
+                       (expr->kind == EXPR_CALL && !expr->is_given && builtin_has(expr->builtin, FN_DEFAULTS));
+    expr->is_numeric = true;
+    for (uint32_t i = expr->kind == EXPR_IF; has_results && i < expr->operands.count; i++)
+        check_numeric_use(expr->operands.items[i]);
+}
+
 struct item_names {
-    const struct checker *c;
+    struct checker *c;
     struct map items; /* name -> index + 1 */
     struct map fields; /* The input fields that the list reads outside prev(). */
     struct map reused; /* The items that later items read outside prev(). */
     uint32_t current; /* Index of the item that is being visited. */
+    const struct expr *null_branch; /* Of that item. See find_null_branch(). */
 };
 
 static bool is_prev(const struct item_names *names, const struct expr *expr)
@@ -148,6 +161,21 @@ static bool collect_field(void *self, struct expr *expr)
     return !is_prev(names, expr);
 }
 
+/* Returns a branch of an `if` that is the literal `null` and makes all of `expr` null, or NULL. */
+static const struct expr *find_null_branch(const struct expr *expr)
+{
+    uint32_t first = expr->kind == EXPR_IF ? 1 : 0, count = expr->operands.count;
+    if (expr->kind != EXPR_IF && (expr->kind != EXPR_CHAIN || expr_is_condition(expr))) return NULL;
+    if (expr->kind == EXPR_CHAIN && expr->links.items[0].opcode == OP_COALESCE) first = count - 1;
+    for (uint32_t i = first; i < count; i++) {
+        const struct expr *operand = expr->operands.items[i];
+        const struct expr *found =
+            expr->kind == EXPR_IF && expr_is_null_literal(operand) ? operand : find_null_branch(operand);
+        if (found != NULL) return found;
+    }
+    return NULL;
+}
+
 static bool resolve_item(void *self, struct expr *expr)
 {
     struct item_names *names = self;
@@ -158,6 +186,12 @@ static bool resolve_item(void *self, struct expr *expr)
     if (item == 0 || (item <= names->current && map_get(&names->reused, of->name) != NULL)) return true;
     of->resolved = RESOLVED_ITEM;
     of->index = (uint32_t)item - 1;
+    const struct expr *branch = of->index == names->current ? names->null_branch : NULL;
+    of->has_null_branch = branch != NULL;
+    if (branch != NULL)
+        report(names->c->front, E110, branch->at, front_corrected(names->c->front, branch->from, branch->to, "0"),
+               "`prev(%.*s)` skips null, so this branch resets nothing; reset with a value, such as 0",
+               TEXT_ARGS(of->name));
     return true;
 }
 
@@ -182,8 +216,11 @@ void check_prev_items(struct checker *c, const struct op *op)
         expr_visit(item->value, collect_field, &names);
         map_put(&names.items, item->name.text, (void *)(uintptr_t)(i + 1));
     }
-    for (; names.current < op->args.count; names.current++)
-        expr_visit(op->args.items[names.current].value, resolve_item, &names);
+    for (; names.current < op->args.count; names.current++) {
+        struct expr *value = op->args.items[names.current].value;
+        names.null_branch = value == NULL ? NULL : find_null_branch(value);
+        expr_visit(value, resolve_item, &names);
+    }
     map_free(&names.reused);
     map_free(&names.items);
     map_free(&names.fields);

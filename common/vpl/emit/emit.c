@@ -275,7 +275,6 @@ struct program *emit_run(struct front *front, const struct ast *ast)
     emit_functions(&e);
     emit_global_initializers(&e);
     emit_streams(&e);
-    emit_three_valued_functions(&e);
     copy_connectors(&e);
     copy_lists(&e);
     map_free(&e.constant_ids);

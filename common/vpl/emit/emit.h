@@ -61,8 +61,6 @@ struct emitter {
     struct path_set *function_reads; /* Paths read by each function, indexed like ast.functions. */
     struct matching *matching; /* NULL unless a sequence is being emitted. */
     LIST_OF(struct table) tables;
-    bool is_three_valued; /* Conditions are being emitted with three-valued logic. */
-    bool has_three_valued_call; /* Such code calls a function, so emit_three_valued_functions() has work to do. */
     uint32_t code_start;
     uint32_t depth; /* Operand stack depth at the current instruction. */
     uint32_t depth_max;
@@ -99,10 +97,8 @@ static inline bool is_looked_up(const struct expr *name)
 /* ---- Expressions and functions (emit_expr.c) ---- */
 /* Compiles an expression. Returns an empty code range if `expr` is NULL. */
 struct program_code emit_expr_code(struct emitter *e, const struct expr *expr);
-/* Compiles a condition that yields true, false or null for unknown. Null and mistyped operands are unknown, also in the
- * functions that it calls. */
-struct program_code emit_three_valued(struct emitter *e, const struct expr *condition);
-void emit_three_valued_functions(struct emitter *e); /* Call it after all streams have been emitted. */
+/* Like emit_expr_code(), but converts the result to a truth value, which is true, false or null for unknown. */
+struct program_code emit_truth_code(struct emitter *e, const struct expr *condition);
 /* Returns the path index if `expr` is a plain field path, otherwise PROGRAM_NONE. */
 uint32_t emit_path_of(struct emitter *e, const struct expr *expr);
 struct program_argument emit_argument(struct emitter *e, const struct expr *expr);

@@ -194,17 +194,16 @@ static void emit_access(struct emitter *e, const struct expr *expr)
 
 /* ---- Operators ---- */
 
-/* Emits `and`, `or` or `??`. Each operand except the last can short-circuit to the end of the chain. */
-static void emit_short_circuit(struct emitter *e, const struct expr *expr, enum opcode opcode)
+/* Emits `??`. Each operand except the last can short-circuit to the end of the chain. */
+static void emit_coalesce(struct emitter *e, const struct expr *expr)
 {
     uint32_t last = expr->operands.count - 1;
     uint32_t *jumps = arena_alloc(&e->front->arena, last * sizeof *jumps);
     for (uint32_t i = 0; i < last; i++) {
         emit_expr(e, expr->operands.items[i]);
-        jumps[i] = emit_op(e, opcode, 0, 0, -1);
+        jumps[i] = emit_op(e, OP_COALESCE, 0, 0, -1);
     }
     emit_expr(e, expr->operands.items[last]);
-    if (opcode != OP_COALESCE) emit_op(e, OP_TRUTH, 0, 0, 0);
     for (uint32_t i = 0; i < last; i++) emit_patch(e, jumps[i]);
 }
 
@@ -213,83 +212,37 @@ static void emit_equality(struct emitter *e, enum opcode opcode, struct expr *le
 {
     uint32_t constants =
         (expr_is_constant(left) ? CONSTANT_OPERAND_LEFT : 0) | (expr_is_constant(right) ? CONSTANT_OPERAND_RIGHT : 0);
+    bool is_null_test = expr_is_null_literal(left) || (opcode <= OP_NOT_EQUAL && expr_is_null_literal(right));
     emit_expr(e, left);
     emit_expr(e, right);
-    emit_op(e, opcode, constants, 0, -1);
+    emit_op(e, opcode, is_null_test ? CONSTANT_OPERAND_NULL : constants, 0, -1);
 }
 
-/* ---- Three-valued logic ---- */
-
-static void emit_truth(struct emitter *e, const struct expr *expr, bool is_negated)
+static void emit_truth(struct emitter *e, const struct expr *expr)
 {
     emit_expr(e, expr);
-    emit_op(e, OP_CONDITION, is_negated, 0, 0);
+    if (!expr_is_condition(expr)) emit_op(e, OP_TRUTH, 0, 0, 0);
 }
 
-static void emit_comparison(struct emitter *e, enum opcode opcode, struct expr *left, struct expr *right)
-{
-    emit_expr(e, left);
-    emit_expr(e, right);
-    if ((opcode == OP_IN || opcode == OP_NOT_IN) && !expr_is_constant(right)) emit_op(e, OP_NOTE_GAPS, false, 0, 0);
-    emit_op(e, OP_COMPARE, opcode, 0, -1);
-}
-
-/* An unknown operand does not end the chain, because a later operand can still decide it. */
-static void emit_three_valued_logic(struct emitter *e, const struct expr *expr, bool is_or)
-{
-    emit_truth(e, expr->operands.items[0], false);
-    for (uint32_t i = 1; i < expr->operands.count; i++) {
-        uint32_t decided = emit_op(e, OP_JUMP_IF, 0, is_or ? PROGRAM_TRUE : PROGRAM_FALSE, 0);
-        emit_truth(e, expr->operands.items[i], false);
-        emit_op(e, OP_COMBINE, is_or, 0, -1);
-        emit_patch(e, decided);
-    }
-}
-
-static bool is_null_literal(const struct expr *expr)
-{
-    return expr->kind == EXPR_LITERAL && expr->literal.kind == CONSTANT_NULL;
-}
-
-/* Returns false if the chain is the same as in two-valued logic, like a comparison with the literal `null`. */
-static bool emit_three_valued_chain(struct emitter *e, const struct expr *expr)
-{
-    enum opcode opcode = expr->links.items[0].opcode;
-    struct expr *const *operands = expr->operands.items;
-    if (opcode == OP_AND || opcode == OP_OR) {
-        emit_three_valued_logic(e, expr, opcode == OP_OR);
-        return true;
-    }
-    if (opcode < OP_EQUAL || opcode > OP_NOT_IN || is_null_literal(operands[0]) || is_null_literal(operands[1]))
-        return false;
-    emit_comparison(e, opcode, operands[0], operands[1]);
-    return true;
-}
-
-/* Emits a value on which a statement's control flow depends. In three-valued logic, the function returns unknown
- * unless the value has one of the `types`. */
-static void emit_deciding(struct emitter *e, const struct expr *expr, uint32_t types)
-{
-    emit_expr(e, expr);
-    if (!e->is_three_valued) return;
-    if (types == ARG_BOOL)
-        emit_op(e, OP_CONDITION, 0, 0, 0);
-    else
-        emit_op(e, OP_REQUIRE, types, 0, 0);
-    uint32_t known = emit_op(e, OP_COALESCE, 0, 0, -1);
-    emit_op(e, OP_NULL, 0, 0, 1);
-    emit_op(e, OP_RETURN, 0, 0, 0);
-    emit_patch(e, known);
-}
-
-struct program_code emit_three_valued(struct emitter *e, const struct expr *condition)
+struct program_code emit_truth_code(struct emitter *e, const struct expr *condition)
 {
     if (condition == NULL) return (struct program_code){0};
-    e->is_three_valued = true;
     emit_begin(e);
-    emit_truth(e, condition, false);
-    e->is_three_valued = false;
+    emit_truth(e, condition);
     return emit_end(e);
+}
+
+/* Emits `and` or `or`. An unknown operand does not end the chain, because a later operand can still decide it. */
+static void emit_logic(struct emitter *e, const struct expr *expr, enum opcode opcode)
+{
+    uint32_t *decided = arena_alloc(&e->front->arena, expr->operands.count * sizeof *decided);
+    emit_truth(e, expr->operands.items[0]);
+    for (uint32_t i = 1; i < expr->operands.count; i++) {
+        decided[i] = emit_op(e, OP_JUMP_IF, 0, opcode == OP_OR ? PROGRAM_TRUE : PROGRAM_FALSE, 0);
+        emit_truth(e, expr->operands.items[i]);
+        emit_op(e, opcode, 0, 0, -1);
+    }
+    for (uint32_t i = 1; i < expr->operands.count; i++) emit_patch(e, decided[i]);
 }
 
 /* ---- Chains, conditionals and calls ---- */
@@ -298,21 +251,21 @@ static void emit_chain(struct emitter *e, const struct expr *expr)
 {
     enum opcode opcode = expr->links.items[0].opcode;
     uint32_t count = expr->operands.count;
-    if (e->is_three_valued && emit_three_valued_chain(e, expr)) return;
-    if (opcode == OP_AND || opcode == OP_OR || opcode == OP_COALESCE) {
-        emit_short_circuit(e, expr, opcode);
-        return;
-    }
-    if (opcode == OP_EQUAL || opcode == OP_NOT_EQUAL || opcode == OP_IN || opcode == OP_NOT_IN) {
-        emit_equality(e, opcode, expr->operands.items[0], expr->operands.items[1]);
-        return;
+    switch (opcode) {
+    case OP_AND:
+    case OP_OR: emit_logic(e, expr, opcode); return;
+    case OP_COALESCE: emit_coalesce(e, expr); return;
+    case OP_EQUAL:
+    case OP_NOT_EQUAL:
+    case OP_IN:
+    case OP_NOT_IN: emit_equality(e, opcode, expr->operands.items[0], expr->operands.items[1]); return;
+    default: break;
     }
     emit_expr(e, expr->operands.items[0]);
     for (uint32_t i = 1; i < count; i++) {
         emit_expr(e, expr->operands.items[i]);
         const struct chain_link *link = &expr->links.items[i - 1];
-        enum opcode plain = e->is_three_valued && link->opcode == OP_ADD ? OP_ADD_NUMBERS : link->opcode;
-        if (opcode != OP_POWER) emit_op(e, link->is_concat ? OP_CONCAT : plain, 0, 0, -1);
+        if (opcode != OP_POWER) emit_op(e, link->is_concat ? OP_CONCAT : link->opcode, 0, 0, -1);
     }
     /* `**` is right-associative. */
     for (uint32_t i = 1; opcode == OP_POWER && i < count; i++) emit_op(e, OP_POWER, 0, 0, -1);
@@ -320,12 +273,8 @@ static void emit_chain(struct emitter *e, const struct expr *expr)
 
 static void emit_if(struct emitter *e, const struct expr *expr)
 {
-    uint32_t unknown = 0;
-    emit_expr(e, expr->operands.items[0]);
-    if (e->is_three_valued) {
-        emit_op(e, OP_CONDITION, 0, 0, 0);
-        unknown = emit_op(e, OP_JUMP_IF, 0, PROGRAM_UNKNOWN, 0);
-    }
+    emit_truth(e, expr->operands.items[0]);
+    uint32_t unknown = emit_op(e, OP_JUMP_IF, 0, PROGRAM_UNKNOWN, 0);
     uint32_t otherwise = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
     emit_expr(e, expr->operands.items[1]);
     /* Count the `then` value as popped, because the `else` branch pushes its own value. */
@@ -333,7 +282,7 @@ static void emit_if(struct emitter *e, const struct expr *expr)
     emit_patch(e, otherwise);
     emit_expr(e, expr->operands.items[2]);
     emit_patch(e, end);
-    if (e->is_three_valued) emit_patch(e, unknown);
+    emit_patch(e, unknown);
 }
 
 /* Optimizes `len(b)` for a repeated step `b` to read a counter, so that its events need not be stored. A field `b` of
@@ -372,12 +321,12 @@ static void emit_call(struct emitter *e, const struct expr *expr)
         bool is_latest = expr->builtin == BUILTIN_LATEST;
         if (is_latest) emit_expr(e, expr->operands.items[0]);
         emit_op(e, OP_GIVEN, expr->index, 0, 1);
-        if (is_latest) emit_op(e, OP_BUILTIN, BUILTIN_LATEST, 2, -1);
+        if (is_latest) emit_op(e, expr->is_numeric ? OP_TRUE : OP_FALSE, 0, 0, 1);
+        if (is_latest) emit_op(e, OP_BUILTIN, BUILTIN_LATEST, 3, -2);
         return;
     }
     if (expr->builtin == BUILTIN_CONTAINS) {
-        (e->is_three_valued ? emit_comparison : emit_equality)(e, OP_IN, expr->operands.items[1],
-                                                               expr->operands.items[0]);
+        emit_equality(e, OP_IN, expr->operands.items[1], expr->operands.items[0]);
         return;
     }
     if (emit_length(e, expr)) return;
@@ -386,15 +335,10 @@ static void emit_call(struct emitter *e, const struct expr *expr)
         emit_expr(e, i == builtin_find_param(expr->builtin, ARG_REGEX) ? &regex : expr->operands.items[i]);
     if (expr->builtin != BUILTIN_COUNT) {
         e->program->reads_metadata |= expr_reads_metadata(expr);
-        bool is_added = expr->builtin == BUILTIN_SUM || expr->builtin == BUILTIN_AVG;
-        if (e->is_three_valued && count == 1 && (is_added || builtin_has(expr->builtin, FN_REDUCES)))
-            emit_op(e, OP_NOTE_GAPS, is_added, 0, 0);
-        bool needs_known = e->is_three_valued && builtin_has(expr->builtin, FN_HIDES_NULL);
-        emit_op(e, needs_known ? OP_BUILTIN_KNOWN : OP_BUILTIN, expr->builtin, count, 1 - (int32_t)count);
+        emit_op(e, OP_BUILTIN, expr->builtin, count, 1 - (int32_t)count);
         return;
     }
-    e->has_three_valued_call |= e->is_three_valued;
-    emit_op(e, OP_CALL, expr->index + (e->is_three_valued ? e->ast->functions.count : 0), 0, 1 - (int32_t)count);
+    emit_op(e, OP_CALL, expr->index, 0, 1 - (int32_t)count);
     emit_read_function(e, expr->index);
 }
 
@@ -412,10 +356,7 @@ static void emit_expr_of_kind(struct emitter *e, const struct expr *expr)
             emit_looked_up(e, &expr->operands.items[0]->name, 1, true);
         else
             emit_expr(e, expr->operands.items[0]);
-        if (e->is_three_valued && expr->opcode == OP_NOT)
-            emit_op(e, OP_CONDITION, true, 0, 0);
-        else
-            emit_op(e, expr->opcode, 0, 0, 0);
+        emit_op(e, expr->opcode, 0, 0, 0);
         return;
     case EXPR_ACCESS: emit_access(e, expr); return;
     case EXPR_ARRAY: emit_array(e, expr); return;
@@ -474,6 +415,24 @@ static const struct {
     {OP_GREATER, PREDICATE_GREATER, PREDICATE_LESS}, {OP_GREATER_EQUAL, PREDICATE_GREATER_EQUAL, PREDICATE_LESS_EQUAL},
 };
 
+/* Maps a predicate to the one that is true exactly when it is false. Both are not true for an unknown value. */
+static const enum predicate_kind negations[] = {
+    [PREDICATE_AND] = PREDICATE_OR,
+    [PREDICATE_OR] = PREDICATE_AND,
+    [PREDICATE_FALSE] = PREDICATE_TRUE,
+    [PREDICATE_TRUE] = PREDICATE_FALSE,
+    [PREDICATE_EQUAL] = PREDICATE_NOT_EQUAL,
+    [PREDICATE_NOT_EQUAL] = PREDICATE_EQUAL,
+    [PREDICATE_LESS] = PREDICATE_GREATER_EQUAL,
+    [PREDICATE_LESS_EQUAL] = PREDICATE_GREATER,
+    [PREDICATE_GREATER] = PREDICATE_LESS_EQUAL,
+    [PREDICATE_GREATER_EQUAL] = PREDICATE_LESS,
+    [PREDICATE_IN] = PREDICATE_NOT_IN,
+    [PREDICATE_NOT_IN] = PREDICATE_IN,
+    [PREDICATE_IS_NULL] = PREDICATE_IS_NOT_NULL,
+    [PREDICATE_IS_NOT_NULL] = PREDICATE_IS_NULL,
+};
+
 static uint32_t push(struct emitter *e, struct predicate predicate)
 {
     PUSH(e->front, &e->predicates, predicate);
@@ -507,6 +466,8 @@ static bool set_value(struct emitter *e, struct predicate *leaf, const struct ex
 static uint32_t build_leaf(struct emitter *e, enum predicate_kind kind, const struct expr *path,
                            const struct expr *value)
 {
+    if (value != NULL && expr_is_null_literal(value) && (kind == PREDICATE_EQUAL || kind == PREDICATE_NOT_EQUAL))
+        return build_leaf(e, kind == PREDICATE_EQUAL ? PREDICATE_IS_NULL : PREDICATE_IS_NOT_NULL, path, NULL);
     struct predicate leaf = node(kind);
     if (value != NULL && !set_value(e, &leaf, value)) return PROGRAM_NONE;
     leaf.path = emit_path_of(e, path);
@@ -538,7 +499,7 @@ static uint32_t comparison(struct emitter *e, const struct expr *expr)
 
 static uint32_t build_predicate(struct emitter *e, const struct expr *expr);
 
-/* Builds an `and`, `or` or `not` node. Returns PROGRAM_NONE if an operand cannot be expressed as a predicate. */
+/* Builds an `and` or `or` node. Returns PROGRAM_NONE if an operand cannot be expressed as a predicate. */
 static uint32_t build_logical_predicate(struct emitter *e, const struct expr *expr, enum predicate_kind kind)
 {
     struct predicate parent = node(kind);
@@ -555,6 +516,15 @@ static uint32_t build_logical_predicate(struct emitter *e, const struct expr *ex
     return push(e, parent);
 }
 
+/* Applies De Morgan's laws to the nodes of the operand, which are the most recent ones. */
+static uint32_t build_negation(struct emitter *e, const struct expr *operand)
+{
+    uint32_t first = e->predicates.count, root = build_predicate(e, operand);
+    for (uint32_t i = first; i < e->predicates.count; i++)
+        e->predicates.items[i].kind = negations[e->predicates.items[i].kind];
+    return root;
+}
+
 static uint32_t build_predicate(struct emitter *e, const struct expr *expr)
 {
     switch (expr->kind) {
@@ -563,7 +533,7 @@ static uint32_t build_predicate(struct emitter *e, const struct expr *expr)
     case EXPR_IS_NULL:
         return build_leaf(e, expr->opcode == OP_IS_NULL ? PREDICATE_IS_NULL : PREDICATE_IS_NOT_NULL,
                           expr->operands.items[0], NULL);
-    case EXPR_UNARY: return expr->opcode == OP_NOT ? build_logical_predicate(e, expr, PREDICATE_NOT) : PROGRAM_NONE;
+    case EXPR_UNARY: return expr->opcode == OP_NOT ? build_negation(e, expr->operands.items[0]) : PROGRAM_NONE;
     case EXPR_CHAIN:
         if (expr->links.items[0].opcode == OP_AND) return build_logical_predicate(e, expr, PREDICATE_AND);
         return expr->links.items[0].opcode == OP_OR ? build_logical_predicate(e, expr, PREDICATE_OR)
@@ -595,24 +565,52 @@ static void emit_return(struct emitter *e, const struct expr *expr)
     emit_op(e, OP_RETURN, 0, 0, -1);
 }
 
-/* If `is_tail` is set, each branch returns the value of its last statement. */
+/* True if the statement assigns a variable or jumps. Other statements cannot affect the rest of the function. */
+static bool affects_result(const struct stmt *stmt)
+{
+    bool is_affecting = stmt->kind == STMT_ASSIGN || stmt->kind == STMT_RETURN || stmt->kind == STMT_BREAK ||
+                        stmt->kind == STMT_CONTINUE;
+    for (uint32_t i = 0; i < stmt->block.count; i++) is_affecting |= affects_result(stmt->block.items[i]);
+    for (uint32_t i = 0; i < stmt->branches.count; i++)
+        for (uint32_t k = 0; k < stmt->branches.items[i].block.count; k++)
+            is_affecting |= affects_result(stmt->branches.items[i].block.items[k]);
+    return is_affecting;
+}
+
+/* Emits a value on which a statement's control flow depends. The value is null unless it has one of the `types`. If
+ * `is_required`, the function then returns null. */
+static void emit_deciding(struct emitter *e, const struct expr *expr, uint32_t types, bool is_required)
+{
+    (types == ARG_BOOL ? emit_truth : emit_expr)(e, expr);
+    if (types != ARG_BOOL) emit_op(e, OP_REQUIRE, types, 0, 0);
+    if (!is_required) return;
+    uint32_t known = emit_op(e, OP_COALESCE, 0, 0, -1);
+    emit_op(e, OP_NULL, 0, 0, 1);
+    emit_op(e, OP_RETURN, 0, 0, 0);
+    emit_patch(e, known);
+}
+
+/* An unknown condition runs no branch. If `is_tail` is set, each branch returns the value of its last statement. */
 static void emit_if_stmt(struct emitter *e, const struct stmt *stmt, bool is_tail)
 {
-    uint32_t *ends = arena_alloc(&e->front->arena, stmt->branches.count * sizeof *ends);
-    bool has_else = false;
+    LIST_OF(uint32_t) ends = {0};
+    bool has_else = false, is_required = is_tail || affects_result(stmt);
     for (uint32_t i = 0; i < stmt->branches.count; i++) {
         const struct branch *branch = &stmt->branches.items[i];
         uint32_t otherwise = 0;
         has_else = branch->condition == NULL;
-        if (!has_else) {
-            emit_deciding(e, branch->condition, ARG_BOOL);
-            otherwise = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
+        if (!has_else) emit_deciding(e, branch->condition, ARG_BOOL, is_required);
+        if (!has_else && !is_required) {
+            uint32_t known = emit_op(e, OP_COALESCE, 0, 0, 0);
+            PUSH(e->front, &ends, emit_op(e, OP_JUMP, 0, 0, 0));
+            emit_patch(e, known);
         }
+        if (!has_else) otherwise = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
         emit_block(e, &branch->block, is_tail);
-        if (!is_tail) ends[i] = emit_op(e, OP_JUMP, 0, 0, 0);
+        if (!is_tail) PUSH(e->front, &ends, emit_op(e, OP_JUMP, 0, 0, 0));
         if (!has_else) emit_patch(e, otherwise);
     }
-    for (uint32_t i = 0; !is_tail && i < stmt->branches.count; i++) emit_patch(e, ends[i]);
+    for (uint32_t i = 0; i < ends.count; i++) emit_patch(e, ends.items[i]);
     if (is_tail && !has_else) emit_return(e, NULL);
 }
 
@@ -633,12 +631,13 @@ static void emit_loop_body(struct emitter *e, const struct stmt *stmt, uint32_t 
 
 static void emit_for(struct emitter *e, const struct stmt *stmt)
 {
+    bool is_required = affects_result(stmt);
     if (stmt->expr->kind == EXPR_RANGE) {
-        emit_deciding(e, stmt->expr->operands.items[0], ARG_INT);
-        emit_deciding(e, stmt->expr->operands.items[1], ARG_INT);
+        emit_deciding(e, stmt->expr->operands.items[0], ARG_INT, is_required);
+        emit_deciding(e, stmt->expr->operands.items[1], ARG_INT, is_required);
         emit_op(e, OP_FOR_RANGE, stmt->expr->is_inclusive, stmt->loop_slot, -2);
     } else {
-        emit_deciding(e, stmt->expr, ARG_INT | ARG_ARRAY | ARG_MAP);
+        emit_deciding(e, stmt->expr, ARG_INT | ARG_ARRAY | ARG_MAP, is_required);
         emit_op(e, OP_FOR, 0, stmt->loop_slot, -1);
     }
     struct loop loop = {.next = emit_here(e)};
@@ -655,7 +654,7 @@ static void emit_while(struct emitter *e, const struct stmt *stmt)
     emit_op(e, OP_WHILE, 0, stmt->loop_slot, 0);
     struct loop loop = {.next = emit_here(e)};
     PUSH(e->front, &e->loops, loop);
-    emit_deciding(e, stmt->expr, ARG_BOOL);
+    emit_deciding(e, stmt->expr, ARG_BOOL, affects_result(stmt));
     uint32_t exit = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
     uint32_t limit = emit_here(e);
     emit_op(e, OP_WHILE_NEXT, 0, stmt->loop_slot, 0);
@@ -767,27 +766,6 @@ void emit_functions(struct emitter *e)
     e->program->functions_count = count;
 }
 
-void emit_three_valued_functions(struct emitter *e)
-{
-    uint32_t count = e->ast->functions.count;
-    if (!e->has_three_valued_call) return;
-    struct program_function *functions = arena_alloc(&e->program->arena, 2 * count * sizeof *functions);
-    e->is_three_valued = true;
-    for (uint32_t i = 0; i < count; i++) {
-        const struct fn_decl *function = e->ast->functions.items[i];
-        functions[i] = functions[count + i] = e->program->functions[i];
-        if (function->has_emit) continue; /* Only .process can call it. */
-        e->reads = &e->function_reads[i];
-        emit_begin(e);
-        emit_block(e, &function->block, true);
-        functions[count + i].code = emit_end(e);
-    }
-    e->is_three_valued = false;
-    e->reads = NULL;
-    e->program->functions = functions;
-    e->program->functions_count = 2 * count;
-}
-
 void emit_global_initializers(struct emitter *e)
 {
     uint32_t count = e->ast->globals.count;
@@ -803,7 +781,7 @@ void emit_global_initializers(struct emitter *e)
             .file = front_file(e->front, global->value->at),
             .line = global->value->at.line,
             .column = global->value->at.column,
-            .is_null_literal = global->value->kind == EXPR_LITERAL && global->value->literal.kind == CONSTANT_NULL,
+            .is_null_literal = expr_is_null_literal(global->value),
         };
         loads[i].subexprs = emit_copy(e, e->subexprs.items, e->subexprs.count, sizeof *e->subexprs.items);
         loads[i].subexprs_count = e->subexprs.count;

@@ -269,7 +269,7 @@ static bool as_comparison(struct emitter *e, const struct expr *expr, struct pro
     if (step_expr_reads_step(own, TEXT("")) || step_expr_reads_event(e->ast, captured) ||
         !emit_comparison_kind(expr->links.items[0].opcode, is_mirrored, &out->kind))
         return false;
-    /* Only bytecode converts a value that is tested for equality with a constant. */
+    /* Only bytecode knows that an operand of an equality is a constant. */
     if ((out->kind == PREDICATE_EQUAL || out->kind == PREDICATE_NOT_EQUAL) && expr_is_constant(own)) return false;
     const struct text *member = captured_member(captured);
     out->event_value = emit_argument(e, own);

@@ -31,13 +31,7 @@ static struct program_aggregate aggregate_of(struct emitter *e, struct program_w
         .kind = (enum aggregate)call->index, .id = call->id, .argument = PROGRAM_NONE, .result_argument = PROGRAM_NONE};
     struct expr *const *args = call->operands.items;
     uint32_t value = aggregate_has(aggregate.kind, AGG_CONSTANT_FIRST) ? 1 : 0; /* The position of the value. */
-    if (aggregate.kind == AGGREGATE_DURATION_WHERE && emit_path_of(e, args[0]) == PROGRAM_NONE) {
-        arguments[window->arguments_count] =
-            (struct program_argument){.id = args[0]->id, .code = emit_three_valued(e, args[0]), .path = PROGRAM_NONE};
-        aggregate.argument = window->arguments_count++;
-    } else if (call->operands.count > value) {
-        aggregate.argument = add_argument(e, window, arguments, args[value]);
-    }
+    if (call->operands.count > value) aggregate.argument = add_argument(e, window, arguments, args[value]);
     if (call->operands.count == 3) aggregate.result_argument = add_argument(e, window, arguments, args[2]);
     if (aggregate_has(aggregate.kind, AGG_CONSTANT_FIRST | AGG_CONSTANT_SECOND))
         aggregate.number = number_of(&args[1 - value]->literal);
@@ -135,14 +129,17 @@ struct prev_values {
     LIST_OF(struct program_prev_value) histories;
 };
 
-static uint32_t find_value(struct emitter *e, struct prev_values *prev_values, struct expr *value, bool keeps_nulls)
+static uint32_t find_value(struct emitter *e, struct prev_values *prev_values, struct expr *value,
+                           struct program_prev_value history)
 {
-    for (uint32_t i = 0; i < prev_values->values.count && i < DEDUP_SEARCH_MAX; i++)
-        if (prev_values->histories.items[i].keeps_nulls == keeps_nulls &&
+    for (uint32_t i = 0; i < prev_values->values.count && i < DEDUP_SEARCH_MAX; i++) {
+        const struct program_prev_value *other = &prev_values->histories.items[i];
+        if (other->is_item == history.is_item && other->prefers_numbers == history.prefers_numbers &&
             expr_equal(prev_values->values.items[i], value))
             return i;
+    }
     PUSH(e->front, &prev_values->values, value);
-    PUSH(e->front, &prev_values->histories, (struct program_prev_value){.keeps_nulls = keeps_nulls});
+    PUSH(e->front, &prev_values->histories, history);
     return prev_values->values.count - 1;
 }
 
@@ -169,7 +166,9 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
     for (uint32_t i = 0; i < calls.count; i++) {
         struct expr *of = calls.items[i]->operands.items[0];
         bool is_item = of->kind == EXPR_NAME && of->resolved == RESOLVED_ITEM;
-        uint32_t value = find_value(e, &prev_values, is_item ? op->args.items[of->index].value : of, is_item);
+        struct program_prev_value history = {.is_item = is_item, .prefers_numbers = calls.items[i]->is_numeric};
+        uint32_t value = find_value(e, &prev_values, is_item ? op->args.items[of->index].value : of, history);
+        prev_values.histories.items[value].keeps_nulls |= of->has_null_branch;
         uint32_t back =
             calls.items[i]->operands.count == 1 ? 1 : (uint32_t)calls.items[i]->operands.items[1]->literal.integer;
         is_recursive |= is_item;
@@ -177,10 +176,8 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
         if (prev_values.histories.items[value].events < back) prev_values.histories.items[value].events = back;
         calls.items[i]->index = i;
     }
-    e->is_three_valued = op_is(op, OP_ID_ALARM);
     for (uint32_t i = 0; i < prev_values.values.count; i++)
         prev_values.histories.items[i].value = emit_argument(e, prev_values.values.items[i]);
-    e->is_three_valued = false;
     for (uint32_t i = 0; i < calls.count; i++) {
         const struct expr *of = calls.items[i]->operands.items[0];
         if (of->kind == EXPR_NAME && of->resolved == RESOLVED_ITEM)
@@ -188,7 +185,6 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
     }
     struct program_prev *prev = arena_zalloc(&e->program->arena, sizeof *prev);
     *prev = (struct program_prev){.refs = refs,
-                                  .prefers_numbers = op_is(op, OP_ID_ALARM),
                                   .is_recursive = is_recursive,
                                   .refs_count = calls.count,
                                   .values_count = prev_values.values.count,
@@ -444,11 +440,11 @@ static struct program_operator emit_alarm(struct emitter *e, const struct stream
                                    .predicate = PROGRAM_NONE,
                                    .path = PROGRAM_NONE,
                                    .type = emit_text(e, stream->name.text),
-                                   .code = emit_three_valued(e, decl->when)};
+                                   .code = emit_truth_code(e, decl->when)};
     struct program_key_field *fields = emit_copy(e, decl->key_fields.items, decl->key_fields.count, sizeof *fields);
     for (uint32_t i = 0; i < decl->key_fields.count; i++) fields[i].path = emit_text(e, fields[i].path);
     struct program_alarm alarm = decl->settings;
-    alarm.clear = emit_three_valued(e, decl->clear);
+    alarm.clear = emit_truth_code(e, decl->clear);
     alarm.has_expect = decl->expect != NULL;
     alarm.key_fields = fields;
     alarm.key_fields_count = decl->key_fields.count;

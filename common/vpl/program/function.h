@@ -44,7 +44,6 @@ enum builtin_flag {
     FN_KEY = 1 << 8, /* A call can be a partition key. */
     FN_HISTORY = 1 << 9, /* Reads earlier events, so it needs state. */
     FN_EFFECT = 1 << 10, /* Has a side effect. */
-    FN_HIDES_NULL = 1 << 15, /* Turns a null argument into a string, except in three-valued logic. */
     FN_READS_INPUT = FN_CLOCK | FN_EVENT | FN_METADATA,
 };
 

@@ -47,8 +47,12 @@ enum operand_kind {
     OPERAND_LOOP_JUMP /* a: absolute index into instructions, b: first of 3 local slots */
 };
 
-/* The operands of ==, != or `in` that do not depend on the event. The other operand is converted to their type. */
-enum constant_operand { CONSTANT_OPERAND_LEFT = 1, CONSTANT_OPERAND_RIGHT = 2 };
+/* Describes the operands of ==, != or `in` that do not depend on the event. */
+enum constant_operand {
+    CONSTANT_OPERAND_LEFT = 1,
+    CONSTANT_OPERAND_RIGHT = 2,
+    CONSTANT_OPERAND_NULL = 4, /* An operand is the literal `null`, so the comparison is a null test. */
+};
 
 enum program_truth { PROGRAM_FALSE, PROGRAM_TRUE, PROGRAM_UNKNOWN };
 
@@ -114,11 +118,11 @@ struct program_reads {
 
 /* Simple conditions are also compiled to a predicate tree, which is equivalent to their bytecode but runs without the
  * VM. A condition qualifies if it only compares paths with constants or globals, combined with `and`, `or` and
- * `not`. */
+ * `not`. The compiler moves each `not` into the leaves, so the tree need not distinguish false from unknown. */
 enum predicate_kind {
     PREDICATE_AND, /* True if all children are true. Evaluated left to right. */
     PREDICATE_OR, /* True if any child is true. Evaluated left to right. */
-    PREDICATE_NOT, /* Negates its only child. */
+    PREDICATE_FALSE, /* The value at the path is false as a condition. */
     PREDICATE_TRUE, /* The value at the path is true as a condition. */
     PREDICATE_EQUAL, /* Comparisons always have the path as their left operand. */
     PREDICATE_NOT_EQUAL,
@@ -325,7 +329,9 @@ static inline bool program_window_has_bounds(const struct program_window *window
 /* ---- prev() and .changed ---- */
 struct program_prev_value {
     struct program_argument value; /* Evaluated for each event. */
-    bool keeps_nulls; /* True for the result of an item. Other null values are skipped. */
+    bool is_item; /* The value is the result of an item. */
+    bool keeps_nulls; /* Null is stored instead of skipped. Only a stored program with error E110 does this. */
+    bool prefers_numbers; /* A value that is not a number is skipped if the previous value is one. */
     uint32_t events; /* Number of past values stored per partition. */
 };
 struct program_prev_ref {
@@ -337,7 +343,6 @@ struct program_prev_ref {
 struct program_prev {
     const struct program_prev_ref *refs;
     uint32_t refs_count;
-    bool prefers_numbers; /* A value that is not a number is skipped if the previous value is one. */
     bool is_recursive; /* A stored value depends on earlier stored values, as in a running total. */
     const struct program_prev_value *values;
     uint32_t values_count;
@@ -544,7 +549,7 @@ struct program_key_field { /* A field that an output without a stored event take
     struct text path; /* Such as "id" or "ids.dev". */
     uint32_t component; /* The index in a composite key, or PROGRAM_NONE for the whole key. */
 };
-/* The operator's `code` is `when`, and its `items` are the labels. Both conditions use three-valued logic. */
+/* The operator's `code` is `when`, and its `items` are the labels. Both conditions yield truth values. */
 struct program_alarm {
     enum program_alarm_form form;
     int64_t raise_ms; /* `for` or `absent`. */
@@ -798,7 +803,6 @@ struct program {
     uint32_t globals_count;
     const struct program_initializer *initializers;
     uint32_t initializers_count;
-    /* The declared functions. If the program uses three-valued logic, copies that use it follow in the same order. */
     const struct program_function *functions;
     uint32_t functions_count;
     /* The `emit` statements in functions. Their items have no code, because the values come from the stack. */

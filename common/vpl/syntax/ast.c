@@ -96,6 +96,19 @@ bool expr_is_constant(struct expr *expr)
     return !has_variable;
 }
 
+bool expr_is_condition(const struct expr *expr)
+{
+    if (expr->kind == EXPR_IS_NULL || (expr->kind == EXPR_UNARY && expr->opcode == OP_NOT)) return true;
+    if (expr->kind != EXPR_CHAIN) return false;
+    enum opcode opcode = expr->links.items[0].opcode;
+    return opcode == OP_AND || opcode == OP_OR || (opcode >= OP_EQUAL && opcode <= OP_NOT_IN);
+}
+
+bool expr_is_null_literal(const struct expr *expr)
+{
+    return expr->kind == EXPR_LITERAL && expr->literal.kind == CONSTANT_NULL;
+}
+
 bool expr_reads_metadata(const struct expr *expr)
 {
     return expr->kind == EXPR_CALL && builtin_has(expr->builtin, FN_METADATA);

@@ -130,6 +130,8 @@ struct expr {
     /* True for a call of an aggregate or prev(), whose result the operator supplies. The checker stores the enum
      * aggregate in `index`. The emitter replaces it with the operand of OP_GIVEN. */
     bool is_given;
+    bool is_numeric; /* For prev() and latest(), true if the result is used in arithmetic or ordering. */
+    bool has_null_branch; /* For RESOLVED_ITEM, true if the item reads its own result and has a `null` branch. */
     uint64_t id; /* Identifies the value across program versions. See lineage.h. */
 };
 
@@ -139,6 +141,8 @@ bool expr_reads_metadata(
     const struct expr *expr); /* True for a call that reads a header, the key or the retain flag. */
 /* True if a checked expression consists of literals, globals, operators and built-in functions that read no input. */
 bool expr_is_constant(struct expr *expr);
+bool expr_is_condition(const struct expr *expr); /* True for a comparison, a null test, `and`, `or` and `not`. */
+bool expr_is_null_literal(const struct expr *expr);
 /* Compares two expressions structurally, ignoring positions. */
 bool expr_equal(const struct expr *a, const struct expr *b);
 /* Visits `expr` and its subexpressions in pre-order. The children of a node are skipped if `visit` returns false.
