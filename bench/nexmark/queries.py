@@ -101,7 +101,7 @@ QUERIES = {
         "hot items",
         """
     stream Counts = Bids.partition_by(auction).window(10s, sliding: 2s).aggregate(auction, num: count())
-    stream Most = Counts.window(2s).aggregate(num: max(num))
+    stream Most = Counts.partition_by().window(2s).aggregate(num: max(num))
     stream Out = join(all Counts, Most).on(num).window(1s).emit(auction: Counts.auction, num: Counts.num)""",
         """
     SELECT auction, count(*) AS num FROM (SELECT auction, dateTime // 2000 - hop AS slide FROM bids, range(5) r(hop))

@@ -158,11 +158,12 @@ static struct walk *begin_trial(struct walk *walk, struct pipeline *p)
 
 static bool has_several_keys(const struct pipeline *p, const struct stage *stage)
 {
-    for (const struct program_operator *op = p->program->streams[stage->stream].operators; op < stage->op; op++)
-        if (op->kind == OPERATOR_PARTITION_BY || (op->kind == OPERATOR_MATCH && op->code.count > 0) ||
-            (op->kind == OPERATOR_WINDOW && op->window->group.code.count > 0))
-            return true;
-    return !is_keyed_by_partition(stage->op);
+    bool has_key = false;
+    for (const struct program_operator *op = p->program->streams[stage->stream].operators; op < stage->op; op++) {
+        if (op->kind == OPERATOR_PARTITION_BY || op->kind == OPERATOR_MATCH) has_key = op->code.count > 0;
+        has_key |= op->kind == OPERATOR_WINDOW && op->window->group.code.count > 0;
+    }
+    return has_key || !is_keyed_by_partition(stage->op);
 }
 /* Records that the stage misses input up to `lost_ms`, for one key or, if `key` is NULL, for all keys. Returns the time
  * until which its results are affected. */

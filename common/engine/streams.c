@@ -736,7 +736,9 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_LOG: run_log(p, event, &op->log); break;
         case OPERATOR_TAP: rule_metrics_update(p, op, event); break;
         case OPERATOR_PARTITION_BY:
-            p->current.key = key_of(&p->vm.work, &stages[i].key, stage_read(p, event, &op->code, op->path));
+            p->current.key = UNLIKELY(op->code.count == 0)
+                                 ? (struct key){0}
+                                 : key_of(&p->vm.work, &stages[i].key, stage_read(p, event, &op->code, op->path));
             if (!stage_passes_event(p, &stages[i])) return;
             break;
         case OPERATOR_WINDOW:

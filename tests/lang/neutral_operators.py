@@ -6,6 +6,9 @@
 Each neutral operator is inserted at each position of each rule, with arrival time and with event time. The outputs must
 equal those of the original rule, including their times and their order. Every supported operator in
 common/vpl/syntax/operator_names.def must be listed in NEUTRAL or in NEVER_NEUTRAL.
+
+The rules and generated programs are also cut into two streams at every operator. A cut must keep the results, apart from
+the names of the streams, or fail to compile. If it fails, the corrected line in the error must compile.
 """
 import argparse
 import collections
@@ -16,6 +19,8 @@ import re
 import subprocess
 import sys
 import tempfile
+
+import random_programs
 
 OPERATOR_TABLE = pathlib.Path(__file__).resolve().parents[2] / "common/vpl/syntax/operator_names.def"
 TIMEOUT_S = 600  # Only guards against hangs.
@@ -34,33 +39,33 @@ COUNT = ".aggregate(id: last(id), v: count())"
 BERLIN = 'zone: "Europe/Berlin"'
 RULES = {
     "filter": "S = R .where(v > 3) .emit(id, dev: topic(1), v)",
-    "rollup": f"{HOURS}Half = Hour .partition_by(dev) .window(12h){SUM}\nS = Half .window(1d){TOTAL}",
+    "rollup": f"{HOURS}Half = Hour .partition_by(dev) .window(12h){SUM}\nS = Half .partition_by() .window(1d){TOTAL}",
     "zones": f"{HOURS}Day = Hour .partition_by(dev) .window(1d, {BERLIN}){SUM}\n"
     f"S = Day .partition_by(dev) .window(months: 1, {BERLIN}).aggregate(dev, v: collect(v))",
-    "sliding": f"Slide = R .partition_by(dev) .window(2h, sliding: 1h){SUM}\nS = Slide .window(6h, sliding: 3h){TOTAL}",
-    "empty windows": f"Hour = R .partition_by(dev) .window(1h, keep: 3h){SUM}\nS = Hour .window(6h){TOTAL}",
-    "groups": f"Hour = R .window(1h).partition_by(dev){SUM}\nS = Hour .window(4h, align: 1h){TOTAL}",
-    "released events": f"Held = R .partition_by(dev) .window(2h)\nS = Held .window(4h){TOTAL}",
+    "sliding": f"Slide = R .partition_by(dev) .window(2h, sliding: 1h){SUM}\nS = Slide .partition_by() .window(6h, sliding: 3h){TOTAL}",
+    "empty windows": f"Hour = R .partition_by(dev) .window(1h, keep: 3h){SUM}\nS = Hour .partition_by() .window(6h){TOTAL}",
+    "groups": f"Hour = R .window(1h).partition_by(dev){SUM}\nS = Hour .partition_by() .window(4h, align: 1h){TOTAL}",
+    "released events": f"Held = R .partition_by(dev) .window(2h)\nS = Held .partition_by() .window(4h){TOTAL}",
     "time-weighted": f"{HOURS}S = Hour .partition_by(dev) .window(6h).aggregate(dev, v: time_avg(v))",
-    "sessions": f"Visit = R .partition_by(dev) .window(session: 1h){SUM}\nS = Visit .window(6h){TOTAL}",
-    "counts": f"{HOURS}Three = Hour .partition_by(dev) .window(3){SUM}\nS = Three .window(6h){TOTAL}",
-    "trailing": f"{HOURS}Recent = Hour .partition_by(dev) .window(last: 3h){SUM}\nS = Recent .window(6h){TOTAL}",
+    "sessions": f"Visit = R .partition_by(dev) .window(session: 1h){SUM}\nS = Visit .partition_by() .window(6h){TOTAL}",
+    "counts": f"{HOURS}Three = Hour .partition_by(dev) .window(3){SUM}\nS = Three .partition_by() .window(6h){TOTAL}",
+    "trailing": f"{HOURS}Recent = Hour .partition_by(dev) .window(last: 3h){SUM}\nS = Recent .partition_by() .window(6h){TOTAL}",
     "running": f"Run = R .partition_by(dev) .window(while: v > 4){SUM}\nS = Run .partition_by(dev) {SUM}",
     "changes": "S = R .partition_by(dev) .emit(id, dev, v: v - prev(v)) .changed(v > 0) .throttle(2h) .debounce(1h)",
     "topics": "Hour = R .partition_by(topic(1)) .window(1h).aggregate(id: max(id))\n"
     "S = Hour .partition_by(topic(1)) .window(6h).aggregate(dev: topic(1), v: count())",
-    "merge": f"{HOURS}Both = merge(Hour, P) .where(v > 1)\nS = Both .window(3h){TOTAL}",
-    "lookup": f"{HOURS}S = P .lookup(Hour, dev).emit(id, dev, v: Hour.v) .window(3h){TOTAL}",
+    "merge": f"{HOURS}Both = merge(Hour, P) .where(v > 1)\nS = Both .partition_by() .window(3h){TOTAL}",
+    "lookup": f"{HOURS}S = P .lookup(Hour, dev).emit(id, dev, v: Hour.v) .partition_by() .window(3h){TOTAL}",
     "join": f"S = join(stream a = R, stream b = P).on(dev).window(2h) .where(a.v > 1) {PAIR}",
-    "outer join": f"J = join(stream a = R, stream b = P?).on(dev).window(1h) {PAIR}\nS = J .window(6h){COUNT}",
+    "outer join": f"J = join(stream a = R, stream b = P?).on(dev).window(1h) {PAIR}\nS = J .partition_by() .window(6h){COUNT}",
     "window join": f"{HOURS}Other = P .partition_by(dev) .window(1h){SUM}\n"
-    f"J = join(stream a = Hour, stream b = Other?).on(dev) {PAIR}\nS = J .window(6h){COUNT}",
+    f"J = join(stream a = Hour, stream b = Other?).on(dev) {PAIR}\nS = J .partition_by() .window(6h){COUNT}",
     "sequence": f"S = R as a -> P where dev == a.dev as b -> R where dev == a.dev as c.within(4h) {PAIR}",
     "repetition": "S = P as a -> R+ as b -> P as c.partition_by(dev).within(9h) .emit(dev, id: a.id, v: len(b))",
-    "absence": f"Lost = R as a -> not P.partition_by(dev).within(2h) {PAIR}\nS = Lost .window(6h){COUNT}",
+    "absence": f"Lost = R as a -> not P.partition_by(dev).within(2h) {PAIR}\nS = Lost .partition_by() .window(6h){COUNT}",
     "window sequence": f"{HOURS}Rise = Hour as a -> Hour where v > a.v as b.partition_by(dev).within(2h) {PAIR}\n"
-    f"S = Rise .window(6h){COUNT}",
-    "timer": f"Tick = timer(1h) .emit(id: now(), v: 1)\nBoth = merge(Tick, R) .where(v > 0)\nS = Both .window(3h){COUNT}",
+    f"S = Rise .partition_by() .window(6h){COUNT}",
+    "timer": f"Tick = timer(1h) .emit(id: now(), v: 1)\nBoth = merge(Tick, R) .where(v > 0)\nS = Both .partition_by() .window(3h){COUNT}",
 }
 
 # ---- Neutral operators ----
@@ -69,7 +74,7 @@ Neutral = collections.namedtuple("Neutral", "text declares applies", defaults=("
 Place = collections.namedtuple("Place", "rule clock before key")  # `before` is the stream up to this position.
 UNIQUE = "[id, dev, event_time(), a.id, b.id, c.id]"
 ROWS = 'stream Rows = Row.from(mq, topic: "rows/+")'
-SPLIT = "\nstream REST = HEAD KEY"  # Continues the chain in a new stream, which has no partition key.
+SPLIT = "\nstream REST = HEAD KEY"  # Continues the chain in a new stream.
 
 
 def is_in_order(place):
@@ -88,7 +93,7 @@ def allows_element_times(place):
 
 
 NEUTRAL = {
-    "where": [Neutral(".where(id == id or true)"), Neutral(".where(prev(id) == 0 or true)", applies=is_in_order)],
+    "where": [Neutral(".where(id == id or true)"), Neutral(" KEY.where(prev(id) == 0 or true)", applies=is_in_order)],
     "filter": [Neutral(".filter(true)")],
     "having": [Neutral(".having(true)")],
     "select": [Neutral(".select(*)")],
@@ -100,10 +105,10 @@ NEUTRAL = {
     "context": [Neutral(".context(other)")],
     "partition_by": [Neutral(".partition_by(id) KEY", applies=lambda place: place.key)],
     "window": [Neutral(".window(1)" + SPLIT, applies=lambda place: is_in_order(place) and place.rule == "filter")],
-    "distinct": [Neutral(f".distinct({UNIQUE})")],
-    "limit": [Neutral(".limit(1000000000)")],
+    "distinct": [Neutral(f" KEY.distinct({UNIQUE})")],
+    "limit": [Neutral(" KEY.limit(1000000000)")],
     "first": [Neutral(f".emit().partition_by({UNIQUE}).first()" + SPLIT)],
-    "changed": [Neutral(f".changed({UNIQUE})", applies=is_in_order)],
+    "changed": [Neutral(f" KEY.changed({UNIQUE})", applies=is_in_order)],
     "lookup": [
         Neutral(".lookup(File, dev)", 'table File = csv("rows.csv")'),
         Neutral(".lookup(File, dev).emit(*, row: File.site).emit(*, row: null)", 'table File = json("rows.json")'),
@@ -171,10 +176,11 @@ def variants_of(rule, clock):
     for index, (name, chain) in enumerate(streams):
         for position in range(1, len(chain) + 1):
             before, after = " ".join(chain[:position]), "".join(chain[position:])
-            key = "".join(re.findall(r"\.partition_by\((?:\w+|topic\(1\))\)", before)[-1:])
+            key = "".join(re.findall(r"\.partition_by\((?:\w*|topic\(1\))\)", before)[-1:])
             for operator, neutrals in NEUTRAL.items():
                 for neutral in (n for n in neutrals if n.applies(Place(rule, clock, before, key))):
-                    text = neutral.text.replace(" KEY", key).replace("REST", name).replace("HEAD", "Head")
+                    text = neutral.text.replace(" KEY", key or ".partition_by()")
+                    text = text.replace("REST", name).replace("HEAD", "Head")
                     changed = f"stream {'Head' if 'HEAD' in neutral.text else name} = {before}{text}{after}"
                     yield operator, "\n".join([neutral.declares, *plain[:index], changed, *plain[index + 1 :]])
 
@@ -214,10 +220,83 @@ def check_rule(perun, folder, rule, clock):
             yield operator, actual == expected
 
 
+# ---- Cuts ----
+GENERATED_PROGRAMS = 60
+CUT_RULES = [  # These have operators that the other programs lack.
+    "S = R.partition_by(dev).window(2h).aggregate(v: avg(v)).where(v != 3).alarm(when: v > 4, for: 1h).throttle(3h)",
+    "S = R.partition_by([dev, v > 4]).delay(1h).emit(*, w: v).alarm(absent: 3h).where(active).limit(2)",
+    "S = R.partition_by(topic(1)).unnest([{w: 1}]).window(3).aggregate(v: sum(w + v)).partition_by().changed(v > 12)",
+]
+ARGUMENTS = r'\((?:[^()"]|"[^"]*"|%s)*\)'
+OPERATOR = re.compile(r"\.(\w+)" + ARGUMENTS % (ARGUMENTS % (ARGUMENTS % (ARGUMENTS % (ARGUMENTS % "$^")))))
+SOURCE_OPERATORS = {"from", "allowed_lateness", "on", "within", "not", "strict", "once"}
+
+
+def cuts_of(program):
+    """Yields the program with one stream cut before one operator, for all operators that are not part of a source."""
+    lines = program.splitlines()
+    for index, line in enumerate(lines):
+        name, _, chain = line.removeprefix("stream ").partition(" = ")
+        own = {"window"} if chain.startswith("join(") else {"partition_by"} if re.search(r" as a\b", chain) else set()
+        operators = list(OPERATOR.finditer(chain)) if line.startswith("stream ") else []
+        if (table := re.search(r"\.lookup\((\w)\b", chain)) and chain[0] in table[1] + "SE":
+            continue  # The event is also a row of the table, so the result depends on the order of the streams.
+        source_end = max((o.end() for o in operators if o[1] in SOURCE_OPERATORS | own), default=0)
+        for at in (o.start() for o in operators if o.start() >= source_end):
+            cut = [f"stream Head = {chain[:at]}", f"stream {name} = Head{chain[at:]}"]
+            yield name, "\n".join([*lines[:index], *cut, *lines[index + 1 :]]) + "\n"
+
+
+def corrected(program, error):
+    """Applies the hint of the first error."""
+    number, hint, line = re.search(r":(\d+):\d+: error E11[56]: (.*)write `(.*?)`[ ,)]", error).groups()
+    lines = program.splitlines()
+    lines[int(number) - 1] = line
+    if moved := re.search(r"remove the window from line (\d+)", hint):
+        at = int(moved[1]) - 1
+        lines[at] = OPERATOR.sub(lambda o: o[0] * (o[1] != "window"), lines[at])
+    return "\n".join(lines) + "\n"
+
+
+def check_cuts(perun, program, events):
+    """Yields what happened to each cut of the program, and whether that is correct."""
+
+    def run(text):
+        return random_programs.run(perun, text, events, "run-out", ("--start", START))
+
+    expected = run(program)
+    if expected.startswith("exit code"):
+        sys.exit(f"FAILED\n{program}\n{expected}")
+    for name, cut in cuts_of(program):
+        actual, outcome = run(cut), "cut"
+        is_correct = actual.replace('"Head"', f'"{name}"') == expected
+        if actual.startswith("exit code 1\n"):
+            outcome, is_correct = "refused cut", " error E" in actual
+            if set(re.findall(r" error (E\d+)", actual)) <= {"E115", "E116"}:
+                for _ in range(4):  # A correction can pass the key on to a further stream.
+                    if re.search(r" error E11[56]", actual):
+                        actual = run(cut := corrected(cut, actual))
+                outcome, is_correct = "corrected cut", not actual.startswith("exit code")
+        if not is_correct:
+            print(f"FAILED {outcome}\n{cut}  expected\n{expected[:600]}\n  actual\n{actual[:600]}")
+        yield outcome, is_correct
+
+
+def check_all_cuts(perun, events, seed):
+    sources = 'connector mq = mqtt(host: "h")\nstream R = Reading.from(mq, topic: "r/+")\n'
+    for rule in [*RULES.values(), *CUT_RULES]:
+        program = sources + 'stream P = Pulse.from(mq, topic: "p/+")\n' + re.sub(r"(?m)^", "stream ", rule) + "\n"
+        yield from check_cuts(perun, program, events)
+    kinds = [name[5:] for name in dir(random_programs.Generator) if name.startswith("make_")]
+    for number in range(GENERATED_PROGRAMS):
+        generator = random_programs.Generator(seed * GENERATED_PROGRAMS + number, kinds + ["window", "recall"] * 2)
+        yield from check_cuts(perun, generator.program(), generator.events(40))
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("perun")
-    parser.add_argument("--only", choices=RULES)
+    parser.add_argument("--only", choices=[*RULES, "cuts"])
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
     supported = set(re.findall(r'^X\(\w+, "(\w+)", \w+, true', OPERATOR_TABLE.read_text(), re.MULTILINE))
@@ -230,9 +309,12 @@ def main():
         (folder / "rows.json").write_text('[{"dev":"x","site":1}]')
         for clock in CLOCKS:
             write_events(folder / f"{clock}.evt", options.seed, clock == "disordered")
-            for rule in [options.only] if options.only else RULES:
+            for rule in (rule for rule in RULES if options.only in (None, rule)):
                 outcomes += check_rule(options.perun, folder, rule, clock)
-    if not options.only and (unused := set(NEUTRAL) - {operator for operator, _ in outcomes}):
+        if options.only in (None, "cuts"):
+            events = (folder / "arrival time.evt").read_text().splitlines()
+            outcomes += check_all_cuts(options.perun, events, options.seed)
+    if not options.only and (unused := {*NEUTRAL, "cut", "corrected cut"} - {operator for operator, _ in outcomes}):
         sys.exit(f"FAILED these operators apply nowhere: {sorted(unused)}")
     failed = sum(not is_equal for _, is_equal in outcomes)
     print(f"{len(outcomes) - failed} passed, {failed} failed")

@@ -38,6 +38,7 @@ class Generator:
         self.random = random.Random(seed)
         self.only = only
         self.has_sources = False
+        self.reads_window = False  # The current stream may read the events of a window.
         self.lateness_ms = None
         self.delay_ms_max = 15000
 
@@ -118,7 +119,7 @@ class Generator:
         )
 
     def windowed(self, has_key=False):
-        if self.random.random() < 0.15:
+        if self.random.random() < 0.15 and not self.reads_window:
             return self.aggregate(False)
         if self.random.random() < 0.2:
             size = self.pick("1", "2", "7", "1ms", "1s", "5s", "1m")
@@ -165,6 +166,8 @@ class Generator:
             if kind not in ("window", "recall", "lookup") and self.lateness_ms is not None:
                 self.delay_ms_max = self.lateness_ms
             source = self.pick(*TYPES[:2] * 2, "EachA", *["S%d" % j for j in range(i)])
+            self.reads_window = source[0] == "S" and any(".window" in s and ".aggregate" not in s for s in streams)
+            source += ".partition_by()" * (source not in TYPES)
             streams.append("stream S%d = %s" % (i, getattr(self, "make_" + kind)(source)))
         # Declare each derived stream at a random position, before or after its readers.
         for name, definition in DERIVED_STREAMS.items():
@@ -203,7 +206,7 @@ class Generator:
         return (
             source
             + "".join(
-                self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.3) + self.random.choice(steps)
+                self.maybe(".partition_by(%s)" % self.pick("k", "s", ""), 0.4) + self.random.choice(steps)
                 for _ in range(self.random.randrange(1, 4))
             )
             + self.maybe(self.windowed(), 0.3)
@@ -232,7 +235,7 @@ class Generator:
             ".emit(k, s, w, d: %s.w - %s.w)" % tuple(names[:2]),
             ".select(a: %s, k)" % part,
             '.where(%s.s == "x")' % part,
-            ".debounce(3s).emit(w: %s.w, s)" % part,
+            ".partition_by().debounce(3s).emit(w: %s.w, s)" % part,
             ".partition_by(k)" + self.aggregate(False),
         )
 
@@ -312,7 +315,7 @@ class Generator:
                 steps.append("not %s%s" % (self.pick(*TYPES), self.correlation(names[: i + 1], loops, key)))
         negation = self.pick(*TYPES) + self.correlation(names, [], key)
         text = " -> ".join(steps) + self.maybe(self.pick(" .not(%s)", " -> not %s") % negation, 0.25 * (len(names) > 1))
-        text += " .within(%ds)" % self.pick(10, 30, 90) + self.maybe(".partition_by(s)", 0.2)
+        text += " .within(%ds)" % self.pick(10, 30, 90) + self.maybe(".partition_by(%s)" % self.pick("s", ""), 0.4)
         text += self.maybe(".strict()", 0.25) + self.maybe(".once()", 0.25)
         if loops:
             text += self.maybe(".where(sum(%s.w) > 40)" % self.pick(*loops), 0.2) + self.maybe(".debounce(1s)", 0.1)

@@ -200,14 +200,34 @@ def compare(script, kind, expected, found):
     return len(expected) + sum(expected_text != "" for _, expected_text in expected) - len(failures), failures
 
 
-def check_diagnostics(perun, script):
-    process = subprocess.run(
-        [perun, "check", "-o", "json", "--for", *script.use.split(), str(script.path)],
+def run_check(perun, script, source=None):
+    """Checks the script, or `source` in its place."""
+    path = script.path.name if source is None else "-"
+    return subprocess.run(
+        [pathlib.Path(perun).resolve(), "check", "-o", "json", "--for", *script.use.split(), path],
+        input=source,
+        cwd=script.path.parent,
         text=True,
         timeout=TIMEOUT_S,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
+        capture_output=True,
     )
+
+
+def check_corrected_line(perun, script, errors, error):
+    """The line in a hint must cause no other error. It must also end this one, unless the hint has a further step."""
+    steps, corrected = re.match(r"(.*?)write `([^`]*)`", error["hint"]).groups()
+    lines = script.path.read_text(encoding="utf-8").split("\n")
+    declaration = re.match(r"(stream|fn) \w+\W", corrected)
+    starts = (i for i, line in enumerate(lines) if declaration and line.startswith(declaration[0]))
+    lines[next(starts, error["line"] - 1)] = corrected
+    report = json.loads(run_check(perun, script, "\n".join(lines)).stdout)
+    allowed = {(e["code"], e["line"]) for e in errors if e is not error or ", and " in steps}
+    wrong = [d for d in report["diagnostics"] if d["severity"] == "error" and (d["code"], d["line"]) not in allowed]
+    return ["%s: the corrected line `%s` fails: %s" % (script.name, corrected, d["message"]) for d in wrong]
+
+
+def check_diagnostics(perun, script):
+    process = run_check(perun, script)
     try:
         report = json.loads(process.stdout)
     except ValueError:
@@ -216,6 +236,9 @@ def check_diagnostics(perun, script):
         severity: [d for d in report["diagnostics"] if d["severity"] == severity] for severity in ("error", "warning")
     }
     passed, failures = compare(script, "fails", script.fails, found["error"])
+    for error in found["error"]:
+        if error["code"] >= "E110" and "write `" in error["hint"]:
+            failures += check_corrected_line(perun, script, found["error"], error)
     if script.warns:
         more_passed, more_failures = compare(script, "warns", script.warns, found["warning"])
         passed, failures = passed + more_passed, failures + more_failures

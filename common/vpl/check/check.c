@@ -322,9 +322,10 @@ static void check_events(struct checker *c)
 /* ---- Entry point ---- */
 static void free_maps(struct checker *c)
 {
-    struct map *maps[] = {&c->connectors,        &c->events,         &c->types,          &c->functions,    &c->globals,
-                          &c->streams,           &c->patterns,       &c->stream_indexes, &c->event_shapes, &c->type_ids,
-                          &c->types_with_source, &c->reported_types, &c->tables};
+    struct map *maps[] = {
+        &c->connectors,        &c->events,         &c->types,          &c->functions,    &c->globals,
+        &c->streams,           &c->patterns,       &c->stream_indexes, &c->event_shapes, &c->type_ids,
+        &c->types_with_source, &c->reported_types, &c->tables,         &c->lookups,      &c->field_names};
     for (uint32_t i = 0; i < ARRAY_COUNT(maps); i++) map_free(maps[i]);
     for (struct shape *shape = c->shapes; shape != NULL; shape = shape->next) map_free(&shape->fields);
 }
@@ -336,11 +337,13 @@ void check_run(struct front *front, struct ast *ast)
     check_declare(&c);
     check_events(&c);
     check_connectors(&c);
+    check_collect_lookups(&c);
     check_globals(&c);
     check_functions(&c);
     check_table_files(&c);
     check_patterns(&c);
     check_streams(&c);
+    check_topic_keys_vary(&c);
     check_named_arguments(&c);
     check_shards(&c);
     check_partition_key(&c);

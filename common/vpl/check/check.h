@@ -82,12 +82,26 @@ struct result_flow { /* The window results that a stream's events can be. See ch
     bool is_sparkplug; /* The events can come from a Sparkplug source. */
 };
 
+struct key_holder { /* How expressions can read one component of the key. */
+    const struct expr *expr; /* Equals `origin`, or is NULL once its fields may have changed. */
+    const struct expr *origin; /* The component as written. */
+    struct text source; /* Its expr_key_name(). */
+    struct text field; /* The path that holds it now, or empty. */
+};
+
 struct attribute_flow { /* The key and zone of a stream's events. See check_attributes.c. */
     struct program_attributes attributes;
     struct key_holder *holders; /* Indexed like attributes.labels. */
     bool has_own_key; /* The key is the stream's partition key. */
     bool has_partitioned_window;
     bool is_one_per_window; /* Each key has at most one event per time, which is the result of a time window. */
+};
+
+struct chain_flow { /* What a stream does not inherit from its inputs. See check_stated_key.c. */
+    struct attribute_flow key; /* The latest key that reaches the events, through any input. */
+    struct position key_at;
+    const struct stream_decl *sequence; /* A sequence whose steps are still fields of the events, or NULL. */
+    const struct op *window; /* A window without .aggregate whose events these can be, or NULL. */
 };
 
 struct stream_info { /* Describes the output of a checked stream. Indexed like ast.streams. */
@@ -99,6 +113,7 @@ struct stream_info { /* Describes the output of a checked stream. Indexed like a
     struct part_list parts; /* The .lookup rows, which downstream streams can also read. */
     struct result_flow results;
     struct attribute_flow attributes;
+    struct chain_flow chain;
     uint32_t chain_operators; /* Operators on the longest path from a source to the end of this stream. */
 };
 
@@ -135,9 +150,12 @@ struct scope {
     bool has_window; /* True if the .aggregate follows a window. */
     bool is_latest; /* True if that window has `latest_by`. */
     bool has_held_value; /* True once the .aggregate has a call with AGG_HOLDS. */
+    const struct stream_decl *sequence; /* See chain_flow.sequence. */
     const struct stream_decl *merged; /* The stream if it merges several sources, otherwise NULL. */
     const struct expr *process; /* The call in .process, which is allowed to emit events, or NULL. */
     struct item_scope *items; /* The item list that contains the expression, or NULL. */
+    uint32_t
+        lookup_offset; /* The source offset at which a .lookup would serve the expression, or 0 if there is none. */
     bool allows_prev; /* True if prev() is allowed. */
     bool is_join_condition; /* True in .on, where a bare topic() or header() call is a join key. */
     const struct expr *key; /* In and after .aggregate, its partition key or NULL. */
@@ -168,6 +186,8 @@ struct checker {
     struct map streams; /* name -> stream_decl */
     struct map patterns; /* name -> pattern_decl */
     struct map tables; /* name -> table_decl */
+    struct map lookups; /* table name -> its first .lookup */
+    struct map field_names; /* The set of names that the program gives to fields, steps and join sides. */
     LIST_OF(struct stream_decl *) order; /* The checked streams. Each follows the streams that it reads. */
     struct map stream_indexes; /* name -> index + 1 */
     struct map event_shapes; /* name -> shape */
@@ -184,6 +204,8 @@ struct checker {
     bool is_stateful; /* True if the current stream has a stateful operator. */
     uint32_t topic_levels_count; /* The number of levels that all sharded topics have, or 0 if it varies. */
     uint32_t alarm_work; /* The work that check_alarm_pitfalls() has done so far. */
+    uint32_t upstream_work; /* The work that check_upstream.c has done so far. */
+    const char *table_hint; /* The hint of the latest E117, so that one fix is not reported repeatedly. */
     uint32_t lineage_work; /* The work that check_key_lineage() has done so far. */
     LIST_OF(struct keyed_state) keyed_states;
     LIST_OF(struct name) unknown_connectors; /* Undeclared connectors that the cluster must provide. */
@@ -271,6 +293,8 @@ struct stream_state { /* The checker's state while it walks the operators of one
     struct expr *key; /* The key of the latest .partition_by, or NULL. */
     struct expr *group; /* The key of a .partition_by between the window and its .aggregate, or NULL. */
     struct attribute_flow attributes;
+    struct chain_flow chain;
+    const struct shape *input_shape; /* The value of scope.shape before the current operator. */
     bool has_prev_filter; /* True after a .where that calls prev(). */
 };
 void check_streams(struct checker *c);
@@ -316,7 +340,7 @@ bool check_aggregate_field(struct checker *c, const struct scope *scope, struct 
 /* These two record a stateful operator for check_partition_key() and check_shards(). They report E101 if events are
  * distributed round-robin. */
 void check_keyed_state(struct checker *c, struct keyed_state state);
-void check_partitioning_op(struct checker *c, const struct stream_state *state, const struct op *op, bool has_prev);
+void check_partitioning_op(struct checker *c, struct stream_state *state, const struct op *op, bool has_prev);
 #define CHECK_MESSAGE_KEY "message_key()"
 /* Sets the `key` of all streams and operators of a program that has no errors. The argument is the key that divides the
  * input, such as "ids.dev", "topic(1)" or CHECK_MESSAGE_KEY. Defined in check_key_lineage.c. */
@@ -370,6 +394,19 @@ void check_attributes_begin(struct checker *c, struct stream_state *state); /* C
 /* Call it after checking `op`. `has_prev` is true if the operator calls prev(). */
 void check_attributes_op(struct checker *c, struct stream_state *state, struct op *op, bool has_prev);
 
+/* Applies the effect of a checked operator on the key and on the fields that hold it. */
+void check_attributes_follow_key(struct checker *c, struct attribute_flow *flow, const struct op *op);
+
+/* ---- Chains that continue in another stream (check_stated_key.c) ---- */
+void check_chain_begin(struct checker *c, struct stream_state *state); /* Call it after check_attributes_begin(). */
+void check_chain_op(struct checker *c, struct stream_state *state, const struct op *op);
+/* Checks an operator with state per key, before check_chain_op(). `what` is its name in diagnostics. */
+void check_stated_key(struct checker *c, struct stream_state *state, const struct op *op, const char *what);
+
+/* ---- Searches towards the sources (check_upstream.c) ---- */
+void check_topic_keys_vary(struct checker *c); /* Call it after all streams have been checked. */
+void check_alarm_inputs(struct checker *c, const struct stream_state *state); /* Call it directly after .alarm. */
+
 /* ---- Batches (check_unnest.c) ---- */
 void check_unnest(struct checker *c, struct stream_state *state, struct op *op);
 void check_unnest_sources(struct checker *c); /* Call it after all streams have been checked. */
@@ -391,6 +428,14 @@ void check_add_part(struct checker *c, struct scope *scope, const struct part *p
 void check_join(struct checker *c, struct stream_state *state);
 
 /* ---- Lookup tables (check_table.c and check_table_file.c) ---- */
+void check_collect_lookups(struct checker *c); /* Call it before any expression is checked. */
+/* Reports E117 and returns true if `name`, which would be read as a field, stands for a table. `is_accessed` is true
+ * for the `X` in `X.field`. */
+bool check_table_read(struct checker *c, const struct scope *scope, const struct expr *name, bool is_accessed);
+/* Returns a .lookup of the table as source text, preferably that of `stream`, which may be NULL. */
+const char *check_lookup_text(struct checker *c, const struct stream_decl *stream, struct text table);
+/* True if the current event is an unmodified input. A built event may contain other events as fields. */
+bool check_is_original(const struct checker *c, const struct scope *scope);
 void check_lookup(struct checker *c, struct stream_state *state, struct op *op);
 /* Records a stream after its operators were checked. `is_stateful` refers to those operators. */
 void check_table_role(struct checker *c, struct stream_decl *stream, bool is_stateful);

@@ -4,12 +4,6 @@
  * .partition_by combines the events of all keys, so its results have no key. */
 #include "common/vpl/check/check.h"
 
-struct key_holder { /* How expressions can read one component of the key. */
-    const struct expr *expr; /* The component as written, or NULL once its fields may have changed. */
-    struct text source; /* Its expr_key_name(). */
-    struct text field; /* The path that holds it now, or empty. */
-};
-
 static struct text *new_labels(struct checker *c, struct attribute_flow *flow, uint32_t count)
 {
     struct text *labels = arena_zalloc(&c->front->arena, (count + 1) * sizeof *labels);
@@ -46,7 +40,7 @@ static void set_component(struct checker *c, struct attribute_flow *flow, struct
     if (label.length == 0 || has_label(labels, index, label))
         label = flow->attributes.labels_count == 1 ? TEXT("key") : text_of(front_format(c->front, "key_%u", index + 1));
     labels[index] = label;
-    flow->holders[index] = (struct key_holder){expr, name, text_ends_with(name, ")") ? TEXT("") : name};
+    flow->holders[index] = (struct key_holder){expr, expr, name, text_ends_with(name, ")") ? TEXT("") : name};
 }
 
 static void set_key(struct checker *c, struct attribute_flow *flow, const struct expr *key)
@@ -132,7 +126,8 @@ static void follow_items(struct checker *c, struct attribute_flow *flow, const s
     for (uint32_t i = 0; i < before.attributes.labels_count; i++) labels[i] = before.attributes.labels[i];
     for (uint32_t i = 0; i < before.attributes.labels_count; i++) {
         struct text field = find_holder(c, &before, i, op);
-        flow->holders[i] = (struct key_holder){.source = before.holders[i].source, .field = field};
+        flow->holders[i] =
+            (struct key_holder){.origin = before.holders[i].origin, .source = before.holders[i].source, .field = field};
         if (field.length > 0 && !has_label(labels, before.attributes.labels_count, field)) labels[i] = field;
     }
     struct text *whole = &flow->attributes.key_field;
@@ -143,6 +138,25 @@ static void follow_items(struct checker *c, struct attribute_flow *flow, const s
             *whole = item->name.text;
         else if (text_equal(item->name.text, *whole))
             *whole = TEXT("");
+    }
+}
+
+void check_attributes_follow_key(struct checker *c, struct attribute_flow *flow, const struct op *op)
+{
+    switch (op->info->id) {
+    case OP_ID_PARTITION_BY:
+        flow->has_own_key = false;
+        clear_key(flow);
+        if (op->args.count > 0) set_key(c, flow, op->args.items[0].value);
+        break;
+    case OP_ID_SELECT:
+    case OP_ID_EMIT:
+    case OP_ID_AGGREGATE: follow_items(c, flow, op); break;
+    case OP_ID_PROCESS: follow_items(c, flow, &(struct op){0}); break;
+    case OP_ID_ALARM:
+        if (flow->has_own_key) flow->attributes.key_field = program_alarm_fields[PROGRAM_ALARM_KEY];
+        break;
+    default: break;
     }
 }
 
@@ -201,12 +215,11 @@ static void follow_combination(struct attribute_flow *flow)
     if (!flow->has_own_key) clear_key(flow);
 }
 
-static void follow_aggregate(struct checker *c, struct stream_state *state, const struct op *op)
+static void follow_aggregate(struct stream_state *state)
 {
     struct attribute_flow *flow = &state->attributes;
     const struct program_window *window = state->window == NULL ? NULL : &state->window->window;
     follow_combination(flow);
-    follow_items(c, flow, op);
     if (window == NULL || window->kind != PROGRAM_WINDOW_TIME) return;
     flow->attributes.period_ms = window->length;
     /* The groups of different partitions can have the same key. */
@@ -229,21 +242,15 @@ void check_attributes_op(struct checker *c, struct stream_state *state, struct o
     if (has_prev) follow_state(flow);
     switch (op->info->id) {
     case OP_ID_PARTITION_BY:
-        set_key(c, flow, state->key);
+        flow->attributes.inherits &= op->args.count > 0;
         flow->is_one_per_window = false;
         break;
-    case OP_ID_SELECT:
-    case OP_ID_EMIT: follow_items(c, flow, op); break;
     case OP_ID_PROCESS:
-        follow_items(c, flow, &(struct op){0});
-        flow->is_one_per_window = false;
-        break;
     case OP_ID_UNNEST: flow->is_one_per_window = false; break;
     case OP_ID_WINDOW: follow_window(flow, &op->window); break;
-    case OP_ID_AGGREGATE: follow_aggregate(c, state, op); break;
+    case OP_ID_AGGREGATE: follow_aggregate(state); break;
     case OP_ID_ALARM:
         follow_combination(flow);
-        if (flow->has_own_key) flow->attributes.key_field = program_alarm_fields[PROGRAM_ALARM_KEY];
         flow->is_one_per_window = false;
         break;
     case OP_ID_DISTINCT:
@@ -256,4 +263,5 @@ void check_attributes_op(struct checker *c, struct stream_state *state, struct o
     case OP_ID_TO: op->sink.attributes = flow->attributes; break;
     default: break;
     }
+    check_attributes_follow_key(c, flow, op);
 }

@@ -183,23 +183,6 @@ static bool warn_if_lookup_unavailable(struct checker *c, const struct part_list
     }
     return false;
 }
-static bool is_table(const struct checker *c, struct text name)
-{
-    for (uint32_t i = 0; i < c->ast->streams.count; i++) {
-        const struct stream_decl *stream = c->ast->streams.items[i];
-        for (uint32_t k = 0; k < stream->ops.count; k++)
-            if (is_op(&stream->ops.items[k], OP_ID_LOOKUP) && text_equal(stream->ops.items[k].step.source.text, name))
-                return true;
-    }
-    return false;
-}
-/* True if the current event is an unmodified input. A built event may contain other events as fields. */
-static bool is_original(const struct checker *c, const struct scope *scope)
-{
-    for (uint32_t i = 0; scope->roots != NULL && i < c->type_ids.count / 64 + 1; i++)
-        if (scope->roots[i] != 0) return true;
-    return false;
-}
 /* Warns about `X.f` where X names a stream that is not in scope. X would be read as a field of the current event. */
 static void check_other_stream(struct checker *c, const struct scope *scope, const struct expr *first)
 {
@@ -208,16 +191,12 @@ static void check_other_stream(struct checker *c, const struct scope *scope, con
                                                   map_get(&c->types_with_source, first->name) != NULL);
     if (!is_stream || map_get(&c->globals, first->name) != NULL || check_resolve_part(c, scope, first->name) != NULL)
         return;
-    if (scope->kind == SCOPE_FUNCTION && is_table(c, first->name))
-        report(c->front, W035, first->at,
-               front_format(c->front, "pass the value as an argument: `f(%.*s.x)`", TEXT_ARGS(first->name)),
-               "the `.lookup` result `%.*s` is not available inside functions", TEXT_ARGS(first->name));
     if (scope->kind != SCOPE_STREAM || (scope->shape != NULL && shape_get(scope->shape, first->name, &kind))) return;
     for (uint32_t i = 0; i < scope->parts.count; i++)
         if (warn_if_lookup_unavailable(c, scope->parts.items[i].lookup_rows,
                                        (struct name){.text = first->name, .at = first->at}))
             return;
-    if (check_text_in(&scope->qualifiers, first->name) || !is_original(c, scope)) return;
+    if (check_text_in(&scope->qualifiers, first->name) || !check_is_original(c, scope)) return;
     report(c->front, W035, first->at,
            front_format(c->front, "use `.lookup(%.*s, id: id)` or a join to read its fields", TEXT_ARGS(first->name)),
            "`%.*s` is a different stream and is not available in this event", TEXT_ARGS(first->name));
@@ -367,6 +346,7 @@ static void check_reading_input(struct checker *c, struct scope *scope, const st
     if (!builtin_has(call->builtin, FN_READS_INPUT)) return;
     if (scope->kind == SCOPE_GLOBAL)
         report(c->front, E041, call->at, NULL, "a global cannot call `%.*s()`", TEXT_ARGS(call->name));
+    if (scope->function != NULL) scope->function->reads_clock |= builtin_has(call->builtin, FN_CLOCK);
     if (scope->function != NULL && scope->function->reads == NULL)
         scope->function->reads = front_format(c->front, "%.*s()", TEXT_ARGS(call->name));
 }
@@ -500,6 +480,7 @@ static enum vpl_kind check_event_name(struct checker *c, struct scope *scope, st
         return expr->is_field ? KIND_UNKNOWN : KIND_MAP;
     }
     expr->resolved = RESOLVED_FIELD;
+    if (check_table_read(c, scope, expr, false)) return KIND_UNKNOWN;
     return check_field(c, scope, (struct name){.text = expr->name, .at = expr->at});
 }
 
@@ -668,7 +649,8 @@ static void check_time_operand(struct checker *c, const struct scope *scope, enu
     const struct expr *first = operand->kind == EXPR_ACCESS ? operand->operands.items[0] : operand;
     bool needs_time = opcode == OP_ADD || opcode == OP_SUBTRACT || (opcode >= OP_EQUAL && opcode <= OP_GREATER_EQUAL);
     if (!needs_time || (other != KIND_TIMESTAMP && other != KIND_DURATION)) return;
-    if (first->kind == EXPR_NAME && first->resolved == RESOLVED_FIELD && scope->merged == NULL && is_original(c, scope))
+    if (first->kind == EXPR_NAME && first->resolved == RESOLVED_FIELD && scope->merged == NULL &&
+        check_is_original(c, scope))
         report(c->front, W035, operand->at, "convert it with `timestamp(x)`, or multiply it by its unit: `x * 1s`",
                "an input field is never a timestamp or duration, so it cannot be combined with this %s",
                kind_name(other));
@@ -820,8 +802,8 @@ static enum vpl_kind check_access(struct checker *c, struct scope *scope, struct
         else
             kind = text_is(field.text, "timestamp") ? KIND_UNKNOWN : check_field(c, scope, field);
     } else {
-        check_other_stream(c, scope, first);
         kind = check_expr(c, scope, first);
+        if (!check_table_read(c, scope, first, true)) check_other_stream(c, scope, first);
     }
     for (; at < expr->suffixes.count; at++) kind = kind_after_suffix(c, scope, &expr->suffixes.items[at], kind);
     return kind;
@@ -970,13 +952,15 @@ void check_globals(struct checker *c)
 /* Copies the effects of the called functions to `function`. Returns true if anything changed. */
 static bool inherit_callee_effects(struct fn_decl *function)
 {
-    bool has_read = function->reads != NULL, had_emit = function->has_emit;
+    bool has_read = function->reads != NULL, had_emit = function->has_emit, has_read_clock = function->reads_clock;
     for (uint32_t i = 0; i < function->calls.count; i++) {
         const struct fn_decl *called = function->calls.items[i];
         if (function->reads == NULL) function->reads = called->reads;
         function->has_emit |= called->has_emit;
+        function->reads_clock |= called->reads_clock;
     }
-    return has_read != (function->reads != NULL) || had_emit != function->has_emit;
+    return has_read != (function->reads != NULL) || had_emit != function->has_emit ||
+           has_read_clock != function->reads_clock;
 }
 
 /* Propagates event reads and emits from callees to their callers until a fixed point is reached. */

@@ -421,7 +421,7 @@ static void follow_operator(struct tracer *t, struct flow *flow, struct op *op, 
     switch (op->info->id) {
     case OP_ID_PARTITION_BY:
         flow->key = trace_on(t, flow, first);
-        flow->restores_message = add_components(t, &op->key, first, flow->key);
+        flow->restores_message = first != NULL && add_components(t, &op->key, first, flow->key);
         return;
     case OP_ID_DISTINCT: /* The value that .distinct compares is part of its state key. */
         if (first != NULL) (void)add_components(t, &op->key, first, trace_on(t, flow, first));

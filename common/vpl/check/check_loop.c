@@ -77,6 +77,37 @@ static bool find_loop(void *self, struct expr *expr)
     return search->name == NULL;
 }
 
+/* Finds `b.x`, where `b` is a repeated step that has become a plain array. */
+static bool find_former_loop(void *self, struct expr *expr)
+{
+    struct loop_search *search = self;
+    if (expr->kind != EXPR_ACCESS || expr->suffixes.items[0].kind != SUFFIX_MEMBER) return true;
+    struct expr *name = expr->operands.items[0];
+    const struct match *match = search->scope->sequence->matches.items[0];
+    for (uint32_t i = 0; name->kind == EXPR_NAME && name->resolved == RESOLVED_FIELD && i < match->steps.count; i++) {
+        const struct step *step = &match->steps.items[i].step;
+        if (program_loop_repeats(step->loop) && text_equal(step->alias.text, name->name)) search->name = name;
+    }
+    return true;
+}
+
+static void check_former_loop(struct checker *c, const struct scope *scope, const struct expr *call)
+{
+    struct loop_search loop = {.scope = scope};
+    if (scope->sequence != NULL) expr_visit(call->operands.items[0], find_former_loop, &loop);
+    if (loop.name == NULL) return;
+    const struct stream_decl *sequence = scope->sequence;
+    uint32_t end = sequence->source_to;
+    for (uint32_t i = 0; i < sequence->ops.count && sequence->ops.items[i].configures_source; i++)
+        end = sequence->ops.items[i].to;
+    const char *item = front_format(c->front, ".emit(*, %.*s_%.*s: %s)", TEXT_ARGS(loop.name->name),
+                                    TEXT_ARGS(call->name), front_source(c->front, call->from, call->to));
+    report(c->front, E120, call->at,
+           front_format(c->front, "read a field instead, and %s", front_corrected(c->front, end, end, item)),
+           "an aggregate over the repeated step `%.*s` must directly follow the sequence on %s",
+           TEXT_ARGS(loop.name->name), front_line(c->front, sequence->source_at, call->at));
+}
+
 static void replace_by_pseudo_field(struct checker *c, struct expr *call, enum aggregate kind, struct expr *loop)
 {
     struct structure structure = {.c = c, .hash = BYTES_HASH_SEED};
@@ -99,6 +130,7 @@ bool check_loop_aggregate(struct checker *c, const struct scope *scope, struct e
         return false;
     struct expr *argument = call->operands.items[0];
     expr_visit(argument, find_loop, &loop);
+    if (loop.name == NULL && argument->kind != EXPR_ARRAY) check_former_loop(c, scope, call);
     if (loop.name == NULL || (argument->kind == EXPR_ARRAY && !aggregate_has(kind, AGG_STEP_ARRAYS))) return false;
     if (argument == loop.name && kind == AGGREGATE_COUNT) call->name = TEXT("len");
     if (step_expr_reads_only_fields(c->ast, argument, loop.name->name)) {

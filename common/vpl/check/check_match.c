@@ -254,11 +254,11 @@ static void find_key(struct checker *c, struct stream_decl *stream)
 {
     for (uint32_t i = 0; i < stream->ops.count && !is_rebuilding(&stream->ops.items[i]); i++) {
         struct op *op = &stream->ops.items[i];
-        if (!is_call(op, OP_ID_PARTITION_BY) || stream->match_key != NULL) continue;
-        op->configures_source = true;
-        if (op->args.count != 1 || op->args.items[0].name.text.length > 0)
+        if (!is_call(op, OP_ID_PARTITION_BY) || stream->states_key) continue;
+        op->configures_source = stream->states_key = true;
+        if (op->args.count > 1 || (op->args.count == 1 && op->args.items[0].name.text.length > 0))
             check_bad_args(c, op, op->name.at);
-        else
+        else if (op->args.count == 1)
             stream->match_key = op->args.items[0].value;
     }
 }
@@ -422,7 +422,7 @@ static void use_pattern(struct checker *c, struct stream_decl *stream, const str
         limit_steps(match, within);
         PUSH(c->front, &stream->matches, match);
     }
-    if (stream->match_key == NULL) stream->match_key = pattern->key;
+    if (!stream->states_key) stream->match_key = pattern->key;
 }
 
 /* ---- Finding the sequences and sources of a stream ---- */

@@ -182,6 +182,7 @@ void check_infer_match_keys(struct checker *c, const struct stream_decl *stream)
         has_equalities |= analyze(c, stream, match);
         lacks_key |= has_runs && match->key.count == 0 && !match->has_step_keys;
     }
+    if (stream->states_key) return;
     if (has_equalities && (stream->strict != NULL || stream->once != NULL)) {
         warn_of_single_partition(c, stream->strict);
         warn_of_single_partition(c, stream->once);

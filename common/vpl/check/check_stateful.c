@@ -25,7 +25,7 @@ void check_keyed_state(struct checker *c, struct keyed_state state)
     reject_round_robin(c, &state);
 }
 
-void check_partitioning_op(struct checker *c, const struct stream_state *stream, const struct op *op, bool has_prev)
+void check_partitioning_op(struct checker *c, struct stream_state *stream, const struct op *op, bool has_prev)
 {
     if (op->info == NULL || op->configures_source) return;
     struct keyed_state state = {.what = op->info->name, .at = op->name.at, .key = &op->key};
@@ -53,6 +53,7 @@ void check_partitioning_op(struct checker *c, const struct stream_state *stream,
         if (!has_prev) return;
         state.what = "prev";
     }
+    if (!op_is(op, OP_ID_LOOKUP) && !op_is(op, OP_ID_DELAY)) check_stated_key(c, stream, op, state.what);
     check_keyed_state(c, state);
 }
 

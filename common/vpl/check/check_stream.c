@@ -553,7 +553,8 @@ static void check_ops_before_aggregate(struct checker *c, const struct stream_st
 {
     if (state->window == NULL) return;
     for (const struct op *op = state->window + 1; op < aggregate; op++)
-        if (op->info != NULL && (op->info->id != OP_ID_PARTITION_BY || !allows_groups(&state->window->window)))
+        if (op->info != NULL &&
+            (op->info->id != OP_ID_PARTITION_BY || op->args.count == 0 || !allows_groups(&state->window->window)))
             report(c->front, E023, op->name.at, "move it before `.window`",
                    "`%.*s` cannot be used between `.window` and `.aggregate`", TEXT_ARGS(op->name.text));
 }
@@ -586,8 +587,14 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
 
 /* ---- Keys ---- */
 
+/* Without a key to remove, `.partition_by()` generates no operator, so adding it does not change the program. */
 static void check_partition_by(struct checker *c, struct stream_state *state, struct op *op)
 {
+    if (op->args.count == 0) {
+        op->configures_source = state->key == NULL;
+        state->key = NULL;
+        return;
+    }
     if (op->args.count != 1 || op->args.items[0].name.text.length > 0) {
         check_bad_args(c, op, op->name.at);
         return;
@@ -858,10 +865,15 @@ static void check_ops(struct checker *c, struct stream_state *state)
     for (uint32_t i = 0; i < state->stream->ops.count; i++) {
         struct op *op = &state->stream->ops.items[i];
         uint32_t prevs = c->prev_calls;
+        bool is_in_window = state->window != NULL && state->aggregates == 0;
+        state->scope.lookup_offset = is_in_window ? state->window->from : op->from;
+        state->input_shape = state->scope.shape;
         check_op(c, state, op);
         check_partitioning_op(c, state, op, c->prev_calls > prevs);
         check_pitfalls(c, state, op, c->prev_calls > prevs);
         check_attributes_op(c, state, op, c->prev_calls > prevs);
+        check_chain_op(c, state, op);
+        if (op == state->alarm) check_alarm_inputs(c, state);
         if (state->alarm != NULL && op_is(op, OP_ID_TO)) check_alarm_sink(c, state->alarm, op);
     }
 }
@@ -964,6 +976,7 @@ static void check_stream(struct checker *c, uint32_t index)
     check_type_uses(c, stream);
     check_source(c, &state);
     check_attributes_begin(c, &state);
+    check_chain_begin(c, &state);
     check_ops(c, &state);
     stream->attributes = state.attributes.attributes;
     check_window_end(c, &state);
@@ -972,6 +985,7 @@ static void check_stream(struct checker *c, uint32_t index)
     c->infos[index] = (struct stream_info){.shape = state.scope.shape,
                                            .result_key = state.scope.result_key,
                                            .attributes = state.attributes,
+                                           .chain = state.chain,
                                            .roots = state.is_built ? NULL : state.scope.roots};
     check_results(c, stream, &c->infos[index].results);
     check_chain_length(c, stream, &c->infos[index]);

@@ -64,6 +64,96 @@ void check_lookup(struct checker *c, struct stream_state *state, struct op *op)
     check_add_part(c, &state->scope, &part);
 }
 
+/* ---- Tables that are read without .lookup ---- */
+
+static void add_field_name(struct checker *c, struct name name)
+{
+    if (name.text.length > 0) map_put(&c->field_names, name.text, c);
+}
+
+void check_collect_lookups(struct checker *c)
+{
+    for (uint32_t s = 0; s < c->ast->streams.count; s++) {
+        struct stream_decl *stream = c->ast->streams.items[s];
+        for (uint32_t i = 0; stream->source != SOURCE_MERGE && i < stream->branches.count; i++) {
+            add_field_name(c, stream->branches.items[i].source);
+            add_field_name(c, stream->branches.items[i].alias);
+        }
+        for (uint32_t i = 0; i < stream->ops.count; i++) {
+            struct op *op = &stream->ops.items[i];
+            if (op_is(op, OP_ID_LOOKUP) && map_get(&c->lookups, op->step.source.text) == NULL)
+                map_put(&c->lookups, op->step.source.text, op);
+            for (uint32_t k = 0; k < op->args.count; k++) add_field_name(c, op->args.items[k].name);
+            if (op->kind != OP_KIND_ARROW) continue;
+            add_field_name(c, op->step.alias.text.length > 0 ? op->step.alias : op->step.source);
+            add_field_name(c, stream->step.alias.text.length > 0 ? stream->step.alias : stream->step.source);
+        }
+    }
+}
+
+const char *check_lookup_text(struct checker *c, const struct stream_decl *stream, struct text table)
+{
+    const struct op *lookup = map_get(&c->lookups, table);
+    const struct table_decl *file = map_get(&c->tables, table);
+    for (uint32_t i = 0; stream != NULL && i < stream->ops.count; i++) {
+        const struct op *op = &stream->ops.items[i];
+        if (op_is(op, OP_ID_LOOKUP) && !op->table.is_expected && text_equal(op->step.source.text, table)) lookup = op;
+    }
+    if (lookup != NULL) return front_source(c->front, lookup->from, lookup->to);
+    struct text before, key = TEXT(""); /* The first column of a file is usually its key. */
+    if (file != NULL && file->rows.count > 0) (void)text_cut(file->rows.items[0], '"', &before, &key);
+    key.length = check_name_length(key);
+    if (key.length == 0) key = TEXT("id");
+    return front_format(c->front, ".lookup(%.*s, %.*s)", TEXT_ARGS(table), TEXT_ARGS(key));
+}
+
+bool check_is_original(const struct checker *c, const struct scope *scope)
+{
+    for (uint32_t i = 0; scope->roots != NULL && i < c->type_ids.count / 64 + 1; i++)
+        if (scope->roots[i] != 0) return true;
+    return false;
+}
+
+/* True if `name` is a source, or its event type, whose events are not those of the scope. */
+static bool is_other_source(const struct checker *c, const struct scope *scope, struct text name)
+{
+    const struct stream_decl *stream = map_get(&c->streams, name);
+    struct text type = stream != NULL && stream->source == SOURCE_FROM ? stream->step.source.text : name;
+    return map_get(&c->types_with_source, type) != NULL && check_is_original(c, scope) &&
+           !check_is_qualifier(c, scope, type);
+}
+
+static const char *lookup_hint(struct checker *c, const struct scope *scope, struct text table)
+{
+    struct front *front = c->front;
+    const char *lookup = check_lookup_text(c, NULL, table);
+    if (scope->lookup_offset > 0) return front_corrected(front, scope->lookup_offset, scope->lookup_offset, lookup);
+    if (scope->function == NULL)
+        return front_format(front, "copy the field in an upstream stream: `%s.emit(*, x: %.*s.x)`", lookup,
+                            TEXT_ARGS(table));
+    uint32_t at = scope->function->params_from;
+    const char *param = front_format(front, "%.*s%s", TEXT_ARGS(table), scope->function->params.count > 0 ? ", " : "");
+    return front_format(front, "add `%s` to the stream, pass the row as an argument, and %s", lookup,
+                        front_corrected(front, at, at, param));
+}
+
+bool check_table_read(struct checker *c, const struct scope *scope, const struct expr *name, bool is_accessed)
+{
+    enum vpl_kind kind;
+    if (name->kind != EXPR_NAME || name->resolved != RESOLVED_FIELD) return false;
+    bool is_table = map_get(&c->tables, name->name) != NULL || map_get(&c->lookups, name->name) != NULL ||
+                    (is_accessed && is_other_source(c, scope, name->name));
+    if (!is_table || map_get(&c->field_names, name->name) != NULL || check_resolve_part(c, scope, name->name) != NULL ||
+        (scope->shape != NULL && shape_get(scope->shape, name->name, &kind)))
+        return false;
+    const char *hint = lookup_hint(c, scope, name->name);
+    if (c->table_hint == NULL || strcmp(hint, c->table_hint) != 0)
+        report(c->front, E117, name->at, hint, "`%.*s` is always null here, because it is read without a `lookup`",
+               TEXT_ARGS(name->name));
+    c->table_hint = hint;
+    return true;
+}
+
 /* ---- The streams between sources and tables ---- */
 
 void check_table_role(struct checker *c, struct stream_decl *stream, bool is_stateful)

@@ -494,9 +494,9 @@ static struct program_operator emit_operator(struct emitter *e, const struct str
     case OP_ID_PARTITION_BY:
     case OP_ID_DISTINCT:
         out.kind = op->info->id == OP_ID_DISTINCT ? OPERATOR_DISTINCT : OPERATOR_PARTITION_BY;
-        out.is_all = op->args.count == 0;
+        out.is_all = op->args.count == 0 && out.kind == OPERATOR_DISTINCT;
         e->reads->is_all |= out.is_all;
-        if (out.is_all) return out;
+        if (op->args.count == 0) return out;
         emit_value(e, op->args.items[0].value, &out);
         out.key_names = emit_key_names(e, op->args.items[0].value, &op->key);
         return out;

@@ -323,7 +323,9 @@ static uint32_t identify_operator(struct builder *b, struct flow *flow, uint32_t
     case OP_ID_ALARM: identify_alarm(b, flow, op); break;
     case OP_ID_UNNEST: identify_unnest(b, flow, op); break;
     case OP_ID_PROCESS: flow->scope.fields = (struct lineage_fields){.rest = hash_operator(b, &flow->scope, op)}; break;
-    case OP_ID_PARTITION_BY: flow->key = lineage_of(&b->lineage, &flow->scope, op->args.items[0].value); break;
+    case OP_ID_PARTITION_BY:
+        flow->key = op->args.count == 0 ? 0 : lineage_of(&b->lineage, &flow->scope, op->args.items[0].value);
+        break;
     case OP_ID_LOOKUP: identify_lookup(b, flow, op); break;
     case OP_ID_TO:
     case OP_ID_CONTEXT:

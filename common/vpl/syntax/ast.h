@@ -252,6 +252,7 @@ struct type_decl {
 struct fn_decl {
     struct name name;
     LIST_OF(struct field_decl) params; /* A parameter's type is NULL if omitted. */
+    uint32_t params_from; /* The source offset directly after the opening parenthesis. */
     struct type_expr *result;
     struct block block;
     bool has_syntax_error;
@@ -261,6 +262,7 @@ struct fn_decl {
     uint32_t locals_count;
     /* Name of an event field or built-in that makes the function depend on the current event (see E041), or NULL. */
     const char *reads;
+    bool reads_clock; /* The function calls now(), directly or through another function. */
     LIST_OF(struct fn_decl *) calls; /* The functions that this function calls, without duplicates. */
     /* The last function that added this one to its `calls`. Used to avoid duplicates. */
     const struct fn_decl *last_caller;
@@ -457,6 +459,7 @@ struct stream_decl {
     enum source_kind source;
     struct position source_at;
     struct program_span source_span;
+    uint32_t source_to; /* The byte offset at which the source ends. */
     struct step step; /* For SOURCE_STEP and SOURCE_FROM. */
     struct arg_list args;
     LIST_OF(struct step) branches; /* The arguments of merge(), join() or sequence(). */
@@ -466,6 +469,7 @@ struct stream_decl {
     /* The checker sets the remaining fields. */
     struct match_list matches; /* Empty unless the stream is a sequence. */
     struct expr *match_key; /* The partition key of the sequence, or NULL. */
+    bool states_key; /* The sequence has a .partition_by, possibly without a key. */
     struct key_use key; /* For a sequence or join. */
     const struct op *strict, *once; /* The .strict() and .once() of the sequence, or NULL. */
     LIST_OF(struct step *) steps; /* Every reference that the stream makes to another stream or an event type. */

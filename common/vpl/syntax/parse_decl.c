@@ -414,6 +414,7 @@ static bool parse_fn_params(struct parser *p, struct fn_decl *function)
 {
     struct bracket bracket;
     if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket)) return false;
+    function->params_from = p->tokens.items[p->at - 1].to;
     if (!parser_is(p, TOKEN_PAREN_CLOSE)) {
         do {
             if (!parse_fn_param(p, function)) return false;

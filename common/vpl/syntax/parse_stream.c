@@ -293,6 +293,7 @@ bool parse_stream(struct parser *p)
     struct position at = parser_peek(p)->at;
     if (!parse_source(p, stream)) return false;
     stream->source_span = span_from(p, at);
+    stream->source_to = p->tokens.items[p->at - 1].to;
     if (!parse_ops(p, stream)) return false;
     stream->has_syntax_error = false;
     return true;

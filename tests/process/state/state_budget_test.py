@@ -29,7 +29,7 @@ PROGRAMS = {
     "latest": KEYED + ".window(latest_by: dev, keep: 5s)" + SUMS,
     "prev": KEYED + ".emit(dev, d: v - prev(v, 2), odd: latest(if v % 2 == 1 then v else null))",
     "emit": KEYED + ".window(10s)" + SUMS + "\nstream T = S.where(n > 0).emit(dev, mean: s / n)",
-    "rollup": KEYED + ".window(2s)" + SUMS + "\nstream T = S.window(10s).aggregate(total: sum(s))",
+    "rollup": KEYED + ".window(2s)" + SUMS + "\nstream T = S.partition_by().window(10s).aggregate(total: sum(s))",
     "absence": "pattern P = SEQ(In as a, NOT In where v > 990) within 4s partition by dev\n"
     "stream S = P.emit(dev: a.dev)",
     "sequence": "stream S = In as a -> In as b .partition_by(dev).within(4s).emit(dev: a.dev, d: b.v - a.v)",

@@ -682,7 +682,7 @@ TEST(a_window_has_a_result_for_each_of_many_groups)
     CHECK(rig_open(
         &rig, "connector Mq = mqtt(host: \"h\")\n"
               "stream W = E.from(Mq, topic: \"in\").window(1h).partition_by(k).aggregate(k, n: count(), s: sum(v))\n"
-              "stream All = W.aggregate(n: count(), s: sum(s)).where(n == 4000)\n"));
+              "stream All = W.partition_by().aggregate(n: count(), s: sum(s)).where(n == 4000)\n"));
     for (unsigned i = 0; i < COUNT; i++) {
         (void)snprintf(payload, sizeof payload, "{\"k\":%u,\"v\":1}", i * 7 % GROUPS);
         CHECK_STR(send_input(&rig, 0, "in", payload), "");

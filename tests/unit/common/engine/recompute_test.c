@@ -149,7 +149,7 @@ TEST(complete_results_around_gaps_equal_those_without_gaps)
         "stream A = In.partition_by(k).window(5s)" SUM
         ".where(v > 900)\nstream Out = A.partition_by(k).window(30s)" SUM UPSERT,
         "stream A = In.partition_by(k).window(session: 3s)" SUM
-        "\nstream Out = A.window(20s).aggregate(v: sum(v))" UPSERT,
+        "\nstream Out = A.partition_by().window(20s).aggregate(v: sum(v))" UPSERT,
         "stream A = In.partition_by(k).window(2s)" SUM
         "\nstream Out = A.partition_by(k).window(session: 3s)" SUM UPSERT,
         "stream A = In.partition_by(k).window(10s)" SUM "\nstream B = In.where(v > 500).partition_by(k).window(10s)" SUM

@@ -501,8 +501,9 @@ static void overload(struct twins *t, const char *streams)
 TEST(incomplete_marks_follow_a_forward_clock_step)
 {
     OWNED(twins) t = {0};
-    overload(&t, UNTIMED "stream K = In.partition_by(k).throttle(1s)\n"
-                         "stream S = K.window(last: 20s).aggregate(k, n: count()).where(k == 1).emit(k)");
+    overload(&t,
+             UNTIMED "stream K = In.partition_by(k).throttle(1s)\n"
+                     "stream S = K.partition_by().window(last: 20s).aggregate(k, n: count()).where(k == 1).emit(k)");
     EXPECT("", STEP, 1005, 0, 5005);
     EXPECT("S@5006{\"k\":1,\"_incomplete\":true} ", SEND, 5006, 0, 0, 1);
     EXPECT("S@5030{\"k\":1} ", SEND, 5030, 0, 0, 1);

@@ -196,7 +196,8 @@ TEST(upstream_items_constants_and_functions_are_substituted)
     static const struct edit edits[] = {
         {"A.select(x: v<<| * 2>>).aggregate(s: sum(x), n: count())", "A3 | A1", "s:2,n:2", RESET},
         {"stream U = A.emit(*<<|, v: v * 2>>)\nstream S = U" SUM, "A3 | A1", "s:2", RESET},
-        {"stream U = A.partition_by([<<v|w>>, k]).aggregate(x: <<v|w>> + 0, n: count())\nstream S = U.aggregate(s: "
+        {"stream U = A.partition_by([<<v|w>>, k]).aggregate(x: <<v|w>> + 0, n: count())\nstream S = "
+         "U.partition_by().aggregate(s: "
          "sum(x))",
          "A3 | A1", "s:10", RESET},
         {"A.partition_by(topic(<<0|1>>))" SUM ".emit(s)", "A3 | A1", "s:1", RESET},

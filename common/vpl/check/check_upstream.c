@@ -1,0 +1,324 @@
+/* Follows expressions from an operator towards the sources, to refuse keys that are the same for all messages (E118)
+ * and alarms whose inputs become outdated (E119). */
+#include "common/catalog/topic_syntax.h"
+#include "common/vpl/check/check.h"
+
+/* These limits bound the compile time and the stack. A search that reaches one of them finds nothing. */
+#define WORK_MAX 200000u /* Operators and expressions visited, for the whole program. */
+#define DEPTH_MAX 64u /* Streams and items on one path. */
+#define EXPANSION_BYTES_MAX 400u /* Limits the text that replaces a field in a hint. */
+
+struct place { /* The input of one operator, or the output of a stream if `op` is the number of its operators. */
+    const struct stream_decl *stream;
+    uint32_t op;
+    uint32_t depth;
+};
+
+static bool charge(struct checker *c, struct place at)
+{
+    return at.depth < DEPTH_MAX && c->upstream_work < WORK_MAX && ++c->upstream_work < WORK_MAX;
+}
+
+/* Gets the output of the stream that step `index` reads. Returns false for a table or an event type, and for the steps
+ * of a sequence or join, whose results are new events. */
+static bool find_input(const struct checker *c, struct place at, uint32_t index, struct place *out)
+{
+    const struct step *step = at.stream->steps.items[index];
+    if (step->is_table || step->stream == PROGRAM_NONE || at.stream->source == SOURCE_JOIN ||
+        at.stream->matches.count > 0)
+        return false;
+    const struct stream_decl *source = c->ast->streams.items[step->stream];
+    *out = (struct place){source, source->ops.count, at.depth + 1};
+    return true;
+}
+
+/* Calls `visit` for each item of an upstream .select or .emit that defines `field`, until it returns true. */
+typedef bool (*item_visitor)(void *self, struct place at, struct expr *value);
+static bool visit_items(struct checker *c, struct place at, struct text field, item_visitor visit, void *self)
+{
+    while (at.op > 0 && charge(c, at)) {
+        const struct op *op = &at.stream->ops.items[--at.op];
+        if (op_is(op, OP_ID_AGGREGATE) || op_is(op, OP_ID_PROCESS)) return false;
+        if (op_is(op, OP_ID_WINDOW) && !op->configures_source) return false;
+        if (!op_is(op, OP_ID_SELECT) && !op_is(op, OP_ID_EMIT)) continue;
+        for (uint32_t i = 0; i < op->args.count; i++)
+            if (text_equal(op->args.items[i].name.text, field))
+                return visit(self, (struct place){at.stream, at.op, at.depth + 1}, op->args.items[i].value);
+        if (!op->copies_all_fields) return false;
+    }
+    struct place input;
+    for (uint32_t i = 0; i < at.stream->steps.count && charge(c, at); i++)
+        if (find_input(c, at, i, &input) && visit_items(c, input, field, visit, self)) return true;
+    return false;
+}
+
+/* ==== Keys that are a fixed topic level ==== */
+
+struct level_search {
+    struct checker *c;
+    const struct expr *call; /* The topic() call that is being examined. */
+    const struct stream_decl *source; /* The first source with a wildcard that reaches it. */
+    struct text value; /* The level in the filters so far. It is empty if they lack the level. */
+    bool has_value;
+};
+
+static const struct topic_syntax *syntax_of(const struct checker *c, const struct stream_decl *source)
+{
+    return connector_topic_syntax(c->ast->uses.items[source->from.connector].kind);
+}
+
+static bool is_wildcard(struct text level, char wildcard)
+{
+    return level.length == 1 && level.data[0] == wildcard;
+}
+
+/* True if the level is the same for all topics of the source and of the sources before it. */
+static bool is_fixed_in_filter(struct level_search *search, const struct stream_decl *source)
+{
+    if (source->from.connector == PROGRAM_NONE) return false;
+    const struct topic_syntax *syntax = syntax_of(search->c, source);
+    int64_t wanted = search->call->operands.items[0]->literal.integer, count = 1;
+    struct text rest = source->from.topic, level, value = TEXT("");
+    for (size_t i = 0; i < rest.length; i++) count += rest.data[i] == syntax->separator;
+    for (int64_t i = 0; i < count; i++) {
+        (void)text_cut(rest, syntax->separator, &level, &rest);
+        bool is_wanted = i == wanted || i - count == wanted;
+        bool is_one = is_wildcard(level, syntax->any_level), is_rest = is_wildcard(level, syntax->any_levels);
+        if ((is_one && is_wanted) || (is_rest && (wanted < 0 || wanted >= i))) return false;
+        if ((is_one || is_rest) && search->source == NULL) search->source = source;
+        if (is_wanted) value = level;
+    }
+    if (search->has_value && !text_equal(search->value, value)) return false;
+    search->value = value;
+    return search->has_value = true;
+}
+
+static bool is_fixed_in_sources(struct level_search *search, struct place at)
+{
+    struct checker *c = search->c;
+    if (at.stream->source == SOURCE_FROM) return is_fixed_in_filter(search, at.stream);
+    for (uint32_t i = 0; i < at.stream->steps.count; i++) {
+        const struct step *step = at.stream->steps.items[i];
+        for (uint32_t s = 0; !step->is_table && s < c->ast->streams.count; s++) {
+            const struct stream_decl *source = c->ast->streams.items[s];
+            bool has_type = source->source == SOURCE_FROM && text_equal(source->step.source.text, step->source.text);
+            if (step->stream == PROGRAM_NONE ? !has_type : step->stream != s) continue;
+            if (!charge(c, at) || !is_fixed_in_sources(search, (struct place){source, 0, at.depth + 1})) return false;
+        }
+    }
+    return true;
+}
+
+/* An item_visitor. True if `key` consists only of fixed levels of wildcard filters. */
+static bool is_fixed_key(void *self, struct place at, struct expr *key)
+{
+    struct level_search *search = self;
+    if (key->kind == EXPR_NAME && key->resolved == RESOLVED_FIELD)
+        return at.stream->source != SOURCE_MERGE && visit_items(search->c, at, key->name, is_fixed_key, search);
+    if (key->kind == EXPR_ARRAY) {
+        for (uint32_t i = 0; i < key->operands.count; i++)
+            if (!is_fixed_key(search, at, key->operands.items[i])) return false;
+        return key->operands.count > 0;
+    }
+    if (key->kind != EXPR_CALL || key->builtin != BUILTIN_TOPIC || key->operands.count != 1) return false;
+    const struct expr *level = key->operands.items[0];
+    if (level->kind != EXPR_LITERAL || level->literal.kind != CONSTANT_INT) return false;
+    *search = (struct level_search){.c = search->c, .call = key};
+    return is_fixed_in_sources(search, at) && search->source != NULL;
+}
+
+/* Returns the call that reads the only wildcard of the source's filter, or else the whole topic. */
+static const char *wildcard_call(struct checker *c, const struct stream_decl *source)
+{
+    const struct topic_syntax *syntax = syntax_of(c, source);
+    struct text rest = source->from.topic, level;
+    const char *call = NULL;
+    for (uint32_t i = 0; rest.length > 0; i++) {
+        (void)text_cut(rest, syntax->separator, &level, &rest);
+        bool is_one = is_wildcard(level, syntax->any_level);
+        if (is_wildcard(level, syntax->any_levels) || (is_one && call != NULL)) return "topic()";
+        if (is_one) call = front_format(c->front, "topic(%u)", i);
+    }
+    return call;
+}
+
+static void check_topic_key(struct checker *c, struct place at, struct expr *key)
+{
+    struct level_search search = {.c = c};
+    if (key == NULL || !is_fixed_key(&search, at, key)) return;
+    const struct expr *call = search.call;
+    report(c->front, E118, call->at,
+           front_format(c->front, "levels count from 0, so %s",
+                        front_corrected(c->front, call->from, call->to, wildcard_call(c, search.source))),
+           "all messages of \"%.*s\" have the same key, because `%s` is always %s",
+           TEXT_ARGS(search.source->from.topic), front_source(c->front, call->from, call->to),
+           search.value.length == 0 ? "null" : front_format(c->front, "\"%.*s\"", TEXT_ARGS(search.value)));
+}
+
+void check_topic_keys_vary(struct checker *c)
+{
+    for (uint32_t s = 0; s < c->ast->streams.count && c->front->errors == 0; s++) {
+        const struct stream_decl *stream = c->ast->streams.items[s];
+        for (uint32_t i = 0; i < stream->ops.count; i++) {
+            const struct op *op = &stream->ops.items[i];
+            bool is_key = op_is(op, OP_ID_PARTITION_BY) || (op_is(op, OP_ID_ON) && stream->join.keys_count == 1);
+            if (is_key && op->args.count == 1)
+                check_topic_key(c, (struct place){stream, i, 0}, op->args.items[0].value);
+        }
+    }
+}
+
+/* ==== Values that an alarm cannot test again ==== */
+
+struct expansion { /* Rewrites an expression so that it computes the items that read a row or the clock itself. */
+    struct checker *c;
+    struct place at;
+    bool is_retested; /* The expression belongs to the alarm, so only the items that it reads can be outdated. */
+    const struct expr *cause; /* The first call of now() or name of a row, or NULL. */
+    const struct stream_decl *cause_stream;
+    const char *text; /* The rewritten source, which so far ends at the offset `copied`. */
+    uint32_t copied;
+    const struct expr *reference; /* The field that is being replaced. */
+};
+
+static bool is_changing(const struct checker *c, const struct expr *expr)
+{
+    if (expr->kind == EXPR_NAME) return expr->resolved == RESOLVED_LOOKED_UP && map_get(&c->tables, expr->name) == NULL;
+    if (expr->kind != EXPR_CALL) return false;
+    const struct fn_decl *function = map_get(&c->functions, expr->name);
+    return function != NULL ? function->reads_clock : builtin_has(expr->builtin, FN_CLOCK);
+}
+
+static bool visit_expanded(void *self, struct expr *expr);
+
+static struct expansion expand(struct checker *c, struct place at, struct expr *expr, bool is_retested)
+{
+    struct expansion x = {.c = c, .at = at, .is_retested = is_retested, .text = "", .copied = expr->from};
+    expr_visit(expr, visit_expanded, &x);
+    if (x.cause != NULL || is_retested)
+        x.text = front_format(c->front, "%s%s", x.text, front_source(c->front, x.copied, expr->to));
+    return x;
+}
+
+/* An item_visitor. */
+static bool substitute_item(void *self, struct place at, struct expr *value)
+{
+    struct expansion *x = self, item = expand(x->c, at, value, false);
+    if (item.cause == NULL) return false;
+    if (x->cause == NULL) x->cause_stream = item.cause_stream;
+    if (x->cause == NULL) x->cause = item.cause;
+    if (x->reference->from < x->copied || strlen(x->text) + strlen(item.text) > EXPANSION_BYTES_MAX) return true;
+    bool is_atom = value->kind == EXPR_NAME || value->kind == EXPR_ACCESS || value->kind == EXPR_CALL;
+    x->text = front_format(x->c->front, is_atom ? "%s%s%s" : "%s%s(%s)", x->text,
+                           front_source(x->c->front, x->copied, x->reference->from), item.text);
+    x->copied = x->reference->to;
+    return true;
+}
+
+static bool visit_expanded(void *self, struct expr *expr)
+{
+    struct expansion *x = self;
+    if (!charge(x->c, x->at)) return false;
+    if (x->cause == NULL && !x->is_retested && is_changing(x->c, expr)) {
+        x->cause = expr;
+        x->cause_stream = x->at.stream;
+    }
+    x->reference = expr;
+    if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_EARLIER_ITEM && expr->operands.count == 1)
+        (void)substitute_item(x, (struct place){x->at.stream, x->at.op, x->at.depth + 1}, expr->operands.items[0]);
+    else if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_FIELD)
+        (void)visit_items(x->c, x->at, expr->name, substitute_item, x);
+    else if (expr->kind == EXPR_ACCESS && expr->operands.items[0]->resolved == RESOLVED_QUALIFIER)
+        (void)visit_items(x->c, x->at, expr->suffixes.items[0].name.text, substitute_item, x);
+    return expr->kind != EXPR_NAME;
+}
+
+struct filter {
+    struct expr *condition;
+    const struct op *op; /* NULL for the condition of a source or of a branch of a merge. */
+    struct expansion expansion;
+};
+
+static bool is_outdated(struct checker *c, struct place at, struct expr *condition, const struct op *op,
+                        struct filter *out)
+{
+    if (condition == NULL) return false;
+    *out = (struct filter){condition, op, expand(c, at, condition, false)};
+    return out->expansion.cause != NULL;
+}
+
+/* Finds the nearest filter that reads a row or the clock. It is harmless before an operator that combines events. */
+static bool find_outdated_filter(struct checker *c, struct place at, struct filter *out)
+{
+    while (at.op > 0 && charge(c, at)) {
+        const struct op *op = &at.stream->ops.items[--at.op];
+        if (op->configures_source) continue;
+        if (op_is(op, OP_ID_WINDOW) || op_is(op, OP_ID_AGGREGATE) || op_is(op, OP_ID_ALARM)) return false;
+        bool is_filter = op_is(op, OP_ID_WHERE) || op_is(op, OP_ID_FILTER) || op_is(op, OP_ID_HAVING);
+        if (is_filter && is_outdated(c, at, op->args.items[0].value, op, out)) return true;
+    }
+    if (at.stream->source == SOURCE_JOIN || at.stream->matches.count > 0) return false;
+    struct place input;
+    for (uint32_t i = 0; i < at.stream->steps.count && charge(c, at); i++) {
+        if (is_outdated(c, at, at.stream->steps.items[i]->where, NULL, out)) return true;
+        if (find_input(c, at, i, &input) && find_outdated_filter(c, input, out)) return true;
+    }
+    return false;
+}
+
+/* Returns the text of a condition as an operand of `and`. */
+static const char *as_conjunct(struct checker *c, const struct expr *condition, const char *text)
+{
+    enum opcode opcode = condition->kind == EXPR_CHAIN ? condition->links.items[0].opcode : OP_AND;
+    bool binds_weakly = condition->kind == EXPR_IF || opcode == OP_OR || opcode == OP_COALESCE;
+    return binds_weakly ? front_format(c->front, "(%s)", text) : text;
+}
+
+/* Returns the alarm's line with `condition` replaced. It omits a filter on that line, and restores a dropped row. */
+static const char *corrected_alarm(struct checker *c, const struct stream_state *state, const struct expr *condition,
+                                   const char *replacement, const struct filter *filter)
+{
+    struct front *front = c->front;
+    const struct op *alarm = state->alarm;
+    const struct expr *cause = filter->expansion.cause;
+    bool lacks_row = cause->kind == EXPR_NAME && check_find_part(&state->scope, cause->name) == NULL;
+    const char *lookup = lacks_row ? check_lookup_text(c, filter->expansion.cause_stream, cause->name) : "";
+    uint32_t from = lacks_row ? alarm->from : condition->from;
+    const char *text = front_format(front, "%s%s%s", lookup, front_source(front, from, condition->from), replacement);
+    if (filter->condition == NULL) return front_corrected(front, from, condition->to, text);
+    uint32_t filter_from = filter->op != NULL ? filter->op->from : filter->condition->from;
+    uint32_t filter_to = filter->op != NULL ? filter->op->to : filter->condition->to;
+    const char *between = filter_to <= from ? front_source(front, filter_to, from) : "\n";
+    if (strchr(between, '\n') != NULL)
+        return front_format(front, "remove the filter, and %s", front_corrected(front, from, condition->to, text));
+    return front_corrected(front, filter_from, condition->to,
+                           front_format(front, "%s%s%s", filter->op != NULL ? "" : "true", between, text));
+}
+
+void check_alarm_inputs(struct checker *c, const struct stream_state *state)
+{
+    const struct alarm_decl *alarm = &state->alarm->alarm;
+    if (alarm->when == NULL || c->front->errors > 0) return;
+    struct place at = {state->stream, (uint32_t)(state->alarm - state->stream->ops.items), 0};
+    struct expr *condition = alarm->when;
+    struct filter found;
+    const char *text;
+    if (find_outdated_filter(c, at, &found)) {
+        text = front_format(c->front, "%s and %s", as_conjunct(c, found.condition, found.expansion.text),
+                            as_conjunct(c, condition, expand(c, at, condition, true).text));
+    } else {
+        found = (struct filter){.expansion = expand(c, at, condition, true)};
+        if (found.expansion.cause == NULL && alarm->clear != NULL)
+            found.expansion = expand(c, at, condition = alarm->clear, true);
+        if (found.expansion.cause == NULL) return;
+        text = found.expansion.text;
+    }
+    const struct expr *cause = found.expansion.cause;
+    bool is_clock = cause->kind == EXPR_CALL;
+    report(c->front, E119, condition->at,
+           front_format(c->front, "move it into `%s`: %s%s", condition == alarm->when ? "when" : "clear",
+                        corrected_alarm(c, state, condition, text, &found), is_clock ? ", or use `event_time()`" : ""),
+           "the alarm would miss changes of `%.*s%s`, because %s on %s reads it only when an event arrives",
+           TEXT_ARGS(is_clock ? TEXT("now") : cause->name), is_clock ? "()" : "",
+           found.condition != NULL ? "a filter" : "an item", front_line(c->front, cause->at, condition->at));
+}
