@@ -155,6 +155,9 @@ parameters:
   until:
     schema: string
     description: The end of the period, as a time or an age such as 1h.
+  with_state:
+    schema: boolean
+    description: Start at the last snapshot before the period, and include it.
   status:
     schema: {enum: worker_status}
     description: Return only workers with this status.
@@ -670,8 +673,8 @@ worker:
   worker_api_pipeline_inputs:
     summary: Read a page of the past inputs of a pipeline
     request:
-      properties: {reader: string, since_ms: Count, until_ms: Count, is_only_injected: boolean}
-      optional: [since_ms, until_ms, is_only_injected]
+      properties: {reader: string, since_ms: Count, until_ms: Count, is_only_injected: boolean, wants_state: boolean}
+      optional: [since_ms, until_ms, is_only_injected, wants_state]
     responses: {200: application/vnd.perun.history}
     errors: [pipeline_not_found, no_history, not_ready]
   worker_api_pipeline_logs:

@@ -89,6 +89,7 @@ int input_history_download(struct client *client, const struct input_history_que
     text_append_cstr(&path, "/inputs");
     append_parameter(&path, "since", query->since);
     append_parameter(&path, "until", query->until);
+    append_parameter(&path, "with_state", query->wants_state ? "true" : NULL);
     request(&download, client, text_builder_cstr(&path));
     if (query->progress != NULL) progress_clear(query->progress);
     if (download.rc == ERR_CANCELED) return EXIT_FAILED;

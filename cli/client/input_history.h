@@ -10,6 +10,7 @@
 struct input_history_query { /* All pointers are borrowed. */
     const char *group, *pipeline;
     const char *since, *until; /* Times or ages, as for history_parse_time. May be NULL. */
+    bool wants_state; /* Starts at the last snapshot before `since`, and includes it. */
     struct progress *progress; /* May be NULL. */
     const volatile sig_atomic_t *is_interrupted; /* May be NULL. */
 };

@@ -140,9 +140,9 @@ static void on_output(void *self, const struct pipeline_output *output)
         fputc('\n', stderr);
         return;
     }
+    if (UNLIKELY(s->delivery != NULL) && !delivery_on_output(s->delivery, output)) return;
     s->outputs++;
     if (s->options->is_verbose) explanation_add_output(&s->explanation, output);
-    if (UNLIKELY(s->delivery != NULL)) delivery_on_output(s->delivery, output);
     print_output(s, output->topic, output->payload);
     publish(s, output->connector, output->topic, output->payload, output->headers);
 }
@@ -615,7 +615,8 @@ static void print_coverage(struct simulation *s, const struct history_record *re
     } else {
         text_append_format(&line, "%s/%s ", s->history.group, s->history.pipeline);
         history_describe_period(&line, record->time_ms, record->number);
-        text_append_cstr(&line, ", starting with empty state");
+        text_append_cstr(&line, s->history.wants_state ? ", starting with the state of that time"
+                                                       : ", starting with empty state");
     }
     fflush(stdout);
     progress_clear(&s->progress);
@@ -627,10 +628,12 @@ static bool on_history_record(void *self, const struct history_record *record)
     struct simulation *s = self;
     s->events += record->kind == HISTORY_MESSAGE || record->kind == HISTORY_EVENT;
     if (UNLIKELY(record->kind == HISTORY_BEGIN || record->kind == HISTORY_GAP)) print_coverage(s, record);
-    missing_fields_scan(&s->missing, text_slice((const char *)record->payload.data, record->payload.length));
+    if (record->kind != HISTORY_STATE)
+        missing_fields_scan(&s->missing, text_slice((const char *)record->payload.data, record->payload.length));
     if (s->delivery != NULL && !delivery_on_record(s->delivery, record)) return false;
     if (history_replay_apply(&s->replay, record) != 0) {
-        fprintf(stderr, "perun simulate: the lookup tables cannot be read; use the same version as the workers\n");
+        fprintf(stderr,
+                "perun simulate: the state in the history cannot be read; use the same version as the workers\n");
         return false;
     }
     if (UNLIKELY(s->options->is_verbose)) explanation_clear(&s->explanation);
@@ -710,8 +713,10 @@ static bool open_delivery(struct simulation *s, const struct vpl_options *vpl)
                                                             .connectors_file = s->options->known.file,
                                                             .secrets_dir = s->options->secrets_dir,
                                                             .is_confirmed = s->options->is_confirmed,
+                                                            .allows_state_reset = s->options->allows_state_reset,
                                                             .client = s->client,
                                                             .history = &s->history,
+                                                            .replay = &s->replay,
                                                             .vpl = vpl,
                                                             .program = s->file.program,
                                                             .pipeline = s->file.pipeline});
@@ -841,6 +846,7 @@ static int simulate(const struct simulate_options *options, const struct simulat
     s.now_ms = (uint64_t)s.start_ms;
     if (options->has_reasons) s.pipeline.on_reason = on_reason;
     if (options->deliver != NULL) s.pipeline.on_invalid_output = on_invalid_output;
+    s.pipeline.omits_early_results = options->deliver != NULL;
     if (context != NULL) {
         s.pipeline.replica = context->replica;
         s.pipeline.replicas = context->replicas;

@@ -1,4 +1,5 @@
-/* Selects the results that the history covers completely, and passes them to a backfill. The engine marks the results
+/* Selects the results that the history covers completely, and passes them to a backfill. The replay starts from the
+ * pipeline's state before the requested period, as if the program had been updated then. The engine marks the results
  * that may lack inputs, as it does after a loss in a running pipeline. */
 #include "cli/commands/simulate_deliver.h"
 
@@ -16,7 +17,6 @@
 #include "common/base/mem.h"
 #include "common/catalog/connector_params.h"
 #include "common/engine/operators/tables.h"
-#include "common/history/replay.h"
 #include "common/vpl/program/recompute.h"
 #include "worker/host/backfill.h"
 
@@ -31,8 +31,13 @@ struct delivery {
     uint32_t connector;
     struct backfill *backfill;
     struct upsert_keys keys;
-    int64_t since_ms, until_ms; /* The period of the history. */
-    bool awaits_watermark; /* See mark_start. */
+    struct text_builder shard; /* The name of the first shard if the history merges shards, and otherwise empty. */
+    int64_t since_ms, until_ms; /* The part of the requested period that the history covers. */
+    int64_t start_ms; /* The latest of `since_ms`, the end of the last gap and the time of the last snapshot. */
+    bool needs_marks; /* The windows that overlap `start_ms` are not marked yet. */
+    bool has_all_inputs; /* The period starts with the first input of the pipeline, and has had no gap. */
+    bool is_state_new; /* The previous record has replaced the state. */
+    bool is_state_partial; /* The replay lacks inputs before `start_ms`, and has no snapshot that includes them. */
     bool is_after_gap; /* No input has followed the start or the latest gap yet. */
     bool has_table_rows; /* The history has supplied lookup tables since then. */
     uint64_t rows, skipped, invalid;
@@ -51,6 +56,45 @@ static bool refuse(const struct delivery_options *options, const struct text_bui
 static struct text without_replica(const char *pipeline)
 {
     return text_slice(pipeline, strcspn(pipeline, "#"));
+}
+
+static int get_group(const struct delivery *d, const char *suffix, struct client_response *out)
+{
+    OWNED(text_builder) path = {0};
+    text_append_cstr(&path, "/pipeline-groups/");
+    client_append_segment(&path, d->options.history->group);
+    text_append_cstr(&path, suffix);
+    return client_call_checked(d->options.client, HTTP_GET, path.data, NULL, out);
+}
+
+static bool has_stateful_format(const struct program *program)
+{
+    for (const struct program_stream *s = program->streams; s < program->streams + program->streams_count; s++)
+        for (const struct program_input *input = s->inputs; input < s->inputs + s->inputs_count; input++) {
+            const struct codec_type *format = input->kind == PROGRAM_INPUT_FROM ? input->from.format.type : NULL;
+            if (format != NULL && format->ops != NULL && format->ops->state != NULL) return true;
+        }
+    return false;
+}
+
+/* Each shard has its own snapshots, so a merged history has no state. The engine cannot mark the results that lack an
+ * input because its decoder had no state. */
+static bool find_shard(struct delivery *d)
+{
+    OWNED(text_builder) why = {0};
+    OWNED(client_response) group = {0};
+    if (get_group(d, "", &group) != EXIT_OK) return false;
+    for (const struct json *p = json_first(json_get(group.json, "placements")); p != NULL; p = json_next(p)) {
+        const char *name = json_text_or(p, "pipeline_name", "");
+        if (d->shard.length == 0 && strchr(name, '#') != NULL &&
+            text_is(without_replica(name), d->options.history->pipeline))
+            text_append_format(&d->shard, "%s/%s", d->options.history->group, name);
+    }
+    d->options.history->wants_state = d->shard.length == 0;
+    if (d->shard.length == 0 || !has_stateful_format(d->options.program)) return true;
+    text_append_format(&why, "a format depends on earlier messages; deliver each shard by itself, as in %s",
+                       d->shard.data);
+    return refuse(&d->options, &why);
 }
 
 /* ---- The connector ---- */
@@ -87,10 +131,9 @@ struct delivery *delivery_create(struct delivery_options options)
     if (known_connectors_load(&known, &file, &(struct vpl_options){0}) != EXIT_OK) return NULL;
     struct delivery *d = mem_alloc(sizeof *d);
     *d = (struct delivery){.options = options, .first_ms = CLOCK_MS_MAX, .last_ms = CLOCK_MS_MIN};
-    if (recompute_check(options.program, text_of(options.connector), &d->connector, &why) == 0 &&
-        open_backfill(d, &known, &why) == 0)
-        return d;
-    (void)refuse(&options, &why);
+    bool is_valid = recompute_check(options.program, text_of(options.connector), &d->connector, &why) == 0 &&
+                    open_backfill(d, &known, &why) == 0;
+    if (is_valid ? find_shard(d) : refuse(&options, &why)) return d;
     delivery_free(d);
     return NULL;
 }
@@ -100,19 +143,12 @@ void delivery_free(struct delivery *d)
     if (d == NULL) return;
     backfill_free(d->backfill);
     upsert_keys_free(&d->keys);
+    text_builder_free(&d->shard);
     text_builder_free(&d->rejections);
     free(d);
 }
 
 /* ---- The replay ---- */
-
-static void miss_inputs(struct delivery *d, uint64_t from_ms, int64_t until_ms)
-{
-    pipeline_advance(d->options.pipeline, from_ms); /* The windows that end before the gap are complete. */
-    pipeline_miss_inputs(d->options.pipeline, until_ms);
-    d->is_after_gap = true;
-    d->has_table_rows = false;
-}
 
 static bool check_tables(const struct delivery *d, uint64_t time_ms)
 {
@@ -129,50 +165,110 @@ static bool check_tables(const struct delivery *d, uint64_t time_ms)
     return refuse(&d->options, &why);
 }
 
+static bool check_reset(const struct delivery *d)
+{
+    OWNED(text_builder) why = {0};
+    const struct text_builder *reason = &d->options.replay->reset_reason;
+    char time[CLOCK_RFC3339_BYTES];
+    if (reason->length == 0 || d->options.allows_state_reset) return true;
+    progress_clear(d->options.history->progress);
+    clock_format_rfc3339((int64_t)d->options.replay->now_ms, time);
+    text_append_format(&why,
+                       "the state of %s would be reset, because %s; pass --allow-state-reset to start it empty at that "
+                       "time, or choose a period that starts at the deployment and has no gap",
+                       time, reason->data);
+    return refuse(&d->options, &why);
+}
+
 /* A history that has all inputs of the pipeline covers event time from its first event on. That is long before the
  * start of the history if the devices have sent old readings. */
 static void mark_start(struct delivery *d)
 {
-    int64_t watermark_ms = pipeline_time_progress(d->options.pipeline).watermark_ms;
-    d->awaits_watermark = watermark_ms == INT64_MIN;
-    if (!d->awaits_watermark) pipeline_miss_inputs(d->options.pipeline, clock_earlier(watermark_ms, d->since_ms) - 1);
+    int64_t watermark_ms = pipeline_time_progress(d->options.pipeline).watermark_ms, start_ms = d->start_ms;
+    if (d->has_all_inputs && watermark_ms == INT64_MIN) return;
+    if (d->has_all_inputs && watermark_ms != 0) start_ms = clock_earlier(start_ms, watermark_ms);
+    (d->is_state_partial ? pipeline_miss_inputs : pipeline_mark_open_windows)(d->options.pipeline, start_ms - 1);
+    d->needs_marks = false;
+}
+
+static void begin(struct delivery *d, const struct history_record *record)
+{
+    uint64_t requested_ms = 0;
+    (void)history_parse_time(text_of(d->options.history->since), clock_wall_ms(), &requested_ms);
+    d->start_ms = d->since_ms = clock_later((int64_t)requested_ms, (int64_t)record->time_ms);
+    d->until_ms = (int64_t)record->number;
+    d->has_all_inputs = record->detail != 0 && record->time_ms >= requested_ms;
+    d->is_state_partial = record->detail == 0 || !d->options.history->wants_state;
+    d->needs_marks = d->is_after_gap = true;
+}
+
+/* The inputs from `from_ms` to `until_ms` are missing. A snapshot may follow, which includes them. */
+static void miss_inputs(struct delivery *d, uint64_t from_ms, int64_t until_ms)
+{
+    pipeline_advance(d->options.pipeline, from_ms); /* The windows that end before the gap are complete. */
+    pipeline_miss_inputs(d->options.pipeline, until_ms);
+    d->start_ms = clock_later(d->start_ms, until_ms);
+    d->has_all_inputs = d->has_table_rows = false;
+    d->is_after_gap = true;
+}
+
+static void expect_state(struct delivery *d, const struct history_record *last_part)
+{
+    d->start_ms = clock_later(d->start_ms, (int64_t)d->options.replay->now_ms);
+    d->is_state_partial = last_part->detail == HISTORY_PART_LAST_BEHIND;
+    d->is_state_new = d->needs_marks = d->has_table_rows = true;
 }
 
 /* During downtime the running pipeline received no inputs either, so the history lacks nothing. */
 bool delivery_on_record(struct delivery *d, const struct history_record *record)
 {
-    if (d->awaits_watermark) mark_start(d);
+    bool is_due = (int64_t)record->time_ms >= d->since_ms || record->kind == HISTORY_END;
+    if (d->is_state_new) {
+        if (!check_reset(d)) return false;
+        d->has_all_inputs &= pipeline_time_progress(d->options.pipeline).watermark_ms == INT64_MIN;
+        d->is_state_new = false;
+    }
+    if (d->needs_marks && is_due) mark_start(d);
     if (record->kind == HISTORY_BEGIN) {
-        d->since_ms = (int64_t)record->time_ms;
-        d->until_ms = (int64_t)record->number;
-        d->is_after_gap = true;
-        d->awaits_watermark = record->detail != 0 && pipeline_time_progress(d->options.pipeline).watermark_ms != 0;
-        if (!d->awaits_watermark) miss_inputs(d, record->time_ms, d->since_ms - 1);
+        begin(d, record);
     } else if (record->kind == HISTORY_GAP && record->detail != HISTORY_GAP_DOWNTIME) {
         miss_inputs(d, record->time_ms, (int64_t)record->number);
     } else if (record->kind == HISTORY_END) {
         miss_inputs(d, record->time_ms, CLOCK_MS_MAX);
+    } else if (record->kind == HISTORY_RESTART && record->detail != 0) {
+        d->start_ms = clock_later(d->start_ms, (int64_t)record->time_ms); /* The engine opens the gap itself. */
+        d->has_all_inputs = false;
+        d->needs_marks = true;
+    } else if (record->kind == HISTORY_STATE && record->detail != HISTORY_PART_MORE) {
+        expect_state(d, record);
     } else if (record->kind == HISTORY_TABLES || record->kind == HISTORY_ROWS_END) {
         d->has_table_rows = true;
-    } else if (d->is_after_gap && (record->kind == HISTORY_MESSAGE || record->kind == HISTORY_EVENT)) {
+    } else if (d->is_after_gap && is_due && (record->kind == HISTORY_MESSAGE || record->kind == HISTORY_EVENT)) {
         d->is_after_gap = false;
         return check_tables(d, record->time_ms);
     }
     return true;
 }
 
-void delivery_on_output(struct delivery *d, const struct pipeline_output *output)
+static bool is_in_period(const struct delivery *d)
 {
-    if (output->kind != PIPELINE_OUTPUT_PUBLISH || output->connector != d->connector) return;
+    return (int64_t)d->options.replay->now_ms >= d->since_ms;
+}
+
+bool delivery_on_output(struct delivery *d, const struct pipeline_output *output)
+{
+    if (!is_in_period(d)) return false;
+    if (output->kind != PIPELINE_OUTPUT_PUBLISH || output->connector != d->connector) return true;
     if (output->has_event_payload) upsert_keys_add(&d->keys, output);
     if (output->is_incomplete) {
         d->skipped++;
-        return;
+        return true;
     }
     d->rows++;
     d->first_ms = clock_earlier(d->first_ms, output->time_ms);
     d->last_ms = clock_later(d->last_ms, output->time_ms);
     backfill_add(d->backfill, output);
+    return true;
 }
 
 static void on_rejected(void *self, struct bytes payload, const char *reason)
@@ -188,7 +284,7 @@ static void on_rejected(void *self, struct bytes payload, const char *reason)
 
 void delivery_on_invalid_output(struct delivery *d, uint32_t connector, struct bytes payload, const char *cause)
 {
-    if (connector != d->connector) return;
+    if (connector != d->connector || !is_in_period(d)) return;
     d->invalid++;
     on_rejected(d, payload, cause);
 }
@@ -216,15 +312,6 @@ static struct text find_unread_source(const struct delivery *d, const struct jso
             unread = wanted[i].filter;
     free(wanted);
     return unread;
-}
-
-static int get_group(const struct delivery *d, const char *suffix, struct client_response *out)
-{
-    OWNED(text_builder) path = {0};
-    text_append_cstr(&path, "/pipeline-groups/");
-    client_append_segment(&path, d->options.history->group);
-    text_append_cstr(&path, suffix);
-    return client_call_checked(d->options.client, HTTP_GET, path.data, NULL, out);
 }
 
 /* `replaced_ms` is the time until which the version may have run. */
@@ -294,24 +381,15 @@ static bool check_backlog(const struct delivery *d, const struct json *replica)
     return true;
 }
 
-/* Each shard has its own watermark, so an event that is late in the merged history may have been on time. Reads the
- * placements, because the metrics lack a shard until its worker has reported it. */
+/* Each shard has its own watermark, so an event that is late in the merged history may have been on time. */
 static bool check_lateness(const struct delivery *d)
 {
     OWNED(text_builder) why = {0};
-    OWNED(client_response) group = {0};
-    const struct input_history_query *history = d->options.history;
-    if (pipeline_counters(d->options.pipeline)->events_late == 0) return true;
-    if (get_group(d, "", &group) != EXIT_OK) return false;
-    for (const struct json *p = json_first(json_get(group.json, "placements")); p != NULL; p = json_next(p)) {
-        const char *name = json_text_or(p, "pipeline_name", "");
-        if (strchr(name, '#') == NULL || !text_is(without_replica(name), history->pipeline)) continue;
-        text_append_format(
-            &why, "some events are late if the shards share one watermark; deliver each shard by itself, as in %s/%s",
-            history->group, name);
-        return refuse(&d->options, &why);
-    }
-    return true;
+    if (d->shard.length == 0 || pipeline_counters(d->options.pipeline)->events_late == 0) return true;
+    text_append_format(&why,
+                       "some events are late if the shards share one watermark; deliver each shard by itself, as in %s",
+                       d->shard.data);
+    return refuse(&d->options, &why);
 }
 
 static bool has_row(const struct json *metrics, const char *group, const char *name)
@@ -390,6 +468,10 @@ int delivery_finish(struct delivery *d)
     if (d->skipped > 0)
         fprintf(stderr, "deliver: skipping %" PRIu64 " result%s that the history covers only in part\n", d->skipped,
                 d->skipped == 1 ? "" : "s");
+    if (d->skipped > 0 && d->shard.length > 0)
+        fprintf(stderr,
+                "deliver: to include results that depend on earlier state, deliver each shard by itself, as in %s\n",
+                d->shard.data);
     if (!check_versions(d) || !check_keys(d) || !check_lateness(d) || !check_backlogs(d)) return EXIT_FAILED;
     if (d->rows > 0 && !confirm(d)) return EXIT_FAILED;
     progress_begin(d->options.history->progress, true);

@@ -3,7 +3,7 @@
 #pragma once
 
 #include "cli/client/input_history.h"
-#include "common/engine/pipeline.h"
+#include "common/history/replay.h"
 #include "common/vpl/program/program.h"
 
 struct delivery;
@@ -11,9 +11,10 @@ struct delivery;
 struct delivery_options { /* All pointers must stay valid until delivery_free. */
     const char *connector;
     char *connectors_file, *secrets_dir; /* May be NULL. */
-    bool is_confirmed;
+    bool is_confirmed, allows_state_reset;
     struct client *client;
-    const struct input_history_query *history;
+    struct input_history_query *history; /* delivery_create sets `wants_state`. */
+    const struct history_replay *replay;
     const struct vpl_options *vpl;
     const struct program *program;
     struct pipeline *pipeline;
@@ -23,7 +24,8 @@ struct delivery_options { /* All pointers must stay valid until delivery_free. *
 struct delivery *delivery_create(struct delivery_options options);
 /* Call before the replay applies the record. If the delivery must stop, prints the cause and returns false. */
 bool delivery_on_record(struct delivery *delivery, const struct history_record *record);
-void delivery_on_output(struct delivery *delivery, const struct pipeline_output *output);
+/* Returns false if the output precedes the requested period. */
+bool delivery_on_output(struct delivery *delivery, const struct pipeline_output *output);
 /* See pipeline_options.on_invalid_output. */
 void delivery_on_invalid_output(struct delivery *delivery, uint32_t connector, struct bytes payload, const char *cause);
 /* Call it only after a complete replay. Asks for confirmation, sends the rows and prints a report. Returns an exit

@@ -140,13 +140,14 @@ struct walk { /* A traversal of the operators downstream of a loss. */
     enum { WALK_MARK_ALL, WALK_MARK_BOUNDED, WALK_TRIAL } mode; /* A trial only computes the next two members. */
     bool is_harmful; /* A mark would cover keys that have lost nothing, or might never end. */
     bool is_crowded; /* A filter of keys has no capacity for another key. */
+    bool has_skipped; /* WALK_MARK_BOUNDED has left out a mark that might never end. */
     int64_t lost_ms[LIMIT_VPL_STREAMS_MAX]; /* The latest loss passed on to each stream's consumers. */
 };
 static struct walk *begin_walk(struct walk *walk, struct pipeline *p)
 {
     walk->p = p;
     walk->mode = WALK_MARK_ALL;
-    walk->is_harmful = walk->is_crowded = false;
+    walk->is_harmful = walk->is_crowded = walk->has_skipped = false;
     for (uint32_t i = 0; i < p->program->streams_count; i++) walk->lost_ms[i] = LOSSES_NONE;
     return walk;
 }
@@ -172,7 +173,10 @@ static int64_t mark_stage(struct walk *walk, struct stage *stage, const struct k
     int64_t until_ms = affected_until_ms(stage, lost_ms);
     struct effect effect = effect_of(stage->op);
     bool is_unbounded = until_ms == FOREVER_MS || effect.ends_when_idle;
-    if (walk->mode == WALK_MARK_BOUNDED && is_unbounded) return FOREVER_MS;
+    if (walk->mode == WALK_MARK_BOUNDED && is_unbounded) {
+        walk->has_skipped = true;
+        return FOREVER_MS;
+    }
     if (walk->mode == WALK_TRIAL) {
         /* A new cell inherits the renewals of a mark of any age. */
         int64_t since_ms = effect.renewals > 0 && !effect.ends_with_cell ? LOSSES_NONE + 1 : walk->p->vm.now_ms;
@@ -396,23 +400,53 @@ void budget_mark_cell(struct stage *stage, struct cell *cell)
     stage->is_incomplete = true;
 }
 
-/* An event's time can be ahead of its arrival, so a missing input can belong to a window after `until_ms`. */
-void pipeline_miss_inputs(struct pipeline *p, int64_t until_ms)
+/* Returns the latest usual event time of an input that arrives by `arrival_ms`. */
+static int64_t with_margin(const struct pipeline *p, int64_t arrival_ms)
 {
-    struct walk walk;
     int64_t ahead_ms = 0;
     for (uint32_t i = 0; i < p->routes.sources_count; i++) {
         const struct program_from *from = p->routes.sources[i].from;
         if (from->time.code.count > 0) ahead_ms = clock_later(ahead_ms, from->ahead_ms_max);
     }
-    ahead_ms = clock_earlier(ahead_ms, LIMIT_TIME_AHEAD_MS);
+    return clock_shifted(arrival_ms, clock_earlier(ahead_ms, LIMIT_TIME_AHEAD_MS));
+}
+
+void pipeline_miss_inputs(struct pipeline *p, int64_t until_ms)
+{
+    struct walk walk;
     begin_walk(&walk, p);
     for (uint32_t i = 0; i < p->program->streams_count; i++) {
         const struct program_stream *stream = &p->program->streams[i];
         for (uint32_t k = 0; k < stream->inputs_count; k++)
             if (stream->inputs[k].kind != PROGRAM_INPUT_STREAM && !stream->inputs[k].from.is_table_only &&
                 !program_is_table_input(stream, k))
-                mark_feed(&walk, (struct program_feed){.stream = i, .input = k}, clock_shifted(until_ms, ahead_ms));
+                mark_feed(&walk, (struct program_feed){.stream = i, .input = k}, with_margin(p, until_ms));
+    }
+}
+
+bool budget_mark_empty(struct pipeline *p, struct stage *stage, int64_t until_ms)
+{
+    struct walk walk;
+    begin_walk(&walk, p)->mode = WALK_MARK_BOUNDED;
+    mark_loss(&walk, stage, NULL, uncounted_until_ms(stage, with_margin(p, until_ms)));
+    return !walk.has_skipped;
+}
+
+/* An aligned window does not record a loss, because that would also mark the window that receives its carried value. */
+void pipeline_mark_open_windows(struct pipeline *p, int64_t until_ms)
+{
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        struct walk walk;
+        struct stage *stage = p->stages.stateful[i];
+        if (stage->owner != NULL || stage->op->kind != OPERATOR_WINDOW) continue;
+        const struct program_window *window = stage->op->window;
+        if (window->kind == PROGRAM_WINDOW_SESSION || window->kind == PROGRAM_WINDOW_TRAILING)
+            (void)budget_mark_empty(p, stage, until_ms);
+        if (window->kind != PROGRAM_WINDOW_TIME || window->is_from_first) continue;
+        (void)losses_get_or_create(&stage->store.losses);
+        stage->marked_until_ms = affected_until_ms(stage, with_margin(p, until_ms));
+        begin_walk(&walk, p)->mode = WALK_MARK_BOUNDED;
+        mark_operators(&walk, stage->stream, stage->index + 1, NULL, stage->marked_until_ms);
     }
 }
 
@@ -485,6 +519,7 @@ __attribute__((noinline)) static bool is_cell_incomplete(struct pipeline *p, con
     if (stage->op == NULL) return false; /* Internal stages never record losses. */
     mark_cell(stage, cell, stage->store.losses->all_until_ms);
     if (p->vm.now_ms <= cell->incomplete_until_ms) return true;
+    if (stage->marked_until_ms != 0 && p->vm.now_ms <= stage->marked_until_ms) return true;
     if (cell->renewals_left > 0) mark_downstream(p, stage, &key, p->vm.now_ms);
     return cell->renewals_left > 0;
 }

@@ -77,6 +77,9 @@ void budget_mark_discarded(struct pipeline *p, struct stage *stage, int64_t lost
 /* Marks the windows of one cell that contain stage->now_ms, and no other operator. The windows must be bounded by time
  * or end with the cell. */
 void budget_mark_cell(struct stage *stage, struct cell *cell);
+/* Marks the results that depend on the stage's inputs up to the wall-clock time `until_ms`. Leaves out the marks that
+ * might never end, and returns false if there are any. */
+bool budget_mark_empty(struct pipeline *p, struct stage *stage, int64_t until_ms);
 /* Moves the end of the stage's marks along with its state. `from_ms` is the program clock before the move. */
 void stage_shift_marks(struct stage *stage, int64_t from_ms, int64_t by_ms);
 /* Extends the marks of downstream operators to cover those of the stage. Call it after all marks have been shifted. */

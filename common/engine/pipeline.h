@@ -98,6 +98,7 @@ struct pipeline_options {
     /* The caller moves the clock from input to input, so a jump is not downtime and alarms skip no reminders. */
     bool has_virtual_clock;
     bool omits_replies; /* Codecs publish no requests, such as those for a Sparkplug rebirth. */
+    bool omits_early_results; /* A window with `early` emits only its final results. */
     /* Limits the outputs of one advance of the event-time clock, since a large jump can close millions of windows. At
      * the limit, the clock pauses until pipeline_advance() continues it. 0 means no limit. */
     uint32_t outputs_per_advance;
@@ -305,6 +306,10 @@ void pipeline_open_gap(struct pipeline *pipeline, uint64_t now_ms);
  * windows that could contain such an input are marked as incomplete. The caller must supply the rows of lookup tables.
  */
 void pipeline_miss_inputs(struct pipeline *pipeline, int64_t until_ms);
+/* Marks the results of the time windows that could contain an input up to `until_ms`, and the results derived from
+ * them. Unlike pipeline_miss_inputs(), it trusts carried values and totals. A snapshot does not have all such marks. */
+void pipeline_mark_open_windows(struct pipeline *pipeline, int64_t until_ms);
+int64_t pipeline_wall_ms(const struct pipeline *pipeline); /* The last clock reading, or 0. */
 /* Reports that the wall clock jumped. Timeouts keep their remaining duration, and event time does not move back. */
 void pipeline_step_clock(struct pipeline *pipeline, uint64_t from_ms, uint64_t to_ms);
 
@@ -325,6 +330,12 @@ void pipeline_write_state(const struct pipeline *pipeline, struct bytes_buffer *
  * replicas has changed. The reason and the affected streams are appended to `reset_reason`. On ERR_CORRUPT, the
  * pipeline is left without state. */
 MUST_CHECK int pipeline_read_state(struct pipeline *pipeline, struct bytes state, struct text_builder *reset_reason);
+
+/* Like pipeline_read_state(), but replaces the state, in order to recompute results from the snapshot on. An operator
+ * that starts empty is treated as if it had missed the inputs up to `until_ms`. If that would mark results forever,
+ * these are not marked, and its stream is listed in `reset_reason`. */
+MUST_CHECK int pipeline_read_past_state(struct pipeline *pipeline, struct bytes state, int64_t until_ms,
+                                        struct text_builder *reset_reason);
 
 /* Like pipeline_read_state() with a snapshot of `before`, which must afterwards only be freed. The state of an operator
  * whose layout is unchanged moves in constant time. */

@@ -497,7 +497,38 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     return rc;
 }
 
-/* ---- Lookup tables for a replay of past inputs ---- */
+/* ---- Replaying past inputs ---- */
+/* True if the snapshot has the state of the operator and of each of its calls. */
+static bool is_continued(const struct snapshot *snapshot, const struct state_identity *identity)
+{
+    uint32_t at = 0;
+    while (at < snapshot->manifest.count && snapshot->changes[at].successor != identity) at++;
+    if (at == snapshot->manifest.count) return false;
+    const struct state_identity *old = snapshot->manifest.operators[at];
+    for (const struct state_member *m = identity->members; m < identity->members + identity->members_count; m++)
+        if (m->kind == STATE_CALL && state_member_find(old->members, old->members_count, m->key) == NULL) return false;
+    return true;
+}
+
+int pipeline_read_past_state(struct pipeline *p, struct bytes state, int64_t until_ms,
+                             struct text_builder *reset_reason)
+{
+    OWNED(snapshot) snapshot = {0};
+    pipeline_clear_state(p);
+    int rc = restore(p, state, &snapshot, reset_reason);
+    if (rc != 0 || snapshot.clocks.header.wall_ms == 0) return rc; /* The pipeline had not run yet. */
+    bool has_reset = reset_reason->length > 0;
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        struct stage *stage = p->stages.stateful[i];
+        const struct state_identity *identity = stage->op->identity;
+        if (stage->owner != NULL || identity->is_rebuilt) continue;
+        bool may_be_reset = has_reset && store_is_empty(&stage->store); /* A conversion can fail, too. */
+        if ((may_be_reset || !is_continued(&snapshot, identity)) && !budget_mark_empty(p, stage, until_ms))
+            report_reset(reset_reason, identity->stream, false);
+    }
+    return 0;
+}
+
 /* Takes the next section that holds the decoders or a table. A table that the program computes is not rebuilt. */
 static bool take_table_section(struct snapshot *snapshot, struct section *section, struct bytes *content)
 {

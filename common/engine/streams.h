@@ -85,6 +85,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
     struct store store;
     uint32_t selected; /* Index of the cell selected for the current event, or PROGRAM_NONE. See stage_select(). */
     bool is_incomplete; /* The selected cell may have missed an event. */
+    int64_t marked_until_ms; /* The end of a mark by pipeline_mark_open_windows(), or 0. */
     struct bytes_buffer key; /* Buffer for the encoded key of the current event. */
     void *context; /* Operator-specific data, created by the `open` callback. */
     struct key_topic *key_topic; /* Supplies the topic for timers. May be NULL. */

@@ -2,6 +2,7 @@
  * connectors differ between programs. Each connection and each query gets a route, as on a worker. */
 #include "common/history/replay.h"
 
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/catalog/topic_syntax.h"
 #include "common/engine/alarms.h"
@@ -159,12 +160,28 @@ static void apply_to_connection(struct history_replay *replay, const struct hist
     pipeline_set_metadata(replay->pipeline, NULL);
 }
 
-static int add_tables(struct history_replay *replay, const struct history_record *record)
+/* A snapshot can be older than its file, so the arrival clock goes back with the engine's. */
+static int replace_state(struct history_replay *replay, struct bytes state)
 {
-    bytes_buffer_append(&replay->tables, record->payload.data, record->payload.length);
-    if (record->detail == 0) return 0;
-    int rc = pipeline_read_tables(replay->pipeline, bytes_buffer_view(&replay->tables));
-    bytes_buffer_free(&replay->tables);
+    text_builder_clear(&replay->reset_reason);
+    if (state.length == 0) {
+        pipeline_clear_state(replay->pipeline);
+        return 0;
+    }
+    int64_t until_ms = clock_later((int64_t)replay->now_ms, (int64_t)replay->gap_end_ms);
+    int rc = pipeline_read_past_state(replay->pipeline, state, until_ms, &replay->reset_reason);
+    if (pipeline_wall_ms(replay->pipeline) > 0) replay->now_ms = (uint64_t)pipeline_wall_ms(replay->pipeline);
+    return rc;
+}
+
+static int add_part(struct history_replay *replay, const struct history_record *record)
+{
+    bytes_buffer_append(&replay->snapshot, record->payload.data, record->payload.length);
+    if (record->detail == HISTORY_PART_MORE) return 0;
+    struct bytes whole = bytes_buffer_view(&replay->snapshot);
+    int rc =
+        record->kind == HISTORY_STATE ? replace_state(replay, whole) : pipeline_read_tables(replay->pipeline, whole);
+    bytes_buffer_free(&replay->snapshot);
     return rc;
 }
 
@@ -175,8 +192,8 @@ int history_replay_apply(struct history_replay *replay, const struct history_rec
     if (record->kind != HISTORY_RESTART)
         fire_timers_before(replay, record->kind == HISTORY_CLOCK_STEP ? record->number : record->time_ms);
     switch (record->kind) {
-    case HISTORY_ERROR:
-    case HISTORY_GAP: break;
+    case HISTORY_ERROR: break;
+    case HISTORY_GAP: replay->gap_end_ms = record->number; break;
     case HISTORY_BEGIN:
     case HISTORY_END:
     case HISTORY_CLOCK: pipeline_advance(replay->pipeline, replay->now_ms); break;
@@ -193,7 +210,8 @@ int history_replay_apply(struct history_replay *replay, const struct history_rec
         (void)alarms_remove_key(replay->pipeline, record->topic,
                                 text_slice((const char *)record->payload.data, record->payload.length), replay->now_ms);
         break;
-    case HISTORY_TABLES: return add_tables(replay, record);
+    case HISTORY_STATE:
+    case HISTORY_TABLES: return add_part(replay, record);
     case HISTORY_MESSAGE:
     case HISTORY_ROWS:
     case HISTORY_ROWS_END:
@@ -219,5 +237,6 @@ void history_replay_free(struct history_replay *replay)
 {
     free(replay->routes);
     free(replay->is_down);
-    bytes_buffer_free(&replay->tables);
+    bytes_buffer_free(&replay->snapshot);
+    text_builder_free(&replay->reset_reason);
 }

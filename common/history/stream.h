@@ -20,7 +20,7 @@ enum history_record_kind {
     /* A message that only lookup tables receive. `number` identifies the load that it belongs to. */
     HISTORY_ROWS = 6,
     HISTORY_ROWS_END = 7, /* The load `number` is complete. For a query, `topic` is that of its rows. */
-    /* `payload` is the next part of an engine snapshot, from which lookup tables start. `detail` is 1 in the last. */
+    /* `payload` is the next part of an engine snapshot, from which lookup tables start. See enum history_part. */
     HISTORY_TABLES = 8,
     HISTORY_CLOCK = 9,
     HISTORY_CLOCK_STEP = 10, /* The wall clock jumped from `number` to `time_ms`. */
@@ -31,6 +31,15 @@ enum history_record_kind {
     HISTORY_PARTITIONS = 13, /* `payload` and `number` are the fields of a struct partition_report. */
     HISTORY_ALARM_REMOVED = 14, /* `topic` is the name of the alarm's stream, and `payload` is its key as JSON. */
     HISTORY_ROWS_PAUSE = 15, /* The connector's lookup tables are partial until HISTORY_ROWS_END. */
+    /* `payload` is the next part of an engine snapshot that replaces the state, and `detail` is an enum history_part.
+     * An empty snapshot clears the state. These records are sent only on request, in place of HISTORY_TABLES. */
+    HISTORY_STATE = 16,
+};
+
+enum history_part {
+    HISTORY_PART_MORE = 0,
+    HISTORY_PART_LAST = 1,
+    HISTORY_PART_LAST_BEHIND = 2, /* The state lacks some of the inputs that precede it. */
 };
 
 enum history_gap {

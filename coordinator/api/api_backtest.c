@@ -160,7 +160,7 @@ static bool poll_slot(struct request *req, bool is_late)
     struct backtest_request *b = req->state;
     if (!req->api->jobs.is_backtesting) {
         req->api->jobs.is_backtesting = true;
-        b->history = input_history_open(req, b->backtest.since_ms, clock_wall_ms(),
+        b->history = input_history_open(req, b->backtest.since_ms, clock_wall_ms(), false,
                                         &(struct input_history_events){b, on_records, on_error});
         return true;
     }

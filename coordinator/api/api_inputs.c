@@ -76,12 +76,13 @@ static bool read_time(struct request *req, const char *name, uint64_t now_ms, ui
 void api_pipeline_inputs(struct request *req)
 {
     uint64_t now_ms = clock_wall_ms(), since_ms = 0, until_ms = now_ms;
+    bool wants_state;
     if (!read_time(req, "since", now_ms, &since_ms) || !read_time(req, "until", now_ms, &until_ms) ||
-        !inspect_check_pipeline(req))
+        !api_query_bool(req, "with_state", &wants_state) || !inspect_check_pipeline(req))
         return;
     struct download *download = request_state(req, sizeof *download);
     *download = (struct download){.req = req, .streams_generation = req->api->streams_generation};
     req->free_state = download_free;
-    download->history =
-        input_history_open(req, since_ms, until_ms, &(struct input_history_events){download, on_records, on_error});
+    download->history = input_history_open(req, since_ms, until_ms, wants_state,
+                                           &(struct input_history_events){download, on_records, on_error});
 }

@@ -42,6 +42,7 @@ struct input_history {
     struct shard *shards;
     uint32_t count, calls;
     bool is_hashed; /* Every shard receives all messages. */
+    bool wants_state;
     bool is_wanted, has_begun;
     unsigned status; /* Of the error, or 0. */
     const char *code;
@@ -215,6 +216,7 @@ static void write_query(struct json_writer *w, const struct shard *shard, bool i
     json_field_u64(w, "since_ms", history->since_ms);
     json_field_u64(w, "until_ms", history->until_ms);
     json_field_bool(w, "is_only_injected", history->is_hashed && shard != history->shards);
+    json_field_bool(w, "wants_state", history->wants_state);
     json_field_bool(w, "is_probe", is_probing(shard));
     json_field_u64(w, "after_epoch", shard->after.epoch);
     json_field_u64(w, "after_index", shard->after.index);
@@ -319,19 +321,25 @@ static void on_timer(void *arg)
     step(history);
 }
 
-struct input_history *input_history_open(struct request *req, uint64_t since_ms, uint64_t until_ms,
+struct input_history *input_history_open(struct request *req, uint64_t since_ms, uint64_t until_ms, bool wants_state,
                                          const struct input_history_events *events)
 {
     struct input_history *history = mem_zalloc(sizeof *history);
     uint64_t now_ms = clock_wall_ms();
     if (until_ms > now_ms) until_ms = now_ms;
     if (since_ms >= until_ms) since_ms = until_ms = 0; /* The workers then report where their history starts. */
-    *history = (struct input_history){
-        .req = req, .events = *events, .since_ms = since_ms, .until_ms = until_ms, .now_ms = now_ms};
+    *history = (struct input_history){.req = req,
+                                      .events = *events,
+                                      .since_ms = since_ms,
+                                      .until_ms = until_ms,
+                                      .now_ms = now_ms,
+                                      .wants_state = wants_state};
     for (const struct instance *instance = inspect_replica_from(req, 0); instance != NULL;
          instance = inspect_replica_from(req, instance->replica + 1))
         add_shard(history, instance);
     if (history->count == 0) fail(history, 404, "pipeline_not_found", req->args[1], "there is no such pipeline");
+    if (history->count > 1 && wants_state)
+        fail(history, 400, "invalid_parameter", req->args[1], "each shard has its own state; name one, as in NAME#0");
     history->is_wanted = true;
     uint64_t delay_ms = history->status == 0 && until_ms + COMMIT_MS > now_ms ? COMMIT_MS : 0;
     history->timer = net_timer_start(req->backend->loop, delay_ms, 0, on_timer, history);

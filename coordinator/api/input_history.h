@@ -14,8 +14,9 @@ struct input_history_events { /* The callbacks may close the history. They never
 };
 
 struct input_history;
-/* Requests the first records. The times are wall-clock times. Close the result before `req` is freed. */
-struct input_history *input_history_open(struct request *req, uint64_t since_ms, uint64_t until_ms,
+/* Requests the first records. The times are wall-clock times. With `wants_state`, the records start at the last
+ * snapshot before `since_ms` and include it. Close the result before `req` is freed. */
+struct input_history *input_history_open(struct request *req, uint64_t since_ms, uint64_t until_ms, bool wants_state,
                                          const struct input_history_events *events);
 void input_history_next(struct input_history *history); /* Requests one more call of a callback. */
 void input_history_close(struct input_history *history); /* Accepts NULL. */

@@ -117,6 +117,7 @@ static int open_history(struct host *host, const char *pipeline_id, const struct
         .after = {json_u64_or(request, "after_epoch", 0), json_u64_or(request, "after_index", 0)},
         .stop = {json_u64_or(request, "stop_epoch", UINT64_MAX), json_u64_or(request, "stop_index", 0)},
         .is_only_injected = json_bool_or(request, "is_only_injected", false),
+        .wants_state = json_bool_or(request, "wants_state", false),
         .is_probe = json_bool_or(request, "is_probe", false)};
     if (query.feed_id == NULL && find_primary(host, &query, &age_ms) != 0) return ERR_NOT_FOUND;
     if (!text_is_name(text_of(query.feed_id), LIMIT_NAME_BYTES_MAX)) return ERR_NOT_FOUND;

@@ -71,6 +71,10 @@ struct history_reader {
     uint64_t begin_ms, last_ms; /* The start of the covered period, and the newest time in the log so far. */
     bool is_behind; /* At `main`, the pipeline takes its inputs from the input backlog. */
     uint64_t cursor_ms; /* When the pipeline last fell behind. */
+    /* The snapshot that is being sent, the number of its bytes that have been sent, and its last record. */
+    struct bytes_buffer snapshot;
+    size_t sent_bytes;
+    struct history_record last_part;
     struct bytes_buffer *out;
 };
 
@@ -149,16 +153,21 @@ static void start_run(struct history_reader *r, uint64_t time_ms)
     r->run_start_ms = time_ms;
 }
 
-static void begin(struct history_reader *r)
+/* True if nothing is missing between the records that were read elsewhere and those that are read here. */
+static bool continues_part(const struct history_reader *r)
 {
     struct history_position after = r->query.after;
-    bool is_continued =
-        after.epoch != 0 && (r->run_start.index == after.index || history_is_before(r->run_start, after));
-    bool is_covered = is_continued || r->run_start_ms <= r->query.since_ms;
+    return after.epoch != 0 && (r->run_start.index == after.index || history_is_before(r->run_start, after));
+}
+
+static void begin(struct history_reader *r)
+{
+    bool is_covered = continues_part(r) || r->run_start_ms <= r->query.since_ms;
     struct history_position start = r->main.member == NO_MEMBER ? HISTORY_NOWHERE
                                     : is_covered                ? (struct history_position){0}
                                                                 : r->run_start;
     r->has_begun = true;
+    if (r->query.wants_state) r->query.since_ms = 0;
     r->begin_ms = r->run_start_ms > r->query.since_ms ? r->run_start_ms : r->query.since_ms;
     history_record_write(r->out,
                          &(struct history_record){.kind = HISTORY_BEGIN,
@@ -222,16 +231,31 @@ static void put(const struct history_reader *r, struct history_record record)
     history_record_write(r->out, &record);
 }
 
-static void put_tables(const struct history_reader *r, struct bytes snapshot)
+/* A snapshot can fill many pages. */
+static void put_next_part(struct history_reader *r)
 {
-    OWNED(bytes_buffer) tables = {0};
+    struct history_record part = r->last_part;
+    size_t left = r->snapshot.length - r->sent_bytes;
+    if (left > PAGE_BYTES) part.detail = HISTORY_PART_MORE;
+    part.payload = bytes_of(r->snapshot.data + r->sent_bytes, left < PAGE_BYTES ? left : PAGE_BYTES);
+    r->sent_bytes += part.payload.length;
+    put(r, part);
+    if (part.detail != HISTORY_PART_MORE) bytes_buffer_free(&r->snapshot);
+}
+
+static void put_snapshot(struct history_reader *r, struct bytes snapshot, bool is_behind)
+{
     struct bytes state;
-    if (!snapshot_engine_state(snapshot, &state) || !pipeline_extract_tables(state, &tables)) return;
-    struct history_record part = {.kind = HISTORY_TABLES};
-    for (struct bytes rest = bytes_buffer_view(&tables); rest.length > 0; put(r, part)) {
-        (void)bytes_cut(&rest, rest.length < PAGE_BYTES ? rest.length : PAGE_BYTES, &part.payload);
-        part.detail = rest.length == 0;
+    r->sent_bytes = 0;
+    r->last_part = (struct history_record){.kind = HISTORY_TABLES, .detail = HISTORY_PART_LAST};
+    if (!snapshot_engine_state(snapshot, &state)) return;
+    if (!r->query.wants_state) {
+        (void)pipeline_extract_tables(state, &r->snapshot);
+        return;
     }
+    bytes_buffer_append(&r->snapshot, state.data, state.length);
+    r->last_part.kind = HISTORY_STATE;
+    if (is_behind || snapshot_has_pending_inputs(snapshot)) r->last_part.detail = HISTORY_PART_LAST_BEHIND;
 }
 
 static void put_message(const struct history_reader *r, const struct sources *sources,
@@ -276,6 +300,11 @@ static void put_retained(const struct history_reader *r, const struct sources *s
     }
 }
 
+static bool is_reset(const struct input_record *record)
+{
+    return record->kind == INPUT_PROGRAM && record->subscription == PROGRAM_RESETS_STATE;
+}
+
 static bool is_change(const struct input_record *record, enum member_change change)
 {
     return record->kind == INPUT_MEMBER && record->subscription == change;
@@ -287,16 +316,17 @@ static bool skips_backlog(const struct log_position *at, const struct input_reco
     enum input_kind kind = record->kind;
     return record->member == at->member &&
            (kind == INPUT_ROWS || kind == INPUT_ROWS_END || kind == INPUT_EVENT || kind == INPUT_ALARM_REMOVED ||
-            kind == INPUT_STATE || (kind == INPUT_RESTART && !record->is_broadcast) ||
+            kind == INPUT_STATE || is_reset(record) || (kind == INPUT_RESTART && !record->is_broadcast) ||
             (kind == INPUT_TABLE_LOADED && record->subscription != 0) || is_change(record, MEMBER_RETAINED));
 }
 
-static void put_at_cursor(const struct history_reader *r, const struct sources *sources,
-                          const struct input_record *record)
+static void put_at_cursor(struct history_reader *r, const struct sources *sources, const struct input_record *record)
 {
     struct history_record out = {.time_ms = record->number, .topic = record->topic, .payload = record->payload};
     if (record->kind == INPUT_STATE) {
-        put_tables(r, record->payload);
+        put_snapshot(r, record->payload, false);
+    } else if (is_reset(record)) {
+        if (r->query.wants_state) put(r, (struct history_record){.kind = HISTORY_STATE, .detail = HISTORY_PART_LAST});
     } else if (record->kind == INPUT_RESTART) {
         put(r, (struct history_record){HISTORY_RESTART, (uint8_t)record->subscription, .time_ms = record->number});
     } else if (record->kind == INPUT_MEMBER) {
@@ -393,7 +423,8 @@ static bool read_snapshot(struct history_reader *r, struct log_position *at, boo
     if (!is_continued && start_ms > r->last_ms) r->last_ms = start_ms;
     r->has_earlier_inputs = at->index > 0;
     if (at->member == NO_MEMBER) return true;
-    if (begin_if_due(r)) put_tables(r, is_member ? place.snapshot : state.payload);
+    if (begin_if_due(r) && !(r->query.wants_state && continues_part(r)))
+        put_snapshot(r, is_member ? place.snapshot : state.payload, place.is_behind);
     r->is_behind = place.is_behind;
     if (place.is_behind) start_scout(r, READER_SCOUTING);
     return true;
@@ -600,7 +631,7 @@ bool history_reader_next(struct history_reader *r, struct bytes_buffer *out)
     while (r->query.is_probe && !r->has_begun) step_main(r);
     if (r->query.is_probe) return false;
     for (uint32_t i = 0; i < PAGE_RECORDS && out->length < PAGE_BYTES && r->phase != READER_ENDED; i++)
-        (r->phase == READER_READING ? step_main : step_scout)(r);
+        (r->snapshot.length > 0 ? put_next_part : r->phase == READER_READING ? step_main : step_scout)(r);
     return r->phase != READER_ENDED;
 }
 
@@ -615,6 +646,7 @@ void history_reader_free(struct history_reader *r)
     if (r == NULL) return;
     position_free(&r->main);
     position_free(&r->scout);
+    bytes_buffer_free(&r->snapshot);
     free(r->files);
     text_builder_free(&r->directory);
     arena_free(&r->arena);

@@ -12,6 +12,7 @@ struct history_query { /* The strings are copied. */
     struct history_position after; /* The records up to here were read elsewhere. Zero at first. */
     struct history_position stop; /* Ends the stream like a gap, because the rest is read elsewhere. */
     bool is_only_injected; /* Omits the records that every hash shard has. */
+    bool wants_state; /* Starts the stream at the last snapshot before `since_ms`, and includes HISTORY_STATE. */
     bool is_primary; /* The log ends with the journal on this worker. */
     bool is_probe; /* Only HISTORY_BEGIN is needed. */
 };

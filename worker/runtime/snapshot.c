@@ -454,3 +454,8 @@ bool snapshot_has_queued_records(struct bytes snapshot)
 {
     return find_section(snapshot, SECTION_QUEUE).length > 0 || find_section(snapshot, SECTION_BACKLOG).length > 0;
 }
+
+bool snapshot_has_pending_inputs(struct bytes snapshot)
+{
+    return find_section(snapshot, SECTION_BACKLOG).length > 0 || find_section(snapshot, SECTION_SUSPENDED).length > 0;
+}

@@ -22,6 +22,9 @@ size_t snapshot_begin_members(struct bytes_buffer *out);
 void snapshot_end_members(struct bytes_buffer *out, size_t body_at);
 /* Removes the members from the front of *snapshot, and verifies their checksum. Returns false if there are none. */
 bool snapshot_take_members(struct bytes *snapshot, struct bytes *out);
+/* True if the engine has not finished an input that was logged before the snapshot. */
+bool snapshot_has_pending_inputs(struct bytes snapshot);
+
 struct stored_place { /* A member in the snapshot of a carrier. The parts may be empty. */
     uint16_t number;
     bool is_behind;

@@ -270,7 +270,7 @@ static bool latest_on_event(struct pipeline *p, struct stage *stage, const struc
 static void latest_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     if (is_total(stage, cell)) {
-        emit_total(p, stage, cell);
+        if (!p->options.omits_early_results) emit_total(p, stage, cell);
         return;
     }
     struct latest_head id = *head_of(stage, cell);

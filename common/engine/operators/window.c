@@ -765,8 +765,8 @@ static bool emit_early(struct pipeline *p, struct stage *stage, struct cell *cel
         if (due_ms >= end || due_ms < window_start(w, end)) return false;
     } else if (!gap_includes(&p->gap, due_ms)) {
         if (w->has_panes) close_panes(p, stage, cell, end);
-        if (has_input(p, stage, cell, end) || (keep > 0 && end - head_of(stage, cell)->last_ms <= keep))
-            emit_window(p, stage, cell, end, false);
+        bool has_result = has_input(p, stage, cell, end) || (keep > 0 && end - head_of(stage, cell)->last_ms <= keep);
+        if (has_result && !p->options.omits_early_results) emit_window(p, stage, cell, end, false);
     }
     stage_set_due(p, stage, cell, result_after(w, end, due_ms));
     return true;

@@ -34,6 +34,11 @@ static int64_t last_reading(const struct pipeline *p)
     return p->event_time != NULL ? p->watermark.wall_ms : clock_later(p->watermark.wall_ms, p->scheduler.clock_ms);
 }
 
+int64_t pipeline_wall_ms(const struct pipeline *p)
+{
+    return last_reading(p);
+}
+
 /* ---- Silence timers ---- */
 /* Moves all timers and stored times of the stage by `by_ms`. */
 static void shift_stage(struct pipeline *p, struct stage *stage, int64_t by_ms)

@@ -288,7 +288,6 @@ def test_problems_name_their_fix_and_change_nothing(site, readings):
         ("", rule, "PERUN_SECRET_DB is not set; this command connects to the sink itself"),
         ("PERUN_SECRET_DB=wrong", rule, '12000 rows unconfirmed: connector "referenced": '),
         (secret, rule.replace(', upsert: "n"', ""), "inserts rows, so they would be stored twice; add `upsert:`"),
-        (secret, rule.replace("emit(n, v: n * 2)", "aggregate(n: last(n), v: sum(n))"), "depends on a running total"),
         (
             secret,
             rule.replace("emit(n, v: n * 2)", "emit(v: n, n: n % 10)"),
@@ -366,6 +365,53 @@ stream Out = Use.from(plant, topic: "use").lookup(Prices, id).emit(n, v: Prices.
     (site.folder / "costs.vpl").write_text(rule.replace('"prices/+")', '"prices/+").emit(id: code, eur)'))
     done = site.shell(command)
     assert done.returncode == 1 and "`lookup` needs the rows of the table Prices" in done.stderr, done.stderr
+
+
+@pytest.mark.parametrize("layout", ["alone", "shared", "hashed"])
+def test_totals_continue_from_the_deployment_or_a_snapshot(site, layout):
+    """The state of the first 6,000 keys fills several pages of the history."""
+    rule = f"""stream Out = R.from(plant, topic: "{layout}/+").partition_by(k).aggregate(n: last(n), total: sum(v))
+    .emit(n, v: total * 1).to(db, table: "{layout}", upsert: "n")"""
+    pipelines = [{"name": "p", "source": rule, "history": "1h"}]
+    if layout == "shared":
+        other = 'stream N = R.from(plant, topic: "shared/+").aggregate(n: count()).where(n < 0).to(plant, topic: "n")'
+        pipelines = [{**pipelines[0], "feed": "all"}, {"name": "q", "source": other, "history": "1h", "feed": "all"}]
+    if layout == "hashed":
+        pipelines[0].update(replicas=2, partition_key="k")
+    site.db.sql(f"CREATE TABLE {layout} (n int PRIMARY KEY, v int)")
+    site.deploy(layout, rule, pipelines=pipelines)
+    readings = [{"n": n, "k": f"{n % 6000:0100}", "v": 1 + n % 7} for n in range(6100)]
+    totals = {r["n"]: r["v"] + (readings[r["n"] - 6000]["v"] if r["n"] >= 6000 else 0) for r in readings}
+    for start in range(0, 6000, 1000):
+        site.publish(f"{layout}/a", readings[start : start + 1000])
+    site.db.wait_rows(f"SELECT FROM {layout}", 6000)
+    site.restart_worker()
+    since = now_ms() + 1
+    wait_until(lambda: now_ms() > since)
+    site.publish(f"{layout}/a", readings[6000:])
+    site.db.wait_rows(f"SELECT FROM {layout}", 6100)
+
+    def deliver(source, start, *flags, shards=("#0", "#1") if layout == "hashed" else ("",)):
+        (site.folder / "totals.vpl").write_text(source)
+        options = f"--since {start} -q --deliver db --connectors connectors.yaml --yes {' '.join(flags)}"
+        return site.shell("\n".join(f"perun simulate {layout}/p{shard} totals.vpl {options}" for shard in shards))
+
+    def check(done, expected):
+        assert done.returncode == 0, done.stderr
+        assert dict(site.db.sql(f"SELECT n, v FROM {layout}")) == expected
+
+    if layout == "hashed":
+        done = deliver(rule.replace("* 1", "* 10"), iso(since), shards=[""])
+        assert report(done) == (0, 100, 0) and "deliver each shard by itself, as in hashed/p#" in done.stderr
+    recent = {n: v * (10 if n >= 6000 else 1) for n, v in totals.items()}
+    check(deliver(rule.replace("* 1", "* 10"), iso(since)), recent)
+    doubled = rule.replace("sum(v)", "sum(2 * v)")
+    done = deliver(doubled, iso(since))
+    assert done.returncode == 1 and "the update changed Out; pass --allow-state-reset" in done.stderr, done.stderr
+    restarted = {**totals, **{r["n"]: 2 * r["v"] for r in readings[6000:]}}
+    check(deliver(doubled, iso(since), "--allow-state-reset"), restarted)
+    check(deliver(doubled, "1h"), {n: 2 * v for n, v in totals.items()})
+    site.cluster.api().discard_group(layout)
 
 
 def test_query_under_another_stream_name_is_refused(site):

@@ -1,5 +1,5 @@
-/* Tests which programs can be recomputed. For those, every result that is not marked as incomplete must equal a result
- * of a pipeline that missed no input. */
+/* Tests recomputing. Every result that is not marked as incomplete must equal a result of a pipeline that missed no
+ * input. */
 #include "common/vpl/program/recompute.h"
 
 #include "common/base/clock.h"
@@ -40,49 +40,17 @@ static const char *refusal_of(const char *streams, const char *connector)
     return text_builder_cstr(&why);
 }
 
-TEST(operators_with_unbounded_state_are_refused_by_name)
-{
-    static const char *const cases[][2] = {
-        {OUT SUM UPSERT, "`aggregate` in stream Out (line 5) depends on a running total"},
-        {OUT ".window(3)" SUM UPSERT, "`window` in stream Out (line 5) depends on the number of earlier events"},
-        {OUT ".window(while: v)" SUM UPSERT, "depends on the start of the current state"},
-        {OUT ".window(latest_by: v)" SUM UPSERT, "depends on the latest value of each id"},
-        {OUT ".window(1m, align: \"first\")" SUM UPSERT, "depends on the first event of each key"},
-        {OUT ".window(1m, keep: 1h)" SUM UPSERT, "depends on the keys that it retains"},
-        {OUT ".window(1m, early: 1s)" SUM UPSERT, "has early results"},
-        {OUT ".window(1m).aggregate(k, v: increase(v))" UPSERT, "depends on the values that time_avg"},
-        {OUT ".emit(k, v: (prev(v) ?? 0) + v)" UPSERT, "`prev` in stream Out (line 5)"},
-        {OUT ".changed(v)" UPSERT, "`changed` in stream Out (line 5)"},
-        {"stream A = In.partition_by(k).alarm(when: v > 1)\nstream Out = A.emit(k)" UPSERT,
-         "`alarm` in stream A (line 5)"},
-        {"stream T = In.partition_by(k)" SUM "\n" OUT ".lookup(T, k).emit(k, v: T.v)" UPSERT, "`lookup` in stream Out"},
-        {"stream Out = S.from(mq, topic: \"spBv1.0/#\", format: \"sparkplug\").emit(k)" UPSERT, "the format sparkplug"},
-        {OUT ".to(db, table: \"t\")", "`to` in stream Out (line 5) inserts rows"},
-        {OUT ".to(mq, topic: \"t\")", "no `to` of the program uses this connector"},
-    };
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
-        const char *refusal = refusal_of(cases[i][0], "db");
-        if (strstr(refusal, cases[i][1]) == NULL) CHECK_STR(refusal, cases[i][1]);
-    }
-}
-
 TEST(only_sinks_that_replace_rows_are_accepted)
 {
     CHECK_STR(refusal_of(OUT ".to(mq, topic: \"t\")", "mq"),
               "`to` in stream Out (line 5) cannot replace earlier results");
+    CHECK_STR(refusal_of(OUT ".to(mq, topic: \"t\")", "db"), "no `to` of the program uses this connector");
+    CHECK_STR(refusal_of(OUT ".to(db, table: \"t\")", "db"), "`to` in stream Out (line 5) inserts rows");
     CHECK_STR(refusal_of(OUT ".to(web)", "web"), "`to` in stream Out (line 5) cannot replace earlier results");
     CHECK_STR(refusal_of(OUT ".to(web, format: \"influx\")", "web"),
               "`to` in stream Out (line 5) gives each point a unique time");
     CHECK_STR(refusal_of(OUT ".to(web, format: \"influx\", time: ts)", "web"), "");
     CHECK_STR(refusal_of(OUT ".window(1m)" SUM ".to(web, format: \"influx\")", "web"), "");
-}
-
-TEST(operators_that_do_not_reach_the_sink_are_ignored)
-{
-    CHECK_STR(refusal_of(OUT UPSERT ".alarm(when: v > 1).to(mq, topic: \"a\")\nstream Total = In"
-                                    ".aggregate(n: count())",
-                         "db"),
-              "");
 }
 
 struct run {
@@ -145,6 +113,8 @@ TEST(complete_results_around_gaps_equal_those_without_gaps)
         OUT ".window(20s, sliding: 5s)" SUM UPSERT,
         OUT ".window(session: 4s)" SUM UPSERT,
         OUT ".window(last: 7s)" SUM UPSERT,
+        OUT ".window(10s, keep: 30s).aggregate(k, v: increase(v, strict: true), w: integral(v))" UPSERT,
+        OUT ".emit(k, v: v - prev(v))" UPSERT,
         "stream Out = In.window(10s).partition_by(k)" SUM UPSERT,
         "stream A = In.partition_by(k).window(5s)" SUM
         ".where(v > 900)\nstream Out = A.partition_by(k).window(30s)" SUM UPSERT,
@@ -170,5 +140,79 @@ TEST(complete_results_around_gaps_equal_those_without_gaps)
                 if (map_get_cstr(&whole.results, entry->key) == NULL) CHECK_STR(entry->key, programs[i / 2]);
         }
         program_free(program);
+    }
+}
+
+#define UPDATE_MS (START_MS + 205000)
+
+/* Passes on a reading of one of four counters every 700 ms. */
+static void run_counters(struct run *run, int64_t from_ms, int64_t until_ms)
+{
+    OWNED(text_builder) payload = {0};
+    struct pipeline_result result;
+    for (int64_t n = 0, now_ms = START_MS; now_ms < until_ms; n++, now_ms += 700) {
+        if (now_ms < from_ms) continue;
+        text_builder_clear(&payload);
+        text_append_format(&payload, "{\"k\":%d,\"v\":%lld,\"w\":%lld,\"ts\":%lld}", (int)(n % 4), (long long)(n * n),
+                           (long long)(7 * n), (long long)now_ms);
+        pipeline_input(run->pipeline, 0, TEXT("in"), bytes_of(payload.data, payload.length), (uint64_t)now_ms, &result);
+        pipeline_batch_end(run->pipeline);
+    }
+}
+
+static void open_run(struct run *run, const struct program *program)
+{
+    OWNED(diag_list) why = {0};
+    struct pipeline_options options = {.on_output = on_output, .self = run, .omits_early_results = true};
+    INVARIANT(program != NULL && pipeline_create(&run->pipeline, program, &options, &why) == 0);
+}
+
+#define INCREASE(field) OUT ".window(10s).aggregate(k, v: increase(" field "))"
+#define TOTAL "In.partition_by(k)" SUM
+
+TEST(results_after_a_snapshot_equal_those_of_a_program_that_always_ran)
+{
+    static const struct {
+        const char *before, *after, *reset;
+        uint64_t skipped; /* One window of the four keys has 4 results. */
+    } cases[] = {
+        {INCREASE("v") ".emit(k, v: -v)", INCREASE("v"), "", 4},
+        {INCREASE("v"), OUT ".window(10s, early: 2s).aggregate(k, v: increase(v))", "", 4},
+        {INCREASE("w"), INCREASE("v"), "the update changed Out", 8},
+        {OUT ".emit(k)", INCREASE("v"), "", 8},
+        {"stream Out = " TOTAL ".emit(k, v: -v)", "stream Out = " TOTAL, "", 0},
+        {OUT ".alarm(when: v > 1000 and v < 200000)", OUT ".alarm(when: v > 1000 and v < 200000)", "", 0},
+        {"stream Other = " TOTAL, "stream Out = " TOTAL, "the update changed Out", 0},
+        {OUT ".aggregate(k, n: count())", OUT ".aggregate(k, n: count(), v: sum(v))", "the update changed Out", 0},
+    };
+    for (uint32_t i = 0; i < 2 * ARRAY_COUNT(cases); i++) {
+        OWNED(bytes_buffer) state = {0};
+        OWNED(text_builder) reset = {0};
+        struct run wrong = {0}, whole = {0}, part = {0};
+        const char *source = i % 2 == 0 ? SOURCE : "stream In = E.from(mq, topic: \"in\", time: ts, max_ahead: 1s)\n";
+        struct program *before = compile(source, cases[i / 2].before), *after = compile(source, cases[i / 2].after);
+        open_run(&wrong, before);
+        open_run(&whole, after);
+        open_run(&part, after);
+        run_counters(&wrong, START_MS, UPDATE_MS);
+        run_counters(&whole, START_MS, UPDATE_MS);
+        map_free(&whole.results);
+        run_counters(&whole, UPDATE_MS, START_MS + 400000);
+        pipeline_write_state(wrong.pipeline, &state);
+        CHECK_INT(pipeline_read_past_state(part.pipeline, bytes_buffer_view(&state), UPDATE_MS, &reset), 0);
+        pipeline_mark_open_windows(part.pipeline, UPDATE_MS);
+        run_counters(&part, UPDATE_MS, START_MS + 400000);
+        CHECK_STR(text_builder_cstr(&reset), cases[i / 2].reset);
+        CHECK_INT(part.incomplete, cases[i / 2].skipped);
+        CHECK(part.results.count > 0 && part.results.count + part.incomplete == whole.results.count);
+        bool is_total_reset = reset.length > 0 && part.incomplete == 0;
+        MAP_EACH (entry, &part.results)
+            if ((map_get_cstr(&whole.results, entry->key) == NULL) != is_total_reset)
+                CHECK_STR(entry->key, cases[i / 2].after);
+        run_free(&wrong);
+        run_free(&whole);
+        run_free(&part);
+        program_free(before);
+        program_free(after);
     }
 }
