@@ -1156,6 +1156,15 @@ schemas:
       next: [string, "null"]
       counts: {items: {properties: {group: string, pipeline: string, alarm: string, active: integer}}}
       unavailable: {items: {properties: {group: string, pipeline: string, error: string}}}
+      blind:
+        items:
+          properties:
+            group: string
+            pipeline: string
+            alarm: string
+            line: integer
+            key: [string, number, boolean, array, object, "null"]
+    optional: [blind]
 
   # Coordinators
   MemberAddress: {properties: *member_address}

@@ -93,6 +93,15 @@ function unavailableNote(list) {
     : '';
 }
 
+function blindNote(list = []) {
+  const names = list.slice(0, RULES_MAX).map(b => `${b.alarm}: ${shortened(keyOf(b))}`),
+    more = list.length > RULES_MAX ? ` and ${count(list.length - RULES_MAX)} more` : '';
+  return list.length
+    ? html`<div class="pad missing" data-key="blind"><p>${icon('degraded')} These keys are not monitored, because their
+      recent events could not be judged. ${names.join(', ')}${more}</p></div>`
+    : '';
+}
+
 // An incomplete list never claims that there are no alarms.
 function headline({ total, unavailable }, noun = 'active alarm') {
   if (!unavailable.length) return total ? plural(total, noun) : `No ${noun}s`;
@@ -163,7 +172,7 @@ function mountList(root, [group, pipeline, alarm]) {
       $('#alarms'),
       hasFailed
         ? html`<p class="placeholder">${page.message}</p>`
-        : html`${unavailableNote(page.unavailable)}${alarm ? '' : ruleChips(page.counts)}${
+        : html`${unavailableNote(page.unavailable)}${blindNote(page.blind)}${alarm ? '' : ruleChips(page.counts)}${
             page.total ? alarmTable(page.alarms) : emptyList(page, isFiltered)
           }${pager(page, cursors.length)}`,
     );

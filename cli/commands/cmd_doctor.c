@@ -7,6 +7,8 @@
 #include <time.h>
 
 #include "cli/client/client.h"
+#include "cli/monitor/inspect_view.h"
+#include "cli/ui/screen.h"
 #include "common/base/arena.h"
 #include "common/base/clock.h"
 #include "common/base/limits.h"
@@ -456,6 +458,20 @@ static void check_pipelines(struct doctor *d)
         add_condition(d, c);
 }
 
+static void check_alarms(struct doctor *d)
+{
+    OWNED(client_response) page = {0};
+    if (d->pipelines == 0 || !fetch(d, "/alarms?limit=1", &page)) return;
+    for (const struct json *key = json_first(json_get(page.json, "blind")); key != NULL; key = json_next(key)) {
+        OWNED(text_builder) name = {0}, alarm = {0};
+        inspect_view_append_value(&name, json_get(key, "key"));
+        screen_sanitize(&name);
+        text_append_format(&alarm, "%s in %s/%s", json_text_or(key, "alarm", ""), json_text_or(key, "group", ""),
+                           json_text_or(key, "pipeline", ""));
+        add_finding(d, FOUND_BLIND_KEYS, text_builder_cstr(&name), alarm.data)->count++;
+    }
+}
+
 /* ---- Topic checks ---- */
 struct source { /* A source of events on a cluster connector. */
     const char *group, *pipeline, *connector;
@@ -713,6 +729,7 @@ static int execute(struct client *client, char *const *arguments)
     check_authentication(d, members.json);
     check_workers(d, members.json);
     check_pipelines(d);
+    check_alarms(d);
     check_sources(d);
     probe_nodes(d);
     MAP_EACH (entry, &d->findings) counts[((struct finding *)entry->value)->text.level]++;

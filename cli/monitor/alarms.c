@@ -16,6 +16,8 @@ struct listing {
     uint64_t shown, total;
     struct table table;
     struct text_builder json; /* The elements of the array "alarms". */
+    struct table blind_table;
+    struct text_builder blind; /* The elements of the array "blind". */
     struct map unavailable; /* The set of the elements of that array, as JSON. */
 };
 
@@ -54,6 +56,16 @@ static void add_row(struct table *table, const struct json *alarm)
     add_shortened(table, text_builder_view(&labels));
 }
 
+static void add_blind(struct listing *list, const struct json *blind)
+{
+    OWNED(text_builder) key = {0};
+    json_put_value(&(struct json_writer){.out = &list->blind, .needs_comma = list->blind.length > 0}, blind);
+    inspect_view_append_value(&key, json_get(blind, "key"));
+    table_cell(&list->blind_table, "%s/%s", json_text_or(blind, "group", ""), json_text_or(blind, "pipeline", ""));
+    table_cell(&list->blind_table, "%s", json_text_or(blind, "alarm", ""));
+    add_shortened(&list->blind_table, text_builder_view(&key));
+}
+
 static void add_unavailable(struct listing *list, const struct json *pipeline)
 {
     OWNED(text_builder) json = {0}, line = {0};
@@ -75,6 +87,8 @@ static void add_page(struct listing *list, const struct json *page)
     }
     for (const struct json *item = json_first(json_get(page, "unavailable")); item != NULL; item = json_next(item))
         add_unavailable(list, item);
+    for (const struct json *item = json_first(json_get(page, "blind")); item != NULL; item = json_next(item))
+        add_blind(list, item);
     list->total = json_u64_or(page, "total", 0);
     mem_replace(&list->cursor, json_text_or(page, "next", NULL));
 }
@@ -109,10 +123,15 @@ static void print_listing(const struct listing *list)
             printf("%s%s", separator, entry->key);
             separator = ",";
         }
-        puts("]}");
+        printf("],\"blind\":[%s]}\n", text_builder_cstr(&list->blind));
         return;
     }
     table_print(&list->table, stdout);
+    if (list->blind.length > 0) {
+        printf("\nNot monitored, because the condition or a duration was unknown for the last %u events:\n",
+               LIMIT_BLIND_EVENTS);
+        table_print(&list->blind_table, stdout);
+    }
     command_flush();
     if (list->cursor != NULL)
         fprintf(stderr, "showing the newest %" PRIu64 " of %" PRIu64 " alarms\n", list->shown, list->total);
@@ -122,10 +141,13 @@ int alarms_get(struct client *client, const struct alarm_filters *filters)
 {
     struct listing list = {.client = client};
     table_open(&list.table, "ID|PIPELINE|ALARM|KEY|STATE|SINCE|LAST EVENT|LABELS");
+    table_open(&list.blind_table, "PIPELINE|ALARM|KEY");
     int exit_code = read_pages(&list, filters);
     if (exit_code == EXIT_OK) print_listing(&list);
     if (exit_code == EXIT_OK && list.unavailable.count > 0) exit_code = EXIT_FAILED;
     table_free(&list.table);
+    table_free(&list.blind_table);
+    text_builder_free(&list.blind);
     text_builder_free(&list.json);
     map_free(&list.unavailable);
     free(list.cursor);

@@ -134,6 +134,9 @@
 #define LIMIT_INJECTION_OUTPUTS_BYTES_MAX (1u << 20)
 #define LIMIT_PAGE_DEFAULT 50u
 #define LIMIT_ALARMS_PAGE_DEFAULT 100u
+/* A key is blind after this many consecutive events that an alarm cannot judge. Fewer are usually partial messages. */
+#define LIMIT_BLIND_EVENTS 10u
+#define LIMIT_BLIND_KEYS_MAX 1000u /* The blind keys that one alarm stores, and that one response lists. */
 #define LIMIT_PAGE_MAX 1000u
 #define LIMIT_PAGE_BYTES_MAX (8u << 20) /* A page ends after the item that reaches this size. */
 #define LIMIT_EVENTS_PAGE_DEFAULT 100u

@@ -62,17 +62,18 @@ static bool read_alarms(struct reader *reader, uint64_t *position)
     return is_done;
 }
 
-static void write_key(struct work *work, const struct stage *stage, const struct cell *cell, struct text_builder *out)
+static struct text write_key(struct work *work, struct key key, struct text_builder *out)
 {
     text_builder_clear(out);
-    (void)value_append_json(out, key_value(work, cell_key(&stage->store, cell)),
+    (void)value_append_json(out, key_value(work, key),
                             (struct value_text_limits){.depth = VALUE_DEPTH_MAX, .length = SIZE_MAX});
+    return text_builder_view(out);
 }
 
 static void view_alarm(struct reader *reader)
 {
     struct cell *cell = reader->cell;
-    write_key(&reader->p->vm.work, reader->stage, cell, &reader->key);
+    (void)write_key(&reader->p->vm.work, cell_key(&reader->stage->store, cell), &reader->key);
     reader->visit(reader->self,
                   &(struct alarm_view){.stream = reader->stage->op->type,
                                        .line = reader->stage->op->line,
@@ -87,6 +88,25 @@ static void view_alarm(struct reader *reader)
 bool alarms_list(struct pipeline *p, uint64_t *position, alarms_view_fn visit, void *self)
 {
     return read_alarms(&(struct reader){.p = p, .read = view_alarm, .visit = visit, .self = self}, position);
+}
+
+void alarms_list_blind(const struct pipeline *p, alarms_view_fn visit, void *self)
+{
+    OWNED(text_builder) json = {0};
+    struct work work = {.stream = WORK_NO_STREAM};
+    for (struct stage **stage = p->alarms.stages; stage < p->alarms.stages + p->alarms.count; stage++) {
+        const struct blind_keys *blind = &((const struct alarm_context *)(*stage)->context)->blind;
+        for (uint32_t i = 0; i < blind->count; i++) {
+            struct key key;
+            struct alarm_view view = {
+                .stream = (*stage)->op->type, .line = (*stage)->op->line, .key = TEXT("\"(too large to show)\"")};
+            work_begin(&work);
+            if (blind_key_get(&blind->items[i], &key)) view.key = write_key(&work, key, &json);
+            visit(self, &view);
+            work_batch_end(&work);
+        }
+    }
+    work_free(&work);
 }
 
 void alarm_view_labels(const struct alarm_view *view, struct text_builder *out)
@@ -192,7 +212,7 @@ static struct cell *find_key(struct pipeline *p, struct stage *stage, struct tex
     OWNED(text_builder) json = {0};
     for (uint32_t i = 0; i < stage->store.cells_used; i++) {
         if (stage->store.cells[i] == NULL) continue;
-        write_key(&p->vm.work, stage, stage->store.cells[i], &json);
+        (void)write_key(&p->vm.work, cell_key(&stage->store, stage->store.cells[i]), &json);
         if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
         if (text_equal(text_builder_view(&json), wanted)) return stage->store.cells[i];
     }

@@ -26,6 +26,9 @@ struct alarm_view { /* One active or clearing key. Valid only during the callbac
 typedef void (*alarms_view_fn)(void *self, const struct alarm_view *view);
 /* Visits the active and clearing keys in no particular order. */
 bool alarms_list(struct pipeline *pipeline, uint64_t *position, alarms_view_fn visit, void *self);
+/* Visits the keys whose recent events could not be judged (diagnose/blind_keys.h), in one call. The views have only
+ * `stream`, `line` and `key`. */
+void alarms_list_blind(const struct pipeline *pipeline, alarms_view_fn visit, void *self);
 /* Appends the labels as a JSON object, which may be empty. */
 void alarm_view_labels(const struct alarm_view *view, struct text_builder *out);
 /* Appends the fields of the stored event as a JSON object. Returns false and appends nothing if there is no event, or

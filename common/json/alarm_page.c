@@ -121,6 +121,14 @@ struct json_writer alarm_page_count_writer(struct alarm_page *page)
     return element_writer(&page->counts);
 }
 
+void alarm_page_add_blind(struct alarm_page *page, struct text json)
+{
+    if (page->blind_count == LIMIT_BLIND_KEYS_MAX) return;
+    struct json_writer w = element_writer(&page->blind);
+    json_put_raw(&w, json);
+    page->blind_count++;
+}
+
 void alarm_page_put_label(struct json_writer *w, struct text label)
 {
     struct text group, pipeline;
@@ -159,6 +167,7 @@ void alarm_page_write(struct alarm_page *page, struct json_writer *w)
     json_field_cstr(w, "next", next.data);
     put_elements(w, "counts", &page->counts);
     put_elements(w, "unavailable", &page->unavailable);
+    put_elements(w, "blind", &page->blind);
     json_end_object(w);
 }
 
@@ -196,6 +205,11 @@ bool alarm_page_merge(struct alarm_page *page, struct text json)
         json_put_value(&(struct json_writer){.out = &item}, alarm);
         alarm_page_add(page, rank, text_builder_view(&item));
     }
+    for (const struct json *key = json_first(json_get(other, "blind")); is_valid && key != NULL; key = json_next(key)) {
+        text_builder_clear(&item);
+        json_put_value(&(struct json_writer){.out = &item}, key);
+        alarm_page_add_blind(page, text_builder_view(&item));
+    }
     json_free(other);
     return is_valid;
 }
@@ -206,4 +220,5 @@ void alarm_page_free(struct alarm_page *page)
     free(page->items);
     text_builder_free(&page->counts);
     text_builder_free(&page->unavailable);
+    text_builder_free(&page->blind);
 }

@@ -23,7 +23,8 @@ struct alarm_page { /* Set `limit` and optionally the cursor in a zeroed struct.
     size_t bytes;
     bool is_cut; /* Alarms after `last` were omitted. */
     struct alarm_rank last;
-    struct text_builder counts, unavailable; /* The elements of JSON arrays. */
+    struct text_builder counts, unavailable, blind; /* The elements of JSON arrays. */
+    uint32_t blind_count;
 };
 
 struct text alarm_id_format(uint64_t id, char buffer[ALARM_ID_BYTES]); /* The result borrows `buffer`. */
@@ -38,12 +39,14 @@ void alarm_page_add(struct alarm_page *page, struct alarm_rank rank, struct text
 void alarm_page_keep_range(struct alarm_page *page);
 /* Returns a writer for one more element of the array "counts". */
 struct json_writer alarm_page_count_writer(struct alarm_page *page);
+/* Copies one more element of the array "blind", unless that has LIMIT_BLIND_KEYS_MAX of them. */
+void alarm_page_add_blind(struct alarm_page *page, struct text json);
 /* Names a pipeline whose alarms are missing. `label` is "group/pipeline". */
 void alarm_page_add_unavailable(struct alarm_page *page, struct text label, const char *error);
 /* Writes the fields "group" and "pipeline" of a label. */
 void alarm_page_put_label(struct json_writer *w, struct text label);
 
-/* Writes the page as an object with "alarms", "total", "next", "counts" and "unavailable". */
+/* Writes the page as an object with "alarms", "total", "next", "counts", "unavailable" and "blind". */
 void alarm_page_write(struct alarm_page *page, struct json_writer *w);
 /* Adds a result of alarm_page_write for the same limit and cursor. Returns false if it is malformed, and then adds
  * nothing. */

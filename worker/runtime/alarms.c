@@ -47,7 +47,7 @@ static bool is_selected(struct alarm_listing *listing, const struct alarm_view *
     if (filter->search == NULL) return true;
     text_builder_clear(&listing->scratch);
     text_append_format(&listing->scratch, "%.*s\n%.*s\n", TEXT_ARGS(view->stream), TEXT_ARGS(view->key));
-    alarm_view_labels(view, &listing->scratch);
+    if (view->handle != NULL) alarm_view_labels(view, &listing->scratch);
     return strcasestr(listing->scratch.data, filter->search) != NULL;
 }
 
@@ -66,6 +66,27 @@ static void put_event(struct json_writer *w, const struct alarm_view *view)
         json_put_cstr(w, view->event_ms == ALARMS_NO_EVENT ? NULL : "(too large to show)");
 }
 
+static void put_name(struct json_writer *w, const struct alarm_listing *listing, const struct alarm_view *view)
+{
+    alarm_page_put_label(w, text_of(listing->instance->label));
+    json_field_text(w, "alarm", view->stream);
+    json_field_u64(w, "line", view->line);
+    json_put_key(w, "key");
+    inspect_put_json(w, view->key);
+}
+
+static void on_blind(void *self, const struct alarm_view *view)
+{
+    OWNED(text_builder) json = {0};
+    struct alarm_listing *listing = self;
+    struct json_writer w = json_writer_of(&json);
+    if (!is_selected(listing, view, 0)) return;
+    json_begin_object(&w);
+    put_name(&w, listing, view);
+    json_end_object(&w);
+    alarm_page_add_blind(&listing->page, text_builder_view(&json));
+}
+
 static void add_alarm(struct alarm_listing *listing, const struct alarm_view *view, struct alarm_rank rank)
 {
     OWNED(text_builder) json = {0}, labels = {0};
@@ -74,11 +95,7 @@ static void add_alarm(struct alarm_listing *listing, const struct alarm_view *vi
     alarm_view_labels(view, &labels);
     json_begin_object(&w);
     json_field_text(&w, "id", alarm_id_format(rank.id, id));
-    alarm_page_put_label(&w, text_of(listing->instance->label));
-    json_field_text(&w, "alarm", view->stream);
-    json_field_u64(&w, "line", view->line);
-    json_put_key(&w, "key");
-    inspect_put_json(&w, view->key);
+    put_name(&w, listing, view);
     json_field_cstr(&w, "state", view->is_clearing ? "clearing" : "active");
     json_field_time(&w, "since", (uint64_t)rank.since_ms);
     json_put_key(&w, "labels");
@@ -139,6 +156,7 @@ enum alarm_progress alarm_listing_continue(struct alarm_listing *listing)
         if (!alarms_list(instance->pipeline, &listing->position, on_listed, listing)) continue;
         if (listing->is_second_pass) return ALARMS_LISTED;
         put_counts(listing);
+        if (!listing->page.has_cursor) alarms_list_blind(instance->pipeline, on_blind, listing);
         if (listing->page.total == 0) return ALARMS_LISTED;
         alarm_page_keep_range(&listing->page);
         listing->is_second_pass = true;

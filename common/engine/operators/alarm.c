@@ -180,6 +180,8 @@ static void apply_test(struct pipeline *p, struct stage *stage, struct cell *cel
 static void on_condition(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     enum program_truth when = test(p, stage, &stage->op->code, event, PROGRAM_FALSE);
+    struct alarm_context *context = stage->context;
+    blind_keys_note(&context->blind, p->current.key, stage->store.seed, when != PROGRAM_UNKNOWN);
     struct cell *cell = stage_find(p, stage, p->current.key);
     bool is_active = cell != NULL && alarm_state_of(stage, cell)->is_active;
     enum program_truth leaves = is_active ? test_clear(p, stage, when, event) : when;
@@ -344,6 +346,7 @@ static void open_alarm(struct stage *stage, struct store_layout *layout)
 }
 static void close_alarm(struct stage *stage)
 {
+    blind_keys_free(&((struct alarm_context *)stage->context)->blind);
     free(stage->context);
 }
 static void shed(struct pipeline *p UNUSED, struct stage *stage, struct cell *cell)

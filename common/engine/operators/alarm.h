@@ -5,6 +5,7 @@
 #pragma once
 
 #include "common/engine/alarms.h"
+#include "common/engine/diagnose/blind_keys.h"
 #include "common/engine/operators/retained_event.h"
 
 /* The values of a cell. The stored event comes first. */
@@ -47,6 +48,7 @@ struct alarm_context { /* The context of the stage. */
     const char *explanation; /* A static string that describes the effect of the latest event, for traces. */
     alarms_change_fn on_change; /* May be NULL. */
     void *observer;
+    struct blind_keys blind;
 };
 
 /* ---- alarm.c ---- */

@@ -66,6 +66,25 @@ def test_pages_list_each_alarm_of_all_shards_once_and_newest_first():
         assert [a["id"] for a in cli_alarms(cluster, "--group", "g")] == [a["id"] for a in listed]
 
 
+def test_blind_keys_are_listed_until_an_event_is_judged():
+    def blind(query=""):
+        return sorted(str(b["key"]) for b in cluster.api().get(f"alarms{query}").json["blind"])
+
+    with Cluster(coordinators=1, workers=1) as cluster:
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", {"p": {"source": low_level(), "replicas": 2, "partition_key": "id"}})
+        publish(cluster, [{"id": key} for key in ["renamed", "x" * 20000, "\x1b"] * 10 + ["nine"] * 9])
+        wait_until(lambda: blind() == ["\x1b", "(too large to show)", "renamed"], 60, "the blind keys")
+        assert (blind("?key=renamed"), blind("?search=NAMED"), blind("?alarm=Other")) == (["renamed"], ["renamed"], [])
+        for result in perun(cluster, "get", "alarms"), perun(cluster, "doctor"):
+            assert result.returncode == 0 and "renamed" in result.stdout and "\x1b" not in result.stdout, result.stdout
+        set_levels(cluster, ["renamed", "\x1b"], 50)
+        wait_until(lambda: blind() == ["(too large to show)"], 60, "the judged keys to leave")
+        for _ in range(10):
+            publish(cluster, [{"id": key} for key in range(1600)])
+        wait_until(lambda: len(json.loads(perun(cluster, "get", "alarms", "-o", "json").stdout)["blind"]) == 1000)
+
+
 def test_only_missing_pipelines_with_alarms_are_named_and_viewers_see_no_events(tmp_path):
     keys = tmp_path / "keys"
     keys.write_text(json.dumps({"keys": [{"key": role, "role": role} for role in ("admin", "viewer")]}))
