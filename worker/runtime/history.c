@@ -60,7 +60,7 @@ struct history_reader {
     const struct sources *known; /* A list. */
     struct text_builder directory;
     struct history_file *files;
-    uint32_t files_count;
+    uint32_t files_count, first_file; /* Reading starts at `first_file`. */
     struct log_position main, scout;
     enum reader_phase phase;
     bool has_scouted_retained;
@@ -255,7 +255,7 @@ static void put_snapshot(struct history_reader *r, struct bytes snapshot, bool i
     }
     bytes_buffer_append(&r->snapshot, state.data, state.length);
     r->last_part.kind = HISTORY_STATE;
-    if (is_behind || snapshot_has_pending_inputs(snapshot)) r->last_part.detail = HISTORY_PART_LAST_BEHIND;
+    if (is_behind) r->last_part.detail = HISTORY_PART_LAST_BEHIND;
 }
 
 static void put_message(const struct history_reader *r, const struct sources *sources,
@@ -392,6 +392,19 @@ static void start_scout(struct history_reader *r, enum reader_phase phase)
     r->phase = phase;
 }
 
+/* The inputs that wait in a snapshot are in earlier files. Returns false if reading cannot start one file earlier. */
+static bool start_earlier(struct history_reader *r)
+{
+    if (!r->query.wants_state || r->has_begun || r->main.file != r->first_file || r->first_file == 0 ||
+        r->query.after.epoch != 0)
+        return false;
+    journal_reader_free(r->main.journal);
+    r->main.journal = NULL;
+    r->main.index = UINT64_MAX;
+    r->main.file = --r->first_file;
+    return true;
+}
+
 /* Finds the pipeline in the snapshot that starts a file. Returns false if that is unreadable. */
 static bool read_snapshot(struct history_reader *r, struct log_position *at, bool is_compared)
 {
@@ -404,6 +417,9 @@ static bool read_snapshot(struct history_reader *r, struct log_position *at, boo
         input_record_read(&(struct bytes){block.data, block.length}, &state) != INPUT_FOUND)
         return false;
     bool is_member = sources->is_carrier && feed_find_place(state.payload, text_of(r->query.pipeline_id), &place);
+    struct bytes own = is_member ? place.snapshot : sources->is_own ? state.payload : (struct bytes){0};
+    bool lacks_inputs = place.is_behind || snapshot_has_pending_inputs(own);
+    if (lacks_inputs && start_earlier(r)) return true;
     bool was_member = at->member != NO_MEMBER;
     const struct sources *before = at->member == 0 ? NULL : at->sources;
     at->member = is_member ? place.number : sources->is_own ? 0 : NO_MEMBER;
@@ -423,8 +439,7 @@ static bool read_snapshot(struct history_reader *r, struct log_position *at, boo
     if (!is_continued && start_ms > r->last_ms) r->last_ms = start_ms;
     r->has_earlier_inputs = at->index > 0;
     if (at->member == NO_MEMBER) return true;
-    if (begin_if_due(r) && !(r->query.wants_state && continues_part(r)))
-        put_snapshot(r, is_member ? place.snapshot : state.payload, place.is_behind);
+    if (begin_if_due(r) && !(r->query.wants_state && continues_part(r))) put_snapshot(r, own, lacks_inputs);
     r->is_behind = place.is_behind;
     if (place.is_behind) start_scout(r, READER_SCOUTING);
     return true;
@@ -626,6 +641,7 @@ bool history_reader_next(struct history_reader *r, struct bytes_buffer *out)
     if (r->phase == READER_NEW) {
         r->files = history_files_list(r->directory.data, &r->files_count);
         skip_files(r);
+        r->first_file = r->main.file;
         r->phase = READER_READING;
     }
     while (r->query.is_probe && !r->has_begun) step_main(r);

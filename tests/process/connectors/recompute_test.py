@@ -91,13 +91,14 @@ class Site(contextlib.ExitStack):
     def publish(self, topic, payload, retain=False):
         self.client.publish(topic, json.dumps(payload), qos=1, retain=retain).wait_for_publish(30)
 
-    def restart_worker(self):
+    def restart_worker(self, is_running=True):
         """Each start of a pipeline begins a new file of its history."""
         epochs = self.cluster.placements(fields=("epoch",))
         self.cluster.workers[0].kill()
         self.cluster.workers[0].start()
         wait_until(lambda: not epochs.items() & self.cluster.placements(fields=("epoch",)).items(), 60, "new epochs")
-        self.cluster.wait_running()
+        if is_running:
+            self.cluster.wait_running()
 
     def deploy(self, group, source, pipeline=(), **settings):
         spec = {"pipelines": [{"name": "p", "source": source, "history": "1h", **dict(pipeline)}], **settings}
@@ -412,6 +413,25 @@ def test_totals_continue_from_the_deployment_or_a_snapshot(site, layout):
     check(deliver(doubled, iso(since), "--allow-state-reset"), restarted)
     check(deliver(doubled, "1h"), {n: 2 * v for n, v in totals.items()})
     site.cluster.api().discard_group(layout)
+
+
+def test_snapshot_with_an_input_backlog_is_not_the_start(site):
+    rule = 'stream Out = R.from(plant, topic: "paused").aggregate(n: last(n), v: count()).to(db, table: "paused", upsert: "n")'
+    site.db.sql("CREATE TABLE paused (n int PRIMARY KEY, v int)")
+    site.deploy("paused", rule)
+    assert site.shell("perun pause paused/p").returncode == 0
+    site.publish("paused", {"n": 1})
+    wait_until(lambda: "paused/p" in site.shell("perun get backlogs").stdout, 60, "the backlog", every=0.3)
+    site.restart_worker(is_running=False)
+    assert site.shell("perun resume paused/p").returncode == 0
+    site.db.wait_rows("SELECT FROM paused", 1)
+    since = now_ms() + 1
+    wait_until(lambda: now_ms() > since)
+    site.publish("paused", {"n": 2})
+    site.db.wait_rows("SELECT FROM paused", 2)
+    site.db.sql("DELETE FROM paused")
+    done = site.shell(REPLACE.strip().replace("plant/hourly", "paused/p").replace("24h", iso(since)) + " --yes")
+    assert report(done) == (1, 0, 0) and site.db.sql("SELECT * FROM paused") == [(2, 2)], done.stderr
 
 
 def test_query_under_another_stream_name_is_refused(site):
