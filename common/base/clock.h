@@ -12,6 +12,7 @@ uint64_t clock_thread_ns(void); /* CPU time consumed by the calling thread. */
 uint64_t clock_wall_ms(void); /* Milliseconds since the Unix epoch. */
 
 #define CLOCK_RFC3339_BYTES 25 /* Fits "2026-03-01T10:00:03.123Z" and the terminator. */
+#define CLOCK_MINUTE_MS INT64_C(60000)
 #define CLOCK_HOUR_MS INT64_C(3600000)
 #define CLOCK_DAY_MS (24 * CLOCK_HOUR_MS)
 #define CLOCK_MS_MIN INT64_C(-62135596800000) /* Start of year 1. */

@@ -233,6 +233,11 @@
 #define LIMIT_PREV_EVENTS_MAX 1000u /* Maximum n in prev(e, n). */
 #define LIMIT_CHANGED_ABSENT_FIELDS_MAX 256u /* Fields of earlier events that `.changed()` stores for each key. */
 #define LIMIT_OUTAGES_MAX 16u /* The latest outages that postpone the timers of alarms on event time. */
+/* A key of a condition alarm rejoins the watermark after this silence plus its longest delay. Slow clocks cause false
+ * alarms without this margin. */
+#define LIMIT_ALARM_REJOIN_MS 900000
+/* If the clock of a key jumps, an alarm that reads now() is tested for at most this many of the skipped minutes. */
+#define LIMIT_ALARM_MINUTES_MAX (31 * 24 * 60)
 #define LIMIT_EXPECT_COLUMNS_MAX 8u /* Parts of the key of an alarm with `expect`. */
 #define LIMIT_ALARM_LABEL_BYTES_MAX 1024u /* Longer label values are truncated, because they are never evicted. */
 #define LIMIT_TIMER_EVENTS_MAX 1000 /* If more periods of timer(d) are due at once, only the last one fires. */

@@ -640,6 +640,7 @@ static inline bool stage_prepare(struct pipeline *p, struct stage *stage, const 
     stage->now_ms = p->vm.now_ms;
     if (UNLIKELY(p->current.window_end_ms != STORE_NEVER) && stage->timing.takes_windows)
         stage->now_ms = p->current.window_end_ms - 1;
+    if (UNLIKELY(p->current.is_transition) && !stage->timing.has_own_clocks) stage->now_ms = p->scheduler.clock_ms;
     if (stage->timing.order != TIMING_ORDERED)
         return LIKELY(!stage->timing.waits_for_watermark) || !ordering_hold_back(p, stage, event);
     if (UNLIKELY(stage_is_paused(stage))) {

@@ -159,6 +159,9 @@ struct current_event {
     uint32_t input; /* Index of the stream input that delivered the event. */
     bool has_element_time; /* The event has its time from .unnest. */
     bool is_incomplete; /* The event is derived from state that may have missed an event. */
+    /* The event is derived from the output of a condition alarm whose key is behind the watermark. It is never late.
+     * Operators without timing.has_own_clocks take it at the watermark. */
+    bool is_transition;
     bool is_result; /* A stateful operator has emitted the event, or one from which it is derived. */
 };
 
@@ -457,18 +460,15 @@ void tables_open(struct pipeline *p); /* Call after the stages are created. */
 void tables_close(struct pipeline *p);
 /* Attaches the matching row to the event and runs the rest of the stream. */
 void lookup_run(struct pipeline *p, struct stage *stage, const struct event *event);
+/* Reads the row that out->table and out->reference identify, as it is at `time_ms`. Leaves *out unchanged if the row
+ * does not exist. Lowers *change_ms to the row's next change. Returns false if the program has no such lookup. */
+bool lookup_follow(struct pipeline *p, int64_t time_ms, struct event_lookup_result *out, int64_t *change_ms);
 /* The following functions take the stage of a lookup. */
 const struct store *lookup_rows(const struct stage *stage);
 bool lookup_is_complete(const struct stage *stage); /* False while the table has to be loaded. */
 /* Sets out->row and out->has_parts from the newest version in a cell of lookup_rows(). */
 void lookup_read_row(struct pipeline *p, const struct stage *stage, const struct cell *row,
                      struct event_lookup_result *out);
-/* Sets out->row and out->has_parts from the version that applies at `time_ms`, for a key of lookup_rows(). Returns
- * false and leaves *out unchanged if there is no such row. Does not change the state. */
-bool lookup_row_at(struct pipeline *p, const struct stage *stage, struct key key, int64_t time_ms,
-                   struct event_lookup_result *out);
-/* Returns the time of the first change of that row after `time_ms`, or STORE_NEVER. Does not change the state. */
-int64_t lookup_next_change_ms(const struct stage *stage, struct key key, int64_t time_ms);
 /* Returns the row for the partition key of an alarm with `expect`, or NULL. Does not change the state. */
 const struct cell *lookup_find_expected(struct pipeline *p, struct stage *stage, struct key partition);
 /* Returns a component of such a partition key, or null. */

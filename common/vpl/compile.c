@@ -52,7 +52,9 @@ static bool can_time_out(const struct program_operator *op)
 {
     const struct program_alarm *alarm = op->alarm;
     if (op->kind == OPERATOR_DELAY) return true;
-    return alarm != NULL ? alarm->raise_ms + alarm->clear_ms + alarm->repeat_ms > 0 : program_measures_silence(op);
+    return alarm == NULL ? program_measures_silence(op)
+                         : alarm->raise_ms + alarm->clear_ms + alarm->repeat_ms > 0 || alarm->reads_clock ||
+                               alarm->raise_held != PROGRAM_NONE || alarm->clear_held != PROGRAM_NONE;
 }
 
 /* With event time, only events move the watermark unless a source sets `idle:`. */

@@ -5,11 +5,15 @@
 
 Each history has gaps, ties, quoted numbers, nulls and mistyped values. It runs on arrival time, and on event time with
 events out of order. Both runs are repeated with a restart from a snapshot after every event.
+
+A second model covers conditions and durations that read rows or the clock, and devices that are late. Two metamorphic
+checks insert messages without readings, and delay the messages of one device.
 """
 import argparse
 import dataclasses
 import datetime
 import json
+import math
 import operator
 import pathlib
 import random
@@ -91,6 +95,7 @@ class Rule:
     clear_s: int = 0
     repeat_s: int = 0
     expects: bool = False
+    parts: dict = dataclasses.field(default_factory=dict)  # The held parts, as functions of an event.
 
 
 def random_rule(rng):
@@ -232,6 +237,275 @@ def check(perun, folder, seed):
                 yield None if want == got else f"{where}\n  expected {want}\n  actual   {got}"
 
 
+# ---- Conditions on rows and the clock, and late devices. Times are seconds since START_S. ----
+STEP_S, END_S, REJOIN_S = 20, 1800, 900
+LATE_DEVICE = "a"
+ARRIVALS = {  # The first three keep the results. In the others, a device that is offline looks like a steady one.
+    "one late batch": lambda t: END_S,
+    "late, one by one": lambda t: END_S + t // 40,
+    "slow clock": lambda t: t + 300,
+    "offline": lambda t: 1700 + (t - 300) // 40 if 300 <= t < 1740 else t,
+    "batches": lambda t: t // 600 * 600 + 600,
+    "first half hour late": lambda t: t + 1200 if t < 200 else max(t, 1400),
+}
+ROW_FUNCTIONS = """fn minute_of(time):
+    return to_int(format_time(time, "%M"))
+fn over(limit):
+    return u > limit
+fn is_shift():
+    return minute_of(now()) % 6 < 3
+"""
+
+
+def both(a, b):
+    return negate(either(negate(a), negate(b)))
+
+
+def above(a, b):
+    return compare(operator.gt, a, b)
+
+
+def row_condition(rng, parts):
+    """Returns VPL text and a function of the held parts, the rows and the time. Adds the parts that it holds."""
+    text, test = condition(rng, depth=1)
+    options = [
+        (f"({text}) and Row.on", text, lambda v, row, now: both(v, row.get("on"))),
+        (f"Row.on or ({text})", text, lambda v, row, now: either(v, row.get("on"))),
+        (f"({text}) and is_shift()", text, lambda v, row, now: both(v, now // 60 % 6 < 3)),
+        ("t > Row.max", "t", lambda v, row, now: above(v, row.get("max"))),
+        ("above(t + 0, Row.max ?? 5)", "t + 0", lambda v, row, now: above(v, row.get("max") or 5)),
+        ("t > Row.max + Site.extra", "t", lambda v, row, now: above(v, add(row.get("max"), row.get("extra")))),
+        ("t > minute_of(now()) % 10", "t", lambda v, row, now: above(v, now // 60 % 10)),
+        ("over(Row.max)", "u", lambda v, row, now: above(v, row.get("max"))),
+    ]
+    whole, part, rest = rng.choice(options)
+    parts[part] = {"t": lambda e: e.get("t"), "u": lambda e: e.get("u"), "t + 0": lambda e: number(e.get("t"))}.get(
+        part, test
+    )
+    return whole, lambda held, row, now: rest(held.get(part), row, now)
+
+
+def random_row_rule(rng):
+    rule = Rule("condition", repeat_s=rng.choice([0, 0, 140]))
+    if rng.random() < 0.25:
+        when, test = condition(rng)
+        rule.when = lambda event, row, now: test(event)
+        delays = [0, 100, 300]
+    else:
+        when, rule.when = row_condition(rng, rule.parts)
+        delays = [0, 100, "Row.wait * 20s"]
+    rule.raise_s, rule.clear_s = rng.choice(delays), rng.choice([0, *delays])
+    raise_text, clear_text = (f"{d}s" if isinstance(d, int) else d for d in (rule.raise_s, rule.clear_s))
+    rule.text = f"when: {when}, for: {raise_text}, clear_for: {clear_text}"
+    if rule.parts and rng.random() < 0.3:
+        clear, rule.clear = row_condition(rng, rule.parts)
+        rule.text += f", clear: ({clear}) and true"
+    rule.text += f", repeat: {rule.repeat_s}s" * bool(rule.repeat_s)
+    return rule
+
+
+class Key:
+    """One key of a condition alarm, with its own clock. `tables` maps (table, id) to {time: row}."""
+
+    def __init__(self, rule, device, tables):
+        self.rule, self.tables, self.outputs = rule, tables, []
+        self.ids = {"Row": device}
+        self.held, self.delays, self.row = {}, [None, None], {}
+        self.is_active, self.start, self.stored = False, None, None
+        self.clock = self.rejoin = self.last_output = -math.inf
+        self.lag = 0
+
+    def versions(self):
+        followed = [name for name in self.ids if name + "." in self.rule.text]
+        return [self.tables.get((name, self.ids[name]), {}) for name in followed]
+
+    def deadline(self):
+        delay = self.delays[self.is_active]
+        return math.inf if self.start is None or delay is None else self.start + delay
+
+    def emit(self, transition):
+        self.last_output = max(self.last_output, self.clock)
+        self.outputs.append((self.last_output, transition, self.stored, self.row.get("n")))
+
+    def fire(self):
+        if self.deadline() <= self.clock:
+            self.is_active, self.start = not self.is_active, None
+            self.emit("raised" if self.is_active else "cleared")
+
+    def test(self, values):
+        self.row = {}
+        for versions in self.versions():
+            self.row |= versions.get(max((t for t in versions if t <= self.clock), default=None), {})
+        for i, delay in enumerate((self.rule.raise_s, self.rule.clear_s)):
+            if isinstance(delay, int) or self.row.get("wait") is not None:
+                self.delays[i] = delay if isinstance(delay, int) else self.row["wait"] * 20
+        leaves = when = self.rule.when(values, self.row, self.clock)
+        if self.is_active:
+            leaves = False if when else (self.rule.clear or self.rule.when)(values, self.row, self.clock)
+            leaves = leaves if when or self.rule.clear else negate(leaves)
+        if leaves is not None:
+            self.start = None if not leaves else self.clock if self.start is None else self.start
+        return leaves
+
+    def retest(self):
+        self.test(self.held)
+        self.fire()
+
+    def run_to(self, end):
+        while -math.inf < self.clock < end:
+            changes = [t for versions in self.versions() for t in versions if t > self.clock]
+            if "now()" in self.rule.text or "is_shift" in self.rule.text:
+                changes.append(self.clock // 60 * 60 + 60)
+            reminder = self.last_output + self.rule.repeat_s if self.is_active and self.rule.repeat_s else math.inf
+            self.clock = min(end, self.deadline(), reminder, *changes)
+            self.fire()
+            if self.clock in changes:
+                self.retest()
+            if self.is_active and self.rule.repeat_s and self.clock == self.last_output + self.rule.repeat_s:
+                self.emit("repeated")
+
+    def on_watermark(self, watermark):
+        self.lag = 0 if watermark > self.rejoin else self.lag
+        self.run_to(watermark - self.lag)
+
+    def on_event(self, watermark, event):
+        self.run_to(event["ts"])
+        self.clock = event["ts"]
+        self.start = None if self.start is None else min(self.start, self.clock)
+        if "site" in event:
+            self.ids["Site"] = event["site"]
+        known = {part: value for part, read in self.rule.parts.items() if (value := read(event)) is not None}
+        if number(known.get("t")) is None and number(self.held.get("t")) is not None:
+            known.pop("t", None)
+        self.held |= known
+        leaves = self.test(self.held if self.rule.parts else event)
+        if known or self.stored is None if self.rule.parts else leaves is not None:
+            self.stored = event["n"]
+        self.fire()
+        self.lag, self.rejoin = watermark - self.clock, watermark + max(d or 0 for d in self.delays) + REJOIN_S
+
+
+def random_messages(rng):
+    """Returns (topic, payload) pairs in time order. An empty row is a deletion."""
+    messages, values = [], {device: {} for device in DEVICES[:2]}
+    for now in range(0, END_S, STEP_S):
+        for device in values:
+            if now == 0 or rng.random() < 0.06:
+                row = {"on": rng.choice([True, True, False, None]), "max": rng.choice([3, 6])}
+                messages.append(
+                    (f"Row/{device}", {**row, "wait": rng.choice([2, 9, None]), "n": len(messages), "ts": now})
+                )
+        if rng.random() < 0.05:
+            messages.append((f"Site/{rng.choice('xy')}", {"extra": rng.randint(-2, 2), "ts": now}))
+        for device, last in values.items():
+            if now % 600 > 0 and rng.random() < 0.65:
+                continue
+            for field in "tu":
+                if field not in last or rng.random() < 0.3:
+                    last[field] = rng.choice([rng.randint(0, 9)] * 8 + [str(rng.randint(0, 9)), "n/a"])
+            event = {field: value for field, value in last.items() if rng.random() < 0.8}
+            event |= {"site": rng.choice("xxxy")} if rng.random() < 0.3 else {}
+            messages.append((f"d/{device}", {**event, "n": len(messages), "ts": now}))
+    return messages
+
+
+def deliveries(messages, device_arrival=lambda t: t, row_arrival=lambda t: t):
+    """Returns (arrival, topic, payload) in order. Ticks keep the watermark at the arrival time."""
+    timed = [
+        (row_arrival(m["ts"]), 0, topic, m)
+        if not topic.startswith("d/")
+        else (device_arrival(m["ts"]) if topic == f"d/{LATE_DEVICE}" else m["ts"], 2, topic, m)
+        for topic, m in messages
+    ]
+    times = {t[0] for t in timed} | set(range(0, 2 * END_S, 120))
+    timed += [(now, 1, "tick", {"ts": now}) for now in times]
+    return [(arrival, topic, m) for arrival, _, topic, m in sorted(timed, key=lambda t: t[:2])]
+
+
+def model_outputs(rule, inputs, is_event_time):
+    tables = {}
+    keys = {device: Key(rule, device, tables) for device in DEVICES}
+    for arrival, topic, payload in inputs:
+        kind, _, name = topic.partition("/")
+        for key in keys.values() if kind == "tick" or not is_event_time else ():
+            key.on_watermark(arrival)
+        if kind == "d":
+            keys[name].on_event(arrival, payload)
+        elif kind != "tick":
+            versions = tables.setdefault((kind, name), {})
+            versions[payload["ts"]] = payload if len(payload) > 1 else {}
+            for key in keys.values():
+                if payload["ts"] <= key.clock and any(v is versions for v in key.versions()):
+                    key.retest()
+    return {device: kept for device, key in keys.items() if (kept := [o for o in key.outputs if o[0] < END_S])}
+
+
+def simulate_rows(perun, folder, rules, inputs, is_event_time, flags=()):
+    time = ', time: ts, time_unit: "s"' * is_event_time
+    sources = {"Row": "Row/+", "Sites": "Site/+", "In": "d/+", "Tick": "tick"}
+    program = FUNCTIONS + ROW_FUNCTIONS
+    program += "".join(f'stream {name} = {name}0.from(mq, topic: "{t}"{time})\n' for name, t in sources.items())
+    program += "stream Ticks = Tick.where(ts < 0)\nstream Site = Sites.select(id: topic(1), extra)\n"
+    lookups = ".lookup(Row, topic(1)).lookup(Site, id: site)"
+    program += f"stream Joined = In{lookups}\n"
+    for i, rule in enumerate(rules):
+        row = "Row.n" if "Row." in rule.text else "null"
+        program += f"stream A{i} = {'Joined' if i % 2 else 'In' + lookups}.partition_by(topic(1)).alarm({rule.text})"
+        program += f".select(key, transition, n, row: {row})\n"
+    (folder / "rows.vpl").write_text(program)
+    lines = [
+        f"@{arrival}s >{topic} " + json.dumps({**m, "ts": START_S + m["ts"]}) * (len(m) > 1 or topic == "tick") + "\n"
+        for arrival, topic, m in inputs
+    ]
+    start = datetime.datetime.fromtimestamp(START_S, datetime.timezone.utc).isoformat()
+    command = [perun, "simulate", folder / "rows.vpl", "-", "--start", start, *flags]
+    done = subprocess.run(command, input="".join(lines), capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.returncode == 0, program + done.stderr
+    found = [{} for _ in rules]
+    for o in map(json.loads, done.stdout.splitlines()):
+        output = (seconds(o["timestamp"]) - START_S, o["transition"], o.get("n"), o.get("row"))
+        if output[0] < END_S:
+            found[int(o["event_type"][1:])].setdefault(o["key"], []).append(output)
+    return found
+
+
+def differences(where, rules, expected, actual):
+    for rule, want, got in zip(rules, expected, actual):
+        if want is not None:
+            yield None if want == got else f"{where}, alarm({rule.text})\n  expected {want}\n  actual   {got}"
+
+
+def check_rows(perun, folder, seed):
+    rng = random.Random(seed)
+    rules, messages = [random_row_rule(rng) for _ in range(RULES_PER_PROGRAM)], random_messages(rng)
+    with_deletions = [(t, {"ts": m["ts"]} if t[0] in "RS" and rng.random() < 0.2 else m) for t, m in messages]
+    patterns = list(ARRIVALS)
+    late = patterns[seed % len(patterns)]
+    runs = {
+        "arrival time": (deliveries(with_deletions), False),
+        "event time": (deliveries(messages), True),
+        "late rows": (deliveries(messages, ARRIVALS["slow clock"], lambda t: t + 200), True),
+        late: (deliveries(messages, ARRIVALS[late]), True),
+    }
+    results = {}
+    for name, (inputs, is_event_time) in runs.items():
+        expected = [model_outputs(rule, inputs, is_event_time) for rule in rules]
+        for flags in ([], ["--restart-every", "1"]):
+            results[name] = simulate_rows(perun, folder, rules, inputs, is_event_time, flags)
+            yield from differences(f"seed {seed}, {name}, {flags}", rules, expected, results[name])
+
+    delay = patterns[seed % 3]
+    delayed = simulate_rows(perun, folder, rules, deliveries(messages, ARRIVALS[delay]), True)
+    yield from differences(f"seed {seed}, delayed as {delay}", rules, results["event time"], delayed)
+
+    for name, history in (("arrival time", with_deletions), ("event time", messages)):
+        noise = [(f"d/{rng.choice(DEVICES[:2])}", {"battery": 1, "ts": rng.randrange(END_S)}) for _ in range(60)]
+        actual = simulate_rows(perun, folder, rules, deliveries(history + noise), name == "event time")
+        # A test for null reads something from every message.
+        neutral = [None if "null" in r.text or "?? 0" in r.text else want for r, want in zip(rules, results[name])]
+        yield from differences(f"seed {seed}, {name} with other messages", rules, neutral, actual)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("perun")
@@ -241,7 +515,8 @@ def main():
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
         (folder / "assets.csv").write_text("\n".join(["id", *EXPECTED, ""]))
-        results = [r for i in range(options.count) for r in check(options.perun, folder, options.seed + i)]
+        seeds = range(options.seed, options.seed + options.count)
+        results = [r for seed in seeds for run in (check, check_rows) for r in run(options.perun, folder, seed)]
     failures = [result for result in results if result is not None]
     for failure in failures[:3]:
         print(failure)

@@ -3,33 +3,93 @@
 
 #include "common/base/mem.h"
 #include "common/engine/diagnose/cell_view.h"
-#include "common/engine/vm/logic.h"
+#include "common/engine/time/ordering.h"
 
-/* ---- Timers ---- */
-static int64_t delay_ms(const struct stage *stage, const struct alarm_state *state)
+#define STEPS_PER_REQUEST 10u /* The work of scheduling one test, in evaluation steps. */
+
+/* ---- The clock of a key ---- */
+/* Returns the delay before a clear or a raise, or STORE_NEVER if it is unknown. */
+static int64_t delay_ms(const struct stage *stage, const struct cell *cell, bool is_clear)
 {
-    return state->is_active ? stage->op->alarm->clear_ms : stage->op->alarm->raise_ms;
+    const struct program_alarm *alarm = stage->op->alarm;
+    uint32_t held = is_clear ? alarm->clear_held : alarm->raise_held;
+    if (LIKELY(held == PROGRAM_NONE)) return is_clear ? alarm->clear_ms : alarm->raise_ms;
+    const struct retained *delay = &cell->head[ALARM_VALUES + held];
+    if (delay->kind != VALUE_DURATION) return STORE_NEVER;
+    return clock_later(0, clock_earlier(delay->integer, LIMIT_VPL_DURATION_MS_MAX));
 }
-/* Returns the time of the raise, clear or removal, or STORE_NEVER. */
-static int64_t deadline_ms(const struct pipeline *p, const struct stage *stage, const struct alarm_state *state)
+
+struct lag { /* A zeroed struct describes a key that is on the program clock. */
+    int64_t ms;
+    int64_t end_ms; /* The watermark at which the key rejoins it. */
+};
+static struct lag lag_of(const struct pipeline *p, const struct stage *stage, const struct cell *cell)
 {
+    const struct retained *lag = &cell->head[ALARM_LAG];
+    const struct key_clock *clock =
+        LIKELY(lag->kind != VALUE_INT) ? NULL : ordering_key_clock(stage, cell_key(&stage->store, cell));
+    if (clock == NULL) return (struct lag){0};
+    int64_t raise_ms = delay_ms(stage, cell, false), clear_ms = delay_ms(stage, cell, true);
+    int64_t silence_ms = clock_later(raise_ms == STORE_NEVER ? 0 : raise_ms, clear_ms == STORE_NEVER ? 0 : clear_ms) +
+                         LIMIT_ALARM_REJOIN_MS;
+    return (struct lag){lag->integer,
+                        outages_deadline(&p->event_time->outages, clock->newest_ms + lag->integer, silence_ms) + 1};
+}
+static int64_t to_key_time(struct lag lag, int64_t watermark_ms)
+{
+    return watermark_ms >= lag.end_ms ? watermark_ms : watermark_ms - lag.ms;
+}
+/* Returns the first watermark at which the key's clock reaches `time_ms`. */
+static int64_t to_watermark(struct lag lag, int64_t time_ms)
+{
+    return time_ms >= lag.end_ms ? time_ms : clock_earlier(time_ms + lag.ms, lag.end_ms);
+}
+
+/* ---- Timers ----
+ * These functions return a time of the key's clock, or STORE_NEVER. */
+/* The time of the raise, clear or removal, if all time counts. */
+static int64_t plain_deadline_ms(const struct stage *stage, struct cell *cell)
+{
+    const struct alarm_state *state = alarm_state_of(stage, cell);
     if (state->start_ms == STORE_NEVER || state->is_retired) return state->start_ms;
-    if (p->event_time != NULL)
-        return outages_deadline(&p->event_time->outages, state->start_ms, delay_ms(stage, state));
-    int64_t end_ms = state->start_ms + delay_ms(stage, state);
-    return end_ms > stage->paused_ms ? STORE_NEVER : end_ms;
+    int64_t length_ms = delay_ms(stage, cell, state->is_active);
+    return length_ms == STORE_NEVER || state->is_deferred ? STORE_NEVER : state->start_ms + length_ms;
+}
+/* The same time if no event arrives. Silence says nothing during an outage, so that time does not count. */
+static int64_t deadline_ms(const struct pipeline *p, const struct stage *stage, struct cell *cell, struct lag lag)
+{
+    const struct alarm_state *state = alarm_state_of(stage, cell);
+    int64_t end_ms = plain_deadline_ms(stage, cell);
+    if (end_ms == STORE_NEVER || state->is_retired) return end_ms;
+    if (p->event_time == NULL) return end_ms > stage->paused_ms ? STORE_NEVER : end_ms;
+    return outages_deadline(&p->event_time->outages, state->start_ms + lag.ms, end_ms - state->start_ms) - lag.ms;
 }
 static int64_t reminder_ms(const struct pipeline *p, const struct stage *stage, const struct alarm_state *state)
 {
     int64_t repeat_ms = stage->op->alarm->repeat_ms;
     return state->is_active && repeat_ms > 0 && !p->scheduler.has_ended ? state->announced_ms + repeat_ms : STORE_NEVER;
 }
+/* The time of the next test without an event. Whole minutes count after `from_ms`. Tests wait during a pause, because
+ * the held parts may be outdated. After the last input, only a running delay needs the minutes. */
+static int64_t retest_ms(const struct pipeline *p, const struct stage *stage, struct cell *cell, int64_t from_ms)
+{
+    if (LIKELY(!stage->op->alarm->stores_all_keys) || stage_is_paused(stage)) return STORE_NEVER;
+    const struct alarm_tests *tests = alarm_tests_of(stage, cell);
+    if (!stage->op->alarm->reads_clock || (p->scheduler.has_ended && plain_deadline_ms(stage, cell) == STORE_NEVER))
+        return tests->retest_ms;
+    int64_t since_ms = clock_later(tests->tested_ms, from_ms);
+    return clock_earlier(tests->retest_ms, since_ms - (since_ms - CLOCK_MS_MIN) % CLOCK_MINUTE_MS + CLOCK_MINUTE_MS);
+}
 /* An outage can postpone the deadline after this call, so on_timer() computes it again. */
 static void schedule(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     const struct alarm_state *state = alarm_state_of(stage, cell);
-    int64_t due_ms = state->is_deferred ? 0 : clock_earlier(deadline_ms(p, stage, state), reminder_ms(p, stage, state));
-    stage_set_due(p, stage, cell, clock_later(due_ms, p->scheduler.clock_ms));
+    struct lag lag = lag_of(p, stage, cell);
+    int64_t next_ms =
+        clock_earlier(deadline_ms(p, stage, cell, lag),
+                      clock_earlier(reminder_ms(p, stage, state), retest_ms(p, stage, cell, CLOCK_MS_MIN)));
+    stage_set_due(p, stage, cell,
+                  clock_later(state->is_deferred ? 0 : to_watermark(lag, next_ms), p->scheduler.clock_ms));
 }
 static void start_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t now_ms)
 {
@@ -61,6 +121,12 @@ static void announce(struct pipeline *p, struct stage *stage, struct cell *cell,
     struct alarm_state *state = alarm_state_of(stage, cell);
     int64_t event_ms = p->vm.now_ms;
     p->vm.now_ms = clock_later(event_ms, stage->now_ms); /* A late event takes effect at the watermark. */
+    struct key_clock *clock =
+        stage->timing.has_own_clocks ? ordering_key_clock(stage, cell_key(&stage->store, cell)) : NULL;
+    if (clock != NULL) p->vm.now_ms = clock->reached_ms = clock_later(p->vm.now_ms, clock->reached_ms);
+    bool was_transition = p->current.is_transition;
+    p->current.is_transition =
+        stage->timing.has_own_clocks && p->vm.now_ms < p->scheduler.clock_ms && p->event_time != NULL;
     state->announced_ms = state->is_active ? clock_later(p->vm.now_ms, state->announced_ms) : p->vm.now_ms;
     state->is_active = transition == ALARM_RAISED || transition == ALARM_REPEATED;
     if (transition == ALARM_RAISED) state->since_ms = state->announced_ms;
@@ -68,41 +134,125 @@ static void announce(struct pipeline *p, struct stage *stage, struct cell *cell,
     if (transition != ALARM_REPEATED) notify_observer(p, stage, cell);
     alarm_output_run(p, stage, &(struct alarm_output){cell, transition, state->announced_ms, stage_emit, NULL});
     if (!state->is_active) retained_clear(&stage->store.pool, &cell->head[ALARM_LABELS]);
+    p->current.is_transition = was_transition;
     p->vm.now_ms = event_ms;
 }
-/* Raises a normal key, or clears and forgets an active one. */
-static void complete_delay(struct pipeline *p, struct stage *stage, struct cell *cell)
+static bool needs_cell(const struct stage *stage, const struct alarm_state *state)
+{
+    return state->is_active || state->start_ms != STORE_NEVER || stage->op->alarm->stores_all_keys;
+}
+/* Raises or clears the alarm if the deadline has passed. Then forgets a normal key, or sets the cell's timer. */
+static void settle(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t deadline)
 {
     const struct alarm_state *state = alarm_state_of(stage, cell);
-    announce(p, stage, cell, !state->is_active ? ALARM_RAISED : state->is_retired ? ALARM_REMOVED : ALARM_CLEARED);
-    if (state->is_active)
+    if (deadline <= stage->now_ms)
+        announce(p, stage, cell, !state->is_active ? ALARM_RAISED : state->is_retired ? ALARM_REMOVED : ALARM_CLEARED);
+    if (needs_cell(stage, state))
         schedule(p, stage, cell);
     else
         store_remove(&stage->store, cell);
 }
 /* Reminders that were missed while the clock stood still become one. A simulation skips them only to bound its work. */
-static void remind(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
+static void remind(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t target_ms)
 {
-    int64_t repeat_ms = stage->op->alarm->repeat_ms, missed = (p->scheduler.target_ms - due_ms) / repeat_ms;
+    int64_t repeat_ms = stage->op->alarm->repeat_ms, missed = (target_ms - stage->now_ms) / repeat_ms;
     if (missed >= (p->options.has_virtual_clock ? LIMIT_TIMER_EVENTS_MAX : 1))
-        alarm_state_of(stage, cell)->announced_ms = p->scheduler.target_ms - repeat_ms;
+        alarm_state_of(stage, cell)->announced_ms = target_ms - repeat_ms;
     else
         announce(p, stage, cell, ALARM_REPEATED);
+}
+/* Starts or stops the timer that leads out of the key's state. */
+static void apply_test(struct pipeline *p, struct stage *stage, struct cell *cell, enum program_truth leaves)
+{
+    struct alarm_state *state = alarm_state_of(stage, cell);
+    if (leaves == PROGRAM_FALSE) state->start_ms = STORE_NEVER;
+    if (leaves == PROGRAM_TRUE && (state->start_ms == STORE_NEVER || state->is_deferred))
+        start_timer(p, stage, cell, stage->now_ms);
+}
+
+struct advance { /* A move of a key's clock. */
+    int64_t from_ms; /* Overdue timers run at this time. */
+    int64_t until_ms; /* The timers up to this time are due. */
+    int64_t target_ms; /* The clock will continue to this time. */
+    const struct lag *lag; /* NULL if an event moves the clock, so that outages count. */
+};
+static int64_t deadline_in(const struct pipeline *p, const struct stage *stage, struct cell *cell,
+                           struct advance advance)
+{
+    return advance.lag == NULL ? plain_deadline_ms(stage, cell) : deadline_ms(p, stage, cell, *advance.lag);
+}
+/* Runs the key's next timer, which may remove the cell. Returns false if no timer is due. */
+static bool run_timer(struct pipeline *p, struct stage *stage, struct cell *cell, struct advance advance)
+{
+    int64_t deadline = deadline_in(p, stage, cell, advance);
+    int64_t retest = retest_ms(p, stage, cell, advance.target_ms - LIMIT_ALARM_MINUTES_MAX * CLOCK_MINUTE_MS);
+    int64_t reminder = reminder_ms(p, stage, alarm_state_of(stage, cell));
+    int64_t now_ms = clock_later(advance.from_ms, clock_earlier(deadline, clock_earlier(retest, reminder)));
+    if (now_ms > advance.until_ms) return false;
+    p->vm.now_ms = stage->now_ms = now_ms;
+    if (deadline > now_ms && retest <= now_ms) {
+        struct alarm_verdict verdict = alarm_condition_retest(p, stage, cell);
+        alarm_condition_commit(p, stage, cell);
+        apply_test(p, stage, cell, verdict.leaves);
+    } else if (deadline > now_ms) {
+        remind(p, stage, cell, advance.target_ms);
+    }
+    settle(p, stage, cell, deadline_in(p, stage, cell, advance));
+    return true;
+}
+static void resolve_retest(const struct stage *stage, struct cell *cell, int64_t now_ms)
+{
+    struct alarm_tests *tests = alarm_tests_of(stage, cell);
+    if (stage->op->alarm->stores_all_keys && tests->retest_ms == ALARM_LATER) tests->retest_ms = now_ms;
+}
+/* Sets the key's clock to the program time `now_ms`, and skips the tests before it. */
+static void reset_clock(struct stage *stage, struct cell *cell, int64_t now_ms)
+{
+    struct alarm_tests *tests = alarm_tests_of(stage, cell);
+    if (stage->timing.has_own_clocks) retained_clear(&stage->store.pool, &cell->head[ALARM_LAG]);
+    if (stage->op->alarm->stores_all_keys) tests->tested_ms = tests->retest_ms = now_ms;
 }
 static void on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     struct alarm_state *state = alarm_state_of(stage, cell);
+    int64_t target_ms = p->scheduler.target_ms;
     if (state->is_deferred) {
         state->is_deferred = false;
-        state->announced_ms = p->scheduler.target_ms;
-        if (state->start_ms != STORE_NEVER) start_timer(p, stage, cell, p->scheduler.target_ms);
-    } else if (deadline_ms(p, stage, state) <= due_ms) {
-        complete_delay(p, stage, cell);
+        state->announced_ms = target_ms;
+        reset_clock(stage, cell, target_ms);
+        if (state->start_ms != STORE_NEVER) start_timer(p, stage, cell, target_ms);
+        schedule(p, stage, cell);
         return;
-    } else if (reminder_ms(p, stage, state) <= due_ms) {
-        remind(p, stage, cell, due_ms);
     }
-    schedule(p, stage, cell);
+    struct lag lag = lag_of(p, stage, cell);
+    struct advance advance = {due_ms - lag.ms, to_key_time(lag, due_ms), to_key_time(lag, target_ms), &lag};
+    resolve_retest(stage, cell, p->event_time == NULL ? target_ms : advance.until_ms);
+    if (!run_timer(p, stage, cell, advance)) schedule(p, stage, cell);
+}
+/* Moves the key's clock to the time of the current event. Returns NULL if a timer has removed the cell. */
+static struct cell *move_clock(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    struct current_event current = p->current;
+    struct work_mark mark = work_mark(&p->vm.work);
+    const struct value *given = p->vm.given;
+    int64_t event_ms = p->vm.now_ms, now_ms = stage->now_ms;
+    /* An event that has overtaken a due timer is an upstream result of the same time, so it comes first. */
+    struct advance advance = {CLOCK_MS_MIN, now_ms - (cell->due_ms <= p->scheduler.clock_ms), now_ms, NULL};
+    if (alarm_state_of(stage, cell)->is_deferred) return cell;
+    resolve_retest(stage, cell, now_ms);
+    p->current.window_end_ms = STORE_NEVER;
+    while (cell != NULL && run_timer(p, stage, cell, advance)) {
+        cell = store_peek(&stage->store, current.key);
+        work_reclaim(&p->vm.work, mark);
+        work_refill(&p->vm.work);
+    }
+    p->current = current;
+    p->vm.given = given;
+    p->vm.now_ms = event_ms;
+    stage->now_ms = now_ms;
+    if (cell != NULL && alarm_state_of(stage, cell)->start_ms != STORE_NEVER)
+        alarm_state_of(stage, cell)->start_ms = clock_earlier(alarm_state_of(stage, cell)->start_ms, now_ms);
+    return cell;
 }
 
 /* ---- Events ---- */
@@ -121,82 +271,76 @@ static bool is_retained(const struct pipeline *p)
 }
 #define RETAINED_EXPLANATION "a retained message may be old, so it does not change this alarm"
 
+/* Creates the cell of a normal key. Returns NULL if the state budget admits no more keys. */
+static struct cell *add_key(struct pipeline *p, struct stage *stage)
+{
+    struct cell *cell = stage_admit(p, stage, p->current.key);
+    explain(stage, "the state budget is exhausted");
+    if (cell == NULL) return NULL;
+    alarm_state_of(stage, cell)->start_ms = STORE_NEVER;
+    if (stage->op->alarm->stores_all_keys)
+        *alarm_tests_of(stage, cell) = (struct alarm_tests){stage->now_ms, STORE_NEVER};
+    return cell;
+}
 /* Returns the key's cell with the event stored in it, or NULL if the state budget admits no more keys. */
 static struct cell *store_event(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
 {
-    if (cell == NULL) {
-        explain(stage, "the state budget is exhausted");
-        if ((cell = stage_admit(p, stage, p->current.key)) == NULL) return NULL;
-        alarm_state_of(stage, cell)->start_ms = STORE_NEVER;
-    }
+    if (cell == NULL && (cell = add_key(p, stage)) == NULL) return NULL;
     retained_event_set(p, stage, cell->head, event);
     /* An active alarm has no time limit, and each of its outputs would carry the whole event to the sinks. */
     (void)retained_event_reduce(p, stage, cell->head);
     return cell;
 }
 
-/* `normal` is the result that leads to the normal state. It is unknown if it rests on only a part of an array. */
-static enum program_truth test(struct pipeline *p, const struct stage *stage, const struct program_code *code,
-                               const struct event *event, enum program_truth normal)
-{
-    /* An event that was buffered before an edit added prev() has bypassed that operator. */
-    if (UNLIKELY(p->vm.given == NULL) && stage->index > 0 && stage[-1].op->kind == OPERATOR_PREV)
-        return PROGRAM_UNKNOWN;
-    p->vm.work.has_gaps = false;
-    enum program_truth result = logic_truth(stage_read(p, event, code, PROGRAM_NONE));
-    return result == normal && p->vm.work.has_gaps ? PROGRAM_UNKNOWN : result;
-}
 /* A result of upstream state says nothing about a recovery if it lacks events, as a window does during an outage. */
 static bool lacks_events(const struct pipeline *p, const struct stage *stage)
 {
     return p->current.is_incomplete || (stage_is_paused(stage) && p->scheduler.timers_firing > 0);
 }
-static enum program_truth test_clear(struct pipeline *p, const struct stage *stage, enum program_truth when,
-                                     const struct event *event)
+/* Tests the event and applies the result. Returns the key's cell, or NULL if it needs none. */
+static struct cell *test_event(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
 {
-    if (when == PROGRAM_TRUE) return PROGRAM_FALSE;
-    if (lacks_events(p, stage)) return PROGRAM_UNKNOWN;
-    if (stage->op->alarm->clear.count > 0) return test(p, stage, &stage->op->alarm->clear, event, PROGRAM_TRUE);
-    return when == PROGRAM_FALSE ? PROGRAM_TRUE : PROGRAM_UNKNOWN;
-}
-/* Starts or stops the timer that leads out of the key's state. */
-static void apply_test(struct pipeline *p, struct stage *stage, struct cell *cell, bool is_leaving)
-{
-    struct alarm_state *state = alarm_state_of(stage, cell);
-    explain(stage, !state->is_active ? "the alarm is pending"
-                   : is_leaving      ? "the alarm is clearing"
-                                     : "the alarm is active");
-    if (!is_leaving && state->start_ms == STORE_NEVER) return;
-    if (!is_leaving)
-        state->start_ms = STORE_NEVER;
-    else if (state->start_ms == STORE_NEVER || state->is_deferred)
-        start_timer(p, stage, cell, stage->now_ms);
-    /* An event that confirms the condition also covers the outages since its start. */
-    if (is_leaving && state->start_ms + delay_ms(stage, state) <= stage->now_ms)
-        complete_delay(p, stage, cell);
-    else
-        schedule(p, stage, cell);
+    const struct alarm_state *state = cell == NULL ? NULL : alarm_state_of(stage, cell);
+    bool is_active = state != NULL && state->is_active,
+         is_normal = state == NULL || (!is_active && state->start_ms == STORE_NEVER);
+    int64_t rows_ms = p->current.window_end_ms != STORE_NEVER ? p->current.window_end_ms - 1
+                                                              : clock_later(p->vm.now_ms, stage->now_ms);
+    struct alarm_verdict verdict = alarm_condition_test(p, stage, cell, event, rows_ms);
+    struct blind_keys *blind = &((struct alarm_context *)stage->context)->blind;
+    blind_keys_note(blind, p->current.key, stage->store.seed, !verdict.is_blind);
+    bool is_doubtful = is_active && verdict.when != PROGRAM_TRUE && lacks_events(p, stage);
+    if (!stage_accepts_event(p, stage)) {
+        explain(stage, "the condition exceeded a limit");
+        return cell;
+    }
+    explain(stage, "the condition is unknown, so the alarm does not change");
+    if (verdict.is_unknown || is_doubtful) counter_add(&stage->events_unknown, 1);
+    if (is_doubtful) return cell;
+    if (!is_normal && verdict.when != PROGRAM_TRUE && is_retained(p) && p->event_time == NULL) {
+        explain(stage, RETAINED_EXPLANATION); /* On event time, the message's own time shows its age. */
+        return cell;
+    }
+    if (stage->op->alarm->stores_all_keys) {
+        if (verdict.is_informative || !alarm_has_event(cell)) (void)store_event(p, stage, cell, event);
+        alarm_condition_commit(p, stage, cell);
+    } else if (verdict.leaves == PROGRAM_TRUE || (is_active && verdict.leaves == PROGRAM_FALSE)) {
+        if ((cell = store_event(p, stage, cell, event)) == NULL) return NULL;
+    }
+    if (verdict.leaves == PROGRAM_TRUE) explain(stage, is_active ? "the alarm is clearing" : "the alarm is pending");
+    if (verdict.leaves == PROGRAM_FALSE) explain(stage, is_active ? "the alarm is active" : "`when` is false");
+    if (cell != NULL) apply_test(p, stage, cell, verdict.leaves);
+    return cell;
 }
 static void on_condition(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    enum program_truth when = test(p, stage, &stage->op->code, event, PROGRAM_FALSE);
-    struct alarm_context *context = stage->context;
-    blind_keys_note(&context->blind, p->current.key, stage->store.seed, when != PROGRAM_UNKNOWN);
     struct cell *cell = stage_find(p, stage, p->current.key);
-    bool is_active = cell != NULL && alarm_state_of(stage, cell)->is_active;
-    enum program_truth leaves = is_active ? test_clear(p, stage, when, event) : when;
-    if (!stage_accepts_event(p, stage)) {
-        explain(stage, "the condition exceeded a limit");
-    } else if (leaves == PROGRAM_UNKNOWN) {
-        count_unknown(stage, "the condition is unknown, so the alarm does not change");
-    } else if (cell != NULL && when != PROGRAM_TRUE && is_retained(p) && p->event_time == NULL) {
-        explain(stage, RETAINED_EXPLANATION); /* On event time, the message's own time shows its age. */
-    } else if (!is_active && leaves == PROGRAM_FALSE) {
-        explain(stage, "`when` is false");
-        if (cell != NULL) store_remove(&stage->store, cell);
-    } else if ((cell = store_event(p, stage, cell, event)) != NULL) {
-        apply_test(p, stage, cell, leaves == PROGRAM_TRUE);
-    }
+    if (cell != NULL && p->event_time != NULL) cell = move_clock(p, stage, cell);
+    if (cell == NULL && stage->op->alarm->stores_all_keys && (cell = add_key(p, stage)) == NULL) return;
+    if ((cell = test_event(p, stage, cell, event)) == NULL) return;
+    int64_t lag_ms = p->event_time == NULL ? 0 : p->scheduler.clock_ms - stage->now_ms;
+    retained_set(&stage->store.pool, &cell->head[ALARM_LAG], &p->vm.work,
+                 lag_ms > 0 ? value_int(lag_ms) : value_null());
+    settle(p, stage, cell, plain_deadline_ms(stage, cell));
 }
 
 static bool has_null_part(struct pipeline *p, struct key key)
@@ -248,6 +392,41 @@ static bool on_event(struct pipeline *p, struct stage *stage, const struct event
     case PROGRAM_ALARM_OCCURRENCE: on_occurrence(p, stage, event); return false;
     }
     UNREACHABLE();
+}
+
+/* ---- Changed rows ---- */
+/* The tests run as timers, so that a row with many keys does not block the thread. */
+static bool request_tests(struct pipeline *p, struct stage *stage, struct topic_index *index, struct text reference,
+                          int64_t change_ms, bool is_load)
+{
+    bool has_passed = false;
+    for (struct cell *cell = NULL; (cell = topic_index_next(index, &stage->store, reference, cell)) != NULL;) {
+        struct alarm_tests *tests = alarm_tests_of(stage, cell);
+        int64_t now_ms = to_key_time(lag_of(p, stage, cell), p->scheduler.clock_ms);
+        tests->retest_ms = is_load ? ALARM_LATER : clock_earlier(tests->retest_ms, clock_later(change_ms, now_ms));
+        schedule(p, stage, cell);
+        work_record(&p->vm.work, STEPS_PER_REQUEST);
+        has_passed |= change_ms < now_ms;
+        if (p->event_time != NULL && p->event_time->target_ms != WATERMARK_NONE &&
+            cell->due_ms <= p->scheduler.clock_ms)
+            p->event_time->is_behind = true;
+    }
+    return has_passed;
+}
+void alarm_on_row_change(struct pipeline *p, const struct program_table *table, struct text reference,
+                         int64_t change_ms, bool is_load)
+{
+    bool can_be_late = p->event_time != NULL && change_ms > CLOCK_MS_MIN && !is_load && p->scheduler.timers_firing == 0;
+    for (uint32_t s = 0; s < p->alarms.count; s++) {
+        struct stage *stage = p->alarms.stages[s];
+        struct topic_index *indexes = ((struct alarm_context *)stage->context)->indexes;
+        for (uint32_t i = 0; i < stage->op->alarm->followed_count; i++) {
+            if (stage->op->alarm->followed[i].table != table) continue;
+            if (!request_tests(p, stage, &indexes[i], reference, change_ms, is_load) || !can_be_late) continue;
+            stage->now_ms = change_ms;
+            event_time_report_late(p, stage);
+        }
+    }
 }
 
 /* ---- Adding and removing keys ---- */
@@ -311,6 +490,11 @@ static void shift(struct pipeline *p UNUSED, struct stage *stage, struct cell *c
     struct alarm_state *state = alarm_state_of(stage, cell);
     state->start_ms = clock_shifted(state->start_ms, by_ms);
     state->announced_ms = clock_shifted(state->announced_ms, by_ms);
+    if (!stage->op->alarm->stores_all_keys) return;
+    /* The cell's timer has moved too, so the next test stays as near as it was. */
+    struct alarm_tests *tests = alarm_tests_of(stage, cell);
+    tests->tested_ms = clock_shifted(tests->tested_ms, by_ms);
+    if (tests->retest_ms != ALARM_LATER) tests->retest_ms = clock_shifted(tests->retest_ms, by_ms);
 }
 void alarm_restart_timers(struct pipeline *p, int64_t now_ms)
 {
@@ -320,6 +504,7 @@ void alarm_restart_timers(struct pipeline *p, int64_t now_ms)
             if (cell == NULL) continue;
             struct alarm_state *state = alarm_state_of(*stage, cell);
             state->is_deferred = now_ms == ALARM_LATER;
+            if (!state->is_deferred) reset_clock(*stage, cell, now_ms);
             if (!state->is_retired) state->start_ms = clock_later(state->start_ms, now_ms);
             schedule(p, *stage, cell);
         }
@@ -330,11 +515,31 @@ static void describe(const struct program *program UNUSED, const struct stage *s
     const struct program_alarm *alarm = stage->op->alarm;
     uint64_t id = SCHEMA_ID((uint64_t)alarm->raise_ms, (uint64_t)alarm->clear_ms, (uint64_t)alarm->repeat_ms);
     schema_add(schema, (struct column){.id = id});
+    if (alarm->stores_all_keys) alarm_condition_describe(stage, schema);
+}
+static bool are_times_valid(const struct stage *stage, struct cell *cell)
+{
+    const struct alarm_state *state = alarm_state_of(stage, cell);
+    const struct alarm_tests *tests = alarm_tests_of(stage, cell);
+    const struct retained *lag = &cell->head[ALARM_LAG];
+    if (lag->kind == VALUE_INT && (lag->integer <= 0 || lag->integer > CLOCK_MS_MAX - CLOCK_MS_MIN)) return false;
+    if (stage->op->alarm->stores_all_keys &&
+        (!clock_is_valid(tests->tested_ms) ||
+         (!clock_is_valid(tests->retest_ms) && tests->retest_ms != STORE_NEVER && tests->retest_ms != ALARM_LATER)))
+        return false;
+    return (state->start_ms == STORE_NEVER || clock_is_valid(state->start_ms)) && clock_is_valid(state->since_ms) &&
+           clock_is_valid(state->announced_ms);
 }
 static void convert_cell(const struct conversion *c, struct cell *cell)
 {
+    const struct program_alarm *alarm = c->stage->op->alarm;
     const struct alarm_state *state = alarm_state_of(c->stage, cell);
-    if ((state->start_ms == STORE_NEVER || clock_is_valid(state->start_ms)) && clock_is_valid(state->announced_ms))
+    if (alarm->stores_all_keys) alarm_tests_of(c->stage, cell)->retest_ms = ALARM_LATER;
+    if (alarm->stores_all_keys && alarm_tests_of(c->stage, cell)->tested_ms == 0)
+        alarm_tests_of(c->stage, cell)->tested_ms = c->now_ms;
+    if (alarm->form == PROGRAM_ALARM_CONDITION && !needs_cell(c->stage, state))
+        store_remove(&c->stage->store, cell);
+    else if (are_times_valid(c->stage, cell))
         schedule(c->p, c->stage, cell);
 }
 
@@ -343,23 +548,29 @@ static void open_alarm(struct stage *stage, struct store_layout *layout)
 {
     layout->head = (struct store_record){.values = ALARM_VALUES, .bytes = sizeof(struct alarm_state)};
     stage->context = mem_zalloc(sizeof(struct alarm_context));
+    if (stage->op->alarm->stores_all_keys) alarm_condition_open(stage, layout);
 }
 static void close_alarm(struct stage *stage)
 {
     blind_keys_free(&((struct alarm_context *)stage->context)->blind);
+    alarm_condition_close(stage);
     free(stage->context);
 }
 static void shed(struct pipeline *p UNUSED, struct stage *stage, struct cell *cell)
 {
     for (uint32_t i = 0; i < RETAINED_EVENT_VALUES; i++) retained_clear(&stage->store.pool, &cell->head[i]);
+    for (uint32_t i = ALARM_VALUES; i < stage->store.layout.head.values; i++)
+        if (cell->head[i].length > LIMIT_STATE_VALUE_BYTES_SMALL) retained_clear(&stage->store.pool, &cell->head[i]);
 }
 static bool validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     const struct alarm_state *state = alarm_state_of(stage, cell);
-    return (state->start_ms == STORE_NEVER || clock_is_valid(state->start_ms)) && clock_is_valid(state->since_ms) &&
-           clock_is_valid(state->announced_ms) && (state->is_active || !state->is_retired) &&
+    struct topic_index *indexes = ((struct alarm_context *)stage->context)->indexes;
+    /* The indexes do not contain restored cells. */
+    for (uint32_t i = 0; i < stage->op->alarm->followed_count; i++) topic_index_free(&indexes[i]);
+    return are_times_valid(stage, cell) && (state->is_active || !state->is_retired) &&
            key_is_valid(cell_key(&stage->store, cell)) && retained_event_is_valid(p, cell->head) &&
-           retained_are_values(&cell->head[ALARM_LABELS], ALARM_VALUES - ALARM_LABELS);
+           retained_are_values(&cell->head[ALARM_LABELS], stage->store.layout.head.values - ALARM_LABELS);
 }
 bool alarm_is_clearing(const struct stage *stage, struct cell *cell)
 {
@@ -370,7 +581,7 @@ static void inspect(struct cell_view *view)
 {
     const struct alarm_state *state = alarm_state_of(view->stage, view->cell);
     bool is_absence = view->stage->op->alarm->form == PROGRAM_ALARM_ABSENCE;
-    const char *name = !state->is_active ? (is_absence ? "normal" : "pending")
+    const char *name = !state->is_active ? (is_absence || state->start_ms == STORE_NEVER ? "normal" : "pending")
                                          : (alarm_is_clearing(view->stage, view->cell) ? "clearing" : "active");
     if (!cell_view_begin_row(view)) return;
     json_field_cstr(view->w, "state", name);

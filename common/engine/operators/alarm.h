@@ -1,17 +1,26 @@
 /* The .alarm operator. This header is internal to the engine, and alarms.h is the public interface.
  *
- * A key has a cell while it is pending, active or clearing. A key of an absence alarm also has one while it is normal.
+ * A key has a cell while it is pending, active or clearing. It also has one while it is normal if the alarm is an
+ * absence alarm or has program_alarm.stores_all_keys.
+ *
+ * On event time, each key of a condition alarm has its own clock. An event runs the key's timers up to its own time and
+ * sets the clock there. The clock then follows the watermark at the same distance, the *lag*, until a long silence
+ * makes it rejoin the watermark. Cells store times of that clock, except for cell.due_ms.
+ *
  * Use these functions only on the pipeline's thread. */
 #pragma once
 
 #include "common/engine/alarms.h"
 #include "common/engine/diagnose/blind_keys.h"
 #include "common/engine/operators/retained_event.h"
+#include "common/engine/store/topic_index.h"
 
-/* The values of a cell. The stored event comes first. */
+/* The values of a cell. The stored event comes first. The held parts and the references of the followed rows are last.
+ */
 enum {
     ALARM_LABELS = RETAINED_EVENT_VALUES, /* The map that was computed at the raise, or null. */
     ALARM_LAST_ROW, /* The expected row of a retired key, as an array of the row and its `has_parts`. */
+    ALARM_LAG = ALARM_LAST_ROW, /* In a condition alarm, the lag in milliseconds, or null. */
     ALARM_VALUES
 };
 struct alarm_state { /* The raw bytes of a cell. */
@@ -28,6 +37,15 @@ struct alarm_state { /* The raw bytes of a cell. */
 static inline struct alarm_state *alarm_state_of(const struct stage *stage, struct cell *cell)
 {
     return cell_bytes(&stage->store, cell);
+}
+struct alarm_tests { /* Follows struct alarm_state if the alarm stores all keys. */
+    int64_t tested_ms; /* The time of the rows that the latest test has read. */
+    int64_t retest_ms; /* The time of the next known change of a row, STORE_NEVER or ALARM_LATER. */
+    uint64_t has_gaps[]; /* For each held part. See struct vm_held. */
+};
+static inline struct alarm_tests *alarm_tests_of(const struct stage *stage, struct cell *cell)
+{
+    return (struct alarm_tests *)(void *)(alarm_state_of(stage, cell) + 1);
 }
 static inline bool alarm_has_event(const struct cell *cell)
 {
@@ -49,6 +67,11 @@ struct alarm_context { /* The context of the stage. */
     alarms_change_fn on_change; /* May be NULL. */
     void *observer;
     struct blind_keys blind;
+    /* The held parts during a test. `fresh` has only the values of the current event. */
+    struct vm_held *held, *fresh;
+    bool *is_replaced; /* For each held part, true if the current test has a new value. */
+    int64_t rows_ms, change_ms; /* The current test's values for struct alarm_tests. */
+    struct topic_index *indexes; /* For each followed table, the cells by the reference of their row. */
 };
 
 /* ---- alarm.c ---- */
@@ -63,7 +86,35 @@ void alarm_remove(struct pipeline *p, struct stage *stage, struct cell *cell);
 void alarm_raise_again(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Restarts the pending timers of all alarms at `now_ms`, after a gap or a reset of the program clock. */
 void alarm_restart_timers(struct pipeline *p, int64_t now_ms);
+/* Schedules a test of the keys that follow a row, which changes from `change_ms` on. `is_load` is set if the current
+ * time is not known. */
+void alarm_on_row_change(struct pipeline *p, const struct program_table *table, struct text reference,
+                         int64_t change_ms, bool is_load);
 bool alarm_is_clearing(const struct stage *stage, struct cell *cell);
+
+/* ---- alarm_condition.c ---- */
+struct alarm_verdict {
+    enum program_truth when;
+    enum program_truth leaves; /* True if the condition holds that leads out of the key's state. */
+    bool is_unknown; /* `leaves` or a duration is unknown, ignoring the held parts of earlier events. */
+    bool is_blind; /* Like is_unknown, but false if only `clear` is unknown. */
+    bool is_informative; /* The event has contributed to the result, so the outputs should carry it. */
+};
+void alarm_condition_open(struct stage *stage, struct store_layout *layout); /* Adds the held parts to the layout. */
+void alarm_condition_close(struct stage *stage);
+void alarm_condition_describe(const struct stage *stage, struct schema *schema);
+/* Tests the current event with the rows at `rows_ms`. `cell` may be NULL unless the alarm stores all keys. Stores only
+ * the event's lookup keys. */
+struct alarm_verdict alarm_condition_test(struct pipeline *p, struct stage *stage, struct cell *cell,
+                                          const struct event *event, int64_t rows_ms);
+/* Tests the held parts at p->vm.now_ms. */
+struct alarm_verdict alarm_condition_retest(struct pipeline *p, struct stage *stage, struct cell *cell);
+/* Stores the new held parts of the test that has just run, and the time of the next change of a row. */
+void alarm_condition_commit(struct pipeline *p, struct stage *stage, struct cell *cell);
+/* Adds the rows that the key follows to the event, as they are at `time_ms`. They borrow from the cell, the tables and
+ * the work arena. Lowers *change_ms to their next change. */
+void alarm_condition_add_rows(struct pipeline *p, const struct stage *stage, const struct cell *cell, int64_t time_ms,
+                              struct event *event, int64_t *change_ms);
 
 /* ---- alarm_output.c ---- */
 /* Builds the output and passes it to output->deliver. A raise also stores the labels, unless the cell has some. */

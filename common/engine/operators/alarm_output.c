@@ -140,6 +140,9 @@ static void complete_output(struct pipeline *p, struct stage *stage, struct key 
         expected.table = stage[-1].op->lookup->table;
         if (find_expected_row(p, stage, output->cell, &expected)) stored.lookups = &expected;
     }
+    if (stage->op->alarm->followed_count > 0)
+        alarm_condition_add_rows(p, stage, output->cell, alarm_tests_of(stage, output->cell)->tested_ms, &stored,
+                                 &(int64_t){0});
     work_resume(&p->vm.work, steps_left);
     if (output->transition == ALARM_RAISED && output->cell->head[ALARM_LABELS].kind == VALUE_NULL)
         store_labels(p, stage, output->cell, &stored);

@@ -5,6 +5,7 @@
  * Rows with `time:` have several versions (row_versions.h). */
 
 #include "common/base/mem.h"
+#include "common/base/utf8.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/time/time_field.h"
 #include "common/engine/operators/row_versions.h"
@@ -134,19 +135,49 @@ static const struct retained *version_at(const struct stage *stage, struct cell 
     return count == 0 ? NULL : versions_get(lookup_rows(stage), row, count - 1);
 }
 
-bool lookup_row_at(struct pipeline *p, const struct stage *stage, struct key key, int64_t time_ms,
-                   struct event_lookup_result *out)
+/* Returns an event_lookup_result.reference in the work arena. It is empty if the memory budget is exhausted. */
+static struct text reference_of(struct pipeline *p, const struct program_lookup *lookup, struct key key)
 {
-    struct cell *row = key_is_set(key) ? store_peek(lookup_rows(stage), key) : NULL;
-    return row != NULL && read_version(p, stage, version_at(stage, row, time_ms), out);
+    struct text name = lookup->table->name;
+    size_t length = name.length + 1 + 2 * (sizeof lookup->id + key.length);
+    char *data = work_alloc_uncharged(&p->vm.work, length + 1);
+    if (data == NULL) return TEXT("");
+    char *digits = mempcpy(data, name.data, name.length);
+    *digits++ = '\0';
+    bytes_hex(digits, &lookup->id, sizeof lookup->id);
+    bytes_hex(digits + 2 * sizeof lookup->id, key.data, key.length);
+    return text_slice(data, length);
 }
 
-int64_t lookup_next_change_ms(const struct stage *stage, struct key key, int64_t time_ms)
+/* Returns the table of a reference, or NULL if an update has removed it. *key borrows from the work arena. */
+static const struct table *resolve_reference(struct pipeline *p, struct text reference, struct key *key)
 {
-    const struct store *store = lookup_rows(stage);
-    struct cell *row = stage->op->lookup->is_by_time && key_is_set(key) ? store_peek(store, key) : NULL;
-    if (row == NULL || version_start_ms(row->head) <= time_ms) return STORE_NEVER;
-    return version_start_ms(versions_get(store, row, versions_up_to(store, row, time_ms)));
+    struct text name, digits;
+    (void)text_cut(reference, '\0', &name, &digits);
+    size_t length = digits.length / 2;
+    char *bytes = length > sizeof(uint64_t) ? work_alloc_uncharged(&p->vm.work, length) : NULL;
+    if (bytes == NULL) return NULL;
+    for (size_t i = 0; i < length; i++)
+        bytes[i] = (char)(hex_value(digits.data[2 * i]) * 16 + hex_value(digits.data[2 * i + 1]));
+    *key = (struct key){.data = bytes + sizeof(uint64_t), .length = (uint32_t)(length - sizeof(uint64_t))};
+    for (const struct table *table = p->tables.items; table < p->tables.items + p->tables.count; table++)
+        if (memcmp(&table->lookup->id, bytes, sizeof(uint64_t)) == 0) return table;
+    return NULL;
+}
+
+bool lookup_follow(struct pipeline *p, int64_t time_ms, struct event_lookup_result *out, int64_t *change_ms)
+{
+    struct key key;
+    const struct table *table = resolve_reference(p, out->reference, &key);
+    if (table == NULL) return false;
+    const struct store *store = &table->stage->store;
+    struct cell *row = store_peek(store, key);
+    if (row == NULL) return true;
+    uint32_t count = table->lookup->has_versions ? versions_up_to(store, row, time_ms) : row->rows_count + 1;
+    if (count > 0) (void)read_version(p, table->stage, versions_get(store, row, count - 1), out);
+    if (count <= row->rows_count)
+        *change_ms = clock_earlier(*change_ms, version_start_ms(versions_get(store, row, count)));
+    return true;
 }
 
 /* The result of a window belongs to its last millisecond. */
@@ -183,6 +214,7 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
     if (UNLIKELY(stage->value_watch.lookup != NULL))
         value_watch_examine_lookup(&stage->value_watch, &table->stage->store, key, cell != NULL);
     if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, p->current.key);
+    if (lookup->table->is_followed && key_is_set(key)) found.reference = reference_of(p, lookup, key);
     struct event with_row = *event;
     with_row.lookups = &found;
     counter_add(&stage->events_in, 1);
@@ -301,9 +333,14 @@ static bool read_row_time(struct pipeline *p, const struct table *table, int64_t
 /* Every change of a row is announced here. `change_ms` is the earliest time at which a lookup finds something else. A
  * deletion is announced while the newest version is still there, and any other change afterwards. */
 static void announce_change(struct pipeline *p, const struct table *table, const struct cell *row, bool is_deleted,
-                            int64_t change_ms UNUSED, int64_t now_ms)
+                            int64_t change_ms, int64_t now_ms)
 {
     if (p->alarms.count > 0) alarm_on_row(p, table, row, is_deleted, now_ms);
+    if (!table->lookup->table->is_followed) return;
+    struct work_mark mark = work_mark(&p->vm.work);
+    alarm_on_row_change(p, table->lookup->table, reference_of(p, table->lookup, cell_key(&table->stage->store, row)),
+                        change_ms, now_ms == ALARM_LATER);
+    work_reclaim(&p->vm.work, mark);
 }
 
 /* Returns the version that a row with the time *start_ms overwrites, or NULL if the state budget rejects a new one. A
@@ -355,7 +392,7 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     retained_set(&stage->store.pool, &version[ROW_HAS_PARTS], work, has_parts ? value_bool(true) : value_null());
     if (table->lookup->has_versions) record_position(p, version, is_untimed ? UNTIMED : p->current.number);
     versions_trim(&stage->store, cell, p->scheduler.clock_ms, LIMIT_ROW_PAST_VERSIONS_MAX);
-    topic_index_update(&table->topics, &stage->store, work, cell);
+    topic_index_update(&table->topics, &stage->store, cell);
     work_resume(work, steps_left);
     stage_renew(p, cell);
     announce_change(p, table, cell, false, start_ms, p->input.load_ms != 0 ? ALARM_LATER : p->scheduler.clock_ms);
@@ -368,7 +405,7 @@ static void remove_version(struct pipeline *p, struct table *table, struct cell 
     struct store *store = &table->stage->store;
     int64_t change_ms = version_start_ms(versions_get(store, row, index));
     versions_remove(store, row, index);
-    topic_index_update(&table->topics, store, &p->vm.work, row);
+    topic_index_update(&table->topics, store, row);
     announce_change(p, table, row, false, change_ms, now_ms);
 }
 
@@ -471,8 +508,7 @@ static void delete_rows(struct pipeline *p, struct table *table, int64_t now_ms)
 {
     if (!matches_message(p, table)) return;
     struct text address = row_address(p, table, text_builder_view(&p->matched.topic));
-    for (struct cell *row;
-         (row = topic_index_take(&table->topics, &table->stage->store, &p->vm.work, address)) != NULL;)
+    for (struct cell *row; (row = topic_index_take(&table->topics, &table->stage->store, address)) != NULL;)
         delete_row(p, table, row, now_ms);
 }
 

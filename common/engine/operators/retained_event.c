@@ -27,6 +27,7 @@ static struct value text_of_event(struct work *work, const struct event *event)
     const struct value_member *fields = event_fields(work, event, &count);
     return value_map(fields, count);
 }
+/* LOOKUP_TABLE is the table's name, or the row's reference, which starts with that name. */
 enum { LOOKUP_TABLE, LOOKUP_ROW, LOOKUP_HAS_PARTS, LOOKUP_VALUES };
 /* Encodes the lookup results as an array with LOOKUP_VALUES elements each, newest first. If the sinks need the key from
  * the upstream stream, it comes first, as a row without a table. */
@@ -45,7 +46,7 @@ static struct value encode_lookups(struct pipeline *p, const struct event *event
         next += LOOKUP_VALUES;
     }
     for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous) {
-        next[LOOKUP_TABLE] = value_string(found->table->name);
+        next[LOOKUP_TABLE] = value_string(found->reference.length > 0 ? found->reference : found->table->name);
         next[LOOKUP_ROW] = found->row;
         next[LOOKUP_HAS_PARTS] = value_bool(found->has_parts);
         next += LOOKUP_VALUES;
@@ -123,10 +124,10 @@ static bool read_scanned(struct pipeline *p, const struct retained *values, stru
     event->scan.timestamp.kind = SCAN_MISSING;
     return scan_fields(p->scanner.keys, text.source->text, &event->scan.body, found) == SCAN_OK;
 }
-static const struct program_table *find_table(const struct program *program, struct value name)
+static const struct program_table *find_table(const struct program *program, struct text name)
 {
-    for (uint32_t i = 0; name.kind == VALUE_STRING && i < program->tables_count; i++)
-        if (text_equal(program->tables[i]->name, value_text(name))) return program->tables[i];
+    for (uint32_t i = 0; i < program->tables_count; i++)
+        if (text_equal(program->tables[i]->name, name)) return program->tables[i];
     return NULL;
 }
 /* Skips the rows of tables that an update has removed. */
@@ -140,8 +141,11 @@ static bool decode_lookups(struct pipeline *p, const struct retained *retained, 
     if (items == NULL || found == NULL || count % LOOKUP_VALUES != 0) return false;
     for (; count > 0; count -= LOOKUP_VALUES) {
         const struct value *item = &items[count - LOOKUP_VALUES];
+        struct text stored = item[LOOKUP_TABLE].kind == VALUE_STRING ? value_text(item[LOOKUP_TABLE]) : TEXT(""), name;
+        bool is_reference = text_cut(stored, '\0', &name, &(struct text){0});
         *found = (struct event_lookup_result){.previous = event->lookups,
-                                              .table = find_table(p->program, item[LOOKUP_TABLE]),
+                                              .table = find_table(p->program, name),
+                                              .reference = is_reference ? stored : TEXT(""),
                                               .row = item[LOOKUP_ROW],
                                               .has_parts = value_is_true(item[LOOKUP_HAS_PARTS])};
         if (found->table != NULL) event->lookups = found++;

@@ -7,10 +7,11 @@
 #include "common/engine/operators/retained_event.h"
 
 /* ---- Key clocks ---- */
-struct key_clock {
-    int64_t reached_ms; /* Time of the key's latest event or timer. */
-    int64_t newest_ms; /* Time of the key's latest event. */
-};
+struct key_clock *ordering_key_clock(const struct stage *stage, struct key key)
+{
+    struct cell *cell = stage->ordering == NULL ? NULL : store_peek(&stage->ordering->clocks.store, key);
+    return cell == NULL ? NULL : cell_bytes(&stage->ordering->clocks.store, cell);
+}
 
 /* Returns the time at which the timeout expires that an event at `time_ms` would start, or STORE_NEVER. */
 static inline int64_t timeout_end(const struct stage *stage, int64_t time_ms)
@@ -38,6 +39,7 @@ static inline void retain_clock(struct pipeline *p, struct stage *stage, struct 
 }
 void ordering_on_timer(struct pipeline *p, struct stage *stage, const struct cell *cell, int64_t due_ms)
 {
+    if (stage->timing.has_own_clocks) return;
     /* With step keys, all events are ordered under the empty key, and a timer cannot make any of them late. */
     if (stage->op->kind == OPERATOR_MATCH && stage->op->match->has_step_keys) return;
     /* An early result closes no window, so it makes no event late. */
@@ -65,8 +67,9 @@ static void clocks_on_timer(struct pipeline *p, struct stage *stage, struct cell
 static bool clocks_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     const struct key_clock *clock = cell_bytes(&stage->store, cell);
-    return clock->newest_ms >= CLOCK_MS_MIN && clock->newest_ms <= clock->reached_ms &&
-           clock->reached_ms <= p->scheduler.clock_ms;
+    return clock_earlier(clock->newest_ms, clock->reached_ms) >= CLOCK_MS_MIN &&
+           clock_later(clock->newest_ms, clock->reached_ms) <= p->scheduler.clock_ms &&
+           (clock->newest_ms <= clock->reached_ms || stage->owner->timing.has_own_clocks);
 }
 static const struct operator_class clocks_class = {.open = clocks_open,
                                                    .on_timer = clocks_on_timer,
@@ -179,7 +182,14 @@ __attribute__((noinline)) static bool admit_past_event(struct pipeline *p, struc
                                                        const struct key_clock *clock, const struct event *event)
 {
     int64_t time_ms = p->vm.now_ms;
-    bool is_in_order = (clock == NULL || time_ms >= clock->reached_ms) && !is_behind_wildcard(stage, key, time_ms);
+    int64_t passed_ms = clock == NULL                  ? CLOCK_MS_MIN
+                        : stage->timing.has_own_clocks ? clock->newest_ms
+                                                       : clock->reached_ms;
+    if (p->current.is_transition) {
+        stage->now_ms = clock_later(stage->now_ms, passed_ms);
+        return true;
+    }
+    bool is_in_order = time_ms >= passed_ms && !is_behind_wildcard(stage, key, time_ms);
     if (is_in_order && timeout_end(stage, time_ms) > p->scheduler.clock_ms) return true;
     event_time_report_late(p, stage);
     if (!stage->timing.accepts_late || (clock != NULL && time_ms < clock->newest_ms)) {
@@ -224,7 +234,8 @@ bool ordering_admit(struct pipeline *p, struct stage *stage, const struct event 
         return false;
     if (UNLIKELY(cell == NULL) && (cell = create_clock(p, store, key)) == NULL) return true;
     struct key_clock *clock = cell_bytes(store, cell);
-    *clock = (struct key_clock){.reached_ms = clock_later(clock->reached_ms, time_ms), .newest_ms = time_ms};
+    clock->newest_ms = clock_later(clock->newest_ms, time_ms);
+    if (!stage->timing.has_own_clocks) clock->reached_ms = clock_later(clock->reached_ms, time_ms);
     retain_clock(p, stage, cell, stage->now_ms);
     return true;
 }

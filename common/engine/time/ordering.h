@@ -15,6 +15,13 @@ struct ordering {
     struct stage clocks; /* One cell per key, with the time that the key has reached. */
 };
 
+struct key_clock { /* The raw bytes of a cell in ordering.clocks. */
+    int64_t reached_ms; /* Time of the key's latest event or timer. With timing.has_own_clocks, of its latest output. */
+    int64_t newest_ms; /* Time of the key's latest event. */
+};
+
+/* Returns the clock of one of the operator's keys, or NULL if it has none, as on processing time. */
+struct key_clock *ordering_key_clock(const struct stage *stage, struct key key);
 /* Sets stage->ordering. The caller opens and closes the two helper stages and frees the struct. */
 void ordering_create(struct stage *stage);
 /* Returns true if the operator must process the event now, and false if the event waits or is dropped as late. For a

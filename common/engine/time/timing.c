@@ -46,11 +46,11 @@ static int64_t sequence_timeout(const struct program_match *match)
     return longest_ms + 1;
 }
 
-/* An event is late once the shortest timer that it could start has expired. */
 static void describe_alarm(const struct program_alarm *alarm, struct timing *timing)
 {
-    if (alarm->raise_ms > 0) timing->timeout_ms = alarm->raise_ms;
-    if (alarm->clear_ms > 0) timing->timeout_ms = clock_earlier(timing->timeout_ms, alarm->clear_ms);
+    timing->has_own_clocks = alarm->form == PROGRAM_ALARM_CONDITION;
+    if (!timing->has_own_clocks)
+        timing->timeout_ms = alarm->form == PROGRAM_ALARM_ABSENCE ? alarm->raise_ms : alarm->clear_ms;
     timing->accepts_late = timing->yields_to_results = true;
     timing->keeps_key_clocks = alarm->form != PROGRAM_ALARM_OCCURRENCE;
 }

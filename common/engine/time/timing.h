@@ -28,6 +28,9 @@ struct timing {
     bool waits_for_watermark;
     bool accepts_late; /* A late event is reported but still processed, unless its key has seen a newer event. */
     bool keeps_key_clocks; /* An event that is older than the newest one of its key is dropped, however old it is. */
+    /* Each key follows the watermark at its own distance, so an event is late only if its key has a newer one. The
+     * operator maintains key_clock.reached_ms. */
+    bool has_own_clocks;
     bool yields_to_results; /* The result of an upstream timer comes before the operator's own timers of that time. */
     bool forwards_window; /* The outputs keep current.window_end_ms, so that rollups assign them to that window. */
 };

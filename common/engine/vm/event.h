@@ -23,6 +23,9 @@ struct event_lookup_result { /* The result of one .lookup for an event. */
     const struct program_table *table;
     struct value row; /* The matching row as a map, or null if no row matched. */
     bool has_parts; /* See event.has_parts. */
+    /* If table->is_followed and the lookup key is known, identifies the row even if it does not exist. It consists of
+     * the table's name, a NUL, and program_lookup.id and the key in hexadecimal. Otherwise it is empty. */
+    struct text reference;
 };
 
 struct event_slot { /* The range of captures that can supply a path. The first capture that is present is used. */

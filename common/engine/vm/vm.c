@@ -316,6 +316,10 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
             *top++ = vm->event == NULL ? value_null() : event_lookup_column(work, vm->event, vm->program, in.a, in.b);
             break;
         case OP_GIVEN: *top++ = vm->given[in.a]; break;
+        case OP_HELD:
+            *top++ = vm->held[in.a].value;
+            work->has_gaps |= vm->held[in.a].has_gaps;
+            break;
         case OP_POP: top--; break;
         case OP_SET_LOCAL: locals[in.a] = *--top; break;
         case OP_MEMBER: UNARY(value_member(work, top[-1], value_text(vm->constants[in.a]))); break;

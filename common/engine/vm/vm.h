@@ -13,6 +13,10 @@
 #include "common/engine/value/work.h"
 #include "common/engine/value/mistyped.h"
 
+struct vm_held { /* The value of a held part of an alarm. */
+    struct value value;
+    bool has_gaps; /* Reading the value sets work.has_gaps, as its evaluation did. */
+};
 struct vm {
     const struct program *program; /* Borrowed from the caller. */
     struct work work;
@@ -28,6 +32,7 @@ struct vm {
     uint32_t call_depth;
     const struct event *event; /* The current event. NULL while globals are evaluated. */
     const struct value *given; /* Values supplied by the current operator and read by OP_GIVEN. */
+    const struct vm_held *held; /* Supplied by the current alarm and read by OP_HELD. */
     const struct text_builder *topic; /* Borrowed topic of the current input. Empty if there is none. */
     const struct metadata *metadata; /* Borrowed metadata of the current input, or NULL. */
     int64_t now_ms; /* The program clock. */

@@ -186,6 +186,36 @@ static void read_duration(struct checker *c, const struct arg *arg, bool may_be_
     if (!is_zero || !may_be_zero) check_duration(c, arg->value, out);
 }
 
+/* True for a field of an input message or a file, which cannot be a duration. */
+static bool is_plain_data(const struct checker *c, const struct scope *scope, const struct expr *expr)
+{
+    const struct expr *first = expr->kind == EXPR_ACCESS ? expr->operands.items[0] : expr;
+    if (first->kind != EXPR_NAME) return false;
+    if (first->resolved != RESOLVED_LOOKED_UP)
+        return first->resolved == RESOLVED_FIELD && scope->merged == NULL && check_is_original(c, scope);
+    uint32_t stream = check_stream_index(c, first->name);
+    return stream == PROGRAM_NONE || check_is_original(c, &(struct scope){.roots = c->infos[stream].roots});
+}
+
+/* Checks `for` or `clear_for` of a condition alarm. Returns the expression unless it is constant or omitted. */
+static struct expr *check_delay(struct checker *c, struct scope *scope, const struct arg *arg, int64_t *constant_ms)
+{
+    if (arg == NULL || check_constant(c, arg->value, &(struct constant){0})) {
+        read_duration(c, arg, true, constant_ms);
+        return NULL;
+    }
+    struct expr *delay = arg->value;
+    enum vpl_kind kind = check_expr(c, scope, delay);
+    if (kind == KIND_UNKNOWN ? !is_plain_data(c, scope, delay) : kind == KIND_DURATION) return delay;
+    const char *source = front_source(c->front, delay->from, delay->to);
+    bool is_compound = delay->kind == EXPR_CHAIN || delay->kind == EXPR_IF;
+    report(c->front, E125, delay->at,
+           front_corrected(c->front, delay->from, delay->to,
+                           front_format(c->front, is_compound ? "(%s) * 1m" : "%s * 1m", source)),
+           "`%.*s` must be a duration, so multiply a number by its unit", TEXT_ARGS(arg->name.text));
+    return delay;
+}
+
 struct threshold { /* A comparison of an expression with a constant number. */
     const struct expr *value;
     double limit;
@@ -291,8 +321,13 @@ static void check_params(struct checker *c, struct stream_state *state, struct o
     static const char *const reserved[] = {"alertname", "group", "pipeline", "key", "key_type", NULL};
     struct alarm_decl *alarm = &op->alarm;
     bool is_condition = alarm->settings.form == PROGRAM_ALARM_CONDITION;
-    read_duration(c, args[is_condition ? FOR : ABSENT], is_condition, &alarm->settings.raise_ms);
-    read_duration(c, args[CLEAR_FOR], is_condition, &alarm->settings.clear_ms);
+    if (is_condition) {
+        alarm->raise_delay = check_delay(c, &state->scope, args[FOR], &alarm->settings.raise_ms);
+        alarm->clear_delay = check_delay(c, &state->scope, args[CLEAR_FOR], &alarm->settings.clear_ms);
+    } else {
+        read_duration(c, args[ABSENT], false, &alarm->settings.raise_ms);
+        read_duration(c, args[CLEAR_FOR], false, &alarm->settings.clear_ms);
+    }
     read_duration(c, args[REPEAT], false, &alarm->settings.repeat_ms);
     if (is_condition) check_conditions(c, state, op, args);
     state->scope.allows_prev = false; /* A timer evaluates the labels. */

@@ -138,7 +138,13 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
 /* Emits code that pushes a .lookup row or one of its fields. segments[0] is the table name. With `is_existence_test`,
  * the code only tests whether a row was found. */
 void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t count, bool is_existence_test);
+struct program_table *emit_table_of(struct emitter *e, struct text name);
 void emit_tables(struct emitter *e); /* Completes the tables after all streams have been emitted. */
+
+/* ---- Alarms (emit_alarm.c) ---- */
+/* Emits the conditions and durations of an alarm, and sets the members of *out that describe their held parts. */
+void emit_alarm_tests(struct emitter *e, const struct alarm_decl *decl, struct program_code *when,
+                      struct program_alarm *out);
 
 /* ---- Streams (emit_stream.c) ---- */
 void emit_streams(struct emitter *e);

@@ -439,12 +439,11 @@ static struct program_operator emit_alarm(struct emitter *e, const struct stream
                                    .identity = decl->identity,
                                    .predicate = PROGRAM_NONE,
                                    .path = PROGRAM_NONE,
-                                   .type = emit_text(e, stream->name.text),
-                                   .code = emit_truth_code(e, decl->when)};
+                                   .type = emit_text(e, stream->name.text)};
     struct program_key_field *fields = emit_copy(e, decl->key_fields.items, decl->key_fields.count, sizeof *fields);
     for (uint32_t i = 0; i < decl->key_fields.count; i++) fields[i].path = emit_text(e, fields[i].path);
     struct program_alarm alarm = decl->settings;
-    alarm.clear = emit_truth_code(e, decl->clear);
+    emit_alarm_tests(e, decl, &out.code, &alarm);
     alarm.has_expect = decl->expect != NULL;
     alarm.key_fields = fields;
     alarm.key_fields_count = decl->key_fields.count;

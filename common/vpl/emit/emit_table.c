@@ -11,6 +11,12 @@ static uint32_t table_of(struct emitter *e, struct text name)
     return e->tables.count - 1;
 }
 
+struct program_table *emit_table_of(struct emitter *e, struct text name)
+{
+    uint32_t number = table_of(e, name);
+    return e->tables.items[number].out;
+}
+
 static uint32_t column_of(struct emitter *e, struct table *table, const struct text *segments, uint32_t count)
 {
     uint32_t path = count == 0 ? PROGRAM_NONE : emit_path(e, segments, count);

@@ -504,6 +504,7 @@ struct program_table { /* A stream, event type or file that is used as a .lookup
     const struct text *rows; /* The rows of a file, as valid JSON objects. */
     uint32_t rows_count;
     bool is_csv;
+    bool is_followed; /* An alarm is tested again when a row changes. */
 };
 enum program_table_kind {
     /* The rows come from a stateful stream or are injected. Each replica stores the rows of its own partitions. */
@@ -549,17 +550,43 @@ struct program_key_field { /* A field that an output without a stored event take
     struct text path; /* Such as "id" or "ids.dev". */
     uint32_t component; /* The index in a composite key, or PROGRAM_NONE for the whole key. */
 };
+/* The values that replace a held value. Null never does. */
+enum program_held_type {
+    PROGRAM_HELD_ANY,
+    PROGRAM_HELD_NUMBER, /* Any value, but only a number replaces a number. */
+    PROGRAM_HELD_TRUTH,
+    PROGRAM_HELD_DURATION,
+};
+struct program_held { /* A part of an alarm's expressions whose last usable value is stored per key. See OP_HELD. */
+    struct program_argument value;
+    enum program_held_type type;
+    bool is_retested; /* Every test evaluates it, and it can read earlier parts. Otherwise it reads only the event. */
+    struct text field; /* If not empty, the expressions read the part as this field of the event. */
+};
+struct program_followed { /* A table whose rows an alarm's expressions read. */
+    const struct program_table *table;
+    uint64_t id; /* Identifies the table and its lookup key across program versions. */
+};
 /* The operator's `code` is `when`, and its `items` are the labels. Both conditions yield truth values. */
 struct program_alarm {
     enum program_alarm_form form;
-    int64_t raise_ms; /* `for` or `absent`. */
-    int64_t clear_ms; /* `clear_for`. */
+    int64_t raise_ms; /* `for` or `absent`, if it is constant. */
+    int64_t clear_ms; /* `clear_for`, if it is constant. */
+    uint32_t raise_held, clear_held; /* The index in `held` of a duration that is not constant, or PROGRAM_NONE. */
     int64_t repeat_ms; /* 0 disables reminders. */
     struct program_code clear; /* Empty if it was omitted. */
     bool has_expect; /* The preceding operator is the lookup of the expected keys. */
     struct text shard; /* The topic filter in vpl_options.own_shard, or empty. */
     const struct program_key_field *key_fields;
     uint32_t key_fields_count;
+    bool stores_all_keys; /* The alarm is retested, or a duration is not constant. The members below require this. */
+    bool is_retested; /* The expressions read a row or the clock, so they read the event only through held parts. */
+    bool reads_clock;
+    const struct program_held *held;
+    uint32_t held_count;
+    const struct program_followed *followed;
+    uint32_t followed_count;
+    uint64_t test_id; /* Changes with every edit that can change the result of a test, including that of a file. */
 };
 
 struct program_term { /* A value that a condition reads from outside its event, such as prev(x) or a table field. */

@@ -132,6 +132,7 @@ struct expr {
     bool is_given;
     bool is_numeric; /* For prev() and latest(), true if the result is used in arithmetic or ordering. */
     bool has_null_branch; /* For RESOLVED_ITEM, true if the item reads its own result and has a `null` branch. */
+    uint32_t held; /* Set by the emitter for a held part of an alarm: the operand of OP_HELD plus 1. */
     uint64_t id; /* Identifies the value across program versions. See lineage.h. */
 };
 
@@ -381,6 +382,7 @@ struct key_use {
 struct alarm_decl { /* The checked arguments of .alarm. */
     struct program_alarm settings; /* The form and the durations. The emitter adds the rest. */
     struct expr *when, *clear; /* NULL if omitted. */
+    struct expr *raise_delay, *clear_delay; /* `for` and `clear_for`. NULL if they are omitted or constant. */
     struct arg_list labels;
     struct expr *key; /* The partition key, or NULL. */
     LIST_OF(struct program_key_field) key_fields;

@@ -288,7 +288,116 @@ TEST(an_old_event_never_clears_however_late_it_is)
     EXPECT("", SEND, 100, "d/a", AT(100, 90));
     EXPECT("a:raised@110 ", SEND, 9000, "d/b", AT(9000, 70));
     EXPECT("", RETAINED, 9001, "d/a", AT(50, 70));
-    EXPECT("a:cleared@9000 ", SEND, 9002, "d/a", AT(200, 70));
+    EXPECT("a:cleared@200 ", SEND, 9002, "d/a", AT(200, 70));
+}
+
+/* ---- Late devices ---- */
+TEST(an_event_runs_the_timers_of_its_key_through_an_outage)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED("") ".alarm(when: t > 80, for: 60s)");
+    EXPECT("", SEND, 100, "d/a", AT(100, 90));
+    EXPECT("", DOWN, 110);
+    EXPECT("", UP, 1000);
+    EXPECT("", SEND, 1100, "d/b", AT(1000, 70));
+    EXPECT("a:raised@160 a:cleared@300 ", SEND, 1101, "d/a", AT(300, 70));
+}
+
+TEST(a_late_key_keeps_its_distance_until_a_long_silence)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED(", idle: 5s") ".alarm(when: t > 80, for: 60s, repeat: 10m)");
+    EXPECT("", SEND, 9000, "d/b", AT(9000, 70));
+    EXPECT("", SEND, 9000, "d/a", AT(100, 90));
+    EXPECT("", WAIT, 9059);
+    EXPECT("a:raised@160 ", WAIT, 9060);
+    EXPECT("a:repeated@760 ", WAIT, 9660);
+    EXPECT("", WAIT, 9960);
+    EXPECT("a:repeated@9961 ", WAIT, 9961);
+    EXPECT("a:cleared@9961 ", SEND, 9962, "d/a", AT(200, 70));
+    EXPECT("", SEND, 9962, "d/a", AT(300, 90));
+    EXPECT("a:raised@9961 ", SEND, 9962, "d/a", AT(400, 90));
+}
+
+/* ---- Rows and the clock ---- */
+#define ROWS "stream T = Row.from(M, topic: \"row/+\")\n"
+#define LIMITED(params) KEYED ".lookup(T, id: topic(1)).alarm(" params ")"
+TEST(an_edited_file_is_tested_against_the_held_readings)
+{
+    OWNED(twins) t = {.csv = "id,max\na,95\nb,80\n"};
+    twins_open(&t, LIMITED("when: t > T.max"));
+    EXPECT("", SEND, 100, "d/a", HOT);
+    EXPECT("b:raised@100 ", SEND, 100, "d/b", HOT);
+    t.csv = "id,max\na,80\nb,95\n";
+    EXPECT_EDIT("", 200, LIMITED("when: t > T.max"));
+    EXPECT("a:raised@200 b:cleared@200 ", WAIT, 200);
+    EXPECT_EDIT("", 300, LIMITED("when: t > T.max - 10, for: T.max * 1s"));
+    EXPECT("", WAIT, 300);
+    EXPECT("b:raised@395 ", WAIT, 400);
+    /* The changed part is unknown until the next event. */
+    EXPECT_EDIT("", 400, LIMITED("when: t - 50 > T.max"));
+    EXPECT("", WAIT, 410);
+    EXPECT("a:cleared@420 ", SEND, 420, "d/a", HOT);
+    EXPECT_EDIT("", 430, KEYED ".alarm(when: t > 80)");
+    EXPECT("b:removed@440 ", REMOVE_ALL, 440);
+}
+
+TEST(a_load_is_tested_when_it_has_ended)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, ROWS LIMITED("when: t > (T.max ?? 100), for: 10s"));
+    EXPECT("", SEND, 100, "d/a", HOT);
+    EXPECT("", LOAD, 200, "row/a", "{\"id\":\"a\",\"max\":80}");
+    EXPECT("", LOAD, 200, "row/b", "{\"id\":\"b\",\"max\":80}");
+    EXPECT("", SWEEP, 200);
+    EXPECT("", WAIT, 200);
+    EXPECT("a:raised@210 ", WAIT, 210);
+    EXPECT("", LOAD, 300, "row/b", "{\"id\":\"b\",\"max\":80}");
+    EXPECT("", SWEEP, 300);
+    EXPECT("a:cleared@300 ", WAIT, 300);
+}
+
+TEST(a_retained_message_that_cannot_clear_is_not_held)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, ROWS LIMITED("when: t > T.max"));
+    EXPECT("", RETAINED, 100, "d/a", HOT);
+    EXPECT("", SEND, 110, "row/a", "{\"id\":\"a\",\"max\":80}");
+    EXPECT("a:raised@110 ", RETAINED, 120, "d/a", COOL);
+    EXPECT("", SEND, 130, "row/a", "{\"id\":\"a\",\"max\":81}");
+    EXPECT("", WAIT, 140);
+}
+
+TEST(tests_of_the_clock_wait_for_the_end_of_an_outage_and_follow_a_clock_step)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".alarm(when: t > 80 and hour(now()) == 1)");
+    EXPECT("", SEND, 100, "d/a", HOT);
+    EXPECT("", DOWN, 3000);
+    EXPECT("", UP, 4010);
+    EXPECT("a:raised@4010 ", WAIT, 4010);
+    EXPECT_STEP("", 4030, 1030);
+    EXPECT("a:cleared@1080 ", WAIT, 1100);
+}
+
+TEST(the_keys_of_a_shared_row_are_tested_in_slices)
+{
+    static const char *const programs[] = {ROWS KEYED ".lookup(T, id: 1).alarm(when: t > T.max)",
+                                           ROWS TIMED("") ".lookup(T, id: 1).alarm(when: t > T.max)"};
+    for (size_t i = 0; i < ARRAY_COUNT(programs); i++) {
+        OWNED(twins) t = {.options.steps_per_advance = 100};
+        uint32_t slices = 0;
+        twins_open(&t, programs[i]);
+        for (uint32_t k = 0; k < 1000; k++) {
+            char topic[16];
+            (void)snprintf(topic, sizeof topic, "d/%u", k);
+            apply(t.pipelines[0], (struct action){SEND, 100, topic, AT(100, 90), 0});
+        }
+        apply(t.pipelines[0], (struct action){SEND, 110, "row/1", "{\"id\":1,\"max\":80}", 0});
+        CHECK(t.outputs[0].length == 0 && pipeline_due_ms(t.pipelines[0]) <= 110000);
+        while (!pipeline_catch_up(t.pipelines[0], 110000)) slices++;
+        CHECK(slices >= 10 && pipeline_counters(t.pipelines[0])->outputs_terminal == 1000);
+    }
 }
 
 /* ---- Edits ---- */
@@ -362,7 +471,6 @@ TEST(an_edited_file_adds_and_removes_keys)
     EXPECT("7:cleared@320 ", SEND, 320, "d/7");
 }
 
-#define ROWS "stream T = Row.from(M, topic: \"row/+\")\n"
 TEST(rows_of_a_stream_table_start_and_end_the_watch)
 {
     OWNED(twins) t = {0};
