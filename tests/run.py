@@ -210,6 +210,7 @@ def suite_jobs(suite, build):
                 for title, script in (
                     ("lang", "run.py"),
                     ("random programs", "random_programs.py"),
+                    ("quoted numbers", "quoted_numbers.py"),
                     ("random alarms", "random_alarms.py"),
                     ("equivalent rules", "equivalent_rules.py"),
                     ("neutral operators", "neutral_operators.py"),
