@@ -243,7 +243,6 @@ static inline void count_at_source(struct pipeline *p, struct source *source, bo
     if (LIKELY(is_accepted)) {
         counter_add(&source->events_out, 1);
         if (UNLIKELY(source->field_watch.samples_left > 0)) field_watch_examine(p, source);
-        value_watch_offer(p, &source->value_watch, &p->input.original);
     } else if (source->mismatch.state == MISMATCH_WATCHING) {
         record_mismatch(p, source);
     }

@@ -494,7 +494,6 @@ __attribute__((noinline)) bool stream_input_accepts(struct pipeline *p, uint32_t
                                                     const struct program_input *input, const struct event *event)
 {
     if (input->code.count == 0) return true;
-    value_watch_offer(p, &p->stats.merges[stream].value_watch, event);
     p->vm.work.mistyped = &p->stats.merges[stream].mistyped;
     p->vm.work.is_interrupted = false;
     bool is_accepted = is_condition_true(p, event, &input->code, input->predicate);

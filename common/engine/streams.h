@@ -303,7 +303,6 @@ struct operator_stats {
     /* For each stream, the events tested and accepted by its merge conditions. */
     struct merge_counters {
         struct mistyped mistyped;
-        struct value_watch value_watch;
         _Atomic uint64_t events_in, events_out;
     } * merges;
 };
@@ -314,7 +313,7 @@ struct snapshot_context {
     int64_t imported_clock_ms; /* The latest clock among the snapshots imported for a new shard, or 0. */
 };
 
-/* value_watch.c: the checks for keys and comparisons that never match. */
+/* value_watch.c: the checks for keys that no event has. */
 struct value_watches {
     struct value_check *checks; /* Owned. */
     bool is_active;
@@ -393,7 +392,6 @@ struct source {
     struct source *canonical;
     _Atomic uint64_t events_out;
     struct field_watch field_watch;
-    struct value_watch value_watch;
     struct mismatch mismatch;
 };
 

@@ -53,7 +53,12 @@ class Generator(random_programs.Generator):
         )
         if depth == 0:
             return "(%s)" % simple
-        return self.pick("(%s)", "(not (%s))", "((%%s) %s %s)" % (self.pick("and", "or"), self.truth(0).replace("%", "%%"))) % simple
+        return (
+            self.pick(
+                "(%s)", "(not (%s))", "((%%s) %s %s)" % (self.pick("and", "or"), self.truth(0).replace("%", "%%"))
+            )
+            % simple
+        )
 
     def make_expression(self, source):
         n, c = self.number(), self.truth()
@@ -82,14 +87,16 @@ def unquote(value):
 def results(perun, program, events, flags=()):
     output = random_programs.run(perun, program, events, "run-out", flags)
     assert not output.startswith("exit code"), program + output
-    return [unquote(json.loads(line.split("\t")[1])) for line in output.splitlines()]
+    return [unquote(json.loads(line)) for line in output.splitlines()]
 
 
 def check(job):
     """Returns the number of results and a description of the failure, which may be None."""
     perun, seed = job
     has_keys = seed % 2 == 0
-    generator = Generator(seed, ["window", "recall", "join", "lookup", "match", "pattern"] if has_keys else ["expression"])
+    generator = Generator(
+        seed, ["window", "recall", "join", "lookup", "match", "pattern"] if has_keys else ["expression"]
+    )
     program = FUNCTIONS + generator.program()
     number = re.compile(r"(?<=:)-?\d+(\.\d+)?(?=[,}])")
     events = [number.sub(lambda m: "%.15g" % float(m[0]), line) for line in generator.events(60)]

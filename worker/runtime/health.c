@@ -369,10 +369,8 @@ static void check_fields(struct instance *instance)
     static const enum condition_type types[FIELD_PROBLEMS] = {[FIELD_VANISHED] = CONDITION_FIELD_MISMATCH,
                                                               [FIELD_MISSPELLED] = CONDITION_FIELD_MISSPELLED,
                                                               [FIELD_MISSING] = CONDITION_FIELD_MISSING};
-    OWNED(text_builder) mistyped = {0}, key = {0};
-    if (value_watch_describe(instance->pipeline, VALUE_MISTYPED, &mistyped))
-        condition_observe(instance, CONDITION_FIELD_MISTYPED, NULL, "%s", text_builder_cstr(&mistyped));
-    if (value_watch_describe(instance->pipeline, VALUE_KEY_MISSING, &key))
+    OWNED(text_builder) key = {0};
+    if (value_watch_describe(instance->pipeline, &key))
         condition_observe(instance, CONDITION_KEY_MISSING, NULL, "%s", text_builder_cstr(&key));
     for (enum field_problem problem = 0; problem < FIELD_PROBLEMS; problem++) {
         OWNED(text_builder) field = {0};

@@ -211,8 +211,6 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
     stage->is_incomplete = is_key_interrupted || (key_is_set(key) && table->stage->is_incomplete);
     if (cell != NULL && read_version(p, stage, version_for_event(p, stage, cell), &found) && !found.has_parts)
         field_watch_offer_row(p, lookup->table->number, &found.row);
-    if (UNLIKELY(stage->value_watch.lookup != NULL))
-        value_watch_examine_lookup(&stage->value_watch, &table->stage->store, key, cell != NULL);
     if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, p->current.key);
     if (lookup->table->is_followed && key_is_set(key)) found.reference = reference_of(p, lookup, key);
     struct event with_row = *event;

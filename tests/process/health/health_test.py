@@ -287,13 +287,12 @@ def one_machine(rule):
 
 
 @scenario
-def wrong_type_and_no_key(rule):
-    rule.deploy(FROM + '.where(v != "50").partition_by(k).window(9).aggregate(n: count())' + TO)
+def no_key(rule):
+    rule.deploy(FROM + ".partition_by(k).window(9).aggregate(n: count())" + TO)
     rule.publish(*[{"v": 50}] * 10)
-    rule.expect("field_mistyped", "`v` is a number")
     rule.expect("key_missing", "`k`")
     rule.publish({"v": "1", "k": 1})
-    rule.expect_cleared("field_mistyped", "key_missing")
+    rule.expect_cleared("key_missing")
 
 
 @scenario

@@ -11,27 +11,29 @@ VALUES = ["1", '"9,5"', "null", "2.5", '"n/a"']
 # A stream, and the operator that cannot use the two strings.
 RULES = [
     ("In.where(v > 0)", "where"),
-    ("In.where(v == 7 or 0 + 1 <= v)", "where"),
+    ("In.where(0 + 1 <= v)", "where"),
+    ("In.where(v != 7)", "where"),
+    ("In.where(v in [7, 8])", "where"),
     ("In.emit(high: v > 2)", "emit"),
     ('In.to(mq, topic: "o", payload: v >= 2)', "to"),
     *[(f"In.emit(x: {e})", "emit") for e in ("v * 2", "v + 1", "-v", "1s / v", "round(v, 1)", "clamp(v, 0, 5)")],
     ("In.where(v - 1 > 0)", "where"),
     ("In.window(1m).aggregate(s: sum(v * 2))", "window"),
-    ("In.where(v != 2.5).emit(x: v & 1)", "emit"),
+    ('In.where(v != "2.5").emit(x: v & 1)', "emit"),
     # String functions cannot use the two numbers.
     ("In.emit(x: upper(v))", "emit"),
     ('In.where(starts_with(v, "n"))', "where"),
     ('In.emit(a: v + v, b: "v" + v, c: to_float(v) / (t - t), d: 1s / (t - t), e: sqrt(-t), f: 1 << t)', None),
     ("In.changed(v < 2)", "changed"),
     # The strings are not flags.
-    *[(f"In.where(v != 2.5 and {e})", "where") for e in ("v", "not v", "v == false", "(v ?? 0) != true")],
-    ("In.where(v != 2.5).emit(x: if v then 1 else 0)", "emit"),
-    ("In.where(v != 2.5).window(1m).aggregate(d: duration_where(v))", "window"),
-    ('In.where(v == 1 or v in [true, "n/a"])', None),
-    # The two numbers become strings in quotes.
-    ("In.where(is_int(v) or is_float(v)).select(q: [to_string(v)]).emit(x: q[0] + q[0])", "emit"),
+    *[(f'In.where(v != "2.5" and {e})', "where") for e in ("v", "not v", "v == false", "(v ?? 0) != true")],
+    ('In.where(v != "2.5").emit(x: if v then 1 else 0)', "emit"),
+    ('In.where(v != "2.5").window(1m).aggregate(d: duration_where(v))', "window"),
+    ('In.where(v == "1" or v in [true, "n/a"])', None),
+    # The two numbers become quoted numbers.
+    ("In.where(is_int(v) or is_float(v)).select(q: [to_string(v)]).emit(x: q[0] + q[0])", None),
     ('In.where(to_string(v) < "5")', "where"),
-    ("In.select(q: to_string(t), b: v == 1).window(1m).aggregate(s: sum(q), m: max(q), n: sum(b))", None),
+    ("In.select(q: to_string(t), b: v is null).window(1m).aggregate(s: sum(q), m: max(q), n: sum(b))", None),
     ("merge(In.where(v > 2))", "merge"),
     ("In.window(1m, sliding: 10s).aggregate(s: sum(v), m: max(v))", "window"),
     ("In.window(last: 1m).aggregate(m: median(v))", "window"),
@@ -39,8 +41,10 @@ RULES = [
     ("In.window(1m).aggregate(m: time_avg(v))", "window"),
     ("In.window(1m).where(v > 0)", "where"),
     ("In as a -> In where v > 99 as b .within(1m)", "sequence"),
-    ("In.where(v != 1).window(1m).aggregate(n: count(v), v: last(v), t: max(type_of(v)))", None),
-    *[(f"E.where(v > {limit})", "where") for limit in range(20)],  # Enough conditions to be indexed.
+    ('In.where(v != "1").window(1m).aggregate(n: count(v), v: last(v), t: max(type_of(v)))', None),
+    *[
+        (f"E.where(v {op} {limit})", "where") for limit in range(10) for op in (">", "==")
+    ],  # Enough conditions to be indexed.
 ]
 
 

@@ -1,43 +1,25 @@
-"""A rule whose key or field is always missing, or whose comparison always has the wrong type, is not healthy."""
+"""A rule whose key or field is always missing is not healthy."""
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 from tests.harness.sink_scene import SinkScene
 
 FROM = 'E.from(mq, topic: "in")'
-HEAD = f'let limit = "50"\nstream In = {FROM}\nstream Other = In.emit(k: id)\nstream S = '
+HEAD = f"stream In = {FROM}\nstream Other = In.emit(k: id)\nstream S = "
 COUNT = ".window(9).aggregate(c: count())"
 # Each problem is identified by a part of its description.
-QUOTED = ("another type", "`id` is a number, but is compared with a string")
 NO_KEY, NO_SIDE = ("as a key", "`k` is missing or null"), ("as a key", "`k` is missing or null (events of In)")
 TYPO = "similar name"
 RULES = {
-    FROM + '.where(id == "50")': QUOTED,
-    'E.where(id == "50")' + "".join(f'\nstream S{i} = E.where(id == "{i}")' for i in range(20)): QUOTED,
-    "In.where(limit != id and v > 0)": QUOTED,
-    'In.emit(id).where(id in ["49", "50"])': QUOTED,
-    'In.emit(hit: id == "-5")': QUOTED,
-    'merge(E.where(id == "50"), Other)': (QUOTED[0], QUOTED[1] + " (events of E)"),
-    'Other as a -> In where id == "50" as b .within(1ms)': (QUOTED[0], QUOTED[1] + " (events of In)"),
-    "In.where(on == 1)": (QUOTED[0], "`on` is a bool, but is compared with a number"),
-    "In.where(v == 50)": None,
-    'In.where(deep.n == "1")': (QUOTED[0], "`deep.n` is a number, but is compared with a string"),
-    "In.where(flag == true)": None,
     "In.partition_by(k)" + COUNT: NO_KEY,
     "In.emit(k).partition_by(k)" + COUNT: NO_KEY,
     "In.partition_by([id, k])" + COUNT: NO_KEY,
     "join(Other, In).on(Other.k == In.k).window(1s)": NO_SIDE,
     "Other as a -> In where k == a.k as b .within(1ms)": NO_SIDE,
-    "In.lookup(Other, k: v)": (QUOTED[0], "the lookup key is a string, but the key of table `Other` is a number"),
-    "In.lookup(In, id, v: 50)": (QUOTED[0], "the lookup key is a number, but the key of table `In` is a string"),
     "In.lookup(In, id).emit(w: In.Extra)": (TYPO, "a rule reads `In.Extra`, but the rows have `extra`"),
     "In.lookup(Other, k: Extra)": (TYPO, "stream S reads `Extra`, but the events have `extra`"),
     "In.lookup(Other, k: id).where(Extra > 0)": (TYPO, "stream S reads `Extra`, but the events have `extra`"),
     "In.lookup(Other, k: id).emit(k: Other.k, at: Other.timestamp, row: Other)": None,
-    "In.lookup(Other, k: word)": None,
-    "In.lookup(Other, k: mixed)": None,
-    'In.where(id == "50" or id == 50)': None,
-    "In.where(to_int(v) == 50 or absent == 1 or mixed == 50 or word == 50)": None,
-    'In.where(word == "running" and id == true)': None,
+    'In.where(id == "50" or absent == 1)': None,
     "In.partition_by(k ?? id)" + COUNT: None,
     "In.partition_by([id, nothing])" + COUNT: None,
     "In.partition_by(rare)" + COUNT: None,
@@ -57,20 +39,18 @@ def test_only_rules_that_fail_for_every_event_are_reported():
         def reported():
             found = scene.api.get("conditions").json["conditions"]
             return {
-                rules[c["pipeline"]]: (problem, c["cause"].removeprefix("stream S, line 4: "))
+                rules[c["pipeline"]]: (problem, c["cause"].removeprefix("stream S, line 3: "))
                 for c in found
-                for problem in (QUOTED[0], NO_KEY[0], TYPO)
+                for problem in (NO_KEY[0], TYPO)
                 if c["type"] == "field_mismatch" and problem in c["problem"]
             }
 
-        event = {"id": 1, "v": "50", "deep": {"n": 1}, "flag": "true", "mixed": "50", "word": "n/a", "nothing": None}
-        event.update(extra=1, on=True)
-        scene.publish([event] * 20 + [dict(event, mixed=50)] + [event] * 100 + [dict(event, rare=1)], "in")
+        event = {"id": 1, "v": "50", "nothing": None, "extra": 1}
+        scene.publish([event] * 120 + [dict(event, rare=1)], "in")
         expected = {rule: problem for rule, problem in RULES.items() if problem}
         try:
             wait_until(lambda: reported() == expected, 60, "the conditions", every=0.5)
         finally:
             assert reported() == expected
-        correct = dict(event, v=50, deep={"n": "1"}, on=1, k=1, Extra=1)
-        scene.publish([correct, dict(correct, id="1")], "in")
+        scene.publish([dict(event, k=1, Extra=1)] * 2, "in")
         wait_until(lambda: reported() == {}, 60, "the conditions to clear")

@@ -280,7 +280,7 @@ TEST(a_table_is_optional_if_the_rule_expects_null)
         const char *test;
         bool is_optional;
     } cases[] = {{"T is null", true},        {"T is not null", true},           {"T.until is null", true},
-                 {"v > (T.max ?? 9)", true}, {"v > coalesce(T.max, 9)", true},  {"not T.muted", true},
+                 {"v > (T.max ?? 9)", true}, {"v > coalesce(T.max, 9)", true},  {"not T.muted", false},
                  {"T == null", true},        {"v > T.max or w is null", false}, {"T.muted", false}};
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct site s;

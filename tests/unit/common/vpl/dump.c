@@ -97,8 +97,8 @@ static void dump_code(const struct program *p, struct program_code code, struct 
 
 static void dump_predicate(const struct program *p, uint32_t index, struct text_builder *out)
 {
-    static const char *const symbols[] = {"and", "or", "not", "true", "==",     "!=",      "<",
-                                          "<=",  ">",  ">=",  "in",   "not in", "is null", "is not null"};
+    static const char *const symbols[] = {"and", "or", "false", "true", "==",     "!=",      "<",
+                                          "<=",  ">",  ">=",    "in",   "not in", "is null", "is not null"};
     const struct predicate *node = &p->predicates[index];
     text_append_format(out, "(%s", symbols[node->kind]);
     for (uint32_t child = node->child; child != PROGRAM_NONE; child = p->predicates[child].next) {

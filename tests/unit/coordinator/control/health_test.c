@@ -1,4 +1,6 @@
 /* Tests how reported conditions are stored, acknowledged and carried across epochs and snapshots. */
+#include <stdio.h>
+
 #include "coordinator/control/state/health.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
@@ -155,5 +157,25 @@ TEST(the_causes_of_a_condition_are_stored_by_key_and_counted_separately)
     cmd->conditions_acknowledged.type = command_text(cmd, TEXT("inputs_lost"));
     CHECK_INT(world_apply(&w, cmd), 0);
     CHECK(!condition(&w, CONDITION_INPUTS_LOST).is_present && !condition(&w, CONDITION_POSITION_RESET).is_present);
+    world_free(&w);
+}
+
+TEST(a_snapshot_with_a_deleted_condition_loads_without_it)
+{
+    struct world w;
+    struct bytes_buffer bytes = {0};
+    CHECK(start(&w) && report(&w, CONDITION_INPUTS_LOST, 1, 1, 7) == 0 &&
+          report(&w, CONDITION_FIELD_MISMATCH, 1, 2, 0) == 0);
+    control_snapshot(w.control, &bytes);
+    char *name = memmem(bytes.data, bytes.length, "field_mismatch", 14);
+    CHECK(name != NULL);
+    memcpy(name, "field_mistyped", 14);
+    char *hash = (char *)memmem(bytes.data, bytes.length, "\"hash\":\"", 8) + 8, digits[17];
+    size_t body_bytes = (size_t)((uint8_t *)memrchr(bytes.data, '\n', bytes.length - 1) + 1 - bytes.data);
+    snprintf(digits, sizeof digits, "%016llx", (unsigned long long)bytes_hash(BYTES_HASH_SEED, bytes.data, body_bytes));
+    memcpy(hash, digits, 16);
+    CHECK_INT(control_restore(w.control, bytes_buffer_view(&bytes)), 0);
+    CHECK(condition(&w, CONDITION_INPUTS_LOST).is_present && !condition(&w, CONDITION_FIELD_MISMATCH).is_present);
+    bytes_buffer_free(&bytes);
     world_free(&w);
 }

@@ -1,0 +1,7 @@
+/* Reads the snapshots in the backups of release 0.3.0. */
+#pragma once
+
+#include "common/json/value.h"
+
+/* True if an item of a list is a health condition that this version no longer has. The reader skips such items. */
+bool release_0_3_is_deleted_condition(const struct json *item);
