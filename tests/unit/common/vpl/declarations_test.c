@@ -186,7 +186,7 @@ TEST(invalid_operand_types_are_rejected)
     CHECK_CODES("let a = [1] < [2]", "E061 1:13");
     CHECK_CODES("let a = -\"x\"", "E061 1:9");
     CHECK_CODES("let a = ~5s", "E061 1:9");
-    CHECK_CODES("let a = 1 == \"x\"", "W024 1:11");
+    CHECK_CODES("let a = 1 == [1]", "W024 1:11");
     CHECK_CODES("let a = 1 == 1.0", "");
     CHECK_CODES("let a = 1 == null", "");
     CHECK_CODES("let a = upper(\"x\") + 1", "E061 1:20");
@@ -195,8 +195,8 @@ TEST(invalid_operand_types_are_rejected)
     CHECK_CODES("let b = \"s\"\nlet a = b - 1", "E061 2:11");
     CHECK_STR(messages_of("let a = 1 - \"x\""), "f:1:11: error E061: invalid operand types: `number - string` (convert "
                                                 "with `to_string(x)` or `to_float(x)`)\n");
-    CHECK_STR(messages_of("let a = 1 != \"x\""), "f:1:11: warning W024: comparison of number and string is always true "
-                                                 "(convert one operand to the type of the other)\n");
+    CHECK_STR(messages_of("let a = 1 != [1]"), "f:1:11: warning W024: comparison of number and array is always null "
+                                               "(convert one operand to the type of the other)\n");
 }
 
 TEST(conditions_are_bools)

@@ -41,10 +41,12 @@ TEST(operator_precedence_follows_the_grammar)
 
 TEST(and_or_and_coalesce_short_circuit)
 {
-    CHECK_STR(code_of("a and b"), "local 0, and 4, local 1, truth, return");
-    CHECK_STR(code_of("a or b or c"), "local 0, or 6, local 1, or 6, local 2, truth, return");
+    CHECK_STR(code_of("a and b"), "local 0, truth, jump_if 6, local 1, truth, and, return");
+    CHECK_STR(code_of("a or b or c"),
+              "local 0, truth, jump_if 10, local 1, truth, or, jump_if 10, local 2, truth, or, return");
     CHECK_STR(code_of("a ?? b ?? c"), "local 0, coalesce 5, local 1, coalesce 5, local 2, return");
-    CHECK_STR(code_of("if a then b else c"), "local 0, jump_unless_true 4, local 1, jump 5, local 2, return");
+    CHECK_STR(code_of("if a then b else c"),
+              "local 0, truth, jump_if 7, jump_unless_true 6, local 1, jump 7, local 2, return");
 }
 
 TEST(access_reads_paths_fields_and_slices)

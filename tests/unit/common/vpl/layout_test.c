@@ -44,9 +44,10 @@ TEST(a_block_may_be_on_its_header_line)
     CHECK_CODES("fn f(x): if x: 1\nelse: 2\n", "");
     CHECK_CODES("fn f(x):\n  for i in 3: print(i)\n  while x: break\n  x\n", "");
     CHECK_STR(dump_of("fn f(x):\n  if x:\n    if x: 1\n  else: 2\n"),
-              "function f params 1 locals 1 stack 1 reads\n    0 local 0\n    1 jump_unless_true 8\n    2 local 0\n"
-              "    3 jump_unless_true 6\n    4 constant 1\n    5 return\n    6 null\n    7 return\n    8 constant 2\n  "
-              "  9 return\n");
+              "function f params 1 locals 1 stack 1 reads\n    0 local 0\n    1 truth\n    2 coalesce 5\n"
+              "    3 null\n    4 return\n    5 jump_unless_true 16\n    6 local 0\n    7 truth\n"
+              "    8 coalesce 11\n    9 null\n    10 return\n    11 jump_unless_true 14\n    12 constant 1\n"
+              "    13 return\n    14 null\n    15 return\n    16 constant 2\n    17 return\n");
 }
 
 TEST(an_empty_block_is_reported_at_its_header)

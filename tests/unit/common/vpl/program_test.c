@@ -16,19 +16,16 @@ TEST(a_filter_pipeline_becomes_a_route_a_predicate_and_a_sink)
 
 TEST(simple_conditions_compile_to_predicates)
 {
-    CHECK_STR(
-        dump_of("let m = 5\nstream S = E.where(not (a.b == \"x\" or 3 < c) and f and g in [1, 2] and h != m and "
-                "i is not null)"),
-        "load m at 1:9\n    0 constant 5\n    1 return\n"
-        "type E feeds S.0 reads a.b c f g h i\n"
-        "stream S terminal reads a.b c f g h i\n  type E\n"
-        "  where (and (not (or (== a.b \"x\") (> c 3))) (true f) (in g [1, 2]) (!= h global m) (is not null i))\n"
-        "    0 field a.b\n    1 constant \"x\"\n    2 equal 2\n    3 or 8\n    4 constant 3\n    5 field c\n    6 "
-        "less\n    7 truth\n"
-        "    8 not\n    9 and 23\n    10 field f\n    11 and 23\n    12 field g\n    13 constant [1, 2]\n    14 "
-        "in 2\n    15 and 23\n"
-        "    16 field h\n    17 global m\n    18 not_equal 2\n    19 and 23\n"
-        "    20 field i\n    21 is_not_null\n    22 truth\n    23 return\n");
+    CHECK_STR(dump_of("let m = 5\nstream S = E.where(not (a.b == \"x\" or 3 < c) and f and g in [1, 2] and h != m and "
+                      "i is not null)"),
+              "load m at 1:9\n    0 constant 5\n    1 return\ntype E feeds S.0 reads a.b c f g h i\n"
+              "stream S terminal reads a.b c f g h i\n  type E\n"
+              "  where (and (and (!= a.b \"x\") (<= c 3)) (true f) (in g [1, 2]) (!= h global m) (is not null i))\n"
+              "    0 field a.b\n    1 constant \"x\"\n    2 equal 2\n    3 jump_if 8\n    4 constant 3\n"
+              "    5 field c\n    6 less\n    7 or\n    8 not\n    9 jump_if 27\n    10 field f\n    11 truth\n"
+              "    12 and\n    13 jump_if 27\n    14 field g\n    15 constant [1, 2]\n    16 in 2\n    17 and\n"
+              "    18 jump_if 27\n    19 field h\n    20 global m\n    21 not_equal 2\n    22 and\n"
+              "    23 jump_if 27\n    24 field i\n    25 is_not_null\n    26 and\n    27 return\n");
     CHECK(strstr(dump_of("stream S = E.where(a + 1 > 2)"), "  where\n") != NULL);
     CHECK(strstr(dump_of("stream S = E.where(timestamp > 2)"), "  where\n") != NULL);
     CHECK(strstr(dump_of("stream S = E.where(event_type == \"x\")"), "  where\n") != NULL);
@@ -55,13 +52,9 @@ TEST(qualifiers_are_the_source_its_alias_and_its_root_type)
 TEST(a_merge_has_one_input_per_source)
 {
     CHECK_STR(dump_of("stream A = X\nstream M = merge(A.where(a > 1), B, A.where(c), B.where(d))"),
-              "type X feeds A.0 reads a c\n"
-              "type B feeds M.1 reads a c\n"
-              "stream A feeds M.0 reads\n  type X\n"
-              "stream M terminal reads a c\n"
-              "  stream A (or (> a 1) (true c))\n    0 field a\n    1 constant 1\n    2 greater\n    3 or 6\n"
-              "    4 field c\n    5 truth\n    6 return\n"
-              "  type B\n");
+              "type X feeds A.0 reads a c\ntype B feeds M.1 reads a c\nstream A feeds M.0 reads\n  type X\n"
+              "stream M terminal reads a c\n  stream A (or (> a 1) (true c))\n    0 field a\n    1 constant 1\n"
+              "    2 greater\n    3 jump_if 7\n    4 field c\n    5 truth\n    6 or\n    7 return\n  type B\n");
 }
 
 TEST(terminal_streams_have_no_consumer_no_sink_and_an_operator)
@@ -112,20 +105,19 @@ TEST(loops_and_branches_of_functions)
     CHECK_STR(
         dump_of(
             "fn f(n):\n  var s = 0\n  for i in n:\n    if i == 3: continue\n    if i > 5: break\n    s := s + i\n  s"),
-        "function f params 1 locals 6 stack 2 reads\n"
-        "    0 constant 0\n    1 set_local 1\n    2 local 0\n    3 for slots 2 flag 0\n    4 for_next slots 2 else 23\n"
-        "    5 set_local 5\n"
-        "    6 local 5\n    7 constant 3\n    8 equal 2\n    9 jump_unless_true 12\n    10 jump 4\n    11 jump 12\n"
-        "    12 local 5\n    13 constant 5\n    14 greater\n    15 jump_unless_true 18\n    16 jump 23\n    17 jump "
-        "18\n"
-        "    18 local 1\n    19 local 5\n    20 add\n    21 set_local 1\n    22 jump 4\n    23 local 1\n    24 "
-        "return\n");
+        "function f params 1 locals 6 stack 2 reads\n    0 constant 0\n    1 set_local 1\n    2 local 0\n"
+        "    3 require 388\n    4 coalesce 7\n    5 null\n    6 return\n    7 for slots 2 flag 0\n"
+        "    8 for_next slots 2 else 33\n    9 set_local 5\n    10 local 5\n    11 constant 3\n"
+        "    12 equal 2\n    13 coalesce 16\n    14 null\n    15 return\n    16 jump_unless_true 19\n"
+        "    17 jump 8\n    18 jump 19\n    19 local 5\n    20 constant 5\n    21 greater\n"
+        "    22 coalesce 25\n    23 null\n    24 return\n    25 jump_unless_true 28\n    26 jump 33\n"
+        "    27 jump 28\n    28 local 1\n    29 local 5\n    30 add\n    31 set_local 1\n    32 jump 8\n"
+        "    33 local 1\n    34 return\n");
     CHECK_STR(dump_of("fn f(n):\n  while n > 0:\n    n := n - 1\n"),
-              "function f params 1 locals 4 stack 2 reads\n"
-              "    0 while slots 1 flag 0\n    1 local 0\n    2 constant 0\n    3 greater\n    4 jump_unless_true 11\n"
-              "    5 while_next slots 1 else 11\n    6 local 0\n    7 constant 1\n    8 subtract\n    9 set_local 0\n  "
-              "  10 jump 1\n"
-              "    11 null\n    12 return\n");
+              "function f params 1 locals 4 stack 2 reads\n    0 while slots 1 flag 0\n    1 local 0\n"
+              "    2 constant 0\n    3 greater\n    4 coalesce 7\n    5 null\n    6 return\n"
+              "    7 jump_unless_true 14\n    8 while_next slots 1 else 14\n    9 local 0\n    10 constant 1\n"
+              "    11 subtract\n    12 set_local 0\n    13 jump 1\n    14 null\n    15 return\n");
 }
 
 TEST(function_reads_include_those_of_callees)

@@ -167,7 +167,7 @@ TEST(fields_of_known_events_are_checked)
     CHECK_CODES(EVENT "stream S = A.where(idd > 1)", "W031 2:12|W013 2:20");
     CHECK_CODES(EVENT "stream S = A.where(A.nam == \"x\")", "W031 2:12|W013 2:22");
     CHECK_CODES(EVENT "stream S = A.where(name > 1s)", "W031 2:12|E061 2:25");
-    CHECK_CODES(EVENT "stream S = A.where(name == id)", "W031 2:12|W024 2:25");
+    CHECK_CODES(EVENT "stream S = A.where(name == [id])", "W031 2:12|W024 2:25");
     CHECK_CODES(EVENT "stream S = A.where(timestamp is null or event_type == \"A\" or type == 1)", "W031 2:12");
     CHECK_CODES(EVENT "stream S = A.emit(x: id)\nstream T = S.where(x > 1 and id > 1)", "W031 2:12|W013 3:30");
     CHECK_CODES(EVENT "stream S = A.emit()\nstream T = S.where(x > 1)", "W031 2:12|W013 3:20");
