@@ -117,6 +117,23 @@ TEST(input_fails_when_its_only_output_is_dropped)
     rig_close(&rig);
 }
 
+TEST(a_stored_program_still_resets_an_item_with_null)
+{
+    struct rig rig = {.now_ms = 1000};
+    struct text source = TEXT("stream S = E.from(Mq, topic: \"in\").emit(n: if on then (prev(n) ?? 0) + 1 else null)\n"
+                              "    .to(Mq, topic: \"out\", payload: n)\nconnector Mq = mqtt(host: \"h\")\n");
+    struct pipeline_options options = {.on_output = on_output, .self = &rig};
+    CHECK_INT(vpl_compile(&rig.program, source, &(struct vpl_options){.was_accepted = true}, &rig.why), 0);
+    CHECK(rig.program->new_error.message != NULL &&
+          pipeline_create(&rig.pipeline, rig.program, &options, &rig.why) == 0);
+    CHECK(strchr(send_input(&rig, 0, "in", "{\"on\":true}"), '1') != NULL);
+    CHECK(strchr(send_input(&rig, 0, "in", "{\"on\":true}"), '2') != NULL);
+    CHECK_STR(send_input(&rig, 0, "in", "{\"on\":false}"), "");
+    CHECK(strchr(send_input(&rig, 0, "in", "{\"on\":true}"), '3') == NULL && rig.result.outputs == 1);
+    CHECK_INT(pipeline_operator(rig.pipeline, pipeline_operators_count(rig.pipeline) - 1).unknown, 1);
+    rig_close(&rig);
+}
+
 TEST(an_output_over_the_payload_limit_is_dropped_and_counted)
 {
     struct rig rig;

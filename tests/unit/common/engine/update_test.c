@@ -303,6 +303,8 @@ TEST(edits_of_operators_with_history)
         {"A.emit(<<|q: prev(w), >>p: prev(v))", "A3 | A1 A2", "p:3 q:10,p:1", KEPT},
         {"A.emit(p: prev(v, 2)<<|, q: prev(v, 3)>>)", "A1 A2 A3 A4 | A5 A6 | A7", "p:3 p:4,q:3 p:5", KEPT},
         {"A<<|.where(prev(w) is null)>>.emit(p: prev(v))", "A3 | A1", "p:3", KEPT},
+        {"A.emit(p: prev(v)<<|, d: v - prev(v)>>)", "A3 | A5", "p:3,d:2", KEPT},
+        {"A.emit(<<|p: prev(v), >>d: v - prev(v))", "A3 | A5", "p:3,d:2", KEPT},
         {"A.where(v - prev(v) > <<5|1>>).emit(v)", "A3 | A5", "v:5", KEPT},
         {"A.emit(<<t|u>>: (prev(<<t|u>>) ?? 0) + v<<|, w>>)", "A3 | A1", "u:4,w:10", KEPT},
         {"A.emit(t: (prev(t) ?? 0) + <<v|w>>)", "A3 | A1", "t:10", RESET},
