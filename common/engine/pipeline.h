@@ -269,7 +269,8 @@ bool pipeline_fire_next_timer(struct pipeline *pipeline);
  * their own timers. Times are on the program clock. INT64_MAX means that no timer remains. */
 int64_t pipeline_next_timer_ms(struct pipeline *pipeline);
 void pipeline_fire_timers(struct pipeline *pipeline, int64_t until_ms);
-/* Advances the watermark until the reorder buffers are empty. For use after the last input. */
+/* Advances the watermark to the newest event time, which releases all waiting events except those from the future. For
+ * use after the last input. */
 void pipeline_drain_reorder_buffer(struct pipeline *pipeline);
 /* Emits all open windows and buffered events, in stream and operator order. For use after the last input. */
 void pipeline_flush(struct pipeline *pipeline);

@@ -94,17 +94,9 @@ void event_time_drain(struct pipeline *p, int64_t to_ms)
     while (p->event_time->is_behind || p->scheduler.clock_ms < to_ms) advance_to(p, to_ms);
 }
 
-/* The events from the future remain in the buffers after the first step. */
 void pipeline_drain_reorder_buffer(struct pipeline *p)
 {
-    if (p->event_time == NULL) return;
-    event_time_drain(p, p->event_time->newest_ms);
-    for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
-        struct store *store = &p->scheduler.stages[i]->store;
-        while (ordering_is_buffer(p->scheduler.stages[i]) && store_due_ms(store) != STORE_NEVER &&
-               store_due_ms(store) > p->scheduler.clock_ms)
-            event_time_drain(p, store_due_ms(store));
-    }
+    if (p->event_time != NULL) event_time_drain(p, p->event_time->newest_ms);
 }
 
 /* ---- Inputs ---- */

@@ -343,6 +343,11 @@ void clock_fire_all(struct pipeline *p, struct stage *stage)
 void pipeline_flush(struct pipeline *p)
 {
     pipeline_drain_reorder_buffer(p);
+    /* Only events from the future are left in the buffers. */
+    for (struct stage **stage = p->scheduler.stages; stage < p->scheduler.stages + p->scheduler.stages_count; stage++)
+        while (ordering_is_buffer(*stage) && (*stage)->store.count > 0 &&
+               store_due_ms(&(*stage)->store) > p->scheduler.clock_ms)
+            event_time_drain(p, store_due_ms(&(*stage)->store));
     flush_stages(p, p->stages.stateful_count);
     /* Sliding count windows, trailing windows and `latest_by` end last. */
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {

@@ -231,10 +231,12 @@ def test_windows_never_contradict_the_results_of_a_lost_state(loss):
         def rule(name, options=""):
             return f"""stream In = R.from(mq, topic: "in"{options})
 stream Short = In.window(200ms).aggregate(rule: "{name}", end: to_int(window_end()), kw: time_avg(kw)).to(web)
-stream Long = In.window(last: 1h).aggregate(rule: "{name}-long", kw: last(kw)).to(web)"""
+stream Long = In.window(last: 1h).aggregate(rule: "{name}-long", kw: last(kw)).to(web)
+stream High = In.alarm(when: kw > 80, for: 1h).to(web)"""
 
         names = ["a", "b", "timed"]
         cluster.deploy("g", {"a": rule("a"), "b": rule("b"), "timed": rule("timed", ", time: ts")})
+        assert len(set(placement_field(cluster, "feed_id").values()) - {None}) == 1
         publisher = new_client("publisher")
         publisher.connect("127.0.0.1", cluster.broker.port)
         publisher.loop_start()

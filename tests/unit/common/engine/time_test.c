@@ -284,7 +284,9 @@ TEST(an_event_from_the_future_waits_and_moves_no_watermark)
     EXPECT("", SEND, 200, 0, 900, 8);
     text_builder_clear(&t.outputs[0]);
     pipeline_drain_reorder_buffer(t.pipelines[0]);
-    CHECK_STR(text_builder_cstr(&t.outputs[0]), "W@210{\"n\":1} P@900{\"k\":8} ");
+    CHECK_STR(text_builder_cstr(&t.outputs[0]), "");
+    pipeline_flush(t.pipelines[0]);
+    CHECK_STR(text_builder_cstr(&t.outputs[0]), "W@210{\"n\":1} P@900{\"k\":8} W@900{\"n\":1} ");
 }
 
 TEST(events_from_the_future_get_half_of_the_budget_and_force_nothing)
