@@ -29,7 +29,7 @@ struct link { /* Replication to the standby or to the target of a move. */
 struct run {
     struct model *model;
     uint64_t last_input; /* Number of the last input included in the state. */
-    bool is_standby, was_standby;
+    bool is_standby, was_standby, has_gap;
     struct run_origin origin;
     struct run_copy copy; /* Describes last_input. Zeroed until the instance has a state. */
     enum run_claim claim;
@@ -154,8 +154,12 @@ static void restore_state(struct run *run)
     if (run->was_standby && !is_reset && run->last_input < pipeline->acknowledged)
         cluster_violation(run->model->cluster, "a standby took over without all acknowledged inputs", run->pipeline_id,
                           run->epoch);
+    if (run->was_standby && !is_reset && run->has_gap)
+        cluster_violation(run->model->cluster, "a takeover opened a gap", run->pipeline_id, run->epoch);
     pipeline->generation = run->copy.generation;
     if (run->last_input >= pipeline->acknowledged) return;
+    if (run->last_input == 0 && !run->has_gap)
+        cluster_violation(run->model->cluster, "all state was lost without a gap", run->pipeline_id, run->epoch);
     pipeline->states_lost++;
     run->last_input = pipeline->acknowledged;
     if (!is_reset)
@@ -242,6 +246,7 @@ static int on_run(void *self, const struct run_assignment *assignment)
                                               strcmp(assignment->source, m->cluster->unreachable_source) == 0};
     (void)snprintf(run->pipeline_id, sizeof run->pipeline_id, "%s", assignment->pipeline_id);
     run->is_standby = assignment->is_standby;
+    run->has_gap = assignment->has_gap;
     run->origin = assignment->origin;
     set_link(&run->standby, &assignment->standby);
     set_link(&run->target, &assignment->target);

@@ -10,12 +10,11 @@
 #define SLICE_SHARES_MAX 8u /* Members that are behind divide a slice, but a smaller part would be mostly overhead. */
 #define CAUGHT_UP_MS 100u /* From this lag on, the engine runs on the current time again. */
 
-/* To the engine, a gap in the backlog is downtime. The devices were not silent, but the lookup tables may have missed
+/* To the engine, a gap is downtime. The devices were not silent, but the lookup tables may have missed
  * updates. */
 static void cross_gap(struct instance *instance, const struct input_record *next, uint64_t sequence)
 {
     struct input_record gap = {.kind = INPUT_GAP, .position.offset = sequence - 1, .number = next->number};
-    gap.subscription = instance->member->must_restart;
     instance_log(instance, gap);
     instance_apply_input(instance, &gap);
     instance->member->must_restart = false;

@@ -147,7 +147,7 @@ struct instance_handoff {
     uint64_t sessions_reported; /* For an edit. See instance_inherit. */
     bool is_state_new; /* No state was restored. */
     bool is_state_outdated; /* The restored state may lack inputs that were already acknowledged. */
-    bool has_gap; /* The next INPUT_RESTART opens a gap. */
+    bool has_gap; /* The first INPUT_RESTART opens a gap for all pipelines of the feed. */
     bool skips_engine_state; /* instance_read_state loads everything except the state of the operators. */
     bool has_reported_state; /* REPORT_HAS_STATE was sent or is unnecessary. */
     bool is_handed_over; /* On close, the state and pending outputs pass to the next instance. */

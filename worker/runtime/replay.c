@@ -179,7 +179,6 @@ int instance_restore_checkpoint(struct instance *instance, struct bytes state)
     instance->replication->copy.version.index++;
     instance_replicate_state(instance, (struct bytes){0});
     instance->member->must_restart = instance->member->cursor.is_behind && !instance->is_member;
-    instance->handoff.has_gap = !instance->member->must_restart;
     timekeeping_start(instance);
     tables_start(instance, TABLES_LOADABLE);
     instance_batch_end(instance); /* Reschedule the timer for the restored state. */

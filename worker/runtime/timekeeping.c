@@ -26,13 +26,6 @@ static bool accepts_changes(const struct instance *instance)
     return instance->member->cursor.is_behind || (data->suspended.channel == NULL && !instance_is_halted(instance));
 }
 
-static struct input_record take_restart(struct instance *instance, uint64_t now_ms)
-{
-    struct input_record restart = {.kind = INPUT_RESTART, .subscription = instance->handoff.has_gap, .number = now_ms};
-    instance->handoff.has_gap = false;
-    return restart;
-}
-
 /* ---- Listening ---- */
 static void submit_listening(struct channel *channel)
 {
@@ -98,8 +91,11 @@ uint64_t timekeeping_read(struct instance *instance)
     if (!accepts_changes(instance)) return timekeeping_peek(instance);
     read_clocks(&monotonic_ms, &wall_ms);
     uint64_t expected_ms = time->wall_ms + (monotonic_ms - time->monotonic_ms);
-    if (!time->has_restarted) submit(instance, take_restart(instance, expected_ms));
+    if (!time->has_restarted)
+        submit(instance, (struct input_record){
+                             .kind = INPUT_RESTART, .subscription = instance->handoff.has_gap, .number = expected_ms});
     time->has_restarted = true;
+    instance->handoff.has_gap = false;
     /* A pause starts at the previous reading, which is the last time that this thread is known to have run. */
     for (uint32_t i = 0; time->tracked_count > 0 && i < instance->channels_count; i++) {
         struct channel_listening *listening = &instance->channels[i]->data->listening;
@@ -192,7 +188,7 @@ static void repeat_listening(struct instance *instance)
 static void restart_member(struct instance *instance)
 {
     member_fall_behind(instance->member, timekeeping_peek(instance));
-    struct input_record restart = take_restart(instance, instance->member->cursor.time_ms);
+    struct input_record restart = {.kind = INPUT_RESTART, .number = instance->member->cursor.time_ms};
     instance_log(instance, restart);
     instance_apply_input(instance, &restart);
     instance_source(instance)->data->listening.is_in_gap = true;
@@ -216,7 +212,6 @@ void timekeeping_start(struct instance *instance)
 
 void timekeeping_continue(struct instance *instance)
 {
-    instance->handoff.has_gap = false; /* The previous instance has opened it. */
     if (!instance->is_member) {
         instance->feed->time.pauses = 0;
         track_sources(instance, PIPELINE_LISTENING);

@@ -153,3 +153,26 @@ def test_idle_sources_close_windows_and_late_inputs_become_one_dead_letter(clien
         assert letters[0].payload.decode() == json.dumps({"n": 2, "ts": sent_ms // 1000})
         assert "last_topic=in" in worker.process.wait_line("events_late")
         assert "time_unit" in worker.process.wait_line("event_time_invalid")
+
+
+def test_a_worker_with_a_clock_in_the_past_loses_nothing_and_rows_may_come_early(tmp_path):
+    trigger, day_ms = tmp_path / "behind", 86_400_000
+    source = """stream Price = P.from(mq, topic: "price", time: ts).to(mq, topic: "out/price")
+stream In = R.from(mq, topic: "in", time: ts)
+stream Echo = In.emit(n, at: ts).to(mq, topic: "out/echo")
+stream Cost = In.lookup(Price, n).to(mq, topic: "out/cost")
+stream N = In.window(1ms).aggregate(n: sum(n), at: to_int(window_start())).to(mq, topic: "out/n")"""
+    with running(source, workers=2, env=rewindable_clock(trigger, 30 * 86400)) as (cluster, worker, device):
+        device.client.publish("price", json.dumps({"n": 0, "ts": now_ms() + day_ms}), qos=1)
+        times = [device.send(1, ts=now_ms())]
+        assert len(device.outputs("price")) == 1
+        trigger.touch()
+        times += [device.send(n, ts=times[0] + n) for n in (2, 3)]
+        worker.kill()
+        wait_moved(cluster, worker.id)
+        times.append(device.send(4, ts=times[0] + 4))
+        trigger.unlink()
+        device.send(5, ts=now_ms())
+        device.wait("n", 4)
+        assert [(output["n"], output["at"]) for output in device.outputs("n")] == list(enumerate(times, 1))
+        assert '"price"' not in worker.process.wait_line("event_time_invalid")
