@@ -199,13 +199,14 @@ bool instance_apply_discard(struct instance *instance, const struct input_record
     struct output_queue *queue = output_queue_of_record(instance, record);
     if (queue == NULL && record->channel != BACKLOG_QUEUE) return false;
     const struct queue *records = queue == NULL ? &instance->feed->backlog.records : &queue->records;
-    if (record->position.offset > records->count || record->number > records->count - record->position.offset)
-        return false;
+    uint64_t from = record->position.offset, available = from < records->count ? records->count - from : 0;
     if (queue != NULL) {
-        queue_remove(&queue->records, record->position.offset, record->number);
+        /* After an upgrade, the same inputs can give fewer outputs. */
+        if (available > 0) queue_remove(&queue->records, from, record->number < available ? record->number : available);
         instance->member->discards.outputs += record->number;
     } else {
-        backlog_remove(instance->feed, (struct queue_range){record->position.offset, record->number});
+        if (from > records->count || record->number > available) return false;
+        backlog_remove(instance->feed, (struct queue_range){from, record->number});
         count_lost_inputs(instance->feed, record->payload);
     }
     return true;

@@ -44,6 +44,11 @@ static void apply_settled(struct instance *instance, const struct input_record *
     if (channel != NULL) channel->data->sink_state = record->position.offset;
     if (!bytes_take(&hint, &queue->recovery_hint, sizeof queue->recovery_hint)) queue->recovery_hint = 0;
     output_queue_settle(queue, record->number);
+    /* After an upgrade, the same inputs can give fewer outputs. Later outputs must not reuse the numbers of delivered
+     * ones, because exactly-once sinks would skip them. */
+    if (record->number <= queue->settled_number) return;
+    instance->data->last_output_id.count += record->number - queue->settled_number;
+    queue->settled_number = record->number;
 }
 
 static int apply_positions(const struct instance *instance, const struct input_record *record)

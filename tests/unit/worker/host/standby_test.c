@@ -91,6 +91,22 @@ TEST(standby_buffers_outputs_until_their_delivery_is_confirmed)
     instance_free(standby);
 }
 
+TEST(outputs_keep_their_numbers_if_the_writer_of_the_log_had_more_of_them)
+{
+    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    struct connection_publication output;
+    uint64_t applied;
+    send_snapshot(standby, primary);
+    for (uint16_t i = 1; i <= 2; i++) CHECK_INT(replicate(standby, message(i, "{\"n\":1}"), &applied), 0);
+    CHECK_INT(replicate(standby, settled(3), &applied), 0);
+    CHECK_INT(replicate(standby, (struct input_record){.kind = INPUT_DISCARD, .number = 2}, &applied), 0);
+    for (uint16_t i = 3; i <= 4; i++) CHECK_INT(replicate(standby, message(i, "{\"n\":1}"), &applied), 0);
+    CHECK_INT(channel_queue(standby->channels[0])->settled_number, 3);
+    CHECK(read_output(standby, 0, &output) && output.id.count == 4);
+    instance_free(primary);
+    instance_free(standby);
+}
+
 TEST(standby_applies_no_input_until_its_own_conversion_has_finished)
 {
     struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
