@@ -216,6 +216,7 @@ def suite_jobs(suite, build):
                     ("neutral operators", "neutral_operators.py"),
                     ("local time", "local_time.py"),
                     ("meters", "meters.py"),
+                    ("quoted keys", "quoted_keys.py"),
                     ("SQL pairs", "from_sql.py"),
                 )
                 if script not in ("equivalent_rules.py", "neutral_operators.py") or build == "release"  # Too slow.

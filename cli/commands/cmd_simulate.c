@@ -194,6 +194,12 @@ static int load_checkpoint(struct simulation *s, const struct bytes_buffer *stat
     if (reset_reason.length > 0)
         fprintf(stderr, "perun %s: state was reset because the checkpoint is from a different program: %s\n",
                 s->command, text_builder_cstr(&reset_reason));
+    OWNED(text_builder) streams = {0};
+    uint64_t collisions = pipeline_take_collisions(s->file.pipeline, &streams);
+    if (collisions > 0)
+        fprintf(stderr,
+                "perun %s: the state of %" PRIu64 " keys collided with another spelling and was discarded: %s\n",
+                s->command, collisions, text_builder_cstr(&streams));
     return EXIT_OK;
 }
 

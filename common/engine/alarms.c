@@ -206,7 +206,7 @@ static uint64_t remove_cell(struct pipeline *p, struct stage *stage, struct cell
     return was_active;
 }
 
-/* A JSON match takes precedence, so that the keys 7 and "7" can both be named. */
+/* `wanted` is JSON, or else a string without its quotes. */
 static struct cell *find_key(struct pipeline *p, struct stage *stage, struct text wanted)
 {
     OWNED(text_builder) json = {0};
@@ -216,7 +216,11 @@ static struct cell *find_key(struct pipeline *p, struct stage *stage, struct tex
         if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
         if (text_equal(text_builder_view(&json), wanted)) return stage->store.cells[i];
     }
-    return store_peek(&stage->store, key_of(&p->vm.work, &stage->key, value_string(wanted)));
+    struct scan_value parsed;
+    struct cell *cell = NULL;
+    if (scan_document(wanted, &parsed) == SCAN_OK) /* Finds the other spellings of the key. */
+        cell = store_peek(&stage->store, key_of(&p->vm.work, &stage->key, value_of_scan(&p->vm.work, &parsed)));
+    return cell != NULL ? cell : store_peek(&stage->store, key_of(&p->vm.work, &stage->key, value_string(wanted)));
 }
 
 uint64_t alarms_remove_key(struct pipeline *p, struct text stream, struct text key, uint64_t now_ms)

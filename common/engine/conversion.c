@@ -102,7 +102,7 @@ void conversion_copy(const struct conversion *c, uint32_t area, struct record_vi
         struct record_view from = conversion_get(c, area, to->id, old);
         if (from.size.values != to->size.values || from.size.bytes != to->size.bytes) continue;
         for (uint32_t i = 0; i < to->size.values; i++)
-            retained_copy(&c->stage->store.pool, &new.values[to->at.values + i], &from.values[i]);
+            retained_copy(c->pool, &new.values[to->at.values + i], &from.values[i]);
         memcpy((char *)new.bytes + to->at.bytes, from.bytes, to->size.bytes);
     }
 }
@@ -158,7 +158,7 @@ static void convert_record(const struct store_source *source, bool is_row, struc
     uint32_t area = is_row ? AREA_ROW : AREA_HEAD;
     const struct remainder *from = &converter->from[area], *to = &converter->to[area];
     for (uint32_t i = 0; i < to->values_count; i++)
-        retained_copy(&c->stage->store.pool, &new.values[to->indexes[i]], &old.values[from->indexes[i]]);
+        retained_copy(c->pool, &new.values[to->indexes[i]], &old.values[from->indexes[i]]);
     for (uint32_t i = to->values_count; i < to->count; i++)
         memcpy((uint64_t *)new.bytes + to->indexes[i], (uint64_t *)old.bytes + from->indexes[i], WORD_BYTES);
     conversion_copy(c, area, old, new);
@@ -198,8 +198,10 @@ static int convert_store(const struct conversion *c, struct bytes *in)
 }
 int conversion_read(struct pipeline *p, struct stage *stage, struct bytes *in)
 {
-    struct conversion c = {
-        .p = p, .stage = stage, .now_ms = clock_earlier(p->scheduler.clock_ms, stage_timers_paused_ms(stage))};
+    struct conversion c = {.p = p,
+                           .stage = stage,
+                           .pool = &stage->store.pool,
+                           .now_ms = clock_earlier(p->scheduler.clock_ms, stage_timers_paused_ms(stage))};
     int rc = ERR_CORRUPT;
     if (read_schema(&c.old, in))
         rc = schema_equal(&c.old, &stage->schema) ? store_read(&stage->store, in) : convert_store(&c, in);

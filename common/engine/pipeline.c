@@ -238,6 +238,7 @@ void pipeline_free(struct pipeline *p)
     predicate_set_free(p->predicates);
     scan_keys_free(p->scanner.keys);
     prefetch_free(&p->prefetch);
+    text_builder_free(&p->snapshots.collided_streams);
     stats_close(p);
     free(p->scanner.paths);
     free(p->scanner.nested);

@@ -115,7 +115,9 @@ int repartition_write(struct pipeline *p, const struct stage *stage, struct stor
     bool is_shared = stage_is_replicated(stage) || stage->class->start != NULL;
     for (uint32_t i = 0; rc == 0 && i < stage->store.count; i++) {
         struct key key = cell_key(&stage->store, cells[i]);
-        bool is_owned, is_known = !ordering_is_buffer(stage) && store_find(imported, key) != NULL;
+        const struct cell *known = ordering_is_buffer(stage) ? NULL : store_find(imported, key);
+        /* Another spelling of the key is left to key_merge(). */
+        bool is_owned, is_known = known != NULL && (is_shared || key_is_identical(key, cell_key(imported, known)));
         rc = owns_key(p, &selector, ordering_is_buffer(stage) ? ordering_key(p, cells[i]) : key, &is_owned);
         if (ordering_is_buffer(stage) && selector.count == 0 && share.kind != SHARD_NONE)
             is_owned = owns_event(p, &selector, cells[i]);

@@ -8,6 +8,7 @@
 #include "common/base/mem.h"
 #include "common/engine/eviction.h"
 #include "common/engine/formats.h"
+#include "common/engine/key_merge.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/operators/tables.h"
 #include "common/engine/time/ordering.h"
@@ -354,6 +355,7 @@ static int restore_stage(struct pipeline *p, struct snapshot *snapshot, struct s
              : from != NULL                    ? take_store(p, snapshot, stage, section.paused_ms, from)
                                                : read_store(p, stage, section.paused_ms, content);
     if (rc != 0 && rc != ERR_TYPE) return rc;
+    if (stage != NULL) key_merge(p, stage);
     if (rc == 0 && stage->op->identity->is_loaded_table && stage->op->identity->inputs_id != old->inputs_id)
         table_unload(p, stage);
     if ((rc == 0 && effect == STATE_KEPT) || old->is_rebuilt || section.role == ROLE_KEY_CLOCKS) return 0;
@@ -588,6 +590,7 @@ int pipeline_take_state(struct pipeline *p, struct pipeline *before, struct text
     OWNED(bytes_buffer) rest = {0};
     write_state(before, false, &rest);
     p->counters.last_event_ms = before->counters.last_event_ms;
+    p->snapshots.collisions += pipeline_take_collisions(before, &p->snapshots.collided_streams);
     if (program_fingerprint(p->program) == program_fingerprint(before->program)) rule_metrics_inherit(p, before);
     return restore(p, bytes_buffer_view(&rest), &snapshot, reset_reason);
 }

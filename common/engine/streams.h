@@ -311,6 +311,8 @@ struct operator_stats {
 struct snapshot_context {
     uint64_t partitioning_id; /* Hash of the partition key name and the replica count. */
     int64_t imported_clock_ms; /* The latest clock among the snapshots imported for a new shard, or 0. */
+    uint64_t collisions; /* See pipeline_take_collisions(). */
+    struct text_builder collided_streams;
 };
 
 /* value_watch.c: the checks for keys that no event has. */
@@ -672,6 +674,10 @@ extern const struct operator_class window_class, distinct_class, limit_class, pr
     throttle_class, match_class;
 extern const struct operator_class join_class, lookup_class, timer_class, alarm_class;
 extern const struct operator_class latest_class, delay_class; /* Defined in latest.c and delay.c. */
+/* Removes an id of `latest_by` without a result. Returns the cell of its partition, or NULL if that is gone too. */
+struct cell *latest_remove_id(struct pipeline *p, struct stage *stage, struct cell *id);
+/* True for an id that belonged to another spelling of its partition. */
+bool latest_is_orphan(struct pipeline *p, struct stage *stage, const struct cell *cell);
 extern const struct operator_class reorder_class; /* Defined in ordering.c. Its reorder buffer is its only state. */
 /* VM callback for print(). */
 void stream_print_values(void *pipeline, const struct value *args, uint32_t args_count);

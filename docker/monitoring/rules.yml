@@ -284,7 +284,7 @@ groups:
         for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline's state was reset."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: state_lost; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunstatelost
       - alert: PerunOutputsLost
         expr: max by (group, pipeline) (perun_cluster_condition{type="outputs_lost"}) > 0

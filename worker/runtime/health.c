@@ -537,6 +537,9 @@ static void count_losses(struct instance *instance, const struct pipeline_counte
 {
     struct health *health = &instance->data->health;
     const struct pipeline_counters *last = &health->counters;
+    OWNED(text_builder) streams = {0};
+    if (condition_count(instance, CONDITION_KEYS_COLLIDED, pipeline_take_collisions(instance->pipeline, &streams)))
+        condition_observe(instance, CONDITION_KEYS_COLLIDED, NULL, "%s", text_builder_cstr(&streams));
     count_committed_discards(instance);
     (void)condition_count(instance, CONDITION_STATE_OVERFLOW,
                           growth(&health->rejected, instance->data->rejected + now->watermark_forced));

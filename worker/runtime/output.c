@@ -71,9 +71,10 @@ static void instance_capture(struct injection *injection, const struct pipeline_
 }
 static void hash_output(struct instance *instance, const struct pipeline_output *output)
 {
-    uint64_t hash = key_hash((struct key){.data = output->topic.data, .length = (uint32_t)output->topic.length},
-                             instance->replication->outputs_hash);
-    instance->replication->outputs_hash = key_hash(
+    uint64_t hash =
+        key_hash_spelling((struct key){.data = output->topic.data, .length = (uint32_t)output->topic.length},
+                          instance->replication->outputs_hash);
+    instance->replication->outputs_hash = key_hash_spelling(
         (struct key){.data = (const char *)output->payload.data, .length = (uint32_t)output->payload.length}, hash);
 }
 void instance_on_output(void *self, const struct pipeline_output *output)

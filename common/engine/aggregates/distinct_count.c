@@ -1,4 +1,4 @@
-/* The count_distinct() aggregate. Values are stored in their key encoding.
+/* The count_distinct() aggregate. Values are stored in their normalized key encoding.
  *
  * A batch is a sorted list of values. A total stores each value with the serial number of the newest pane that contains
  * it, in one list ordered by value and in one ordered by pane. A pane that has entered keeps only its serial number, so
@@ -9,39 +9,43 @@
 #include "common/engine/store/key.h"
 #include "common/engine/aggregates/sorted_list.h"
 
-enum { BY_VALUE, BY_PANE }; /* Indexes into holistic.values. */
-enum { COUNT, SERIAL }; /* Indexes into holistic.words. */
 #define SERIAL_BYTES sizeof(uint64_t)
 
-static void add_encoded(struct pool *pool, struct holistic batch, struct text value)
+void distinct_count_insert(struct pool *pool, struct holistic batch, struct text value)
 {
-    struct sorted_position at = sorted_list_seek(&batch.values[BY_VALUE], value.length, value);
-    if (sorted_list_matches(&batch.values[BY_VALUE], at, value.length, value)) return;
-    sorted_list_insert(pool, &batch.values[BY_VALUE], at, value);
-    batch.words[COUNT]++;
+    struct sorted_position at = sorted_list_seek(&batch.values[DISTINCT_BY_VALUE], value.length, value);
+    if (sorted_list_matches(&batch.values[DISTINCT_BY_VALUE], at, value.length, value)) return;
+    sorted_list_insert(pool, &batch.values[DISTINCT_BY_VALUE], at, value);
+    batch.words[DISTINCT_COUNT]++;
 }
 static void distinct_add(struct pool *pool, struct holistic batch, struct work *work, struct value v)
 {
     if (v.kind == VALUE_NULL) return;
-    struct key key = key_of(work, &work->encode_buffer, v);
-    add_encoded(pool, batch, text_slice(key.data, key.length));
+    struct bytes_buffer *memory = &work->encode_buffer;
+    uint32_t length = key_of(work, memory, key_unquoted(v)).length;
+    struct text value = text_slice((const char *)memory->data, length);
+    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) {
+        void *out = bytes_buffer_reserve(memory, KEY_NORMALIZED_BYTES_MAX(length));
+        value = key_normalize((struct key){.data = (const char *)memory->data, .length = length}, out);
+    }
+    distinct_count_insert(pool, batch, value);
 }
 static struct text next_value(struct holistic batch, struct sorted_position *at)
 {
-    struct text value = sorted_list_get(&batch.values[BY_VALUE], *at);
-    *at = sorted_list_skip(&batch.values[BY_VALUE], *at, value.length);
+    struct text value = sorted_list_get(&batch.values[DISTINCT_BY_VALUE], *at);
+    *at = sorted_list_skip(&batch.values[DISTINCT_BY_VALUE], *at, value.length);
     return value;
 }
 static void distinct_merge(struct pool *pool, struct holistic batch, struct holistic other)
 {
     struct sorted_position at = {0};
-    for (uint64_t i = 0; i < other.words[COUNT]; i++) add_encoded(pool, batch, next_value(other, &at));
-    batch.words[SERIAL] = other.words[SERIAL];
+    for (uint64_t i = 0; i < other.words[DISTINCT_COUNT]; i++)
+        distinct_count_insert(pool, batch, next_value(other, &at));
+    batch.words[DISTINCT_SERIAL] = other.words[DISTINCT_SERIAL];
 }
 
-/* Assigns the value to a pane, unless a newer pane has it. */
-static void refresh(struct pool *pool, struct holistic total, struct bytes_buffer *scratch, struct text value,
-                    uint64_t pane_serial)
+void distinct_count_refresh(struct pool *pool, struct holistic total, struct bytes_buffer *scratch, struct text value,
+                            uint64_t pane_serial)
 {
     uint64_t serial = htobe64(pane_serial);
     size_t length = value.length + SERIAL_BYTES;
@@ -51,7 +55,7 @@ static void refresh(struct pool *pool, struct holistic total, struct bytes_buffe
     struct text by_pane = text_slice(data, length), by_value = text_slice(data + SERIAL_BYTES, length);
     memcpy(data + SERIAL_BYTES, value.data, value.length);
     memcpy(data + length, &serial, SERIAL_BYTES);
-    struct retained *values = &total.values[BY_VALUE], *panes = &total.values[BY_PANE];
+    struct retained *values = &total.values[DISTINCT_BY_VALUE], *panes = &total.values[DISTINCT_BY_PANE];
     struct sorted_position at = sorted_list_seek(values, length, value);
     if (sorted_list_matches(values, at, length, value)) {
         memcpy(data, sorted_list_get(values, at).data + value.length, SERIAL_BYTES);
@@ -60,7 +64,7 @@ static void refresh(struct pool *pool, struct holistic total, struct bytes_buffe
         sorted_list_replace(pool, values, at, by_value);
     } else {
         sorted_list_insert(pool, values, at, by_value);
-        total.words[COUNT]++;
+        total.words[DISTINCT_COUNT]++;
     }
     memcpy(data, &serial, SERIAL_BYTES);
     sorted_list_insert(pool, panes, sorted_list_seek(panes, length, by_pane), by_pane);
@@ -69,22 +73,23 @@ static void distinct_enter(struct pool *pool, struct holistic total, struct work
                            uint64_t serial)
 {
     struct sorted_position at = {0};
-    pane.words[SERIAL] = serial != 0 ? serial : ++total.words[SERIAL];
-    for (; pane.words[COUNT] > 0; pane.words[COUNT]--)
-        refresh(pool, total, &work->encode_buffer, next_value(pane, &at), pane.words[SERIAL]);
-    retained_clear(pool, &pane.values[BY_VALUE]);
+    pane.words[DISTINCT_SERIAL] = serial != 0 ? serial : ++total.words[DISTINCT_SERIAL];
+    for (; pane.words[DISTINCT_COUNT] > 0; pane.words[DISTINCT_COUNT]--)
+        distinct_count_refresh(pool, total, &work->encode_buffer, next_value(pane, &at), pane.words[DISTINCT_SERIAL]);
+    retained_clear(pool, &pane.values[DISTINCT_BY_VALUE]);
 }
 /* Removes the values whose newest pane is `pane`. They are the first entries of each length. */
 static void distinct_leave(struct pool *pool, struct holistic total, struct holistic pane)
 {
-    struct retained *panes = &total.values[BY_PANE];
-    uint64_t serial = htobe64(pane.words[SERIAL]);
+    struct retained *panes = &total.values[DISTINCT_BY_PANE];
+    uint64_t serial = htobe64(pane.words[DISTINCT_SERIAL]);
     struct text entry = sorted_list_get(panes, (struct sorted_position){0});
     while (entry.length > 0) {
         struct text value = text_slice(entry.data + SERIAL_BYTES, entry.length - SERIAL_BYTES);
         bool is_expired = memcmp(entry.data, &serial, SERIAL_BYTES) <= 0;
         if (is_expired) {
-            total.words[COUNT] -= sorted_list_remove(pool, &total.values[BY_VALUE], entry.length, value);
+            total.words[DISTINCT_COUNT] -=
+                sorted_list_remove(pool, &total.values[DISTINCT_BY_VALUE], entry.length, value);
             (void)sorted_list_remove(pool, panes, entry.length, entry);
         }
         entry = sorted_list_get(panes, sorted_list_seek(panes, entry.length + !is_expired, TEXT("")));
@@ -95,10 +100,10 @@ static void distinct_leave(struct pool *pool, struct holistic total, struct holi
 static bool are_lists_consistent(struct holistic total)
 {
     OWNED(text_builder) rotated = {0};
-    const struct retained *panes = &total.values[BY_PANE];
+    const struct retained *panes = &total.values[DISTINCT_BY_PANE];
     struct sorted_position at = {0};
     struct text previous = TEXT("");
-    for (uint64_t i = 0; i < total.words[COUNT]; i++) {
+    for (uint64_t i = 0; i < total.words[DISTINCT_COUNT]; i++) {
         struct text value = next_value(total, &at);
         value.length -= SERIAL_BYTES;
         text_builder_clear(&rotated);
@@ -115,8 +120,9 @@ static bool are_lists_consistent(struct holistic total)
 static bool distinct_is_valid(struct holistic state, bool is_total)
 {
     size_t length_min = is_total ? SERIAL_BYTES + 1 : 1;
-    return sorted_list_is_valid(&state.values[BY_VALUE], state.words[COUNT], length_min, SIZE_MAX) &&
-           sorted_list_is_valid(&state.values[BY_PANE], is_total ? state.words[COUNT] : 0, length_min, SIZE_MAX) &&
+    return sorted_list_is_valid(&state.values[DISTINCT_BY_VALUE], state.words[DISTINCT_COUNT], length_min, SIZE_MAX) &&
+           sorted_list_is_valid(&state.values[DISTINCT_BY_PANE], is_total ? state.words[DISTINCT_COUNT] : 0, length_min,
+                                SIZE_MAX) &&
            (!is_total || are_lists_consistent(state));
 }
 
@@ -125,5 +131,5 @@ const struct holistic_class distinct_count_class = {distinct_add, distinct_merge
 
 struct value distinct_count_result(struct holistic state)
 {
-    return value_int((int64_t)state.words[COUNT]);
+    return value_int((int64_t)state.words[DISTINCT_COUNT]);
 }

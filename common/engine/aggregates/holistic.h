@@ -27,3 +27,10 @@ extern const struct holistic_class percentile_class, distinct_count_class;
 /* Returns the percentile `p`, from 0 to 100, of the numbers. Uses the durations if there are no numbers. */
 struct value percentile_result(struct holistic state, double p);
 struct value distinct_count_result(struct holistic state);
+
+enum { DISTINCT_BY_VALUE, DISTINCT_BY_PANE }; /* Indexes into holistic.values. */
+enum { DISTINCT_COUNT, DISTINCT_SERIAL }; /* Indexes into holistic.words. */
+/* These two take a value from key_normalize(). The second assigns it to a pane, unless a newer pane has it. */
+void distinct_count_insert(struct pool *pool, struct holistic batch, struct text value);
+void distinct_count_refresh(struct pool *pool, struct holistic total, struct bytes_buffer *scratch, struct text value,
+                            uint64_t pane_serial);

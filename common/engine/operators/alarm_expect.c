@@ -18,12 +18,13 @@ static bool is_text(const struct pipeline *p, const struct stage *stage, uint32_
            (component == names->partition_index && p->partition.field == PROGRAM_NONE);
 }
 
-/* A CSV cell matches a number and its string. Both get the form that keeps topic levels readable. */
-static struct value csv_component(struct pipeline *p, const struct stage *stage, uint32_t component, struct value v)
+/* Spells a number as the events do, so that topic levels stay readable and the key belongs to the right replica. */
+static struct value spelled_component(struct pipeline *p, const struct stage *stage, uint32_t component, struct value v)
 {
     struct work *work = &p->vm.work;
-    v = lookup_as_csv_cell(v);
-    if (!value_is_number(v) || !is_text(p, stage, component)) return v;
+    bool is_csv = stage[-1].op->lookup->table->is_csv;
+    if (is_csv) v = lookup_as_csv_cell(v);
+    if (!(is_csv ? value_is_number(v) : value_is_int(v)) || !is_text(p, stage, component)) return v;
     text_builder_clear(&work->text);
     (void)value_append_text(&work->text, v, UINT16_MAX);
     return value_string_copy(work, text_builder_view(&work->text));
@@ -33,8 +34,7 @@ static struct value csv_component(struct pipeline *p, const struct stage *stage,
 static struct key key_of_components(struct pipeline *p, struct stage *stage, struct value *components)
 {
     const struct program_lookup *lookup = stage[-1].op->lookup;
-    for (uint32_t i = 0; lookup->table->is_csv && i < lookup->fields_count; i++)
-        components[i] = csv_component(p, stage, i, components[i]);
+    for (uint32_t i = 0; i < lookup->fields_count; i++) components[i] = spelled_component(p, stage, i, components[i]);
     return key_of(&p->vm.work, &stage->key,
                   lookup->is_composite ? value_array(components, lookup->fields_count) : components[0]);
 }

@@ -217,7 +217,8 @@ static void store_values(struct pipeline *p, struct stage *stage, struct retaine
 }
 
 /* Returns the id's cell and its partition's, or false if the state budget rejects the event. */
-static bool admit(struct pipeline *p, struct stage *stage, struct key key, struct cell **id, struct cell **total)
+static bool admit(struct pipeline *p, struct stage *stage, struct value value, struct key key, struct cell **id,
+                  struct cell **total)
 {
     struct key total_key = total_key_of(p, stage, p->current.key);
     if (*id == NULL && !budget_admits_key(&p->budget, key)) {
@@ -226,6 +227,9 @@ static bool admit(struct pipeline *p, struct stage *stage, struct key key, struc
     }
     if ((*total = stage_admit(p, stage, total_key)) == NULL) return false;
     if (*id != NULL && head_of(stage, *id)->row < (*total)->rows_count) return true;
+    /* The id takes the partition's spelling, so that both move to the same replica. */
+    if (*id == NULL && !key_is_identical(partition_of(stage, *total), p->current.key))
+        key = key_with_prefix(&p->vm.work, &stage->key, value, partition_of(stage, *total));
     if (*id == NULL) *id = store_create(&stage->store, key);
     head_of(stage, *id)->row = take_row(stage, *total);
     return true;
@@ -254,7 +258,7 @@ static bool latest_on_event(struct pipeline *p, struct stage *stage, const struc
         event_time_report_late(p, stage);
         return false;
     }
-    if (!admit(p, stage, key, &id, &total)) return false;
+    if (!admit(p, stage, value, key, &id, &total)) return false;
     next.row = head_of(stage, id)->row;
     *head_of(stage, id) = next;
     stage_set_due(p, stage, id, due_ms);
@@ -263,6 +267,22 @@ static bool latest_on_event(struct pipeline *p, struct stage *stage, const struc
     update_path(p, stage, total, (uint32_t)next.row);
     emit_total(p, stage, total);
     return false;
+}
+
+struct cell *latest_remove_id(struct pipeline *p, struct stage *stage, struct cell *id)
+{
+    uint64_t row = head_of(stage, id)->row;
+    struct cell *total = store_find(&stage->store, total_key_of(p, stage, partition_of(stage, id)));
+    store_remove(&stage->store, id);
+    if (total == NULL || row >= total->rows_count) return NULL;
+    free_row(p, stage, total, (uint32_t)row);
+    return total;
+}
+
+bool latest_is_orphan(struct pipeline *p, struct stage *stage, const struct cell *cell)
+{
+    const struct cell *total = store_peek(&stage->store, total_key_of(p, stage, partition_of(stage, cell)));
+    return total != NULL && !key_is_identical(partition_of(stage, total), partition_of(stage, cell));
 }
 
 /* The ids of a window that is over leave without a result each, because those would be parts of the old window's total.
@@ -274,10 +294,8 @@ static void latest_on_timer(struct pipeline *p, struct stage *stage, struct cell
         return;
     }
     struct latest_head id = *head_of(stage, cell);
-    struct cell *total = store_find(&stage->store, total_key_of(p, stage, partition_of(stage, cell)));
-    store_remove(&stage->store, cell);
-    if (total == NULL || id.row >= total->rows_count) return;
-    free_row(p, stage, total, (uint32_t)id.row);
+    struct cell *total = latest_remove_id(p, stage, cell);
+    if (total == NULL) return;
     if (id.window_end_ms > 0 && due_ms > id.window_end_ms)
         stage_set_due(p, stage, total, clock_later(id.window_end_ms + stage->op->window->early, due_ms));
     else

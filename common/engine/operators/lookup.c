@@ -136,9 +136,11 @@ static const struct retained *version_at(const struct stage *stage, struct cell 
 }
 
 /* Returns an event_lookup_result.reference in the work arena. It is empty if the memory budget is exhausted. */
-static struct text reference_of(struct pipeline *p, const struct program_lookup *lookup, struct key key)
+static struct text reference_of(struct pipeline *p, const struct program_lookup *lookup, struct key spelled)
 {
-    struct text name = lookup->table->name;
+    void *memory = work_alloc_uncharged(&p->vm.work, KEY_NORMALIZED_BYTES_MAX(spelled.length));
+    if (memory == NULL) return TEXT("");
+    struct text name = lookup->table->name, key = key_normalize(spelled, memory);
     size_t length = name.length + 1 + 2 * (sizeof lookup->id + key.length);
     char *data = work_alloc_uncharged(&p->vm.work, length + 1);
     if (data == NULL) return TEXT("");

@@ -528,7 +528,7 @@ static struct key key_of_group(struct pipeline *p, struct window *w, struct key 
     struct key key = key_of(&p->vm.work, &w->group, group);
     struct bytes_buffer *memory = &w->group_key;
     memory->length = 0;
-    bytes_buffer_append(memory, &(char){GROUP_TAG}, 1);
+    bytes_buffer_append(memory, &(char){KEY_GROUP_TAG}, 1);
     bytes_buffer_append(memory, &window.length, sizeof window.length);
     bytes_buffer_append(memory, window.data, window.length);
     bytes_buffer_append(memory, key.data, key.length + key.extra_length);

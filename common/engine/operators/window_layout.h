@@ -4,8 +4,6 @@
 #include "common/engine/aggregates/aggregate.h"
 #include "common/engine/streams.h"
 
-#define GROUP_TAG '\xff' /* First byte of a group's key. No encoded value starts with this byte. */
-
 struct window { /* Record layout and scratch buffers of a window operator, created at load time. */
     const struct program_window *program;
     struct aggregates *aggregates; /* NULL if the window stores events instead of aggregates. */
@@ -73,7 +71,7 @@ static inline struct row_end *end_of(const struct stage *stage, struct retained 
 static inline bool is_group(const struct stage *stage, const struct cell *cell)
 {
     struct key key = cell_key(&stage->store, cell);
-    return key.length > 0 && key.data[0] == GROUP_TAG;
+    return key.length > 0 && key.data[0] == KEY_GROUP_TAG;
 }
 /* Returns the key of the group value, without the window's key prefix. */
 static inline struct key group_of(const struct stage *stage, const struct cell *cell)

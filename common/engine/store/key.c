@@ -6,6 +6,8 @@
 #include "common/engine/value/sort.h"
 #include "common/engine/value/value_limits.h"
 
+#define KEY_DEPTH_MAX (2 * LIMIT_PAYLOAD_DEPTH_MAX)
+
 /* Converts an integral float to the equal integer so that both have the same encoding. */
 static struct value canonical(struct value v)
 {
@@ -142,7 +144,7 @@ static bool read_nested(struct bytes *in, struct value *out, uint32_t depth)
     uint32_t count;
     struct value part;
     *out = value_null();
-    if (depth > 2 * LIMIT_PAYLOAD_DEPTH_MAX || !bytes_take(in, &kind, 1)) return false;
+    if (depth > KEY_DEPTH_MAX || !bytes_take(in, &kind, 1)) return false;
     switch (kind) {
     case VALUE_NULL: return true;
     case VALUE_STRING: return read_text(in, out);
@@ -196,4 +198,113 @@ struct key key_without_prefix(struct key key)
     struct bytes in = bytes_of(key.data, key.length);
     if (!key_read_component(&in, &(struct value){0}) || in.length == 0) return (struct key){0};
     return (struct key){(const char *)in.data, (uint32_t)in.length, key.extra_length};
+}
+
+/* ---- Equality across spellings ---- */
+struct value key_unquoted(struct value v)
+{
+    uint64_t magnitude;
+    if (v.kind != VALUE_STRING || v.count == 0 || v.string[0] > '9') return v;
+    bool is_negative = v.string[0] == '-';
+    struct text digits = text_slice(v.string + is_negative, v.count - is_negative);
+    if (text_parse_u64(digits, is_negative ? UINT64_C(1) << 63 : UINT64_MAX, &magnitude) != 0 ||
+        (digits.data[0] == '0' && v.count > 1))
+        return v;
+    return value_of_wide(is_negative ? -(int128)magnitude : magnitude);
+}
+
+/* Splits a key into *tokens*: scalars, field names and the headers of arrays, maps and groups. */
+struct tokens {
+    struct bytes rest;
+    char number[KEY_NUMBER_BYTES];
+    uint32_t depth;
+    struct container {
+        uint64_t left; /* The number of elements, or of names and values, that have not been read. */
+        bool is_map;
+    } open[KEY_DEPTH_MAX];
+};
+
+static void tokens_init(struct tokens *t, struct key key)
+{
+    t->rest = bytes_of(key.data, key.length);
+    t->depth = 0;
+}
+
+/* Advances past a token, and sets *string if it is one. Returns false if the rest of the key is not a whole token. */
+static bool skip_token(struct tokens *t, struct value *string)
+{
+    struct value unused;
+    uint32_t count;
+    while (t->depth > 0 && t->open[t->depth - 1].left == 0) t->depth--;
+    struct container *parent = t->depth > 0 ? &t->open[t->depth - 1] : NULL;
+    if (parent != NULL && parent->left-- % 2 == 0 && parent->is_map) return read_text(&t->rest, &unused);
+    char tag = (char)t->rest.data[0];
+    if (tag == VALUE_INT) return bytes_cut(&t->rest, KEY_NUMBER_BYTES, &(struct bytes){0});
+    if (tag != VALUE_STRING && tag != VALUE_ARRAY && tag != VALUE_MAP && tag != KEY_GROUP_TAG)
+        return key_read_component(&t->rest, &unused);
+    t->rest = bytes_of(t->rest.data + 1, t->rest.length - 1);
+    if (tag == KEY_GROUP_TAG) return read_text(&t->rest, &unused);
+    if (tag == VALUE_STRING) {
+        /* The last string can lack a length. Its first bytes pass for one only if they include a NUL character. */
+        *string = value_string(text_slice((const char *)t->rest.data, t->rest.length));
+        return read_text(&t->rest, string);
+    }
+    if (t->depth == KEY_DEPTH_MAX || !bytes_take(&t->rest, &count, sizeof count)) return false;
+    t->open[t->depth++] = (struct container){tag == VALUE_MAP ? 2 * (uint64_t)count : count, tag == VALUE_MAP};
+    return true;
+}
+
+/* Returns the next token, with a quoted integer encoded as the number. At the end, returns an empty key. */
+static struct key next_token(struct tokens *t)
+{
+    struct bytes start = t->rest;
+    struct value string = value_null();
+    if (start.length == 0) return (struct key){0};
+    if (!skip_token(t, &string)) t->rest.length = 0;
+    struct value number = key_unquoted(string);
+    if (number.kind == string.kind)
+        return (struct key){.data = (const char *)start.data, .length = (uint32_t)(start.length - t->rest.length)};
+    t->number[0] = (char)number.kind;
+    memcpy(t->number + 1, &number.integer, sizeof number.integer);
+    return (struct key){.data = t->number, .length = KEY_NUMBER_BYTES};
+}
+
+/* True for the common keys that are one token and have one spelling: a string that starts with a letter and has no
+ * length, and a tick of the store, which rarely starts with a tag. */
+static bool is_plain_token(struct key key)
+{
+    if (key.length < 2) return true;
+    if (key.data[0] != VALUE_STRING) return !is_key_tag((uint8_t)key.data[0]) && key.data[0] != KEY_GROUP_TAG;
+    return key.data[1] > '9' && (key.length < 5 || key.data[4] != 0);
+}
+
+__attribute__((flatten)) uint64_t key_hash_slow(struct key key, uint64_t seed)
+{
+    if (is_plain_token(key)) return key_hash_spelling(key, seed);
+    struct tokens tokens;
+    tokens_init(&tokens, key);
+    uint64_t hash = key_hash_spelling(next_token(&tokens), seed);
+    while (tokens.rest.length > 0) hash = key_hash_spelling(next_token(&tokens), seed + hash);
+    return hash;
+}
+
+bool key_equal_slow(struct key a, struct key b)
+{
+    struct tokens x, y;
+    tokens_init(&x, a);
+    tokens_init(&y, b);
+    while (x.rest.length > 0 || y.rest.length > 0)
+        if (!key_is_identical(next_token(&x), next_token(&y))) return false;
+    return true;
+}
+
+struct text key_normalize(struct key key, void *out)
+{
+    struct tokens tokens;
+    char *end = out;
+    for (tokens_init(&tokens, key); tokens.rest.length > 0;) {
+        struct key token = next_token(&tokens);
+        end = mempcpy(end, token.data, token.length);
+    }
+    return text_slice(out, (size_t)(end - (char *)out));
 }

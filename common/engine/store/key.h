@@ -1,5 +1,8 @@
-/* Encodes values as partition keys. Values that are equal in VPL, such as 1 and 1.0, have the same encoding, so hash
- * tables only need to compare bytes. A key does not own its data. */
+/* Encodes values as partition keys. A key does not own its data.
+ *
+ * Equal numbers, such as 1 and 1.0, have the same encoding. A *quoted integer*, such as "7" but not "007", is encoded
+ * as a string, because outputs, topics and the choice of a replica need its spelling. key_hash() and key_equal() treat
+ * it as the integer, at any depth. */
 #pragma once
 
 #include "common/base/bytes.h"
@@ -13,6 +16,11 @@ struct key {
      * 1.0 instead of 1. */
     uint32_t extra_length;
 };
+/* Starts the key of a window's group. The length and the bytes of the window's key follow, and then the group's own
+ * key. No encoded value starts with this byte. */
+#define KEY_GROUP_TAG '\xff'
+
+struct value key_unquoted(struct value v); /* Returns the number for a quoted integer, and otherwise `v`. */
 /* Appends one component of a composite key to `memory`. Used by joins, lookups and `distinct`. */
 void key_append(struct work *work, struct bytes_buffer *memory, struct value v);
 /* Encodes a single value as a key. Overwrites `memory`, which the key borrows. key_of() does the same with a fast path
@@ -40,12 +48,17 @@ struct key key_with_prefix(struct work *work, struct bytes_buffer *memory, struc
 struct key key_without_prefix(struct key key); /* Skips one component. Returns an empty key if it is malformed. */
 bool key_is_valid(struct key key); /* Returns true if a key from a snapshot can safely be passed to key_value(). */
 
+/* A quoted integer grows from 6 bytes to 9, or from 2 bytes if it is the last string. */
+#define KEY_NORMALIZED_BYTES_MAX(length) (2 * (size_t)(length) + KEY_NUMBER_BYTES)
+/* Returns an encoding that is the same for all equal keys. Writes it to `out`, which must have the size above. */
+struct text key_normalize(struct key key, void *out);
+
 /* An out-of-line fold_hash(), which keeps key_hash() small. */
 uint64_t key_hash_bytes(struct text bytes, uint64_t left_seed, uint64_t right_seed);
-/* Hashes a key. Keys are untrusted, so a secret seed prevents crafted collisions. The seed is mixed into both factors,
- * because a key could otherwise zero one factor and cancel the other. The tag byte is read separately for the reason
- * given at key_equal(). */
-static inline uint64_t key_hash(struct key key, uint64_t seed)
+/* Hashes the bytes of a key. Keys are untrusted, so a secret seed prevents crafted collisions. The seed is mixed into
+ * both factors, because a key could otherwise zero one factor and cancel the other. The tag byte is read separately for
+ * the reason given at key_is_identical(). */
+static inline uint64_t key_hash_spelling(struct key key, uint64_t seed)
 {
     uint64_t number;
     if (key.length == 0) return 0;
@@ -54,16 +67,28 @@ static inline uint64_t key_hash(struct key key, uint64_t seed)
     memcpy(&number, key.data + 1, sizeof number);
     return fold_words(FOLD_ODD_2, fold_words(number ^ seed ^ FOLD_ODD_1, number ^ tagged ^ FOLD_ODD_0));
 }
+uint64_t key_hash_slow(struct key key, uint64_t seed);
+/* Returns the same hash for equal keys. */
+static inline uint64_t key_hash(struct key key, uint64_t seed)
+{
+    bool is_int = key.length == KEY_NUMBER_BYTES && key.data[0] == VALUE_INT;
+    return is_int ? key_hash_spelling(key, seed) : key_hash_slow(key, seed);
+}
 
 static inline bool key_is_set(struct key key)
 {
     return key.length > 0;
 }
-/* Compares two keys. The tag byte is compared separately because it was just written by a separate store. Loading a
- * word that spans two recent stores causes a store-forwarding stall. */
-static inline bool key_equal(struct key a, struct key b)
+/* Compares the bytes of two keys. The tag byte is compared separately because it was just written by a separate store.
+ * Loading a word that spans two recent stores causes a store-forwarding stall. */
+static inline bool key_is_identical(struct key a, struct key b)
 {
     if (a.length == 0 || b.length == 0) return a.length == b.length;
     return a.data[0] == b.data[0] &&
            text_equal_short(text_slice(a.data + 1, a.length - 1), text_slice(b.data + 1, b.length - 1));
+}
+bool key_equal_slow(struct key a, struct key b);
+static inline bool key_equal(struct key a, struct key b)
+{
+    return LIKELY(key_is_identical(a, b)) || key_equal_slow(a, b);
 }

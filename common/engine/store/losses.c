@@ -16,9 +16,9 @@ struct losses *losses_get_or_create(struct losses **losses)
     return *losses;
 }
 
-static size_t probe_slot(struct key key, uint32_t probe)
+static size_t probe_slot(uint64_t hash, uint32_t probe)
 {
-    return (key_hash(key, FOLD_ODD_2) >> (probe * PROBE_BITS)) % LOSSES_SLOTS;
+    return (hash >> (probe * PROBE_BITS)) % LOSSES_SLOTS;
 }
 
 static void extend(int64_t *until_ms, int64_t to_ms)
@@ -28,17 +28,24 @@ static void extend(int64_t *until_ms, int64_t to_ms)
 
 void losses_add(struct losses *losses, struct key key, int64_t until_ms)
 {
-    for (uint32_t i = 0; i < PROBES; i++) extend(&losses->until_ms[probe_slot(key, i)], until_ms);
+    for (uint32_t i = 0; i < PROBES; i++) extend(&losses->until_ms[probe_slot(key_hash(key, FOLD_ODD_2), i)], until_ms);
+}
+
+static int64_t marked_until_ms(const struct losses *losses, uint64_t hash)
+{
+    int64_t until_ms = INT64_MAX;
+    for (uint32_t i = 0; i < PROBES; i++) {
+        int64_t slot_ms = losses->until_ms[probe_slot(hash, i)];
+        if (slot_ms < until_ms) until_ms = slot_ms;
+    }
+    return until_ms;
 }
 
 int64_t losses_until_ms(const struct losses *losses, struct key key)
 {
     if (losses == NULL) return LOSSES_NONE;
-    int64_t until_ms = INT64_MAX;
-    for (uint32_t i = 0; i < PROBES; i++) {
-        int64_t slot_ms = losses->until_ms[probe_slot(key, i)];
-        if (slot_ms < until_ms) until_ms = slot_ms;
-    }
+    int64_t until_ms = marked_until_ms(losses, key_hash(key, FOLD_ODD_2));
+    extend(&until_ms, marked_until_ms(losses, key_hash_spelling(key, FOLD_ODD_2))); /* The marks of release 0.3. */
     extend(&until_ms, losses->all_until_ms);
     return until_ms;
 }

@@ -132,18 +132,20 @@ __attribute__((always_inline)) static inline uint32_t slot_of(const struct store
         if (store->slots[slot].hash == hash && key_equal(key, cell_key(store, store->slots[slot].cell))) break;
     return slot;
 }
+static void table_insert(struct store *store, struct store_slot entry)
+{
+    uint32_t mask = store->slots_count - 1, slot = entry.hash & mask;
+    while (store->slots[slot].cell != NULL) slot = (slot + 1) & mask;
+    store->slots[slot] = entry;
+}
 static void table_resize(struct store *store, uint32_t slots_count)
 {
     struct store_slot *old = store->slots;
-    uint32_t old_count = store->slots_count, mask = slots_count - 1;
+    uint32_t old_count = store->slots_count;
     store->slots = mem_zalloc_array(slots_count, sizeof *store->slots);
     store->slots_count = slots_count;
-    for (uint32_t i = 0; i < old_count; i++) {
-        uint32_t slot = old[i].hash & mask;
-        if (old[i].cell == NULL) continue;
-        while (store->slots[slot].cell != NULL) slot = (slot + 1) & mask;
-        store->slots[slot] = old[i];
-    }
+    for (uint32_t i = 0; i < old_count; i++)
+        if (old[i].cell != NULL) table_insert(store, old[i]);
     free(old);
 }
 static void table_remove(struct store *store, const struct cell *cell)
@@ -194,6 +196,16 @@ struct cell *store_peek(const struct store *store, struct key key)
 {
     return store->count == 0 ? NULL : store->slots[slot_of(store, key, (uint32_t)key_hash(key, store->seed))].cell;
 }
+struct cell *store_next_equal(const struct store *store, struct key key, uint32_t *at)
+{
+    uint32_t hash = (uint32_t)key_hash(key, store->seed);
+    while (store->count > 0) {
+        const struct store_slot *slot = &store->slots[(hash + (*at)++) & (store->slots_count - 1)];
+        if (slot->cell == NULL || (slot->hash == hash && key_equal(key, cell_key(store, slot->cell))))
+            return slot->cell;
+    }
+    return NULL;
+}
 /* Guesses the cell for a hash without unpredictable branches. May return the wrong cell or NULL. */
 static inline const struct cell *likely_cell(const struct store *store, uint32_t hash)
 {
@@ -230,7 +242,7 @@ static struct cell *add(struct store *store, struct key key, uint32_t hash)
     cell->due_ms = STORE_NEVER;
     if (key.length > 0) memcpy((char *)cell->head + store->key_offset, key.data, key.length + key.extra_length);
     store->cells[cell->index] = cell;
-    store->slots[slot_of(store, key, hash)] = (struct store_slot){.cell = cell, .hash = hash};
+    table_insert(store, (struct store_slot){.cell = cell, .hash = hash});
     store->count++;
     return cell;
 }
@@ -568,8 +580,10 @@ static bool read_cell(struct store *store, struct bytes *in, uint64_t tick_offse
     uint64_t number = tick_offset + header.created_tick - 1;
     if (store->layout.has_tick_keys && tick_offset > 0)
         key = (struct key){.data = (const char *)&number, .length = sizeof number};
-    if (store_find(store, key) != NULL) return false;
-    struct cell *cell = store_create(store, key);
+    struct cell *cell;
+    for (uint32_t at = 0; (cell = store_next_equal(store, key, &at)) != NULL; store->has_equal_keys = true)
+        if (key_is_identical(key, cell_key(store, cell))) return false;
+    cell = store_create(store, key);
     cell->created_tick = tick_offset + header.created_tick;
     cell->incomplete_until_ms = header.incomplete_until_ms;
     cell->renewals_left = header.renewals_left;

@@ -79,6 +79,7 @@ struct store {
     struct store_timers timers;
     uint64_t tick; /* Logical clock, incremented whenever a cell is created or accessed. */
     uint16_t last_timer_id;
+    bool has_equal_keys; /* store_read() has added another spelling of a key. See key_merge.h. */
     uint64_t rejected; /* Number of events dropped at the state budget. Not part of the snapshot. */
     struct losses *losses; /* NULL if the operator has never missed an event. */
 };
@@ -101,6 +102,9 @@ static inline bool store_is_empty(const struct store *store)
 struct cell *store_find(struct store *store, struct key key); /* Returns NULL if the key has no cell. */
 /* Like store_find(), but does not advance the tick, so the search leaves no trace in snapshots. */
 struct cell *store_peek(const struct store *store, struct key key);
+/* Iterates over the cells with an equal key, of which there can be several if `has_equal_keys` is set. *at starts at 0.
+ * Returns NULL after the last one. */
+struct cell *store_next_equal(const struct store *store, struct key key, uint32_t *at);
 /* Returns the cell for the key. If there is none, creates one with a zeroed head, regardless of the budget. */
 struct cell *store_get_or_create(struct store *store, struct key key);
 struct cell *store_create(struct store *store, struct key key); /* The key must not have a cell. */

@@ -50,6 +50,30 @@ def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
     assert by_stream(found) == expected
 
 
+def test_two_spellings_of_a_key_keep_an_active_alarm_or_else_the_newer_state():
+    program = ROOT / "tests/upgrade/quoted_keys.vpl"
+    events = [{"ts": 1_600_000_020 + s, "k": k, "v": v} for s, k, v in [(15, 7, 100), (16, 8, 20), (17, 9, 30)]]
+    done = subprocess.run(
+        [binary(), "simulate", program, "-", "--state", program.with_suffix(".checkpoint.json"), "--end", "flush"],
+        input="".join(f">in {json.dumps(event)}\n" for event in events),
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    found = {
+        name: [[*r.values()][2:] for r in results] for name, results in by_stream(done.stdout.splitlines()).items()
+    }
+    assert found == {
+        "Sum": [[7, 1 + 100], ["8", 2 + 5 + 6 + 20], ["9", 4 + 7 + 30]],
+        "Hot": [["8", "raised"], ["7", "cleared"], ["9", "raised"]],
+        "Latest": [[3, 1 + 6 + 7], [3, 100 + 6 + 7], [3, 100 + 20 + 7], [3, 100 + 20 + 30]],
+        "Keys": [[3, 3]],
+        "Sliding": [[3]],
+        "Before": [[7, 4], [100, 1], [20, 6], [30, 7]],
+    }
+    assert re.search(r"the state of 8 keys .*: Sum .*, Hot .*, Latest .*, Before ", done.stderr)
+
+
 def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():
     def find(pattern, name):
         found = re.findall(pattern, (ROOT / "common/vpl" / name).read_text(), re.MULTILINE)

@@ -421,6 +421,17 @@ def full_state(rule):
 
 
 @scenario
+def keys_in_two_spellings(rule):
+    """Each key reaches the replicas in both spellings, so the single instance that follows them gets some keys twice."""
+    source = FROM + ".partition_by(k).aggregate(n: count())" + TO
+    rule.deploy(source, replicas=2, partition_key="k")
+    rule.publish([{"k": spell(k)} for k in range(20) for spell in (int, str)])
+    rule.deploy(source)
+    rule.expect("keys_collided", "S (line 2)")
+    rule.acknowledge("keys_collided")
+
+
+@scenario
 def marked_keys(rule):
     """A key is rejected at the budget, so the running count of the next stream marks all of its keys."""
     source = FROM + ".partition_by(k).debounce(1s)\nstream T = S.partition_by(site).aggregate(n: count())" + TO

@@ -95,7 +95,7 @@ static void send_input(struct replicas *all, uint32_t n)
     char key[16], payload[128];
     uint32_t mixed = n * 2654435761u >> 8, which = mixed % 40;
     struct pipeline_result result;
-    (void)snprintf(key, sizeof key, which % 2 == 0 ? "%u" : "\"d%u\"", which);
+    (void)snprintf(key, sizeof key, which % 2 == 0 ? "%u" : which % 4 == 1 ? "\"%u\"" : "\"d%u\"", which);
     int length =
         snprintf(payload, sizeof payload, "{\"k\":%s,\"n\":%u,\"v\":%u,\"ts\":%u}",
                  which < ARRAY_COUNT(odd) ? odd[which] : key, n, mixed / 40 % 4, 100000 + n * 10 - mixed % 300);
@@ -193,6 +193,43 @@ TEST(rescaled_replicas_match_a_single_pipeline)
         text_append_format(&source, "%s%s", sources[i % ARRAY_COUNT(sources)], streams[i / ARRAY_COUNT(sources)]);
         check_matches_single_pipeline(text_builder_cstr(&source));
     }
+}
+
+/* Sends the ids `first` to 19 of each of 20 keys. The spelling of a key alternates between its ids. */
+static void send_spellings(struct replicas *all, uint32_t first, uint64_t now_ms)
+{
+    for (uint32_t n = first * 20; n < 400; n++) {
+        char payload[64];
+        struct pipeline_result result;
+        int length = snprintf(payload, sizeof payload,
+                              n / 20 % 2 == 0 ? "{\"k\":%u,\"v\":%u}" : "{\"k\":\"%u\",\"v\":%u}", n % 20, n / 20);
+        for (uint32_t i = 0; i < all->count; i++) {
+            pipeline_input(all->items[i], 0, TEXT("in"), bytes_of(payload, (size_t)length), now_ms, &result);
+            pipeline_batch_end(all->items[i]);
+        }
+    }
+}
+
+TEST(the_ids_of_a_partition_move_with_it_whatever_their_spelling)
+{
+    struct program *program = compile(
+        SOURCE("") "stream T = In.partition_by(k).window(latest_by: v, keep: 5s).aggregate(n: count()).where(n == 0)");
+    struct replicas all = {.program = program};
+    OWNED(text_builder) streams = {0};
+    open_all(&all, 1);
+    send_spellings(&all, 0, 100000);
+    CHECK_INT(rescale(&all, 3), 0);
+    for (uint32_t i = 0; i < 3; i++) pipeline_advance(all.items[i], 110000);
+    CHECK_INT(all.outputs, 20);
+    /* The replicas now get some keys in one spelling each. After the merge, each key must become empty once. */
+    send_spellings(&all, 10, 120000);
+    CHECK_INT(rescale(&all, 1), 0);
+    CHECK(pipeline_take_collisions(all.items[0], &streams) > 0);
+    pipeline_advance(all.items[0], 130000);
+    CHECK_INT(all.outputs, 40);
+    CHECK(!pipeline_has_state(all.items[0]));
+    close_all(&all);
+    program_free(program);
 }
 
 TEST(paused_silence_timers_keep_their_remaining_duration_across_a_rescale)
