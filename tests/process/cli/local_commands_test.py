@@ -1072,7 +1072,7 @@ stream Mean = Oven.where(celsius > 10).window(2).aggregate(c: avg(celsius)).havi
 stream Once = Oven.limit(1)
 """
     events = (
-        b'Oven { celsius: 72 }\nOven { celsius: 85, state: "off", id: 4 }\nOven { celsius: 85, hall: { nr: "'
+        b'Oven { celsius: 72 }\nOven { celsius: 85, state: "off", id: 4 }\nOven { celsius: 85, state: "on", hall: { nr: "'
         + b"x" * 99
         + b'" } }\nOther {}\n'
     )
@@ -1105,7 +1105,7 @@ stream Once = Oven.limit(1)
         (
             "Oven.where(prev(c, 2) == 1 or prev(c, 2) == 2)",
             "Oven { c: 70 }",
-            "prev(c, 2) == 1 or prev(c, 2) == 2 is false (prev(c, 2) = null)",
+            "prev(c, 2) == 1 or prev(c, 2) == 2 is null (prev(c, 2) = null)",
         ),
         (
             "Oven.lookup(Limit, id).where(c > Limit.most)",
