@@ -1,6 +1,7 @@
 """Starts a cluster from the files that a release left behind, and checks that it continues."""
 import collections
 import contextlib
+import hashlib
 import json
 import socket
 import struct
@@ -169,6 +170,25 @@ def unpack(path, folder):
     with tarfile.open(path) as archive:
         archive.extractall(folder)
     return set().union(*map(renew_sessions, folder.glob("*/mosquitto.db")))
+
+
+def edit_backup(path, edit):
+    """Reduces an unencrypted backup to its configuration, and calls `edit` with the lines of the snapshot."""
+    data = path.read_bytes()
+    header, rest = data[data.index(b'{"t":"backup"') :].split(b"\n", 1)
+    header = json.loads(header)
+    *lines, end = map(json.loads, rest[: header["bytes"]].splitlines())
+    edit(lines)
+
+    def dump(*objects):
+        return "".join(json.dumps(item, separators=(",", ":")) + "\n" for item in objects).encode()
+
+    fnv = 0xCBF29CE484222325
+    for byte in dump(*lines):
+        fnv = (fnv ^ byte) * 0x100000001B3 % 2**64
+    snapshot = dump(*lines, {**end, "hash": f"{fnv:016x}"})
+    data = dump({**header, "bytes": len(snapshot)}) + snapshot
+    path.write_bytes(data + hashlib.sha256(data).hexdigest().encode() + b"\n")
 
 
 def restore_shared_subscriptions(subscriptions):

@@ -1,6 +1,5 @@
 """Tests that this version continues from the files of every release. See tests/upgrade/README.md."""
 import collections
-import hashlib
 import json
 import re
 import subprocess
@@ -138,25 +137,6 @@ def test_a_site_continues_from_its_backup_and_its_worker(tmp_path):
             broker.stop()
 
 
-def edit_backup(path, edit):
-    """Reduces an unencrypted backup to its configuration, and calls `edit` with the lines of the snapshot."""
-    data = path.read_bytes()
-    header, rest = data[data.index(b'{"t":"backup"') :].split(b"\n", 1)
-    header = json.loads(header)
-    *lines, end = map(json.loads, rest[: header["bytes"]].splitlines())
-    edit(lines)
-
-    def dump(*objects):
-        return "".join(json.dumps(item, separators=(",", ":")) + "\n" for item in objects).encode()
-
-    fnv = 0xCBF29CE484222325
-    for byte in dump(*lines):
-        fnv = (fnv ^ byte) * 0x100000001B3 % 2**64
-    snapshot = dump(*lines, {**end, "hash": f"{fnv:016x}"})
-    data = dump({**header, "bytes": len(snapshot)}) + snapshot
-    path.write_bytes(data + hashlib.sha256(data).hexdigest().encode() + b"\n")
-
-
 def start_rollout(lines):
     next(line for line in lines if line["t"] == "group" and line["name"] == "grown")["rollout_state"] = "rolling"
 
@@ -171,7 +151,7 @@ def start_demotion(lines):
 )
 def test_a_backup_with_an_unfinished_change_is_refused(tmp_path, edit, cause):
     unpack(PREVIOUS / "cluster.tar.xz", tmp_path)
-    edit_backup(tmp_path / "cluster.backup", edit)
+    stopped_cluster.edit_backup(tmp_path / "cluster.backup", edit)
     for command in ["inspect"], ["restore", "--data-dir", "new"]:
         error = refusal(tmp_path, "backup", *command, "cluster.backup")
         assert cause in error and "save a new backup" in error and not (tmp_path / "new").exists()
