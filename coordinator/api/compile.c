@@ -8,6 +8,7 @@
 #include "common/vpl/program/guarantee.h"
 #include "common/vpl/program/feedback.h"
 #include "common/vpl/program/program_key.h"
+#include "common/vpl/syntax/secrets.h"
 #include "coordinator/api/outline.h"
 #include "common/base/tzdata.h"
 #include "coordinator/api/zone_rules.h"
@@ -664,10 +665,15 @@ static struct vpl_options options_for(const struct spec_pipeline *pipeline, cons
     return own;
 }
 
+/* Ignores secrets, because they can be rotated, or restored after a backup without them. */
 static bool has_same_source(const struct spec *spec, const struct spec_pipeline *pipeline)
 {
     const struct spec_pipeline *stored = spec_pipeline_find(spec, text_of(pipeline->name));
-    return stored != NULL && strcmp(stored->source, pipeline->source) == 0;
+    if (stored == NULL) return false;
+    OWNED(text_builder) before = {0}, after = {0};
+    vpl_append_masked(&before, text_of(stored->source));
+    vpl_append_masked(&after, text_of(pipeline->source));
+    return text_equal(text_builder_view(&before), text_builder_view(&after));
 }
 
 /* True if the pipeline has this program now, or in a version to which it can be rolled back. `group` may be NULL. */

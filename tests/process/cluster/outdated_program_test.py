@@ -10,12 +10,13 @@ from tests.upgrade.stopped_cluster import Client, edit_backup
 FIX, BLANK = ".partition_by()", " " * 15
 RULE = """stream Seen = R.from(mq, topic: "in").partition_by(id).changed(v)
 stream Total = Seen%s.aggregate(n: count()).to(mq, topic: "out/total", qos: 2, payload: [n])
+connector spare = mqtt(host: "h", username: "u", password: "first")
 """
 OTHER = 'stream Other = R.from(mq, topic: "other").where(v > %d).to(mq, topic: "unused")\n'
 
 
 def remove_fix(lines):
-    lines[:] = json.loads(json.dumps(lines).replace(FIX, BLANK))
+    lines[:] = json.loads(json.dumps(lines).replace(FIX, BLANK).replace("***", "first"))  # The backup has no secrets.
 
 
 def test_an_outdated_program_runs_until_it_is_edited(tmp_path):
@@ -75,6 +76,7 @@ def test_an_outdated_program_runs_until_it_is_edited(tmp_path):
             perun("resume", "site/total")
             write_connector(keepalive="20")
             (folder / "other.vpl").write_text(OTHER % 2)
+            (folder / "total.vpl").write_text(RULE.replace("first", "second") % BLANK)
             perun("apply", "site")
             add_event()
             wait_conditions("program_outdated")

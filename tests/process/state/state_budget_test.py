@@ -108,7 +108,7 @@ def test_results_with_moved_boundaries_are_marked(tmp_path, name, clock):
 
 # slow(v, cost) returns v, or exceeds the step limit if cost is 30.
 SLOW = "fn fib(n): if n < 2 then n else fib(n - 1) + fib(n - 2)\nfn slow(v, cost): v + 0 * fib(cost)\n"
-TOTAL = "\nstream T = S.window(10s).aggregate(n: count())"
+TOTAL = "\nstream T = S.partition_by().window(10s).aggregate(n: count())"
 INTERRUPTED = {
     "argument": KEYED + ".window(10s).aggregate(dev, s: sum(slow(v, cost)))",
     "count": KEYED + ".window(4).aggregate(dev, s: sum(slow(v, cost)))",

@@ -661,7 +661,7 @@ TEST(all_events_flushed_by_a_window_reach_the_next_stream)
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
                          "stream Held = E.from(Mq, topic: \"in\").window(1h)\n"
                          "stream Seen = Held.emit(v: v + 1).distinct(v)\n"
-                         "stream Last = Seen.aggregate(n: count()).where(n == 20000)\n"));
+                         "stream Last = Seen.window(20000).aggregate(n: count())\n"));
     for (unsigned i = 0; i < COUNT; i++) {
         (void)snprintf(payload, sizeof payload, "{\"v\":%u}", i);
         CHECK_STR(send_input(&rig, 0, "in", payload), "");

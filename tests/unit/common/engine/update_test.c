@@ -392,7 +392,7 @@ TEST(edits_of_sequences_joins_and_tables)
         {"join(all A, B?).on(k).window(<<9s|2s>>).emit(v: A.v)", "A3 @3 A4 @4 | @4 @6", "@4 v:3 @6 v:4", KEPT},
         {"join(<<|all >>A, B).on(k).window(9s).emit(v: A.v)", "A3 | B1", "", RESET},
         {JOIN ".window(9s).emit(<<|w: A.w, >>v: A.v)", "A3 | B1", "w:30,v:3", KEPT},
-        {JOIN ".window(9s)<<|.throttle(1s)>>.emit(v: A.<<v|w>>)", "A3 | B1 | B2", "v:30 v:3", KEPT},
+        {JOIN ".window(9s)<<|.partition_by().throttle(1s)>>.emit(v: A.<<v|w>>)", "A3 | B1 | B2", "v:30 v:3", KEPT},
         {"join(A, B).on(<<k|A.k == B.k and A.w > B.w>>).window(9s).emit(v: B.v)", "A3 | B4 B1", "v:1", KEPT},
         {"join(A, B).on(<<k|v>>).window(9s).emit(v: A.v)", "A3 | B1", "", RESET},
         {"B.lookup(A, k).where(v > <<5|0>>).emit(x: A.<<v|w>>)", "A3 | B1", "x:30", KEPT},
