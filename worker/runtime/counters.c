@@ -158,24 +158,23 @@ static void log_limits(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
     uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + c->watermark_forced +
-                       c->timer_periods_skipped + c->events_reduced;
+                       c->timer_periods_skipped + c->events_reduced + c->outputs_dropped_incomplete;
     if (!should_log(instance, &instance->data->limits_log, reached)) return;
     log_event(EVENT_PIPELINE_ERROR,
               "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64
-              " watermark_forced=%" PRIu64 " timer_periods_skipped=%" PRIu64 " events_reduced=%" PRIu64 " fix=%s",
+              " watermark_forced=%" PRIu64 " timer_periods_skipped=%" PRIu64 " events_reduced=%" PRIu64
+              " outputs_withheld=%" PRIu64 " fix=%s",
               log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
-              c->watermark_forced, c->timer_periods_skipped, c->events_reduced,
+              c->watermark_forced, c->timer_periods_skipped, c->events_reduced, c->outputs_dropped_incomplete,
               log_quote("run perun trace to inspect the inputs"));
 }
 
 static void log_budget(struct instance *instance)
 {
-    uint64_t withheld = pipeline_counters(instance->pipeline)->outputs_dropped_incomplete;
-    if (!should_log(instance, &instance->data->budget_log, instance->data->rejected + withheld)) return;
+    if (!should_log(instance, &instance->data->budget_log, instance->data->rejected)) return;
     log_event(EVENT_STATE_BUDGET_REACHED,
-              "pipeline=%s rejected=%" PRIu64 " outputs_withheld=%" PRIu64 " state_bytes=%" PRIu64
-              " budget_bytes=%" PRIu64 " fix=%s",
-              log_quote(instance->label), instance->data->rejected, withheld, pipeline_memory_bytes(instance->pipeline),
+              "pipeline=%s rejected=%" PRIu64 " state_bytes=%" PRIu64 " budget_bytes=%" PRIu64 " fix=%s",
+              log_quote(instance->label), instance->data->rejected, pipeline_memory_bytes(instance->pipeline),
               pipeline_budget_bytes(instance->pipeline),
               log_quote("raise state.budget, or use shorter windows or more replicas with a partition_key"));
 }

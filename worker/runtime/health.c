@@ -547,7 +547,8 @@ static void count_losses(struct instance *instance, const struct pipeline_counte
                      "the payload is too large", "emit fewer or smaller fields");
     count_with_cause(instance, CONDITION_OUTPUTS_LOST,
                      now->outputs_dropped_incomplete - last->outputs_dropped_incomplete,
-                     "the results are incomplete because of the state budget", "raise state.budget");
+                     "incomplete results are withheld, because only a JSON object can be marked",
+                     "use an object as the payload, and see results_incomplete or state_lost for the cause");
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = instance->channels[i];
         const struct connection_stats *stats = &channel->shared.stats;

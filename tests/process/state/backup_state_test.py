@@ -42,10 +42,10 @@ def restore(cluster, killed_workers, *flags):
     return output
 
 
-def losses(cluster, group="g"):
-    """Returns the cause of `state_lost` for each pipeline that has this condition."""
+def losses(cluster, group="g", kind="state_lost"):
+    """Returns the cause of the condition for each pipeline that has it."""
     found = cluster.placements_of(group).items()
-    return {name: c["cause"] for name, p in found for c in p["conditions"] if c["type"] == "state_lost"}
+    return {name: c["cause"] for name, p in found for c in p["conditions"] if c["type"] == kind}
 
 
 def copy_disks(cluster):
@@ -232,7 +232,8 @@ def test_windows_never_contradict_the_results_of_a_lost_state(loss):
             return f"""stream In = R.from(mq, topic: "in"{options})
 stream Short = In.window(200ms).aggregate(rule: "{name}", end: to_int(window_end()), kw: time_avg(kw)).to(web)
 stream Long = In.window(last: 1h).aggregate(rule: "{name}-long", kw: last(kw)).to(web)
-stream High = In.alarm(when: kw > 80, for: 1h).to(web)"""
+stream High = In.alarm(when: kw > 80, for: 1h).to(web)
+stream Plain = Long.to(mq, topic: "plain", payload: kw)"""
 
         names = ["a", "b", "timed"]
         cluster.deploy("g", {"a": rule("a"), "b": rule("b"), "timed": rule("timed", ", time: ts")})
@@ -270,6 +271,9 @@ stream High = In.alarm(when: kw > 80, for: 1h).to(web)"""
             assert len(windows) == len(dict(windows)), name
             assert "_incomplete" not in results(name, 3)[-1]
             assert {"_incomplete" in e for e in results(f"{name}-long", 3)} == {loss != "none"}
+        if loss != "none":
+            causes = wait_until(lambda: losses(cluster, kind="outputs_lost"), 30, "withheld outputs")
+            assert "budget" not in str(causes)
 
 
 # ---- Older disks ----
