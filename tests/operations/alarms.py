@@ -1,15 +1,67 @@
-"""Checks the transitions of alarms. Most of them have no exact model, because outages move the timers."""
+"""The model of a condition alarm, and the checks for the alarms that have no model. None stands for unknown."""
 import math
 
 # The level of each kind of input. An alarm raises at HIGH or above, and clears at LOW or below.
 LEVELS = [0, 1, "2", "n/a", None, 5, 6, False, 9, 9, 10, "11"]
 LOW, HIGH = 2, 9
-EXACT, DELAYED, ABSENCE = ALARMS = "High", "Lasting", "Silent"
+EXACT = "High", "Lasting", "Over"
+DELAYED, ABSENCE = "Slow", "Silent"  # Their transitions depend on the wall clock or on the length of outages.
+ALARMS = *EXACT, DELAYED, ABSENCE
 
 
 def number_of(level):
-    """Returns NaN for an unusable level, which is then neither high nor low."""
-    return int(level) if str(level).isdigit() else math.nan
+    return int(level) if str(level).isdigit() else None
+
+
+def at_least(a, b):
+    return None if a is None or b is None else a >= b
+
+
+def both(a, b):
+    return False if a is False or b is False else a and b
+
+
+class Alarm:
+    """One key of a condition alarm. Times are input numbers."""
+
+    def __init__(self, stream, key, oracle):
+        self.stream, self.key, self.oracle = stream, key, oracle
+        self.is_active, self.start = False, None
+        self.delays = [None, None]  # The latest known `for` and `clear_for`.
+        self.cause = None  # The fields of the next output.
+
+    def deadline(self):
+        delay = self.delays[self.is_active]
+        return math.inf if self.start is None or delay is None else self.start + delay
+
+    def test(self, now, when, clear, delays, is_reading):
+        """A reading proves that the source was heard, so no outage can postpone the transitions up to its time."""
+        self.delays = [old if new is None else new for old, new in zip(self.delays, delays)]
+        leaves = clear if self.is_active else when
+        if leaves is False:
+            self.start = None
+        elif leaves and self.start is None:
+            self.start = now
+        self.run_to(now)
+        if is_reading:
+            self.oracle.postponable.discard((self.stream, self.key))
+        self.schedule()
+
+    def schedule(self):
+        if self.deadline() < math.inf:
+            self.oracle.timers[self.deadline()].append((self.run_to, self.deadline()))
+
+    def run_to(self, now):
+        if self.deadline() <= now:
+            if self.delays[self.is_active]:
+                self.oracle.postponable.add((self.stream, self.key))
+            self.is_active, self.start = not self.is_active, None
+            self.oracle.expect(self.stream, self.key, ["raised" if self.is_active else "cleared", *self.cause])
+
+    def restart(self, now):
+        if self.start is not None:
+            self.start = now
+            self.schedule()
 
 
 class Transitions:
@@ -22,20 +74,22 @@ class Transitions:
     def active(self):
         return sorted(alarm for alarm, (transition, _) in self.last.items() if transition == "raised")
 
-    def add(self, stream, key, transition, n, level):
-        """Returns a violation or None."""
+    def add(self, stream, key, transition, n, level, *_):
+        """Returns a violation or None. The ledger checks the causes of the alarms that have a model."""
         before, before_n = self.last.get((stream, key), ("nothing", 0))
         self.last[stream, key] = transition, n
         if (transition == "raised") == (before == "raised"):
             is_valid = False
         elif transition == "removed":
             is_valid = n <= self.replaced_at
+        elif stream in EXACT:
+            is_valid = True
         elif transition == "raised" and n <= before_n <= self.replaced_at:
             is_valid = True  # A restore raises with the last stored input, whatever its level is.
         elif stream == ABSENCE:
             is_valid = n > before_n - (transition == "raised") or before_n <= self.replaced_at
         else:
-            has_cause = number_of(level) >= HIGH if transition == "raised" else number_of(level) <= LOW
+            has_cause = at_least(number_of(level), HIGH) if transition == "raised" else at_least(LOW, number_of(level))
             is_valid = has_cause and (n > before_n or before_n <= self.replaced_at)
         if is_valid:
             return None

@@ -13,7 +13,8 @@ SOURCES = {
 
 # When a sink must be exactly once. An ALWAYS sink makes its pipeline stateful.
 ALWAYS, IF_STATEFUL, NEVER = range(3)
-# `operators` is VPL that sends {payload} to the address that a reader reports as the topic out/{rule}/{sink}.
+# `operators` is VPL that sends {payload} to the address that a reader reports as the topic out/{rule}/{sink}. The
+# payload is an object with the field `result`, which has the value {result}.
 Sink = collections.namedtuple("Sink", "connector is_exact operators")
 SINKS = {
     "qos1": Sink("mq", NEVER, '.to(mq, topic: "out/{rule}/{sink}", qos: 1, payload: {payload})'),
@@ -24,7 +25,7 @@ SINKS = {
     "http": Sink("web", NEVER, '.to(web, path: "/out/{rule}/{sink}", key: k, payload: {payload})'),
     "http_batch": Sink("bulk", NEVER, '.to(bulk, path: "/out/{rule}/{sink}", payload: {payload})'),
     # This sink replaces the event, so it must be the last.
-    "postgres": Sink("db", ALWAYS, '.emit(address: "out/{rule}/{sink}", result: {payload}).to(db, table: "results")'),
+    "postgres": Sink("db", ALWAYS, '.emit(address: "out/{rule}/{sink}", result: {result}).to(db, table: "results")'),
 }
 
 LOGIN = {"username": "perun", "password": "first-password"}  # The initial login at each broker.

@@ -7,7 +7,7 @@ import subprocess
 from tests.harness.cluster import binary
 from tests.operations.alarms import ALARMS, EXACT, Transitions
 from tests.operations.connectors import ALWAYS, IF_STATEFUL, SINKS, server_of, shard_filters
-from tests.operations.rules import KINDS, RETAINED, program, streams_of
+from tests.operations.rules import KINDS, RETAINED, incomplete, program, streams_of
 
 EXACTLY_ONCE, AT_LEAST_ONCE = "exactly once", "at least once"
 HOSTILE_KEYS = 10**6  # The keys from this number on belong to a hostile device. Their results have no model.
@@ -58,9 +58,9 @@ class Ledger:
         self.payload_hashes = {}  # identity -> hash of the payload
         self.transitions = Transitions()
 
-    def missing(self, last_input):
+    def missing(self, last_input, postponable):
         for (stream, key), results in self.pending.items():
-            if results[0][0] <= last_input:
+            if results[0][0] <= last_input and len(results) > ((stream, key) in postponable):
                 return f"{stream} of key {key} lacks the result {results[0][1]} of input {results[0][0]}"
         return None
 
@@ -69,9 +69,12 @@ class Ledger:
 
     def add(self, payload, identity, paused_after):
         """Returns a violation or None. An output without an identity is identified by its content."""
-        name, key, result = json.loads(payload)
+        fields = json.loads(payload)
+        name, key, result = fields["result"]
         if key >= HOSTILE_KEYS:
             return None
+        if fields.get("_incomplete"):
+            result = incomplete(result)
         stream, _, revision = name.partition("_")
         if identity is None:
             identity = payload = f"{stream} {key} {result}"
@@ -85,7 +88,7 @@ class Ledger:
         expected = self.pending.get((stream, key))
         if stream in ALARMS:
             violation = self.transitions.add(stream, key, *result)
-            if violation or stream != EXACT or result[0] == "removed":
+            if violation or stream not in EXACT or result[0] == "removed":
                 return violation
             if expected and expected[0][1] == result[:1]:  # A restore raises with the last stored input.
                 result = result[:1]
@@ -116,6 +119,7 @@ class Oracle:
         self.paused_after = None  # During a pause, the number of the last input that may have been processed.
         self.may_repeat_retained = False  # True while the user has confirmed the duplicates of new broker sessions.
         self.models, self.timers = {}, collections.defaultdict(list)
+        self.postponable = set()  # Each (stream, key) whose last result comes from a timer that an outage can postpone.
 
     def advance(self, n):
         """Fires the timers up to the time of input `n`."""
@@ -148,12 +152,11 @@ class Oracle:
     def checkpoint(self):
         return copy.deepcopy((self.inputs, self.models, self.timers), {id(self): self})
 
-    def restore(self, checkpoint):
+    def restore(self, checkpoint, gap_end):
         before = self.models
         self.inputs, self.models, self.timers = checkpoint
         for key, model in self.models.items():
-            if EXACT in self.streams and model.is_active and not before[key].is_active:
-                self.expect(EXACT, key, ["raised"])
+            model.restore(before[key], gap_end)
 
     def expect(self, stream, key, result):
         if stream in self.streams:
@@ -163,7 +166,7 @@ class Oracle:
     def missing(self, last_input, stopped_servers=()):
         """Describes a missing result of the inputs up to `last_input`. Returns None if all have arrived."""
         for sink, ledger in self.ledgers.items():
-            if problem := server_of(sink) not in stopped_servers and ledger.missing(last_input):
+            if problem := server_of(sink) not in stopped_servers and ledger.missing(last_input, self.postponable):
                 return f"sink {sink} ({ledger.promise}): {problem}"
         return None
 
@@ -189,7 +192,7 @@ class Oracle:
 
     def add_output(self, sink, message):
         ledger = self.ledgers[sink]
-        if self.may_repeat_retained and json.loads(message.payload)[::2] == ["Marker", RETAINED]:
+        if self.may_repeat_retained and json.loads(message.payload)["result"][::2] == ["Marker", RETAINED]:
             return
         if self.is_stateful and message.identity is None:
             violation = f"{message.payload} has no identity"

@@ -4,10 +4,10 @@ import itertools
 import re
 from random import Random
 
-from tests.operations.alarms import EXACT
+from tests.operations.alarms import ABSENCE
 from tests.operations.connectors import SERVER_OF, SOURCES, input_topic, servers_of, shard_filters
 from tests.operations.oracle import Oracle, has_feed
-from tests.operations.rules import KINDS, LATENESS_MS, RETAINED, is_on_side_topic, program
+from tests.operations.rules import DELAY_MIN_MS, KINDS, LATENESS_MS, RETAINED, is_on_side_topic, program
 
 HOT_KEYS, INPUT_KINDS = 24, 12
 SIDE = 1  # The last level of the side topic.
@@ -24,7 +24,7 @@ class Pipeline:
         self.rule, self.group, self.name, self.has_state = rule, group, rule.name, KINDS[rule.kind].has_state
         self.path, self.servers = f"pipelines/{group.name}/{rule.name}", servers_of(rule)
         self.oracle = Oracle(rule, promises, group.rows)
-        self.has_alarms = EXACT in self.oracle.streams
+        self.has_alarms = ABSENCE in self.oracle.streams
         self.is_stateful = has_feed(rule)  # Some sinks make a rule without state stateful.
         self.is_checked = False  # False while the pipeline is being added or removed.
         self.is_needed = False  # True while a step relies on the pipeline, which must then not be removed.
@@ -142,9 +142,28 @@ class Group:
             pipeline.oracle.expect("Marker", key, self.last_marker)
         self.send([(n, key, self.last_marker)])  # A batch would be sorted by time.
 
+    def skip_outages(self):
+        """Skips more event time than all outages can have lasted, so that the watermark must fire every timer of an
+        alarm. The following inputs start new timers, but are too few to let one expire."""
+        self.inputs += 1000 * (round(self.cluster.now()) + 600)
+        for pipeline in self.pipelines:
+            pipeline.oracle.advance(self.inputs)
+        self.publish(DELAY_MIN_MS - 2)
+        self.inputs += 1  # The row of the last input applies at this time.
+        for pipeline in self.pipelines:
+            pipeline.oracle.postponable.clear()
+
+    def end_gap(self, gap_end):
+        """Sends each shard the first new event after a restore."""
+        self.inputs = gap_end
+        for key in range(self.rule.shards):
+            self.send_marker(gap_end, key)
+
     def stop_load(self):
         """Ends with markers. The first of each shard moves the watermark to the last input, so that every result is
         due. The results of the others show that the replica of each key has processed it."""
+        if not self.is_idle and any("Lasting" in pipeline.oracle.streams for pipeline in self.pipelines):
+            self.skip_outages()
         self.is_idle = True
         for key in range(self.rule.shards):
             self.send_marker(self.inputs + LATENESS_MS, key)

@@ -4,9 +4,10 @@ An input has a key `k`, a kind `v` and a serial number `n`, which is also its ev
 with a negative `v` is a marker. It changes no state, and every rule reports it."""
 import collections
 import json
+import math
 import re
 
-from tests.operations.alarms import ABSENCE, DELAYED, EXACT, HIGH, LEVELS, LOW, number_of
+from tests.operations.alarms import ABSENCE, DELAYED, HIGH, LEVELS, LOW, Alarm, at_least, both, number_of
 from tests.operations.connectors import SINKS, SOURCES, input_filter, input_topic
 
 LATENESS_MS, RETAINED, RELAYED = 20, -1, 3
@@ -45,23 +46,58 @@ TABLE = {**TOTAL, "Row": "In.lookup(Rows, k).emit(k, r: [n« + 0 * v», Rows.x ?
 ARRIVAL = {**TOTAL, "Held": "In.partition_by(k).window(200ms).aggregate(k, «x: max(v), »all: collect(n))"}
 ARRIVAL["Held"] += ".unnest(all).emit(k, r: value)"
 
+# An input's number selects these values. The delays are in milliseconds.
+LOADS, LIMITS, DELAYS = [1, None, 1, 0, None, 1, None], [1, 5, 9, None, 5], [42, 70, None]
+DELAY_MIN_MS = DELAYS[0]
 
-def alarm_streams(delay_ms):
-    """The odd revisions have other thresholds, but no level is between the two values."""
-    levels = f"In.select(*, «x: v, »level: {json.dumps(LEVELS)}[v]).partition_by(k)"
-    condition = f"when: level >= {HIGH}« - 1», clear: level <= {LOW}« + 1»"
-    forms = {
-        EXACT: condition,
-        DELAYED: f"{condition}, for: {delay_ms}ms, clear_for: {delay_ms}ms",
-        ABSENCE: f"absent: {3 * delay_ms}ms«, repeat: 1d»",
-    }
-    output = ".emit(k, r: [transition, n, level])"
-    return {**TOTAL, **{name: f"{levels}.alarm({arguments}){output}" for name, arguments in forms.items()}}
+
+def pick(values, n):
+    return values[n % len(values)]
+
+
+def picked(values):
+    """Returns pick() as VPL."""
+    return f"{json.dumps(values)}[n % {len(values)}]"
+
+
+def alarm(arguments, source="In", fields="n, level"):
+    levels = f"{source}.select(*, «x: v, »level: {json.dumps(LEVELS)}[v], load: {picked(LOADS)})"
+    lookup = ".lookup(Limit, k)" * ("Limit." in arguments)
+    return f"{levels}{lookup}.partition_by(k).alarm({arguments}).emit(k, r: [transition, {fields}])"
+
+
+# The odd revisions have other thresholds, but no level is between the two values.
+HYSTERESIS = f"when: level >= {HIGH}« - 1», clear: level <= {LOW}« + 1»"
+ON_ROW, ROW_FIELDS = "when: level >= Limit.high« - 0.5» and load > 0", "n, level, Limit.n"
+ALARMS = {
+    **TOTAL,
+    "High": alarm(HYSTERESIS),
+    DELAYED: alarm(f"{HYSTERESIS}, for: 400ms, clear_for: 400ms"),
+    ABSENCE: alarm("absent: 1200ms«, repeat: 1d»"),
+    "Over": alarm(ON_ROW, "In.where(n % 4 != 0)", ROW_FIELDS),
+}
+EVENT_ALARMS = {
+    **TOTAL,
+    "High": alarm(HYSTERESIS),
+    "Lasting": alarm(f"{HYSTERESIS}, for: {picked(DELAYS)} * 1ms, clear_for: 50ms"),
+    ABSENCE: alarm("absent: 120ms«, repeat: 365d»"),
+    "Over": alarm(f"{ON_ROW}, for: 46ms, clear_for: Limit.delay * 1ms", "In.where(n % 2 == 0)", ROW_FIELDS),
+}
+LIMIT = f"In.where(n % 4 == 0).select(k, n, high: {picked(LIMITS)}, delay: {picked(DELAYS)})"
+# A row could cancel a timer that an outage has postponed, so no timer may expire between a key's last reading and a
+# change of its row. Each row therefore applies 1 ms after a reading. Readings have even times, rows have the times
+# 4i + 1, and delays are 4i + 2 long.
+TIMED_LIMIT = LIMIT + ".select(rows: [{k: k, n: n, high: high, delay: delay}]).unnest(rows, time: n + 1)"
 
 
 def is_on_side_topic(n):
     """True if a group that may share publishes this input on the topic that only its wide rules read."""
     return n % 163 >= 143
+
+
+def incomplete(result):
+    """Stands for a result with the mark `_incomplete`."""
+    return {"incomplete": result}
 
 
 class Model:
@@ -78,6 +114,9 @@ class Model:
             self.emit("Revision", n)
         if v == RELAYED and not is_on_side_topic(n):
             self.emit("Relayed", n)
+
+    def restore(self, replaced, gap_end):
+        """Called on the model of a checkpoint, which replaces another model. The gap ends at the input `gap_end`."""
 
 
 class FilterModel(Model):
@@ -125,14 +164,67 @@ class ArrivalModel(TotalModel):
 
 
 class AlarmsModel(TotalModel):
-    is_active = False
+    def __init__(self, key, oracle):
+        super().__init__(key, oracle)
+        self.alarms = {stream: Alarm(stream, key, oracle) for stream in ("High", "Lasting", "Over")}
+        self.row = None  # The number of the input that wrote the key's row.
+        self.level = self.has_load = None  # The held parts of Over.
+        self.reading = []  # The fields of the last input that set one of them.
+
+    def next_generation(self):
+        model = super().next_generation()
+        model.row = self.row
+        return model
 
     def add(self, n, v):
         super().add(n, v)
+        self.test_level("High", n, v, (0, 0))
+        self.add_to_row_alarm(n, v)
+
+    def add_to_row_alarm(self, n, v):
+        if n % 4 == 0:
+            self.row = n
+        else:
+            self.hold(n, v)
+        self.test_row(n, (0, 0), is_reading=n % 4 != 0)
+
+    def test_level(self, stream, n, v, delays):
         level = number_of(LEVELS[v])
-        if level <= LOW if self.is_active else level >= HIGH:
-            self.is_active = not self.is_active
-            self.emit(EXACT, ["raised" if self.is_active else "cleared", n, LEVELS[v]])
+        if level is not None:
+            self.alarms[stream].cause = [n, LEVELS[v]]
+        self.alarms[stream].test(n, at_least(level, HIGH), at_least(LOW, level), delays, is_reading=True)
+
+    def hold(self, n, v):
+        level, load = number_of(LEVELS[v]), pick(LOADS, n)
+        if level is not None:
+            self.level, self.reading = level, [n, LEVELS[v]]
+        if load is not None:
+            self.has_load, self.reading = load > 0, [n, LEVELS[v]]
+
+    def test_row(self, now, delays, is_reading):
+        when = both(at_least(self.level, self.row and pick(LIMITS, self.row)), self.has_load)
+        self.alarms["Over"].cause = [*self.reading, self.row]
+        self.alarms["Over"].test(now, when, None if when is None else not when, delays, is_reading)
+
+    def restore(self, replaced, gap_end):
+        for stream, restored in self.alarms.items():
+            if restored.is_active and not replaced.alarms[stream].is_active:
+                self.emit(stream, ["raised"])
+            restored.restart(gap_end)
+
+
+class EventAlarmsModel(AlarmsModel):
+    def add(self, n, v):
+        super().add(n, v)
+        self.test_level("Lasting", n, v, (pick(DELAYS, n), 50))
+
+    def add_to_row_alarm(self, n, v):
+        if n % 2 == 0:
+            self.hold(n, v)
+            self.test_row(n, (46, self.row and pick(DELAYS, self.row)), is_reading=True)
+        if n % 4 == 0:
+            self.row = n
+            self.test_row(n + 1, (46, pick(DELAYS, n)), is_reading=False)
 
 
 class OperatorsModel(TotalModel):
@@ -141,11 +233,18 @@ class OperatorsModel(TotalModel):
         self.row = self.session = self.run = 0
         self.batch, self.a, self.b, self.unmatched, self.distinct = [], [], [], [], set()
         self.is_throttling, self.latest = False, {}
+        self.held, self.held_ends = [], set()
+        self.gap_end, self.has_gap_in_session = -math.inf, False
 
     def next_generation(self):
         model = super().next_generation()
         model.row = self.row
         return model
+
+    def restore(self, replaced, gap_end):
+        self.gap_end, self.has_gap_in_session = gap_end, self.session > 0
+        if gap_end // 500 > self.oracle.inputs // 500:
+            self.held, self.held_ends = [], set()
 
     def at(self, time, *call):
         self.oracle.timers[time].append(call)
@@ -168,10 +267,12 @@ class OperatorsModel(TotalModel):
         for stream, length, slide in ("Tumbling", 500, 500), ("Sliding", 600, 300):
             for end in range(n - n % slide + slide, n + length + 1, slide):
                 if not self.a or self.a[-1] < end - length:
-                    self.at(end, self.close_window, stream, len(self.a))
+                    self.at(end, self.close_window, stream, end - length, end, len(self.a))
         for end in range(n - n % 500 + 500, n + 900, 500):
-            if not self.a or self.a[-1] + 900 <= end:
+            if end not in self.held_ends:
+                self.held_ends.add(end)
                 self.at(end, self.close_held, end)
+        self.held.append(n)
         self.at(n + 250, self.emit, "Delayed", n)
         self.a.append(n)
         self.row = n
@@ -206,13 +307,21 @@ class OperatorsModel(TotalModel):
             self.emit("Followed", [first, n])
         self.unmatched = []
 
-    def close_window(self, stream, first):
-        self.emit(stream, sum(self.a[first:]))
+    def emit_window(self, stream, start, end, result):
+        if end > self.gap_end:
+            self.emit(stream, incomplete(result) if start < self.gap_end else result)
+
+    def close_window(self, stream, start, end, first):
+        self.emit_window(stream, start, end, sum(self.a[first:]))
 
     def close_held(self, end):
-        recent = [n for n in self.a[-900:] if n < end]
+        if end not in self.held_ends:
+            return
+        self.held_ends.remove(end)
+        recent = [n for n in self.held[-900:] if n < end]
         spans = zip(recent, recent[1:] + [end])
-        self.emit("Held", [end, sum(max(0, min(stop, n + 400) - max(n, end - 500)) for n, stop in spans)])
+        held_ms = sum(max(0, min(stop, n + 400) - max(n, end - 500)) for n, stop in spans)
+        self.emit_window("Held", end - 500, end, [end, held_ms])
 
     def depart(self, n):
         if self.latest.get(n % 3) == n:
@@ -221,9 +330,9 @@ class OperatorsModel(TotalModel):
 
     def close_session(self, n):
         if self.a[-1] == n:
-            self.emit("Session", self.session)
+            self.emit("Session", incomplete(self.session) if self.has_gap_in_session else self.session)
             self.emit("Debounced", n)
-            self.session = 0
+            self.session, self.has_gap_in_session = 0, False
 
     def expire(self, n):
         if n in self.unmatched:
@@ -243,8 +352,8 @@ KINDS = {
     "total": Kind(TOTAL, TotalModel, has_state=True),
     "filter": Kind(FILTER, FilterModel),
     "unnest": Kind(UNNEST, UnnestModel),
-    "alarms": Kind(alarm_streams(400), AlarmsModel, has_state=True),
-    "event_alarms": Kind(alarm_streams(40), AlarmsModel, has_state=True, has_event_time=True),
+    "alarms": Kind(ALARMS, AlarmsModel, has_state=True),
+    "event_alarms": Kind(EVENT_ALARMS, EventAlarmsModel, has_state=True, has_event_time=True),
     "table": Kind(TABLE, TableModel, has_state=True),
     "arrival": Kind(ARRIVAL, ArrivalModel, has_state=True),
 }
@@ -282,6 +391,8 @@ def program(rule, revision=0, generation=0):
     )
     if rule.kind == "table":
         source += f'stream Rows = TableRow.from(mq, topic: "rows/{rule.group}/+")\n'
+    if "Over" in streams_of(rule):
+        source += f"stream Limit = {TIMED_LIMIT if time else LIMIT}\n"
     if rule.upstream:
         source += f'stream Upstream = Link.from(mq, topic: "relay/{rule.upstream}")\n'
     if rule.has_relay:
@@ -290,8 +401,11 @@ def program(rule, revision=0, generation=0):
     for stream, body in streams_of(rule).items():
         label = f"{stream}_{revision}" if stream == "Revision" else stream
         source += f"stream {'' if stream == 'Total' else f'G{generation}'}{label} = {body}"
+        result = f'["{label}", k, r]'
         for sink in rule.sinks:
-            source += SINKS[sink].operators.format(rule=rule.name, sink=sink, payload=f'["{label}", k, r]')
+            source += SINKS[sink].operators.format(
+                rule=rule.name, sink=sink, result=result, payload=f"{{result: {result}}}"
+            )
         source += "\n"
     if rule.shards > 1:
         source = source.replace("partition_by(k)", "partition_by([topic(2), k])").replace(".on(", ".on(topic(2) and ")

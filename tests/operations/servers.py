@@ -152,7 +152,7 @@ class PostgresServer(contextlib.ExitStack):
     def __init__(self, _folder):
         super().__init__()
         self.db = self.enter_context(Postgres())
-        self.db.sql("CREATE TABLE results (id bigserial, address text, result jsonb, perun_id text)")
+        self.db.sql("CREATE TABLE results (id bigserial, address text, result jsonb, _incomplete bool, perun_id text)")
         self.connectors = {"db": ("postgres", self.db.params())}
         self.start, self.stop = self.db.start, self.db.stop
 
@@ -163,7 +163,8 @@ class PostgresServer(contextlib.ExitStack):
         """Deletes the rows that it reads, because the transactions of different pipelines commit out of id order."""
         if self.db.connection.closed:
             return []
-        rows = self.db.admin("DELETE FROM results RETURNING id, address, result::text, perun_id")
+        payload = "json_build_object('result', result, '_incomplete', _incomplete)::text"
+        rows = self.db.admin(f"DELETE FROM results RETURNING id, address, {payload}, perun_id")
         return [Message(*row[1:]) for row in sorted(rows)]
 
 

@@ -23,6 +23,7 @@
 
 #define WORKERS 3u /* The nodes w4 and w6 are brokers. */
 #define OPERATOR "w5"
+#define CLOCK_OFFSET_MS INT64_C(1700000000000) /* The wall clock must stay ahead of the inputs' event times. */
 #define BATCH_MS 3u /* Events are collected for this long, which saves round trips to the driver. */
 #define SNAPSHOT_ENTRIES 150u /* The simulated disk of a coordinator has room for only a few small log files. */
 
@@ -221,6 +222,8 @@ int main(int argc, char **argv)
                                                                     .seed = strtoull(argv[1], NULL, 10),
                                                                     .model = &model,
                                                                     .snapshot_threshold = SNAPSHOT_ENTRIES});
+    static const char *const nodes[] = {"c1", "c2", "c3", "w1", "w2", "w3"};
+    for (size_t i = 0; i < ARRAY_COUNT(nodes); i++) sim_set_clock(cluster->sim, nodes[i], CLOCK_OFFSET_MS);
     char *line = NULL;
     size_t capacity = 0;
     for (ssize_t length; (length = getline(&line, &capacity, stdin)) > 0;) {

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from tests.operations.connectors import server_of
 from tests.operations.pipeline import SIDE, conditions_of
-from tests.operations.rules import KINDS, RETAINED, faulty_program
+from tests.operations.rules import KINDS, LATENESS_MS, RETAINED, faulty_program
 
 COORDINATORS, WORKERS = ["c1", "c2", "c3"], ["w1", "w2", "w3"]
 NODES = COORDINATORS + WORKERS
@@ -221,7 +221,7 @@ def restore(test, random):
     pipeline = random.choice(eligible_pipelines(test, restore))
     yield from test.quiesce(pipeline)
     test.note(f"take a checkpoint of {pipeline.name}")
-    saved = []
+    saved, saved_at = [], pipeline.group.inputs
     for placement in pipeline.view["placements"]:
         name = placement["pipeline_name"].replace("#", "%23")
         saved.append((yield from test.call("POST", f"pipelines/{pipeline.group.name}/{name}/checkpoint"))["checkpoint"])
@@ -232,11 +232,16 @@ def restore(test, random):
         yield from test.deploy(pipeline)
     yield from prepare_reset(test, pipeline)
     test.note(f"restore the checkpoint of {pipeline.name}")
-    pipeline.oracle.restore(expected)
+    # Repeated inputs would be late for a neighbour. The gap ends after the last marker, at the time of a reading.
+    resumed_at = saved_at if len(pipeline.group.pipelines) == 1 else pipeline.group.inputs
+    gap_end = (resumed_at + LATENESS_MS + random.choice([2, 200, 1000])) // 2 * 2
+    pipeline.oracle.restore(expected, gap_end)
     for replica, checkpoint in enumerate(saved):
         yield from test.call_primary(pipeline, replica, "restore", {"checkpoint": checkpoint})
-    if len(pipeline.group.pipelines) == 1:
-        pipeline.group.inputs = pipeline.oracle.inputs  # The repeated inputs would be late for a neighbour.
+    pipeline.group.end_gap(gap_end)
+    yield 0.3  # An arrival-time window that overlaps the gap would be marked as incomplete.
+    pipeline.group.is_idle = False
+    pipeline.group.publish(100)
     yield from test.quiesce(pipeline)
     pipeline.group.is_idle = False
     if random.random() < 0.5:
@@ -385,7 +390,7 @@ def change_feed(test, random):
 
 def can_change_filter(pipeline):
     """A narrower filter would also delete the rows that a lookup table has from the side topic."""
-    has_side_rows = pipeline.rule.is_wide and "Found" in KINDS[pipeline.rule.kind].streams
+    has_side_rows = pipeline.rule.is_wide and {"Found", "Over"} & set(pipeline.oracle.streams)
     return pipeline.feed_id() and pipeline.is_stateful and not has_side_rows
 
 
