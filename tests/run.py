@@ -212,6 +212,8 @@ def suite_jobs(suite, build):
                     ("random programs", "random_programs.py"),
                     ("quoted numbers", "quoted_numbers.py"),
                     ("random alarms", "random_alarms.py"),
+                    ("random counts", "random_counts.py"),
+                    ("random rows", "random_rows.py"),
                     ("equivalent rules", "equivalent_rules.py"),
                     ("neutral operators", "neutral_operators.py"),
                     ("local time", "local_time.py"),

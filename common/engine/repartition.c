@@ -88,6 +88,7 @@ static bool owns_event(struct pipeline *p, const struct selector *selector, cons
             (void)text_cut(rest, '.', &name, &rest);
             value = value.kind == VALUE_MAP ? value_member(work, value, name) : value_null();
         }
+        if (value.kind == VALUE_UNSET) value = value_of_number(value_text(value));
     } else if (selector->share.kind == SHARD_HASH && p->partition.level != PARTITION_WHOLE_TOPIC) {
         value = key_topic_level(p->program, topic, p->partition.level);
     }

@@ -571,6 +571,12 @@ static inline void run_consumer(struct pipeline *p, uint32_t index, uint32_t fir
     stream_run(p, index, first, event);
 }
 
+static bool may_reach_alarm(const struct program *program, const struct program_feed *feed)
+{
+    const struct program_stream *stream = &program->streams[feed->stream];
+    return stream->leads_to_alarm && !program_is_table_input(stream, feed->input);
+}
+
 __attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, const struct program_stream *stream,
                                                            const struct event *event)
 {
@@ -581,6 +587,7 @@ __attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, c
          feed++) {
         const struct program_input *input = &p->program->streams[feed->stream].inputs[feed->input];
         if (UNLIKELY(p->input.rows_only != TABLES_NONE) && !tables_need_input(p, feed->stream, feed->input)) continue;
+        if (UNLIKELY(p->current.is_for_alarm) && !may_reach_alarm(p->program, feed)) continue;
         stream_begin(p, feed->stream);
         p->current.input = feed->input;
         if (!work_charge(work, WORK_STEPS_PER_DELIVERY))
@@ -645,7 +652,7 @@ static inline bool stage_prepare(struct pipeline *p, struct stage *stage, const 
     if (UNLIKELY(stage_is_paused(stage))) {
         /* A snapshot omits an empty stage, so the start of its pause must not matter. */
         if (store_is_empty(&stage->store)) stage->paused_ms = stage->now_ms;
-        if (!stage->timing.is_time_window) stage->now_ms = stage->paused_ms;
+        if (stage_timers_paused_ms(stage) != STORE_NEVER) stage->now_ms = stage->paused_ms;
     }
     if (stage->ordering != NULL) {
         stage->selected = PROGRAM_NONE;
@@ -700,12 +707,40 @@ __attribute__((noinline)) static void run_lookup(struct pipeline *p, struct stag
 
 static inline void run_end(struct pipeline *p, const struct program_stream *stream, const struct event *event)
 {
-    if (stream->is_terminal) run_terminal(p, event);
+    if (stream->is_terminal && LIKELY(!p->current.is_for_alarm)) run_terminal(p, event);
     if (stream->consumers_count == 0) return;
     if (UNLIKELY(p->program->reads_attributes))
         deliver_with_attributes(p, stream, event);
     else
         deliver_to_consumers(p, stream, event);
+}
+
+/* Steers a result that only condition alarms receive. Returns true if operator `at` must run as usual. Otherwise the
+ * event has been dropped, or has run through the rest of the stream. */
+__attribute__((noinline)) static bool reaches_operator(struct pipeline *p, uint32_t stream, uint32_t at,
+                                                       const struct event *event)
+{
+    const struct program_operator *op = &p->program->streams[stream].operators[at];
+    const struct program_alarm *alarm = op[op->kind == OPERATOR_PREV].alarm;
+    switch (op->kind) {
+    case OPERATOR_WHERE:
+    case OPERATOR_SELECT:
+    case OPERATOR_EMIT:
+    case OPERATOR_UNNEST:
+    case OPERATOR_PARTITION_BY:
+    case OPERATOR_LOOKUP: return true;
+    case OPERATOR_TO:
+    case OPERATOR_PRINT:
+    case OPERATOR_LOG:
+    case OPERATOR_TAP:
+    case OPERATOR_REORDER: stream_run(p, stream, at + 1, event); return false;
+    default: break;
+    }
+    if (alarm == NULL || alarm->form != PROGRAM_ALARM_CONDITION) return false;
+    p->current.is_for_alarm = false; /* All readers receive the alarm's outputs. */
+    stream_run(p, stream, at, event);
+    p->current.is_for_alarm = true;
+    return false;
 }
 
 __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t index, uint32_t first,
@@ -716,6 +751,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
     struct event built[2]; /* Used alternately, because each built event is derived from the previous one. */
     for (uint32_t i = first; i < stream->operators_count; i++) {
         const struct program_operator *op = &stream->operators[i];
+        if (UNLIKELY(p->current.is_for_alarm) && !reaches_operator(p, index, i, event)) return;
         stage_enter(p, &stages[i], event);
         switch (op->kind) {
         case OPERATOR_WHERE:
@@ -772,7 +808,8 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
 void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
 {
     const struct program_stream *stream = &p->program->streams[index];
-    if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO) {
+    if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO &&
+        LIKELY(!p->current.is_for_alarm)) {
         stage_enter(p, &p->stages.by_stream[index][first], event);
         stream_publish(p, &p->stages.by_stream[index][first++], event);
     }

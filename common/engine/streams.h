@@ -162,6 +162,7 @@ struct current_event {
     /* The event is derived from the output of a condition alarm whose key is behind the watermark. It is never late.
      * Operators without timing.has_own_clocks take it at the watermark. */
     bool is_transition;
+    bool is_for_alarm; /* Only condition alarms receive the event. See program_window.feeds_alarm. */
     bool is_result; /* A stateful operator has emitted the event, or one from which it is derived. */
 };
 
@@ -587,10 +588,10 @@ static inline bool stage_is_paused(const struct stage *stage)
     return stage->paused_ms != STORE_NEVER;
 }
 /* Returns the time after which the stage's timers do not fire, or STORE_NEVER. A time window pauses only the expiry of
- * its held values. */
+ * its held values and its results for alarms. */
 static inline int64_t stage_timers_paused_ms(const struct stage *stage)
 {
-    return stage->timing.is_time_window ? STORE_NEVER : stage->paused_ms;
+    return stage->timing.is_time_window || stage->timing.feeds_alarm ? STORE_NEVER : stage->paused_ms;
 }
 /* Passes an event from the stage's reorder buffer to its operator, and on to the downstream operators. */
 void stage_resume(struct pipeline *p, struct stage *stage, struct key key, const struct event *event);
@@ -653,6 +654,9 @@ int64_t window_start_of(const struct stage *stage, int64_t due_ms);
 void window_skip_time(struct pipeline *p, struct stage *stage, int64_t by_ms, int64_t now_ms);
 /* Marks open sessions, and forgets the samples of keys without an open window. Call it when p->gap closes. */
 void window_cross_gap(struct pipeline *p, struct stage *stage);
+
+/* Postpones the results for alarms after an outage of `outage_ms` that ends at `now_ms`. */
+void window_resume_alarm_results(struct pipeline *p, struct stage *stage, int64_t outage_ms, int64_t now_ms);
 
 /* ---- streams.c ---- */
 void stream_publish(struct pipeline *p, struct stage *stage, const struct event *event); /* Runs a `.to`. */

@@ -193,9 +193,10 @@ static const struct retained *version_for_event(const struct pipeline *p, const 
 {
     const struct retained *found = version_at(stage, row, event_time_ms(p));
     if (found == NULL || !stage->op->lookup->is_by_time || p->event_time == NULL) return found;
-    bool is_written_later =
-        p->event_time->released > 0 && version_of(found)->position > p->event_time->released &&
-        (version_of(found)->event_number == p->current.number || version_of(found)->event_number == UNTIMED);
+    const struct row_version *version = version_of(found);
+    bool is_own = version->event_number == p->current.number && version_start_ms(found) == p->vm.now_ms;
+    bool is_written_later = p->event_time->released > 0 && version->position > p->event_time->released &&
+                            (is_own || version->event_number == UNTIMED);
     return is_written_later ? version_at(stage, row, version_start_ms(found) - 1) : found;
 }
 
@@ -311,7 +312,7 @@ static void record_position(const struct pipeline *p, struct retained *version, 
 {
     const struct event_time *time = p->event_time;
     if (time == NULL) return;
-    version_of(version)->event_number = event_number;
+    version_of(version)->event_number = p->input.load_ms != 0 && event_number != UNTIMED ? 0 : event_number;
     version_of(version)->position = time->released > 0 ? time->released : time->arrivals + 1;
 }
 

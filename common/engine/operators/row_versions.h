@@ -20,7 +20,7 @@ struct row_origin {
 struct row_version { /* The raw bytes of a version. The rows of a file have none. */
     struct row_origin origin;
     uint64_t start; /* Milliseconds since CLOCK_MS_MIN, so that a zeroed version always applies. */
-    uint64_t event_number; /* The pipeline.current.number of the event that wrote the version. */
+    uint64_t event_number; /* The pipeline.current.number of the event that wrote the version. 0 for a load. */
     uint64_t position; /* The position of that write among the events that entered reorder buffers. */
 };
 

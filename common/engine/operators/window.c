@@ -21,8 +21,7 @@
  * per group. */
 
 #include "common/base/mem.h"
-#include "common/engine/operators/retained_event.h"
-#include "common/engine/operators/window_layout.h"
+#include "common/engine/operators/window_alarm.h"
 #include "common/engine/value/sort.h"
 #include "common/engine/diagnose/cell_view.h"
 
@@ -46,6 +45,9 @@ static bool has_time_bounds(const struct stage *stage)
 static void window_layout(struct window *w, struct store_layout *layout)
 {
     uint32_t values = w->program->kind == PROGRAM_WINDOW_WHILE;
+    if (w->program->feeds_alarm && w->program->is_trailing) values = w->picks_index = RETAINED_EVENT_VALUES;
+    for (uint32_t i = 0; w->program->feeds_alarm && i < w->program->aggregates_count; i++)
+        values += is_pick(&w->program->aggregates[i]);
     if (w->aggregates == NULL) {
         layout->head.values = values;
         layout->row.values = RETAINED_EVENT_VALUES;
@@ -65,6 +67,8 @@ static void window_layout(struct window *w, struct store_layout *layout)
     if (w->has_head) layout->head.bytes += sizeof(struct window_head);
     if (w->has_panes || w->aggregates == NULL) layout->row.bytes += sizeof(struct row_end);
     if (has_pane_times(w)) layout->row.bytes += sizeof(int64_t);
+    w->feed_offset = layout->head.bytes;
+    if (w->program->feeds_alarm) layout->head.bytes += sizeof(struct alarm_feed);
 }
 static void window_open(struct stage *stage, struct store_layout *layout)
 {
@@ -509,6 +513,7 @@ static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell
     }
     bool is_merged = compute_aggregates(p, stage, cell, rows, end);
     if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, key);
+    if (UNLIKELY(w->program->feeds_alarm)) window_alarm_complete(p, stage, cell);
     emit_result(p, stage, key);
     if (is_merged) aggregates_release_merged(w->aggregates, &stage->store.pool);
 }
@@ -690,6 +695,55 @@ static inline struct cell *admit_event(struct pipeline *p, struct stage *stage)
     return cell;
 }
 
+/* ---- Results for alarms ---- */
+static void emit_for_alarm(struct pipeline *p, struct stage *stage, struct key key, const struct event *newest)
+{
+    struct window *w = stage->context;
+    w->current = newest;
+    p->current.is_for_alarm = true;
+    emit_aggregates(p, stage, store_peek(&stage->store, key), key, stage->now_ms);
+    p->current.is_for_alarm = false;
+}
+/* Handles the window that ends at `end`, which has no result for other readers. Returns the end of the window whose
+ * result the alarm gets instead, or STORE_NEVER. A window that a clock step closes early has not been silent. */
+static int64_t close_empty_window(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
+{
+    if (end > p->scheduler.clock_ms) return STORE_NEVER;
+    int64_t at_ms = window_alarm_listened_ms(p, stage, cell, end);
+    if (at_ms > end) return boundary_after(stage->context, at_ms - 1);
+    emit_for_alarm(p, stage, cell_key(&stage->store, cell), NULL);
+    return STORE_NEVER;
+}
+/* The departure is new, even if the newest event was a retained message. */
+static void emit_departure(struct pipeline *p, struct stage *stage, struct key key, const struct event *newest)
+{
+    const struct metadata *stored = p->vm.metadata;
+    struct metadata metadata = {.headers = stored == NULL ? TEXT("") : stored->headers};
+    p->vm.metadata = &metadata;
+    emit_for_alarm(p, stage, key, newest);
+    p->vm.metadata = stored;
+}
+/* Handles the timer of a trailing window. Returns false if the window is empty afterwards. */
+static bool depart(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
+{
+    struct key key = cell_key(&stage->store, cell);
+    if (!window_alarm_begin_departure(p, stage, cell, due_ms)) return true;
+    slide_to(p, stage, cell, stage->now_ms);
+    if (cell->head[RETAINED_EVENT_TYPE].kind == VALUE_NULL) /* An update has added the alarm. */
+        emit_for_alarm(p, stage, key, NULL);
+    else
+        retained_event_deliver(p, stage, key, cell->head, emit_departure);
+    if (cell->rows_count > 0) window_alarm_schedule(p, stage, cell);
+    return cell->rows_count > 0;
+}
+static void emit_arrival(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
+{
+    int64_t event_ms = p->vm.now_ms;
+    p->vm.now_ms = window_alarm_record_event(p, stage, cell, event);
+    emit_aggregates(p, stage, cell, cell_key(&stage->store, cell), p->vm.now_ms);
+    p->vm.now_ms = event_ms;
+}
+
 /* ---- Timers ---- */
 /* Emits the current contents of the cell as the window that ends at `end`. */
 static void emit_window(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end, bool is_flush)
@@ -731,16 +785,22 @@ static int64_t close_window(struct pipeline *p, struct stage *stage, struct cell
     const struct window *w = stage->context;
     if (w->has_panes && cell->rows_count > 0) slide_to(p, stage, cell, end);
     bool is_kept = emits_empty(p, stage, cell, end), has_events = !is_empty(stage, cell);
-    if (is_kept || has_input(p, stage, cell, end)) emit_window(p, stage, cell, end, false);
+    bool has_result = is_kept || has_input(p, stage, cell, end);
+    if (has_result) emit_window(p, stage, cell, end, false);
+    int64_t alarm_end = !w->program->feeds_alarm ? STORE_NEVER
+                        : has_result             ? end
+                                                 : close_empty_window(p, stage, cell, end);
     if (gap_includes(&p->gap, end) && stage->timing.is_time_window) forget_samples(stage, cell);
     if (UNLIKELY(w->program->hold > 0)) is_kept |= expire_held(p, stage, cell, end);
-    if (w->is_sliding) return is_kept || (has_events && w->aggregates != NULL) ? end : first_end(stage, cell);
-    if (!is_kept && (!w->is_unordered || cell->rows_count == 0)) return STORE_NEVER;
+    is_kept |= w->is_sliding && has_events && w->aggregates != NULL;
+    if (UNLIKELY(w->program->feeds_alarm)) feed_of(stage, cell)->is_idle = !is_kept;
+    if (w->is_sliding) return is_kept ? end : clock_earlier(alarm_end, first_end(stage, cell));
+    if (!is_kept && alarm_end == STORE_NEVER && (!w->is_unordered || cell->rows_count == 0)) return STORE_NEVER;
     if (w->is_unordered)
         drop_window(stage, cell, end);
     else
         clear_all(stage, cell);
-    return is_kept ? end : first_end(stage, cell);
+    return is_kept ? end : clock_earlier(alarm_end, first_end(stage, cell));
 }
 /* Time-weighted aggregates need the key's latest samples for its next window, so their cell stays without a timer. */
 static void discard_window(const struct pipeline *p, struct stage *stage, struct cell *cell)
@@ -779,7 +839,8 @@ static void window_on_timer(struct pipeline *p, struct stage *stage, struct cell
         if (emit_early(p, stage, cell, due_ms, end)) return;
         due_ms = stage->now_ms = p->current.window_end_ms = end;
     }
-    bool is_expired = w->program->is_trailing; /* A trailing window emits nothing when its last event leaves. */
+    if (UNLIKELY(stage->timing.has_departures) && depart(p, stage, cell, due_ms)) return;
+    bool is_expired = w->program->is_trailing; /* The last event of a trailing window has left. */
     int64_t next_end = is_expired     ? STORE_NEVER
                        : has_group(w) ? emit_groups(p, stage, cell, due_ms, false)
                                       : close_window(p, stage, cell, due_ms);
@@ -973,9 +1034,11 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
         head_of(stage, cell)->seen++;
     }
     if (is_while) advance_while_window(p, stage, cell, value);
-    if (program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER)
+    bool is_idle = UNLIKELY(program->feeds_alarm) && feed_of(stage, cell)->is_idle;
+    if (is_idle) feed_of(stage, cell)->is_idle = false;
+    if (program->kind == PROGRAM_WINDOW_TIME && (cell->due_ms == STORE_NEVER || is_idle))
         stage_set_due(p, stage, cell, result_after(w, boundary_after(w, now_ms), now_ms));
-    if (program->kind == PROGRAM_WINDOW_SESSION || program->kind == PROGRAM_WINDOW_TRAILING)
+    if (program->kind == PROGRAM_WINDOW_SESSION || (program->kind == PROGRAM_WINDOW_TRAILING && !program->feeds_alarm))
         stage_set_due(p, stage, cell, now_ms + program->length);
     if (w->aggregates == NULL)
         buffer_event(p, stage, cell, event);
@@ -984,7 +1047,9 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
     if (program->is_trailing) w->current = event;
     if (program->kind == PROGRAM_WINDOW_TRAILING) slide_to(p, stage, cell, now_ms);
     if (program->kind == PROGRAM_WINDOW_COUNT) advance_count_window(p, stage, cell);
-    if (program->kind == PROGRAM_WINDOW_ALL || program->kind == PROGRAM_WINDOW_TRAILING)
+    if (UNLIKELY(stage->timing.has_departures))
+        emit_arrival(p, stage, cell, event);
+    else if (program->kind == PROGRAM_WINDOW_ALL || program->kind == PROGRAM_WINDOW_TRAILING)
         emit_window(p, stage, cell, now_ms, false);
     return false;
 }
@@ -1031,6 +1096,13 @@ static void window_convert_cell(const struct conversion *c, struct cell *cell)
                                      .seen = (int64_t)aggregates_count(w->aggregates, record_of(w, cell))};
     if (has_pane_times(w) && conversion_find(c, AREA_ROW, COLUMN_PANE_TIME) == NULL) head->last_ms = c->now_ms;
     if (w->buffered_per_event == 0) head->buffered = head->expired = 0;
+    if (w->program->kind != PROGRAM_WINDOW_TRAILING || cell->due_ms == STORE_NEVER ||
+        !window_validate(c->p, stage, cell))
+        return;
+    if (w->program->feeds_alarm)
+        window_alarm_schedule(c->p, stage, cell);
+    else if (conversion_find(c, AREA_HEAD, COLUMN_FEED) != NULL)
+        cell_set_due(&stage->store, cell, head->last_ms + w->program->length);
 }
 
 /* ---- Inspection ---- */

@@ -44,6 +44,8 @@ void ordering_on_timer(struct pipeline *p, struct stage *stage, const struct cel
     if (stage->op->kind == OPERATOR_MATCH && stage->op->match->has_step_keys) return;
     /* An early result closes no window, so it makes no event late. */
     if (stage->timing.waits_for_watermark && period_end(stage->timing.period, due_ms - 1) != due_ms) return;
+    if (stage->timing.has_departures && cell->rows_count > 1) return;
+    due_ms -= stage->timing.has_departures; /* The timer of a departure fires one millisecond after it. */
     struct store *store = &stage->ordering->clocks.store;
     struct key key = cell_key(&stage->store, cell);
     struct cell *clock_cell = store_find(store, key);

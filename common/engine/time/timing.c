@@ -21,6 +21,8 @@ static void describe_window(const struct program_window *window, bool is_event_t
         timing->waits_for_watermark = is_event_time;
         if (is_event_time) timing->order = TIMING_ARRIVAL;
     }
+    timing->feeds_alarm = window->feeds_alarm;
+    timing->has_departures = window->feeds_alarm && window->is_trailing;
     if (window->kind != PROGRAM_WINDOW_TIME) return;
     timing->holds_values = window->hold > 0;
     timing->waits_for_watermark = is_event_time && window->early > 0;

@@ -59,7 +59,8 @@ void wall_clock_resume_stage(struct pipeline *p, struct stage *stage, int64_t no
     int64_t by_ms = now_ms - stage->paused_ms;
     if (stage->timing.holds_values) window_skip_time(p, stage, by_ms, now_ms);
     stage->paused_ms = STORE_NEVER;
-    if (stage->timing.holds_values) return;
+    if (stage->timing.feeds_alarm) window_resume_alarm_results(p, stage, by_ms, now_ms);
+    if (stage->timing.holds_values || stage->timing.feeds_alarm) return;
     if (stage->class->resume == NULL) {
         shift_stage(p, stage, by_ms);
         return;
@@ -71,7 +72,7 @@ void wall_clock_resume_stage(struct pipeline *p, struct stage *stage, int64_t no
 
 static bool can_pause(const struct stage *stage)
 {
-    return stage->timing.measures_silence || stage->timing.holds_values;
+    return stage->timing.measures_silence || stage->timing.holds_values || stage->timing.feeds_alarm;
 }
 
 /* An event type without a source of its own can arrive on any connection. */

@@ -382,6 +382,8 @@ void check_alarm_add_lookup(struct checker *c, struct stream_decl *stream);
 void check_alarm(struct checker *c, struct stream_state *state, struct op *op);
 void check_alarm_pitfalls(struct checker *c, const struct stream_decl *stream, const struct op *op);
 /* Warns if a held value hides an absence from the alarm `op`. Call it when the stream's window is complete. */
+/* Sets program_window.feeds_alarm and stream_decl.leads_to_alarm. Call it after all streams are checked. */
+void check_alarm_windows(struct checker *c);
 void check_alarm_absence(struct checker *c, const struct stream_decl *stream, const struct op *op);
 /* Warns if the topic of a checked .to reads a field that some outputs of the stream's alarm lack. */
 void check_alarm_sink(struct checker *c, const struct op *alarm, const struct op *to);

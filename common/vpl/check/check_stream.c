@@ -1065,4 +1065,5 @@ void check_streams(struct checker *c)
     check_tables(c);
     check_times(c);
     check_unnest_sources(c);
+    check_alarm_windows(c);
 }

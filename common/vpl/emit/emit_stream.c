@@ -772,6 +772,7 @@ static void emit_stream(struct emitter *e, const struct stream_decl *decl, struc
         arena_zalloc(&e->program->arena, (2 * decl->ops.count + decl->matches.count + 2) * sizeof *operators);
     *out = (struct program_stream){
         .name = emit_text(e, decl->name.text), .inputs = inputs, .inputs_count = 1, .operators = operators};
+    out->leads_to_alarm = decl->leads_to_alarm;
     if (decl->source == SOURCE_FROM)
         inputs[0] = emit_from(e, decl);
     else if (has_parts)

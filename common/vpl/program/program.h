@@ -311,6 +311,9 @@ struct program_window {
     /* The `while:` expression, whose consecutive equal values form one window, or the id of `latest_by`. */
     struct program_argument value;
     bool is_time_weighted; /* At least one aggregate is time-weighted, so events must arrive in time order. */
+    /* A condition alarm follows this time window. It also receives the first empty result, or one result per departure
+     * from a trailing window. No other reader receives these. */
+    bool feeds_alarm;
     bool has_aggregate; /* If false, the window releases its events one at a time. */
     const struct program_argument *arguments;
     uint32_t arguments_count;
@@ -775,6 +778,7 @@ struct program_stream {
     struct program_span head;
     uint64_t fingerprint; /* A hash of the stream and the declarations that it uses. See fingerprint.h. */
     bool is_terminal; /* True if the stream's events are outputs of the program although it has no sink. */
+    bool leads_to_alarm; /* The stream lies on the path from a window with `feeds_alarm` to its alarm. */
     bool feeds_table; /* True if the stream's events can reach a PROGRAM_TABLE_LOADED. */
 };
 

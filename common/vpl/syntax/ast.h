@@ -495,6 +495,7 @@ struct stream_decl {
         bool has_other_use; /* Its events can reach an output or any other state. */
         uint64_t lineage; /* Hash of this stream and of everything upstream. */
     } role;
+    bool leads_to_alarm; /* See program_stream.leads_to_alarm. */
     uint32_t first_identity; /* Index of the stream's first operator in the state manifest. */
     uint32_t visit; /* Depth-first search state: VISIT_NEW, VISIT_OPEN or VISIT_DONE. */
 };

@@ -114,7 +114,9 @@ def expected_results():
         missed = [at for at, run in commands if not any(at < t <= at + 180 and on == run for t, on in states)]
         alarms[pump, "Unconfirmed"] = bursts([at + 180.001 for at in missed], 600)
         starts = [at for (_, was_on), (at, on) in itertools.pairwise(states) if on and not was_on]
-        alarms[pump, "ShortCycling"] = bursts([b for a, b in zip(starts, starts[7:]) if b - a < 3600], 3600)
+        changes = sorted({*starts, *(at + 3600 for at in starts)})
+        counts = [(at, sum(at - 3600 < start <= at for start in starts)) for at in changes]
+        alarms[pump, "ShortCycling"] = condition([(at, n > 7, n <= 7) for at, n in counts])
         run_s = sum(min(b, DAY_S) - a for (a, on), (b, _) in itertools.pairwise(states) if on and a < DAY_S)
         results[f"reports/{pump}/hours"] = [{"hours": round(run_s / 3600, 2)}]
     repeats = [(at, a == b, a != b) for (_, a), (at, b) in itertools.pairwise(values["c1"])]

@@ -174,7 +174,7 @@ static const char *edit(struct twins *t, uint64_t at_s, const char *streams)
 #define COOL "{\"t\":70}"
 #define AT(ts, t) "{\"ts\":" #ts ",\"t\":" #t "}"
 
-/* ---- Outages and clock steps ---- */
+/* ---- Outages ---- */
 TEST(an_outage_pauses_the_timers_but_not_the_reminders)
 {
     OWNED(twins) t = {0};
@@ -240,6 +240,88 @@ TEST(an_empty_window_does_not_clear_during_an_outage)
     EXPECT("a:cleared@160 ", WAIT, 160);
 }
 
+TEST(the_silence_of_a_window_does_not_count_during_an_outage)
+{
+    static const char *const windows[][2] = {
+        {"10s", "a:raised@1020 "}, {"10s, sliding: 5s", "a:raised@1015 "}, {"last: 10s", "a:raised@1015 "}};
+    for (size_t i = 0; i < 2 * ARRAY_COUNT(windows); i++) {
+        OWNED(twins) t = {0};
+        OWNED(text_builder) rule = {0};
+        text_append_format(&rule, "%s.window(%s).aggregate(n: count()).alarm(when: n == 0)",
+                           i % 2 == 0 ? KEYED : TIMED(", idle: 1s"), windows[i / 2][0]);
+        twins_open(&t, rule.data);
+        EXPECT("", SEND, 101, "d/a", AT(101, 0));
+        EXPECT("", DOWN, 103);
+        EXPECT("", WAIT, 500);
+        EXPECT("", UP, 1005);
+        EXPECT("", WAIT, 1014);
+        EXPECT(windows[i / 2][1], WAIT, 1100);
+        EXPECT("", WAIT, 2000);
+    }
+}
+
+TEST(an_edit_connects_and_disconnects_a_trailing_window)
+{
+#define TRAILING KEYED ".window(last: 10s).aggregate(n: count())"
+    OWNED(twins) t = {0};
+    twins_open(&t, TRAILING ".where(n > 9)");
+    EXPECT("", SEND, 100, "d/a");
+    EXPECT("", SEND, 104, "d/a");
+    EXPECT("", SEND, 108, "d/a");
+    EXPECT_EDIT("", 109, TRAILING ".alarm(when: n == 2)");
+    EXPECT("a:raised@110 ", WAIT, 111);
+    EXPECT_EDIT("a:removed@112 ", 112, TRAILING ".where(n == 2).emit(transition: \"two\")");
+    EXPECT("two@116 ", SEND, 116, "d/a");
+}
+
+/* ---- Rows with a time ---- */
+#define PRICES(filter) \
+    "stream P = R.from(M, topic: \"p/+\", time: ts * 1000)" filter \
+    "\n" SOURCE(", time: ts * 1000") ".lookup(P, id: 1).emit(transition: to_string(P.v ?? 0))"
+#define PRICE(ts, v) "{\"id\":1,\"ts\":" #ts ",\"v\":" #v "}"
+
+TEST(a_refresh_or_an_edit_keeps_the_versions_that_are_no_longer_retained)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, PRICES(""));
+    EXPECT("", LOAD, 100, "p/a", PRICE(50, 1));
+    EXPECT("", SWEEP, 100);
+    EXPECT("", RETAINED, 110, "p/a", PRICE(200, 2));
+    EXPECT("", RETAINED, 110, "p/a", PRICE(300, 3));
+    EXPECT("", RETAINED, 110, "p/b", PRICE(400, 4));
+    EXPECT("1@120 ", SEND, 120, "d/a", AT(120, 0));
+    EXPECT("", LOAD, 130, "p/a", PRICE(300, 3));
+    EXPECT("", SWEEP, 130);
+    EXPECT_EDIT("", 140, PRICES(".where(v > 0)"));
+    EXPECT("", LOAD, 140, "p/a", PRICE(300, 3));
+    EXPECT("", SWEEP, 140);
+    EXPECT("1@150 ", SEND, 150, "d/a", AT(150, 0));
+    EXPECT("2@250 ", SEND, 250, "d/a", AT(250, 0));
+    EXPECT("3@450 ", SEND, 450, "d/a", AT(450, 0));
+    EXPECT("", LOAD, 460, "p/c", "{\"id\":2,\"ts\":0,\"v\":1}");
+    EXPECT("", SWEEP, 460);
+    EXPECT("0@470 ", SEND, 470, "d/a", AT(470, 0));
+    EXPECT("3@440 ", SEND, 470, "d/a", AT(440, 0));
+}
+
+TEST(past_versions_make_room_for_new_ones_even_without_events)
+{
+    for (int has_events = 0; has_events <= 1; has_events++) {
+        OWNED(twins) t = {.options.state_budget_bytes = 4000};
+        char json[64], output[32];
+        twins_open(&t, PRICES(""));
+        for (uint64_t s = 100; s < 190; s++) {
+            (void)snprintf(json, sizeof json, "{\"id\":1,\"ts\":%" PRIu64 ",\"v\":%" PRIu64 "}", s, s);
+            (void)snprintf(output, sizeof output, "%" PRIu64 "@%" PRIu64 " ", s, s);
+            EXPECT("", SEND, s, "p/a", json);
+            if (has_events || s == 189) EXPECT(output, SEND, s, "d/a", json);
+        }
+        EXPECT("0@100 ", SEND, 190, "d/a", AT(100, 0));
+        CHECK((pipeline_measure(t.pipelines[0]) == 0) == has_events);
+    }
+}
+
+/* ---- Clock steps ---- */
 TEST(a_clock_step_keeps_active_alarms_and_remaining_durations)
 {
     OWNED(twins) t = {0};

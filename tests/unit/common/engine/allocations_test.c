@@ -192,6 +192,11 @@ static void check_stateful(const char *stream, unsigned devices, bool has_event_
     ".aggregate(n: count(), a: avg(v), m: max(s), l: last(o), d: stddev(v), wide: sum(v * 1e200), t: top(3, v, s))"
 #define OF_VALUES ".aggregate(m: median(v), u: count_distinct(v), c: collect(s), t: top(200, v), e: ema(v, 3))"
 
+TEST(a_large_table_does_not_allocate_per_event_after_warm_up)
+{
+    check_stateful("A.lookup(B, k).emit(found: B)", 500, false);
+}
+
 TEST(stateful_operators_do_not_allocate_per_event_after_warm_up)
 {
     static const char *const streams[] = {
@@ -218,7 +223,7 @@ TEST(stateful_operators_do_not_allocate_per_event_after_warm_up)
         EACH ".emit(d: v - prev(v, 3), p: prev(s))",
         EACH ".distinct(o)",
         EACH ".limit(5)",
-        "A.lookup(B, k).emit(found: B)",
+        "A.lookup(B, s).emit(found: B)", /* With event time, the state grows until each row has all its versions. */
         "join(A, B).on(k).window(4s)",
         "A as a -> B where k == a.k as b .within(4s)",
         "all A as a -> B as b .partition_by(k).within(4s)",

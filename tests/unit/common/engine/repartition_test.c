@@ -183,6 +183,8 @@ TEST(rescaled_replicas_match_a_single_pipeline)
         "stream T = join(A, B).on(k and A.a == B.b).window(2s).emit(a: A.n, b: B.n)",
         "stream Rows = In.partition_by(k).changed(v).emit(row: k, n)\n"
         "stream T = In.lookup(Rows, row: k).emit(n, row: Rows.n)",
+        "stream T = In.partition_by(k).window(last: 1s).aggregate(n: count()).alarm(when: n > 2)",
+        "stream T = In.partition_by(k).window(500ms).aggregate(n: count()).alarm(when: n > 0)",
         "stream T = timer(1s).emit(at: now())",
     };
     /* With the last source, many events are behind the watermark and some are late. */

@@ -1,0 +1,290 @@
+/* Connects each condition alarm with the last time window before it, so that the alarm follows a count down to zero.
+ * If that is impossible and the alarm reads a count or a sum, the window needs `keep` (E128). */
+#include <inttypes.h>
+
+#include "common/base/clock.h"
+#include "common/vpl/check/check.h"
+
+/* These limits bound the compile time and the stack. A search that reaches one of them finds nothing. */
+#define WORK_MAX 20000u /* Operators and expressions visited for one alarm. */
+#define BUILDERS_MAX 128u
+#define HINT_BYTES_MAX 1000u
+#define OTHER_KEY (UINT64_C(1) << 63)
+
+struct search { /* Walks upstream from one alarm. */
+    struct checker *c;
+    const struct op *alarm;
+    const struct op *builders[BUILDERS_MAX]; /* The operators on the path that build new events, nearest first. */
+    uint32_t work;
+};
+struct path {
+    uint32_t builders_count;
+    bool has_key; /* The alarm's key is known. Until then, it is the key of the operators that come next. */
+    struct expr *key; /* The alarm's key, or NULL for none. */
+    uint32_t key_builder; /* The index of the first builder upstream of that key. */
+    const char *obstacle; /* A stateful operator on the path, or NULL. */
+};
+struct reader { /* An expression whose fields come from the builders in [first, end). */
+    struct search *search;
+    uint32_t first, end;
+    bool is_found;
+};
+
+static bool charge(struct search *search)
+{
+    return search->work < WORK_MAX && ++search->work < WORK_MAX;
+}
+
+/* Returns the nearest item with that name, and advances *reader past its operator. Returns NULL if there is none. */
+static const struct arg *find_item(struct reader *reader, struct text name)
+{
+    while (reader->first < reader->end && charge(reader->search)) {
+        const struct op *op = reader->search->builders[reader->first++];
+        for (uint32_t i = 0; i < op->args.count; i++)
+            if (text_equal(op->args.items[i].name.text, name)) return &op->args.items[i];
+    }
+    return NULL;
+}
+
+/* ---- Counts and sums ---- */
+
+static bool visit_total(void *self, struct expr *expr);
+
+static bool is_total(struct reader reader, struct text field)
+{
+    const struct arg *item = find_item(&reader, field);
+    if (item != NULL) expr_visit(item->value, visit_total, &reader);
+    return reader.is_found;
+}
+
+/* The member of a row or of a joined event can also be an item of the window. */
+static bool visit_total(void *self, struct expr *expr)
+{
+    struct reader *reader = self;
+    if (reader->is_found || !charge(reader->search)) return false;
+    if (expr->kind == EXPR_CALL && expr->is_given && reader->first == reader->end)
+        reader->is_found =
+            expr->index == AGGREGATE_COUNT || expr->index == AGGREGATE_SUM || expr->index == AGGREGATE_COUNT_DISTINCT;
+    if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_FIELD) reader->is_found = is_total(*reader, expr->name);
+    for (uint32_t i = 0; expr->kind == EXPR_ACCESS && !reader->is_found && i < expr->suffixes.count; i++)
+        reader->is_found = is_total(*reader, expr->suffixes.items[i].name.text);
+    return true;
+}
+
+/* ---- Keys ---- */
+
+static uint32_t components_count(const struct expr *key)
+{
+    return key == NULL || key->kind == EXPR_LITERAL ? 0 : key->kind == EXPR_ARRAY ? key->operands.count : 1;
+}
+
+static uint64_t all_components(const struct expr *key)
+{
+    return components_count(key) < 63 ? (UINT64_C(1) << components_count(key)) - 1 : OTHER_KEY - 1;
+}
+
+/* Returns one bit for each component of the window's `key` that `expr` holds, and OTHER_KEY if it holds anything else.
+ */
+static uint64_t components_in(struct reader reader, const struct expr *expr, const struct expr *key)
+{
+    uint64_t found = 0;
+    if (components_count(expr) == 0) return 0;
+    if (expr->kind == EXPR_ARRAY) {
+        for (uint32_t i = 0; i < expr->operands.count; i++)
+            found |= components_in(reader, expr->operands.items[i], key);
+        return found;
+    }
+    if (expr->kind == EXPR_NAME && text_is(expr->name, "_partition")) return all_components(key);
+    if (expr->kind == EXPR_CALL && expr->is_given && aggregate_has(expr->index, AGG_PICKS))
+        return components_in(reader, expr->operands.items[0], key);
+    if (expr->kind == EXPR_NAME && reader.first < reader.end) {
+        const struct arg *item = find_item(&reader, expr->name);
+        return item == NULL ? OTHER_KEY : item->is_key ? all_components(key) : components_in(reader, item->value, key);
+    }
+    if (expr->kind == EXPR_ACCESS && expr->suffixes.count == 1) {
+        const struct expr *base = expr->operands.items[0], *index = expr->suffixes.items[0].from;
+        if (base->kind == EXPR_NAME && base->resolved == RESOLVED_QUALIFIER)
+            return components_in(reader, &(struct expr){.kind = EXPR_NAME, .name = expr->suffixes.items[0].name.text},
+                                 key);
+        if (index != NULL && index->kind == EXPR_LITERAL && index->literal.kind == CONSTANT_INT &&
+            (uint64_t)index->literal.integer < 63 && components_count(key) > 1 &&
+            components_in(reader, base, key) == all_components(key))
+            return UINT64_C(1) << index->literal.integer;
+    }
+    for (uint32_t i = 0; i < components_count(key) && i < 63; i++)
+        if (expr_equal(expr, key->kind == EXPR_ARRAY ? key->operands.items[i] : key)) return UINT64_C(1) << i;
+    return OTHER_KEY;
+}
+
+static struct expr *key_of(const struct op *partition_by)
+{
+    return partition_by->args.count == 0 ? NULL : partition_by->args.items[0].value;
+}
+
+static bool has_same_key(struct search *search, struct path path, const struct stream_decl *stream,
+                         const struct op *window)
+{
+    const struct expr *key = NULL;
+    for (const struct op *op = stream->ops.items; op < window; op++)
+        if (op_is(op, OP_ID_PARTITION_BY)) key = key_of(op);
+    struct reader reader = {search, path.key_builder, path.builders_count, false};
+    return !path.has_key || components_in(reader, path.key, key) == all_components(key);
+}
+
+/* ---- Windows ---- */
+
+static const char *duration_text(struct front *front, int64_t ms)
+{
+    static const struct {
+        int64_t ms;
+        const char *name;
+    } units[] = {{CLOCK_DAY_MS, "d"}, {3600000, "h"}, {60000, "m"}, {1000, "s"}, {1, "ms"}};
+    size_t i = 0;
+    while (ms % units[i].ms != 0) i++;
+    return front_format(front, "%" PRId64 "%s", ms / units[i].ms, units[i].name);
+}
+
+struct rewrite { /* `text` replaces the source from the start of the window up to the offset `to`. */
+    struct front *front;
+    const struct arg *item;
+    const char *text;
+    uint32_t to;
+};
+
+/* Only a trailing window can read a field outside an aggregate function. */
+static bool wrap_in_last(void *self, struct expr *expr)
+{
+    struct rewrite *rewrite = self;
+    const struct expr *root = expr->kind == EXPR_ACCESS ? expr->operands.items[0] : expr;
+    if (root->kind != EXPR_NAME) return !expr->is_given;
+    if (root->resolved != RESOLVED_FIELD || expr->from < rewrite->to || strlen(rewrite->text) > HINT_BYTES_MAX)
+        return false;
+    struct name name = rewrite->item->name;
+    bool is_bare = name.at.line == expr->at.line && name.at.column == expr->at.column;
+    rewrite->text =
+        front_format(rewrite->front, "%s%s%.*s%slast(%s)", rewrite->text,
+                     front_source(rewrite->front, rewrite->to, expr->from), TEXT_ARGS(is_bare ? name.text : TEXT("")),
+                     is_bare ? ": " : "", front_source(rewrite->front, expr->from, expr->to));
+    rewrite->to = expr->to;
+    return false;
+}
+
+static const char *corrected_trailing(struct front *front, const struct op *window, const struct op *aggregate,
+                                      const char *keep)
+{
+    const char *text = front_format(front, ".window(%s, keep: %s)", duration_text(front, window->window.length), keep);
+    struct rewrite rewrite = {front, aggregate->args.items, text, window->to};
+    for (; rewrite.item < aggregate->args.items + aggregate->args.count; rewrite.item++)
+        expr_visit(rewrite.item->value, wrap_in_last, &rewrite);
+    return front_corrected(front, window->from, rewrite.to, rewrite.text);
+}
+
+static const char *corrected_window(struct front *front, const struct op *window, const struct op *aggregate)
+{
+    const char *keep = duration_text(front, 2 * window->window.length);
+    if (aggregate->group != NULL)
+        return front_corrected(front, window->from, aggregate[-1].to,
+                               front_format(front, "%s%s", front_source(front, aggregate[-1].from, aggregate[-1].to),
+                                            front_source(front, window->from, window->to)));
+    if (window->window.is_trailing) return corrected_trailing(front, window, aggregate, keep);
+    const struct expr *value = NULL;
+    for (uint32_t i = 0; i < window->args.count; i++) {
+        value = window->args.items[i].value;
+        if (text_is(window->args.items[i].name.text, "keep"))
+            return front_corrected(front, value->from, value->to, keep);
+    }
+    return front_corrected(front, value->to, value->to, front_format(front, ", keep: %s", keep));
+}
+
+/* Returns true if the window now sends the alarm results of its own. The last builder is the window's `aggregate`. */
+static bool connect_window(struct search *search, struct path path, const struct stream_decl *stream, struct op *window)
+{
+    struct front *front = search->c->front;
+    const struct op *aggregate = search->builders[path.builders_count - 1];
+    if (window->window.keep >= 2 * window->window.length) return false;
+    if (aggregate->group != NULL) path.obstacle = "a `partition_by` after the window";
+    if (path.obstacle == NULL && !has_same_key(search, path, stream, window)) path.obstacle = "another key";
+    if (path.obstacle == NULL) return window->window.feeds_alarm = true;
+    struct reader reader = {search, 0, path.builders_count, false};
+    expr_visit(search->alarm->alarm.when, visit_total, &reader);
+    expr_visit(search->alarm->alarm.clear, visit_total, &reader);
+    if (reader.is_found && window->window.hold < 2 * window->window.length)
+        report(front, E128, window->name.at, corrected_window(front, window, aggregate),
+               "the alarm on %s cannot follow this count or sum down to 0, because %s lies between them",
+               front_line(front, search->alarm->name.at, window->name.at), path.obstacle);
+    return false;
+}
+
+/* ---- Walking upstream ---- */
+
+static bool visit_prev(void *self, struct expr *expr)
+{
+    *(bool *)self |= expr->kind == EXPR_CALL && expr->is_given;
+    return !*(bool *)self;
+}
+
+/* Returns a description of the operator if it is stateful, and otherwise `obstacle`. A lookup only reads state. */
+static const char *obstacle_at(struct front *front, const struct op *op, const char *obstacle)
+{
+    bool has_prev = false;
+    for (uint32_t i = 0; check_allows_prev(op) && i < op->args.count; i++)
+        expr_visit(op->args.items[i].value, visit_prev, &has_prev);
+    if (obstacle != NULL) return obstacle;
+    if (has_prev) return "`prev` or `latest`";
+    static const enum op_id stateful[] = {OP_ID_WINDOW, OP_ID_AGGREGATE, OP_ID_DISTINCT, OP_ID_LIMIT,   OP_ID_FIRST,
+                                          OP_ID_DELAY,  OP_ID_CHANGED,   OP_ID_DEBOUNCE, OP_ID_THROTTLE};
+    for (size_t i = 0; i < ARRAY_COUNT(stateful); i++)
+        if (op_is(op, stateful[i])) return front_format(front, "`%s`", op->info->name);
+    return NULL;
+}
+
+static bool walk_upstream(struct search *search, struct path path, struct stream_decl *stream, uint32_t at);
+
+static bool walk_step(struct search *search, struct path path, const struct step *step)
+{
+    if (step->stream == PROGRAM_NONE || !charge(search)) return false;
+    struct stream_decl *source = search->c->ast->streams.items[step->stream];
+    path.has_key = true;
+    return walk_upstream(search, path, source, source->ops.count);
+}
+
+/* Starts at the input of operator `at`. Returns true, and marks the stream, if a window was connected. */
+static bool walk_upstream(struct search *search, struct path path, struct stream_decl *stream, uint32_t at)
+{
+    bool is_connected = false;
+    while (at > 0) {
+        struct op *op = &stream->ops.items[--at], *window = op;
+        if (op->configures_source) continue;
+        if (op_is(op, OP_ID_PROCESS) || op_is(op, OP_ID_ALARM) || !charge(search)) return false;
+        if (op_is(op, OP_ID_PARTITION_BY) && !path.has_key)
+            path = (struct path){path.builders_count, true, key_of(op), path.builders_count, path.obstacle};
+        if (op_is(op, OP_ID_LOOKUP))
+            (void)walk_step(search, (struct path){path.builders_count, .obstacle = "a table"}, &op->step);
+        if (op_is(op, OP_ID_SELECT) || op_is(op, OP_ID_EMIT) || op_is(op, OP_ID_AGGREGATE)) {
+            if (path.builders_count == BUILDERS_MAX) return false;
+            search->builders[path.builders_count++] = op;
+        }
+        while (op_is(op, OP_ID_AGGREGATE) && window > stream->ops.items && !op_is(window, OP_ID_WINDOW)) window--;
+        if (op_is(window, OP_ID_WINDOW) && program_window_has_bounds(&window->window)) {
+            is_connected = window != op && connect_window(search, path, stream, window);
+            stream->leads_to_alarm |= is_connected;
+            return is_connected;
+        }
+        path.obstacle = obstacle_at(search->c->front, op, path.obstacle);
+    }
+    if (stream->source == SOURCE_JOIN || stream->matches.count > 0) path.obstacle = "a join or sequence";
+    for (uint32_t i = 0; i < stream->steps.count; i++)
+        is_connected |= !stream->steps.items[i]->is_table && walk_step(search, path, stream->steps.items[i]);
+    stream->leads_to_alarm |= is_connected;
+    return is_connected;
+}
+
+void check_alarm_windows(struct checker *c)
+{
+    for (uint32_t s = 0; s < c->ast->streams.count && c->front->errors == 0; s++) {
+        struct stream_decl *stream = c->ast->streams.items[s];
+        for (uint32_t i = 0; i < stream->ops.count; i++)
+            if (stream->ops.items[i].alarm.when != NULL)
+                (void)walk_upstream(&(struct search){c, .alarm = &stream->ops.items[i]}, (struct path){0}, stream, i);
+    }
+}
