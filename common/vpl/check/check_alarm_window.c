@@ -175,7 +175,7 @@ static const char *corrected_trailing(struct front *front, const struct op *wind
     const char *text = front_format(front, ".window(%s, keep: %s)", duration_text(front, window->window.length), keep);
     struct rewrite rewrite = {front, aggregate->args.items, text, window->to};
     for (; rewrite.item < aggregate->args.items + aggregate->args.count; rewrite.item++)
-        expr_visit(rewrite.item->value, wrap_in_last, &rewrite);
+        if (!rewrite.item->is_key) expr_visit(rewrite.item->value, wrap_in_last, &rewrite);
     return front_corrected(front, window->from, rewrite.to, rewrite.text);
 }
 
