@@ -3,8 +3,9 @@
 
     tests/lang/quoted_numbers.py path/to/perun [--count N] [--seed S]
 
-The inputs avoid the documented limits. Each number has one spelling, because two strings are compared as text. Floats
-are quoted either all or not at all if they can be keys, because only integers are the same key with and without quotes.
+The tests avoid the documented limits. Two strings are compared as text, so each number has one spelling, and fields
+that may hold other strings are neither tested for equality with each other nor sorted. Floats are quoted either all or
+not at all if they can be keys, because only integers are the same key with and without quotes.
 """
 import argparse
 import json
@@ -30,6 +31,13 @@ fn total(n):
 
 
 class Generator(random_programs.Generator):
+    def __init__(self, seed, only):
+        super().__init__(seed, only)
+        self.has_words = only == ["expression"] and self.pick(False, True)
+
+    def without_words(self, *choices):
+        return () if self.has_words else choices
+
     def number(self, depth=2):
         if depth == 0:
             return self.pick("v", "v", "w", "k", "limit", "2", "0.5")
@@ -40,15 +48,25 @@ class Generator(random_programs.Generator):
             "%s([%s, %s])" % (self.pick("min", "max", "sum", "avg"), a, b),
             "%s(%s)" % (self.pick("abs", "round", "to_int", "-"), a),
             "(if %s then %s else %s)" % (self.truth(depth - 1), a, b),
-            self.pick("[7, 8, 9][k]", '{"1": 7, "2": 8}[v]', "sort([v, w, k])[0]", "len(unique([v, k]))", "total(k)"),
+            self.pick(
+                "[7, 8, 9][k]",
+                '{"1": 7, "2": 8}[v]',
+                "len(unique([v, k]))",
+                "total(k)",
+                *self.without_words("sort([v, w, k])[0]"),
+            ),
         )
 
     def truth(self, depth=2):
         a, b = self.number(depth), self.number(self.random.randrange(depth + 1))
         simple = self.pick(
-            "%s %s %s" % (a, self.pick("<", "<=", ">", ">=", "==", "!="), b),
-            "v %s %s" % (self.pick("==", "!=", "<"), self.pick('"a"', '"1"', '"4.5"', "k", "1", "4.5")),
-            "v %s [%s]" % (self.pick("in", "not in"), self.pick("k, w", '"a", 1', '"1", 2, 3, 4, "5", 6, 7, "b", 4.5')),
+            "%s %s %s" % (a, self.pick("<", "<=", ">", ">=", *self.without_words("==", "!=")), b),
+            "v %s %s" % (self.pick("==", "!=", "<"), self.pick('"a"', '"1"', '"4.5"', "1", "4.5")),
+            "v %s [%s]"
+            % (
+                self.pick("in", "not in"),
+                self.pick(*self.without_words("k, w"), '"a", 1', '"1", 2, 3, 4, "5", 6, 7, "b", 4.5'),
+            ),
             self.pick("k", "k == true", "[v, k] == [1, 1]", "v is null"),
         )
         if depth == 0:
@@ -63,7 +81,9 @@ class Generator(random_programs.Generator):
     def make_expression(self, source):
         n, c = self.number(), self.truth()
         if self.random.random() < 0.1:
-            return "A as a -> B where v %s a.v as b .within(30s).emit(a: a.w, b: b.w)" % self.pick(">", "!=", "<=")
+            return "A as a -> B where v %s a.v as b .within(30s).emit(a: a.w, b: b.w)" % self.pick(
+                ">", "<=", *self.without_words("!=")
+            )
         return source + self.pick(
             ".where(%s).emit(r: %s, c: %s)" % (c, n, self.truth()),
             ".changed(%s).emit(w)" % self.pick("v", n, c, "v, by: 2"),
@@ -75,7 +95,8 @@ class Generator(random_programs.Generator):
         )
 
     def value(self):
-        return self.pick(*map(str, (0, 1, 1, 2, 4.5, 5, 10, -3, 0.25)), "null", '"a"', '"007"', "true")
+        words = ('"a"', '"007"') if self.has_words else ()
+        return self.pick(*map(str, (0, 1, 1, 2, 4.5, 5, 10, -3, 0.25)), "null", "true", *words)
 
 
 def unquote(value):
