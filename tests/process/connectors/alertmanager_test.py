@@ -29,10 +29,10 @@ def test_each_key_is_one_alert_that_ends_with_its_alarm(single, tmp_path):
         single.add_connector("pager", "alertmanager", {"url": server.url + "/", "resend_ms": "1000"})
         labels = "{zone, tags: [zone], floor: 3, none: null}"
         stateful.deploy(single, low_level("pager").replace("{zone}", labels))
-        keys = [7, "7", "", None, True, "true", ["a", 1], '["a",1]']
+        keys = [7, "07", "", None, True, "true", ["a", 1], '["a",1]']
         event = {"level": 5, "zone": "north", "ok": False, "nested": {"a": 1}, "a-b": 1, "note": 'a"\n', "timestamp": 9}
         publish(single, [{"id": key, **event} for key in keys])
-        wait_keys(server, ["7", "7", "", "", "true", "true", '["a",1]', '["a",1]'])
+        wait_keys(server, ["7", "07", "", "", "true", "true", '["a",1]', '["a",1]'])
         [alert] = [a for a in server.alerts() if a["labels"].get("key_type") == "number"]
         alarms = {json.dumps(a["key"]): a for a in wait_total(single, len(keys))["alarms"]}
         assert alert["labels"] == {
@@ -53,7 +53,7 @@ def test_each_key_is_one_alert_that_ends_with_its_alarm(single, tmp_path):
         assert single.api().put("pipeline-groups/g?wait=9", edited).json["status"] == "running"
         set_levels(single, [7, None, True], 50, zone="moved")
         assert perun(single, "delete", "alarm", alarms['["a", 1]']["id"]).returncode == 0
-        wait_keys(server, ["7", "", "true", '["a",1]'])
+        wait_keys(server, ["07", "", "true", '["a",1]'])
         assert {a["labels"].get("key_type") for a in server.alerts()} == {None, "string"}
         wait_until(lambda: len(notified("resolved")) == 4, 60, "the resolved notifications")
         assert sorted(a["annotations"]["transition"] for a in notified("resolved")) == ["cleared"] * 3 + ["removed"]

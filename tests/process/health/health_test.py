@@ -426,7 +426,7 @@ def keys_in_two_spellings(rule):
     source = FROM + ".partition_by(k).aggregate(n: count())" + TO
     rule.deploy(source, replicas=2, partition_key="k")
     rule.publish([{"k": spell(k)} for k in range(20) for spell in (int, str)])
-    rule.deploy(source)
+    rule.deploy(source, query="&allow_duplicates=true")
     rule.expect("keys_collided", "S (line 2)")
     rule.acknowledge("keys_collided")
 

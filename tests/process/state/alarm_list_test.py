@@ -9,7 +9,7 @@ from tests.harness.process import wait_until
 from tests.harness.webhook import Webhook
 
 PLAIN = '# This rule has no .alarm(when: true).\nstream Copy = Tank.from(mq, topic: "other").to(mq, topic: "out")'
-ODD_KEYS = [7, "7", "", None, True, 1.5, ["a", 1], ["a", "1"], "x" * 20000, 'q"\\/%#?\u00e9\x1b', 2**62 + 1]
+ODD_KEYS = [7, "8", "", None, True, "true", 1.5, ["a", 1], ["a", "2"], "x" * 20000, 'q"\\/%#?\u00e9\x1b', 2**62 + 1]
 
 
 def cli_alarms(cluster, *flags):

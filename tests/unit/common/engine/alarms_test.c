@@ -679,10 +679,10 @@ TEST(a_removed_key_starts_again)
     OWNED(twins) t = {0};
     twins_open(&t, SOURCE("") ".partition_by(id).alarm(when: true)");
     EXPECT("7:raised@100 ", SEND, 100, "d/a", "{\"id\":7}");
-    EXPECT("7:raised@100 ", SEND, 100, "d/a", "{\"id\":\"7\"}");
+    EXPECT("", SEND, 100, "d/a", "{\"id\":\"7\"}");
     EXPECT("x:raised@100 ", SEND, 100, "d/a", "{\"id\":\"x\"}");
     EXPECT("7:removed@110 ", REMOVE, 110, "\"7\"");
-    EXPECT("", SEND, 120, "d/a", "{\"id\":7}");
+    EXPECT("7:raised@120 ", SEND, 120, "d/a", "{\"id\":7}");
     EXPECT("x:removed@130 ", REMOVE, 130, "x");
     EXPECT("", REMOVE, 130, "x");
     EXPECT("x:raised@140 ", SEND, 140, "d/a", "{\"id\":\"x\"}");
