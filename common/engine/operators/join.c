@@ -75,8 +75,7 @@ static bool read_join_key(struct pipeline *p, struct stage *stage, const struct 
         key_append(&p->vm.work, &stage->key, v);
         can_match &= !value_is_null(v);
         for (uint32_t k = 1; k < key->fields_count; k++)
-            can_match &=
-                value_equal(&p->vm.work, key_unquoted(v), key_unquoted(read_argument(p, event, &key->fields[k])));
+            can_match &= value_equal_unquoted(&p->vm.work, v, read_argument(p, event, &key->fields[k]));
     }
     if (!can_match) key_append(&p->vm.work, &stage->key, value_null());
     return can_match;
