@@ -17,7 +17,7 @@ from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster, con
 PREVIOUS = ROOT / "tests/upgrade/0.3.0"
 CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
 # The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
-UNRELEASED = set()
+UNRELEASED = {"reorder"}
 # How a program spells the constructs that have no name of their own.
 SPELLINGS = {
     "match": r" -> ",
@@ -46,6 +46,8 @@ def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
     found = simulate(program, events, start, "--state", program.with_suffix(".checkpoint.json"))
     expected = by_stream(program.with_suffix(".out").read_text().splitlines())
     update_increase(expected, program.stem == "event_time")
+    # A lookup in rows with a time now waits for the watermark, so the same results come in time order.
+    expected["Derived"].sort(key=lambda output: output["timestamp"])
     assert by_stream(found) == expected
 
 
