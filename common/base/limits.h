@@ -236,8 +236,8 @@
 /* A key of a condition alarm rejoins the watermark after this silence plus its longest delay. Slow clocks cause false
  * alarms without this margin. */
 #define LIMIT_ALARM_REJOIN_MS 900000
-/* If the clock of a key jumps, an alarm that reads now() is tested for at most this many of the skipped minutes. */
-#define LIMIT_ALARM_MINUTES_MAX (31 * 24 * 60)
+/* If the clock of a key jumps, an alarm that reads now() is tested for the minutes of at most the last 31 days. */
+#define LIMIT_ALARM_CATCH_UP_MS INT64_C(2678400000)
 #define LIMIT_EXPECT_COLUMNS_MAX 8u /* Parts of the key of an alarm with `expect`. */
 #define LIMIT_ALARM_LABEL_BYTES_MAX 1024u /* Longer label values are truncated, because they are never evicted. */
 #define LIMIT_TIMER_EVENTS_MAX 1000 /* If more periods of timer(d) are due at once, only the last one fires. */

@@ -44,6 +44,17 @@ __attribute__((noinline)) static void reject_at_limit(struct pipeline *p, struct
     p->outcome.rejection.cause = NULL;
 }
 
+/* Starts the tests of the alarms whose row the input has changed. The next advance of the clock runs any that remain.
+ */
+__attribute__((noinline)) static void run_due_tests(struct pipeline *p, const struct pipeline_result *result)
+{
+    p->alarms.has_due_tests = false;
+    if (p->event_time == NULL)
+        (void)clock_advance(p, p->scheduler.clock_ms);
+    else if (!result->has_more)
+        event_time_advance(p);
+}
+
 static inline void end_input(struct pipeline *p, struct pipeline_result *result)
 {
     result->outputs = p->outcome.outputs;
@@ -53,6 +64,7 @@ static inline void end_input(struct pipeline *p, struct pipeline_result *result)
         event_time_settle(p, result);
     if (UNLIKELY(p->outcome.rejection.cause != NULL)) reject_at_limit(p, result);
     eviction_check(p);
+    if (UNLIKELY(p->alarms.has_due_tests)) run_due_tests(p, result);
     p->counters.events_in++;
     p->counters.events_by_outcome[result->outcome]++;
     if (result->outcome == PIPELINE_PASSED && result->outputs == 0) p->counters.events_buffered++;

@@ -69,25 +69,24 @@ static int64_t reminder_ms(const struct pipeline *p, const struct stage *stage, 
     int64_t repeat_ms = stage->op->alarm->repeat_ms;
     return state->is_active && repeat_ms > 0 && !p->scheduler.has_ended ? state->announced_ms + repeat_ms : STORE_NEVER;
 }
-/* The time of the next test without an event. Whole minutes count after `from_ms`. Tests wait during a pause, because
- * the held parts may be outdated. After the last input, only a running delay needs the minutes. */
-static int64_t retest_ms(const struct pipeline *p, const struct stage *stage, struct cell *cell, int64_t from_ms)
+/* The time of the next test without an event. Tests wait during a pause, because the held parts may be outdated. After
+ * the last input, only a running delay needs the whole minutes. */
+static int64_t retest_ms(const struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     if (LIKELY(!stage->op->alarm->stores_all_keys) || stage_is_paused(stage)) return STORE_NEVER;
     const struct alarm_tests *tests = alarm_tests_of(stage, cell);
     if (!stage->op->alarm->reads_clock || (p->scheduler.has_ended && plain_deadline_ms(stage, cell) == STORE_NEVER))
         return tests->retest_ms;
-    int64_t since_ms = clock_later(tests->tested_ms, from_ms);
-    return clock_earlier(tests->retest_ms, since_ms - (since_ms - CLOCK_MS_MIN) % CLOCK_MINUTE_MS + CLOCK_MINUTE_MS);
+    int64_t minute_ms = tests->tested_ms - (tests->tested_ms - CLOCK_MS_MIN) % CLOCK_MINUTE_MS;
+    return clock_earlier(tests->retest_ms, minute_ms + CLOCK_MINUTE_MS);
 }
 /* An outage can postpone the deadline after this call, so on_timer() computes it again. */
 static void schedule(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     const struct alarm_state *state = alarm_state_of(stage, cell);
     struct lag lag = lag_of(p, stage, cell);
-    int64_t next_ms =
-        clock_earlier(deadline_ms(p, stage, cell, lag),
-                      clock_earlier(reminder_ms(p, stage, state), retest_ms(p, stage, cell, CLOCK_MS_MIN)));
+    int64_t next_ms = clock_earlier(deadline_ms(p, stage, cell, lag),
+                                    clock_earlier(reminder_ms(p, stage, state), retest_ms(p, stage, cell)));
     stage_set_due(p, stage, cell,
                   clock_later(state->is_deferred ? 0 : to_watermark(lag, next_ms), p->scheduler.clock_ms));
 }
@@ -184,8 +183,10 @@ static int64_t deadline_in(const struct pipeline *p, const struct stage *stage, 
 /* Runs the key's next timer, which may remove the cell. Returns false if no timer is due. */
 static bool run_timer(struct pipeline *p, struct stage *stage, struct cell *cell, struct advance advance)
 {
-    int64_t deadline = deadline_in(p, stage, cell, advance);
-    int64_t retest = retest_ms(p, stage, cell, advance.target_ms - LIMIT_ALARM_MINUTES_MAX * CLOCK_MINUTE_MS);
+    struct alarm_tests *tests = alarm_tests_of(stage, cell);
+    if (stage->op->alarm->reads_clock)
+        tests->tested_ms = clock_later(tests->tested_ms, advance.target_ms - LIMIT_ALARM_CATCH_UP_MS);
+    int64_t deadline = deadline_in(p, stage, cell, advance), retest = retest_ms(p, stage, cell);
     int64_t reminder = reminder_ms(p, stage, alarm_state_of(stage, cell));
     int64_t now_ms = clock_later(advance.from_ms, clock_earlier(deadline, clock_earlier(retest, reminder)));
     if (now_ms > advance.until_ms) return false;
@@ -395,7 +396,8 @@ static bool on_event(struct pipeline *p, struct stage *stage, const struct event
 }
 
 /* ---- Changed rows ---- */
-/* The tests run as timers, so that a row with many keys does not block the thread. */
+/* Returns true if the clock of a key has passed the change. The tests run as timers, so that a row with many keys does
+ * not block the thread. */
 static bool request_tests(struct pipeline *p, struct stage *stage, struct topic_index *index, struct text reference,
                           int64_t change_ms, bool is_load)
 {
@@ -407,9 +409,10 @@ static bool request_tests(struct pipeline *p, struct stage *stage, struct topic_
         schedule(p, stage, cell);
         work_record(&p->vm.work, STEPS_PER_REQUEST);
         has_passed |= change_ms < now_ms;
-        if (p->event_time != NULL && p->event_time->target_ms != WATERMARK_NONE &&
-            cell->due_ms <= p->scheduler.clock_ms)
-            p->event_time->is_behind = true;
+        if (is_load || p->scheduler.timers_firing > 0 || cell->due_ms > p->scheduler.clock_ms) continue;
+        p->alarms.has_due_tests = true;
+        /* This keeps event_time_settle() from running all tests without a pause. */
+        if (p->event_time != NULL && p->event_time->target_ms != WATERMARK_NONE) p->event_time->is_behind = true;
     }
     return has_passed;
 }
@@ -534,9 +537,7 @@ static void convert_cell(const struct conversion *c, struct cell *cell)
 {
     const struct program_alarm *alarm = c->stage->op->alarm;
     const struct alarm_state *state = alarm_state_of(c->stage, cell);
-    if (alarm->stores_all_keys) alarm_tests_of(c->stage, cell)->retest_ms = ALARM_LATER;
-    if (alarm->stores_all_keys && alarm_tests_of(c->stage, cell)->tested_ms == 0)
-        alarm_tests_of(c->stage, cell)->tested_ms = c->now_ms;
+    if (alarm->stores_all_keys) *alarm_tests_of(c->stage, cell) = (struct alarm_tests){c->now_ms, ALARM_LATER};
     if (alarm->form == PROGRAM_ALARM_CONDITION && !needs_cell(c->stage, state))
         store_remove(&c->stage->store, cell);
     else if (are_times_valid(c->stage, cell))

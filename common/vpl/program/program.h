@@ -555,10 +555,10 @@ struct program_key_field { /* A field that an output without a stored event take
 };
 /* The values that replace a held value. Null never does. */
 enum program_held_type {
-    PROGRAM_HELD_ANY,
-    PROGRAM_HELD_NUMBER, /* Any value, but only a number replaces a number. */
-    PROGRAM_HELD_TRUTH,
-    PROGRAM_HELD_DURATION,
+    PROGRAM_HELD_ANY = 0,
+    PROGRAM_HELD_NUMBER = 1, /* Any value, but only a number replaces a number. */
+    PROGRAM_HELD_TRUTH = 2,
+    PROGRAM_HELD_DURATION = 3,
 };
 struct program_held { /* A part of an alarm's expressions whose last usable value is stored per key. See OP_HELD. */
     struct program_argument value;

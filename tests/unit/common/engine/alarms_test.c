@@ -444,8 +444,8 @@ TEST(a_retained_message_that_cannot_clear_is_not_held)
     OWNED(twins) t = {0};
     twins_open(&t, ROWS LIMITED("when: t > T.max"));
     EXPECT("", RETAINED, 100, "d/a", HOT);
-    EXPECT("", SEND, 110, "row/a", "{\"id\":\"a\",\"max\":80}");
-    EXPECT("a:raised@110 ", RETAINED, 120, "d/a", COOL);
+    EXPECT("a:raised@110 ", SEND, 110, "row/a", "{\"id\":\"a\",\"max\":80}");
+    EXPECT("", RETAINED, 120, "d/a", COOL);
     EXPECT("", SEND, 130, "row/a", "{\"id\":\"a\",\"max\":81}");
     EXPECT("", WAIT, 140);
 }
@@ -462,6 +462,20 @@ TEST(tests_of_the_clock_wait_for_the_end_of_an_outage_and_follow_a_clock_step)
     EXPECT("a:cleared@1080 ", WAIT, 1100);
 }
 
+TEST(a_long_jump_of_the_clock_tests_only_its_last_month)
+{
+    for (int is_own_event = 0; is_own_event < 2; is_own_event++) {
+        OWNED(twins) t = {0};
+        /* Only the second of the two days is within a month of the last event. */
+        twins_open(&t, TIMED("") ".alarm(when: t > 80 and floor(to_int(now()) / 86400000.0) in [10, 3010])");
+        EXPECT("", SEND, 300000000, "d/b", AT(100, 70));
+        if (is_own_event) EXPECT("", SEND, 300000000, "d/b", AT(261000000, 70));
+        EXPECT("", SEND, 300000000, "d/a", AT(100, 90));
+        EXPECT("a:raised@260064000 a:cleared@260150400 ", SEND, 300000000, is_own_event ? "d/a" : "d/b",
+               AT(261000000, 90));
+    }
+}
+
 TEST(the_keys_of_a_shared_row_are_tested_in_slices)
 {
     static const char *const programs[] = {ROWS KEYED ".lookup(T, id: 1).alarm(when: t > T.max)",
@@ -476,7 +490,7 @@ TEST(the_keys_of_a_shared_row_are_tested_in_slices)
             apply(t.pipelines[0], (struct action){SEND, 100, topic, AT(100, 90), 0});
         }
         apply(t.pipelines[0], (struct action){SEND, 110, "row/1", "{\"id\":1,\"max\":80}", 0});
-        CHECK(t.outputs[0].length == 0 && pipeline_due_ms(t.pipelines[0]) <= 110000);
+        CHECK(pipeline_counters(t.pipelines[0])->outputs_terminal < 100 && pipeline_due_ms(t.pipelines[0]) <= 110000);
         while (!pipeline_catch_up(t.pipelines[0], 110000)) slices++;
         CHECK(slices >= 10 && pipeline_counters(t.pipelines[0])->outputs_terminal == 1000);
     }
