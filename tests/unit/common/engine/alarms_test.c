@@ -421,7 +421,11 @@ TEST(an_edited_file_is_tested_against_the_held_readings)
     EXPECT("", WAIT, 410);
     EXPECT("a:cleared@420 ", SEND, 420, "d/a", HOT);
     EXPECT_EDIT("", 430, KEYED ".alarm(when: t > 80)");
-    EXPECT("b:removed@440 ", REMOVE_ALL, 440);
+    EXPECT("", WAIT, 440);
+    /* An alarm without held parts has the layout of release 0.3.0. */
+    EXPECT_EDIT("", 450, LIMITED("when: t > T.max"));
+    EXPECT("", WAIT, 460);
+    EXPECT("b:cleared@470 ", SEND, 470, "d/b", HOT);
 }
 
 TEST(a_load_is_tested_when_it_has_ended)
