@@ -220,6 +220,7 @@ TEST(stateful_operators_do_not_allocate_per_event_after_warm_up)
         EACH ".throttle(1s)",
         EACH ".alarm(when: v > prev(v), clear_for: 3ms, repeat: 5ms, labels: [s])",
         EACH ".alarm(absent: 3ms)",
+        EACH ".lookup(B, k).alarm(when: v > B.v + hour(now()), for: v % 3 * 1ms)",
         EACH ".emit(d: v - prev(v, 3), p: prev(s))",
         EACH ".distinct(o)",
         EACH ".limit(5)",
