@@ -4,7 +4,7 @@ import math
 # The level of each kind of input. An alarm raises at HIGH or above, and clears at LOW or below.
 LEVELS = [0, 1, "2", "n/a", None, 5, 6, False, 9, 9, 10, "11"]
 LOW, HIGH = 2, 9
-EXACT = "High", "Lasting", "Over"
+EXACT = "High", "Lasting", "Over", "StaysOver"
 DELAYED, ABSENCE = "Slow", "Silent"  # Their transitions depend on the wall clock or on the length of outages.
 ALARMS = *EXACT, DELAYED, ABSENCE
 
@@ -47,6 +47,13 @@ class Alarm:
             self.oracle.postponable.discard((self.stream, self.key))
         self.schedule()
 
+    def test_level(self, n, level, delays):
+        """Tests the condition with hysteresis."""
+        number = number_of(level)
+        if number is not None:
+            self.cause = [n, level]
+        self.test(n, at_least(number, HIGH), at_least(LOW, number), delays, is_reading=True)
+
     def schedule(self):
         if self.deadline() < math.inf:
             self.oracle.timers[self.deadline()].append((self.run_to, self.deadline()))
@@ -62,6 +69,24 @@ class Alarm:
         if self.start is not None:
             self.start = now
             self.schedule()
+
+
+class RowAlarm(Alarm):
+    """The condition `level >= Limit.high and load > 0`, which holds `level` and `load > 0`."""
+
+    level = has_load = None
+    reading = ()  # The fields of the last input that set a held part.
+
+    def hold(self, n, level, load):
+        if number_of(level) is not None:
+            self.level, self.reading = number_of(level), (n, level)
+        if load is not None:
+            self.has_load, self.reading = load > 0, (n, level)
+
+    def test_row(self, now, row, delays, is_reading):
+        when = both(at_least(self.level, row.high), self.has_load)
+        self.cause = [*self.reading, row.n]
+        self.test(now, when, None if when is None else not when, delays, is_reading)
 
 
 class Transitions:

@@ -7,7 +7,7 @@ import json
 import math
 import re
 
-from tests.operations.alarms import ABSENCE, DELAYED, HIGH, LEVELS, LOW, Alarm, at_least, both, number_of
+from tests.operations.alarms import ABSENCE, DELAYED, HIGH, LEVELS, LOW, Alarm, RowAlarm
 from tests.operations.connectors import SINKS, SOURCES, input_filter, input_topic
 
 LATENESS_MS, RETAINED, RELAYED = 20, -1, 3
@@ -81,12 +81,13 @@ EVENT_ALARMS = {
     "High": alarm(HYSTERESIS),
     "Lasting": alarm(f"{HYSTERESIS}, for: {picked(DELAYS)} * 1ms, clear_for: 50ms"),
     ABSENCE: alarm("absent: 120ms«, repeat: 365d»"),
-    "Over": alarm(f"{ON_ROW}, for: 46ms, clear_for: Limit.delay * 1ms", "In.where(n % 2 == 0)", ROW_FIELDS),
+    "Over": ALARMS["Over"],
+    "StaysOver": alarm(f"{ON_ROW}, for: 46ms, clear_for: Limit.delay * 1ms", "In.where(n % 2 == 0)", ROW_FIELDS),
 }
 LIMIT = f"In.where(n % 4 == 0).select(k, n, high: {picked(LIMITS)}, delay: {picked(DELAYS)})"
-# A row could cancel a timer that an outage has postponed, so no timer may expire between a key's last reading and a
-# change of its row. Each row therefore applies 1 ms after a reading. Readings have even times, rows have the times
-# 4i + 1, and delays are 4i + 2 long.
+# A row could cancel a timer of StaysOver that an outage has postponed, so no timer may expire between a key's last
+# reading and a change of its row. Each row therefore applies 1 ms after a reading. Readings have even times, rows have
+# the times 4i + 1, and delays are 4i + 2 long.
 TIMED_LIMIT = LIMIT + ".select(rows: [{k: k, n: n, high: high, delay: delay}]).unnest(rows, time: n + 1)"
 
 
@@ -163,13 +164,15 @@ class ArrivalModel(TotalModel):
         self.emit("Held", n)
 
 
+Row = collections.namedtuple("Row", "n high delay", defaults=[None] * 3)
+
+
 class AlarmsModel(TotalModel):
     def __init__(self, key, oracle):
         super().__init__(key, oracle)
-        self.alarms = {stream: Alarm(stream, key, oracle) for stream in ("High", "Lasting", "Over")}
-        self.row = None  # The number of the input that wrote the key's row.
-        self.level = self.has_load = None  # The held parts of Over.
-        self.reading = []  # The fields of the last input that set one of them.
+        forms = {"High": Alarm, "Lasting": Alarm, "Over": RowAlarm, "StaysOver": RowAlarm}
+        self.alarms = {stream: form(stream, key, oracle) for stream, form in forms.items()}
+        self.row = Row()
 
     def next_generation(self):
         model = super().next_generation()
@@ -178,33 +181,12 @@ class AlarmsModel(TotalModel):
 
     def add(self, n, v):
         super().add(n, v)
-        self.test_level("High", n, v, (0, 0))
-        self.add_to_row_alarm(n, v)
-
-    def add_to_row_alarm(self, n, v):
+        self.alarms["High"].test_level(n, LEVELS[v], (0, 0))
         if n % 4 == 0:
-            self.row = n
+            self.row = Row(n, pick(LIMITS, n), pick(DELAYS, n))
         else:
-            self.hold(n, v)
-        self.test_row(n, (0, 0), is_reading=n % 4 != 0)
-
-    def test_level(self, stream, n, v, delays):
-        level = number_of(LEVELS[v])
-        if level is not None:
-            self.alarms[stream].cause = [n, LEVELS[v]]
-        self.alarms[stream].test(n, at_least(level, HIGH), at_least(LOW, level), delays, is_reading=True)
-
-    def hold(self, n, v):
-        level, load = number_of(LEVELS[v]), pick(LOADS, n)
-        if level is not None:
-            self.level, self.reading = level, [n, LEVELS[v]]
-        if load is not None:
-            self.has_load, self.reading = load > 0, [n, LEVELS[v]]
-
-    def test_row(self, now, delays, is_reading):
-        when = both(at_least(self.level, self.row and pick(LIMITS, self.row)), self.has_load)
-        self.alarms["Over"].cause = [*self.reading, self.row]
-        self.alarms["Over"].test(now, when, None if when is None else not when, delays, is_reading)
+            self.alarms["Over"].hold(n, LEVELS[v], pick(LOADS, n))
+        self.alarms["Over"].test_row(n, self.row, (0, 0), is_reading=n % 4 != 0)
 
     def restore(self, replaced, gap_end):
         for stream, restored in self.alarms.items():
@@ -215,16 +197,14 @@ class AlarmsModel(TotalModel):
 
 class EventAlarmsModel(AlarmsModel):
     def add(self, n, v):
-        super().add(n, v)
-        self.test_level("Lasting", n, v, (pick(DELAYS, n), 50))
-
-    def add_to_row_alarm(self, n, v):
+        self.alarms["Lasting"].test_level(n, LEVELS[v], (pick(DELAYS, n), 50))
+        delayed = self.alarms["StaysOver"]
         if n % 2 == 0:
-            self.hold(n, v)
-            self.test_row(n, (46, self.row and pick(DELAYS, self.row)), is_reading=True)
+            delayed.hold(n, LEVELS[v], pick(LOADS, n))
+            delayed.test_row(n, self.row, (46, self.row.delay), is_reading=True)
+        super().add(n, v)
         if n % 4 == 0:
-            self.row = n
-            self.test_row(n + 1, (46, pick(DELAYS, n)), is_reading=False)
+            delayed.test_row(n + 1, self.row, (46, self.row.delay), is_reading=False)
 
 
 class OperatorsModel(TotalModel):
