@@ -205,6 +205,7 @@ void eviction_run(struct pipeline *p, enum eviction_purpose purpose)
         work_reclaim(&p->vm.work, mark);
     }
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) remove_evicted_rows(p->stages.stateful[i]);
+    tables_evict_superseded(p, target_bytes, 1);
     p->budget.waits.bytes[purpose] = p->budget.limit_bytes / WAIT_DIVISOR;
 }
 

@@ -488,6 +488,9 @@ void tables_load_deletion(struct pipeline *p, enum table_scope scope); /* Applie
 void table_unload(struct pipeline *p, struct stage *stage);
 /* Removes past versions of rows until the state is at most `target_bytes`. */
 void tables_evict_versions(struct pipeline *p, size_t target_bytes);
+/* Above `target_bytes`, leaves each row `count` versions that are past by the wall clock. A stalled watermark then
+ * cannot fill the budget with versions, but events in a backlog may find no row. */
+void tables_evict_superseded(struct pipeline *p, size_t target_bytes, uint32_t count);
 uint32_t table_rows_count(struct store *store); /* Includes the deleted rows that still have past versions. */
 bool tables_have_rows_of(const struct pipeline *p, uint32_t source); /* True if the source feeds a non-empty table. */
 /* True if every replica stores the same state in this stage. */

@@ -450,14 +450,18 @@ static void trim_tables(struct pipeline *p, int64_t time_ms, uint32_t count)
     }
 }
 
-/* A window that ends at the clock still needs the version of the previous millisecond. While the watermark stands
- * still, the versions that the wall clock has superseded go next, so that new rows are not rejected. */
+void tables_evict_superseded(struct pipeline *p, size_t target_bytes, uint32_t count)
+{
+    if (p->budget.used_bytes > target_bytes && p->event_time != NULL && p->watermark.is_capped)
+        trim_tables(p, p->watermark.wall_ms - p->watermark.lateness_ms, count);
+}
+
+/* A window that ends at the clock still needs the version of the previous millisecond. */
 void tables_evict_versions(struct pipeline *p, size_t target_bytes)
 {
     for (uint32_t count = LIMIT_ROW_PAST_VERSIONS_MAX / 2; count > 0 && p->budget.used_bytes > target_bytes; count /= 2)
         trim_tables(p, p->scheduler.clock_ms - 1, count);
-    if (p->budget.used_bytes > target_bytes && p->event_time != NULL && p->watermark.is_capped)
-        trim_tables(p, p->watermark.wall_ms - p->watermark.lateness_ms, 1);
+    tables_evict_superseded(p, target_bytes, LIMIT_ROW_PAST_VERSIONS_MAX);
 }
 
 static bool table_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)

@@ -340,6 +340,17 @@ def test_large_events_in_a_reorder_buffer_do_not_force_the_watermark(tmp_path):
     assert "watermark_forced" not in report
 
 
+def test_large_events_in_a_backlog_do_not_displace_the_versions_of_a_row(tmp_path):
+    program = SOURCES["event"].replace("ts)", "ts, allowed_lateness: 1m)")
+    program += "stream Rows = In.where(v > 0)\n"
+    program += "stream S = In.where(v <= 0).lookup(Rows, dev).where(v == 0).emit(v: Rows.v)"
+    events = [{"ts": n, "dev": 0, "v": n % 2 * n} for n in range(1, 7)]
+    events += [{"ts": n, "dev": n, "v": -1, "pad": "x" * 70000} for n in range(10, 40)]
+    events = [{**event, "arrival": 1700000000000} for event in events]
+    results, _ = simulate(tmp_path, program, events, "--state-budget", "1MiB", "--time", "arrival")
+    assert [r.get("v") for r in results] == [1, 3, 5]
+
+
 def test_many_evictions_from_a_running_aggregate_mark_no_other_key(tmp_path):
     events = [{"ts": n, "dev": -1 - n, "s": "x" * 5000} for n in range(3000)]
     events += [{"ts": 3000, "dev": n, "s": "ok"} for n in range(50)]
