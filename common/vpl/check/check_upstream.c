@@ -176,6 +176,7 @@ struct expansion { /* Rewrites an expression so that it computes the items that 
     bool is_retested; /* The expression belongs to the alarm, so only the items that it reads can be outdated. */
     const struct expr *cause; /* The first call of now() or name of a row, or NULL. */
     const struct stream_decl *cause_stream;
+    const struct expr *key_clock; /* A call that reads the clock in the lookup key of a row that is read, or NULL. */
     const char *text; /* The rewritten source, which so far ends at the offset `copied`. */
     uint32_t copied;
     const struct expr *reference; /* The field that is being replaced. */
@@ -189,6 +190,11 @@ static bool is_changing(const struct checker *c, const struct expr *expr)
     return function != NULL ? function->reads_clock : builtin_has(expr->builtin, FN_CLOCK);
 }
 
+static bool has_cause(const struct expansion *x)
+{
+    return x->cause != NULL || x->key_clock != NULL;
+}
+
 static bool visit_expanded(void *self, struct expr *expr);
 
 static struct expansion expand(struct checker *c, struct place at, struct expr *expr, bool is_retested)
@@ -200,10 +206,31 @@ static struct expansion expand(struct checker *c, struct place at, struct expr *
     return x;
 }
 
+/* Returns a call that reads the clock in the key of the nearest lookup in `table`, or NULL. */
+static const struct expr *find_key_clock(struct checker *c, struct place at, struct text table)
+{
+    const struct expr *call = NULL;
+    while (at.op > 0 && charge(c, at)) {
+        const struct op *op = &at.stream->ops.items[--at.op];
+        if (!op_is(op, OP_ID_LOOKUP) || !text_equal(op->step.source.text, table)) continue;
+        for (uint32_t i = 0; i < op->args.count && call == NULL; i++) {
+            struct expansion key =
+                expand(c, (struct place){at.stream, at.op, at.depth + 1}, op->args.items[i].value, false);
+            call = key.cause != NULL && key.cause->kind == EXPR_CALL ? key.cause : key.key_clock;
+        }
+        return call;
+    }
+    struct place input;
+    for (uint32_t i = 0; i < at.stream->steps.count && call == NULL && charge(c, at); i++)
+        if (find_input(c, at, i, &input)) call = find_key_clock(c, input, table);
+    return call;
+}
+
 /* An item_visitor. */
 static bool substitute_item(void *self, struct place at, struct expr *value)
 {
     struct expansion *x = self, item = expand(x->c, at, value, false);
+    if (x->key_clock == NULL) x->key_clock = item.key_clock;
     if (item.cause == NULL) return false;
     if (x->cause == NULL) x->cause_stream = item.cause_stream;
     if (x->cause == NULL) x->cause = item.cause;
@@ -223,6 +250,8 @@ static bool visit_expanded(void *self, struct expr *expr)
         x->cause = expr;
         x->cause_stream = x->at.stream;
     }
+    if (x->key_clock == NULL && expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOOKED_UP)
+        x->key_clock = find_key_clock(x->c, x->at, expr->name);
     x->reference = expr;
     if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_EARLIER_ITEM && expr->operands.count == 1)
         (void)substitute_item(x, (struct place){x->at.stream, x->at.op, x->at.depth + 1}, expr->operands.items[0]);
@@ -244,7 +273,7 @@ static bool is_outdated(struct checker *c, struct place at, struct expr *conditi
 {
     if (condition == NULL) return false;
     *out = (struct filter){condition, op, expand(c, at, condition, false)};
-    return out->expansion.cause != NULL;
+    return has_cause(&out->expansion);
 }
 
 /* Finds the nearest filter that reads a row or the clock. It is harmless before an operator that combines events. */
@@ -295,29 +324,44 @@ static const char *corrected_alarm(struct checker *c, const struct stream_state 
                            front_format(front, "%s%s%s", filter->op != NULL ? "" : "true", between, text));
 }
 
+static void report_key_clock(struct front *front, const struct expr *call, const struct expr *condition)
+{
+    report(
+        front, E119, condition->at,
+        call->builtin == BUILTIN_NOW
+            ? front_format(front, "use the row for the event's time: %s",
+                           front_corrected(front, call->from, call->to, "event_time()"))
+            : front_format(front, "replace `now()` with `event_time()` in the function `%.*s`", TEXT_ARGS(call->name)),
+        "the alarm would miss changes of `now()`, because a lookup key reads it on %s only when an event arrives",
+        front_line(front, call->at, condition->at));
+}
+
 void check_alarm_inputs(struct checker *c, const struct stream_state *state)
 {
     const struct alarm_decl *alarm = &state->alarm->alarm;
     if (alarm->when == NULL || c->front->errors > 0) return;
     struct place at = {state->stream, (uint32_t)(state->alarm - state->stream->ops.items), 0};
-    struct expr *condition = alarm->when;
+    struct expr *exprs[] = {alarm->when, alarm->clear, alarm->raise_delay, alarm->clear_delay},
+                *condition = alarm->when;
+    static const char *const names[] = {"when", "clear", "for", "clear_for"};
+    const char *name = names[0];
     struct filter found;
-    const char *text;
-    if (find_outdated_filter(c, at, &found)) {
-        text = front_format(c->front, "%s and %s", as_conjunct(c, found.condition, found.expansion.text),
-                            as_conjunct(c, condition, expand(c, at, condition, true).text));
-    } else {
-        found = (struct filter){.expansion = expand(c, at, condition, true)};
-        if (found.expansion.cause == NULL && alarm->clear != NULL)
-            found.expansion = expand(c, at, condition = alarm->clear, true);
-        if (found.expansion.cause == NULL) return;
-        text = found.expansion.text;
+    if (!find_outdated_filter(c, at, &found)) found = (struct filter){0};
+    for (size_t i = 0; i < ARRAY_COUNT(exprs) && !has_cause(&found.expansion); i++) {
+        if (exprs[i] != NULL) found.expansion = expand(c, at, condition = exprs[i], true);
+        name = names[i];
     }
+    if (found.expansion.key_clock != NULL) report_key_clock(c->front, found.expansion.key_clock, condition);
+    if (found.expansion.key_clock != NULL || found.expansion.cause == NULL) return;
+    const char *text = found.expansion.text;
+    if (found.condition != NULL)
+        text = front_format(c->front, "%s and %s", as_conjunct(c, found.condition, text),
+                            as_conjunct(c, condition, expand(c, at, condition, true).text));
     const struct expr *cause = found.expansion.cause;
     bool is_clock = cause->kind == EXPR_CALL;
     report(c->front, E119, condition->at,
-           front_format(c->front, "move it into `%s`: %s%s", condition == alarm->when ? "when" : "clear",
-                        corrected_alarm(c, state, condition, text, &found), is_clock ? ", or use `event_time()`" : ""),
+           front_format(c->front, "move it into `%s`: %s%s", name, corrected_alarm(c, state, condition, text, &found),
+                        is_clock ? ", or use `event_time()`" : ""),
            "the alarm would miss changes of `%.*s%s`, because %s on %s reads it only when an event arrives",
            TEXT_ARGS(is_clock ? TEXT("now") : cause->name), is_clock ? "()" : "",
            found.condition != NULL ? "a filter" : "an item", front_line(c->front, cause->at, condition->at));
