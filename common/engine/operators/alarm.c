@@ -398,11 +398,11 @@ static bool on_event(struct pipeline *p, struct stage *stage, const struct event
 /* ---- Changed rows ---- */
 /* Returns true if the clock of a key has passed the change. The tests run as timers, so that a row with many keys does
  * not block the thread. */
-static bool request_tests(struct pipeline *p, struct stage *stage, struct topic_index *index, struct text reference,
+static bool request_tests(struct pipeline *p, struct stage *stage, struct string_index *index, struct text reference,
                           int64_t change_ms, bool is_load)
 {
     bool has_passed = false;
-    for (struct cell *cell = NULL; (cell = topic_index_next(index, &stage->store, reference, cell)) != NULL;) {
+    for (struct cell *cell = NULL; (cell = string_index_next(index, &stage->store, reference, cell)) != NULL;) {
         struct alarm_tests *tests = alarm_tests_of(stage, cell);
         int64_t now_ms = to_key_time(lag_of(p, stage, cell), p->scheduler.clock_ms);
         tests->retest_ms = is_load ? ALARM_LATER : clock_earlier(tests->retest_ms, clock_later(change_ms, now_ms));
@@ -422,7 +422,7 @@ void alarm_on_row_change(struct pipeline *p, const struct program_table *table, 
     bool can_be_late = p->event_time != NULL && change_ms > CLOCK_MS_MIN && !is_load && p->scheduler.timers_firing == 0;
     for (uint32_t s = 0; s < p->alarms.count; s++) {
         struct stage *stage = p->alarms.stages[s];
-        struct topic_index *indexes = ((struct alarm_context *)stage->context)->indexes;
+        struct string_index *indexes = ((struct alarm_context *)stage->context)->indexes;
         for (uint32_t i = 0; i < stage->op->alarm->followed_count; i++) {
             if (stage->op->alarm->followed[i].table != table) continue;
             if (!request_tests(p, stage, &indexes[i], reference, change_ms, is_load) || !can_be_late) continue;
@@ -566,9 +566,9 @@ static void shed(struct pipeline *p UNUSED, struct stage *stage, struct cell *ce
 static bool validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     const struct alarm_state *state = alarm_state_of(stage, cell);
-    struct topic_index *indexes = ((struct alarm_context *)stage->context)->indexes;
+    struct string_index *indexes = ((struct alarm_context *)stage->context)->indexes;
     /* The indexes do not contain restored cells. */
-    for (uint32_t i = 0; i < stage->op->alarm->followed_count; i++) topic_index_free(&indexes[i]);
+    for (uint32_t i = 0; i < stage->op->alarm->followed_count; i++) string_index_free(&indexes[i]);
     return are_times_valid(stage, cell) && (state->is_active || !state->is_retired) &&
            key_is_valid(cell_key(&stage->store, cell)) && retained_event_is_valid(p, cell->head) &&
            retained_are_values(&cell->head[ALARM_LABELS], stage->store.layout.head.values - ALARM_LABELS);

@@ -13,7 +13,7 @@
 #include "common/engine/alarms.h"
 #include "common/engine/diagnose/blind_keys.h"
 #include "common/engine/operators/retained_event.h"
-#include "common/engine/store/topic_index.h"
+#include "common/engine/store/string_index.h"
 
 /* The values of a cell. The stored event comes first. The held parts and the references of the followed rows are last.
  */
@@ -41,7 +41,7 @@ static inline struct alarm_state *alarm_state_of(const struct stage *stage, stru
 struct alarm_tests { /* Follows struct alarm_state if the alarm stores all keys. */
     int64_t tested_ms; /* The time of the rows that the latest test has read. */
     int64_t retest_ms; /* The time of the next known change of a row, STORE_NEVER or ALARM_LATER. */
-    uint64_t has_gaps[]; /* For each held part. See struct vm_held. */
+    uint64_t has_ignored_items[]; /* For each held part. See struct vm_held. */
 };
 static inline struct alarm_tests *alarm_tests_of(const struct stage *stage, struct cell *cell)
 {
@@ -71,7 +71,7 @@ struct alarm_context { /* The context of the stage. */
     struct vm_held *held, *fresh;
     bool *is_replaced; /* For each held part, true if the current test has a new value. */
     int64_t rows_ms, change_ms; /* The current test's values for struct alarm_tests. */
-    struct topic_index *indexes; /* For each followed table, the cells by the reference of their row. */
+    struct string_index *indexes; /* For each followed table, the cells by the reference of their row. */
 };
 
 /* ---- alarm.c ---- */

@@ -28,7 +28,7 @@ void alarm_condition_open(struct stage *stage, struct store_layout *layout)
 void alarm_condition_close(struct stage *stage)
 {
     struct alarm_context *context = stage->context;
-    for (uint32_t i = 0; i < stage->op->alarm->followed_count; i++) topic_index_free(&context->indexes[i]);
+    for (uint32_t i = 0; i < stage->op->alarm->followed_count; i++) string_index_free(&context->indexes[i]);
     free(context->held);
     free(context->fresh);
     free(context->is_replaced);
@@ -38,14 +38,14 @@ void alarm_condition_close(struct stage *stage)
 void alarm_condition_describe(const struct stage *stage, struct schema *schema)
 {
     const struct program_alarm *alarm = stage->op->alarm;
-    uint32_t gaps_at = sizeof(struct alarm_state) + sizeof(struct alarm_tests);
+    uint32_t flags_at = sizeof(struct alarm_state) + sizeof(struct alarm_tests);
     schema_add(schema, (struct column){.id = SCHEMA_ID(COLUMN_TEST_ID, alarm->test_id)});
     schema_add(schema, (struct column){.id = COLUMN_TESTS,
                                        .at.bytes = sizeof(struct alarm_state),
                                        .size.bytes = sizeof(struct alarm_tests)});
     for (uint32_t i = 0; i < alarm->held_count; i++)
         schema_add(schema, (struct column){.id = SCHEMA_ID(COLUMN_HELD, alarm->held[i].value.id),
-                                           .at = {ALARM_VALUES + i, gaps_at + i * (uint32_t)sizeof(uint64_t)},
+                                           .at = {ALARM_VALUES + i, flags_at + i * (uint32_t)sizeof(uint64_t)},
                                            .size = {1, sizeof(uint64_t)}});
     for (uint32_t i = 0; i < alarm->followed_count; i++)
         schema_add(schema, (struct column){.id = SCHEMA_ID(COLUMN_REFERENCE, alarm->followed[i].id),
@@ -65,7 +65,7 @@ static void store_references(struct pipeline *p, struct stage *stage, struct cel
         if (found == NULL || found->reference.length == 0) continue;
         if (stored->kind == VALUE_STRING && text_equal(retained_text(stored), found->reference)) continue;
         retained_set(&stage->store.pool, stored, &p->vm.work, value_string(found->reference));
-        topic_index_update(&((struct alarm_context *)stage->context)->indexes[i], &stage->store, cell);
+        string_index_update(&((struct alarm_context *)stage->context)->indexes[i], &stage->store, cell);
     }
 }
 
@@ -90,7 +90,7 @@ static void load_parts(struct pipeline *p, const struct stage *stage, struct cel
     const struct alarm_context *context = stage->context;
     for (uint32_t i = 0; i < stage->op->alarm->held_count; i++) {
         context->held[i] = (struct vm_held){retained_get(&cell->head[ALARM_VALUES + i], &p->vm.work),
-                                            alarm_tests_of(stage, cell)->has_gaps[i] != 0};
+                                            alarm_tests_of(stage, cell)->has_ignored_items[i] != 0};
         context->is_replaced[i] = false;
     }
 }
@@ -109,11 +109,11 @@ static bool update_part(struct pipeline *p, const struct stage *stage, uint32_t 
     const struct program_held *part = &stage->op->alarm->held[index];
     const struct alarm_context *context = stage->context;
     struct work *work = &p->vm.work;
-    work->has_gaps = false;
+    work->has_ignored_items = false;
     struct value v = stage_read(p, event, &part->value.code, part->value.path);
     if (part->type == PROGRAM_HELD_TRUTH) v = mistyped_read_bool(work, v);
     if (part->type == PROGRAM_HELD_DURATION) v = usable_duration(work, v);
-    context->fresh[index] = (struct vm_held){v, work->has_gaps};
+    context->fresh[index] = (struct vm_held){v, work->has_ignored_items};
     if (value_is_null(v) ||
         (part->type == PROGRAM_HELD_NUMBER && operand_displaces_number(v, context->held[index].value)))
         return false;
@@ -145,7 +145,7 @@ void alarm_condition_commit(struct pipeline *p, struct stage *stage, struct cell
     for (uint32_t i = 0; i < stage->op->alarm->held_count; i++) {
         if (!context->is_replaced[i]) continue;
         retained_set(&stage->store.pool, &cell->head[ALARM_VALUES + i], &p->vm.work, context->held[i].value);
-        tests->has_gaps[i] = context->held[i].has_gaps;
+        tests->has_ignored_items[i] = context->held[i].has_ignored_items;
     }
     work_resume(&p->vm.work, steps_left);
     tests->tested_ms = context->rows_ms;
@@ -159,9 +159,9 @@ static const struct alarm_verdict unknown = {PROGRAM_UNKNOWN, PROGRAM_UNKNOWN, .
 static enum program_truth evaluate(struct pipeline *p, const struct program_code *code, const struct event *event,
                                    enum program_truth normal)
 {
-    p->vm.work.has_gaps = false;
+    p->vm.work.has_ignored_items = false;
     enum program_truth result = logic_truth(stage_read(p, event, code, PROGRAM_NONE));
-    return result == normal && p->vm.work.has_gaps ? PROGRAM_UNKNOWN : result;
+    return result == normal && p->vm.work.has_ignored_items ? PROGRAM_UNKNOWN : result;
 }
 
 static struct alarm_verdict test(struct pipeline *p, const struct stage *stage, struct cell *cell,

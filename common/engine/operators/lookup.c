@@ -19,7 +19,7 @@ struct table {
     struct stage *stage; /* The first lookup, whose store holds the rows. */
     const struct program_lookup *lookup;
     bool *has_source; /* Indexed like pipeline.routes.sources. */
-    struct topic_index topics;
+    struct string_index topics;
     /* The rows of a query that replaced a row of the same result, and the load that had them. Not part of the state. */
     uint32_t duplicates;
     int64_t duplicates_load_ms;
@@ -393,7 +393,7 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     retained_set(&stage->store.pool, &version[ROW_HAS_PARTS], work, has_parts ? value_bool(true) : value_null());
     if (table->lookup->has_versions) record_position(p, version, is_untimed ? UNTIMED : p->current.number);
     versions_trim(&stage->store, cell, p->scheduler.clock_ms, LIMIT_ROW_PAST_VERSIONS_MAX);
-    topic_index_update(&table->topics, &stage->store, cell);
+    string_index_update(&table->topics, &stage->store, cell);
     work_resume(work, steps_left);
     stage_renew(p, cell);
     announce_change(p, table, cell, false, start_ms, p->input.load_ms != 0 ? ALARM_LATER : p->scheduler.clock_ms);
@@ -406,7 +406,7 @@ static void remove_version(struct pipeline *p, struct table *table, struct cell 
     struct store *store = &table->stage->store;
     int64_t change_ms = version_start_ms(versions_get(store, row, index));
     versions_remove(store, row, index);
-    topic_index_update(&table->topics, store, row);
+    string_index_update(&table->topics, store, row);
     announce_change(p, table, row, false, change_ms, now_ms);
 }
 
@@ -468,7 +468,7 @@ static bool table_validate(struct pipeline *p, const struct stage *stage, struct
 {
     struct table *table = stage->context;
     (void)p;
-    topic_index_free(&table->topics); /* The index does not contain restored cells. */
+    string_index_free(&table->topics); /* The index does not contain restored cells. */
     return state_has_values(stage, cell) && versions_are_valid(&stage->store, cell);
 }
 
@@ -513,7 +513,7 @@ static void delete_rows(struct pipeline *p, struct table *table, int64_t now_ms)
 {
     if (!matches_message(p, table)) return;
     struct text address = row_address(p, table, text_builder_view(&p->matched.topic));
-    for (struct cell *row; (row = topic_index_take(&table->topics, &table->stage->store, address)) != NULL;)
+    for (struct cell *row; (row = string_index_take(&table->topics, &table->stage->store, address)) != NULL;)
         delete_row(p, table, row, now_ms);
 }
 
@@ -816,7 +816,7 @@ void tables_close(struct pipeline *p)
     for (uint32_t i = 0; i < p->tables.count; i++) {
         struct table *table = &p->tables.items[i];
         if (table->lookup->kind == PROGRAM_TABLE_FILE) store_free(&table->stage->store);
-        topic_index_free(&table->topics);
+        string_index_free(&table->topics);
         free(table->has_source);
     }
     free(p->tables.items);

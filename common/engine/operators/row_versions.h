@@ -6,10 +6,10 @@
 #pragma once
 
 #include "common/engine/conversion.h"
-#include "common/engine/store/topic_index.h"
+#include "common/engine/store/string_index.h"
 
 /* The values of a version. They are null for a deletion. For a file, ROW_FIELDS is an index into program_table.rows. */
-enum { ROW_TOPIC = TOPIC_INDEX_VALUE, ROW_FIELDS, ROW_HAS_PARTS, ROW_VALUES };
+enum { ROW_TOPIC = STRING_INDEX_VALUE, ROW_FIELDS, ROW_HAS_PARTS, ROW_VALUES };
 
 struct row_origin {
     uint64_t source_id; /* The source that stores a message for the row's topic, or 0 if none is known. */

@@ -67,8 +67,8 @@ static void window_layout(struct window *w, struct store_layout *layout)
     if (w->has_head) layout->head.bytes += sizeof(struct window_head);
     if (w->has_panes || w->aggregates == NULL) layout->row.bytes += sizeof(struct row_end);
     if (has_pane_times(w)) layout->row.bytes += sizeof(int64_t);
-    w->feed_offset = layout->head.bytes;
-    if (w->program->feeds_alarm) layout->head.bytes += sizeof(struct alarm_feed);
+    w->alarm_offset = layout->head.bytes;
+    if (w->program->feeds_alarm) layout->head.bytes += sizeof(struct window_alarm);
 }
 static void window_open(struct stage *stage, struct store_layout *layout)
 {
@@ -793,7 +793,7 @@ static int64_t close_window(struct pipeline *p, struct stage *stage, struct cell
     if (gap_includes(&p->gap, end) && stage->timing.is_time_window) forget_samples(stage, cell);
     if (UNLIKELY(w->program->hold > 0)) is_kept |= expire_held(p, stage, cell, end);
     is_kept |= w->is_sliding && has_events && w->aggregates != NULL;
-    if (UNLIKELY(w->program->feeds_alarm)) feed_of(stage, cell)->is_idle = !is_kept;
+    if (UNLIKELY(w->program->feeds_alarm)) window_alarm_of(stage, cell)->is_idle = !is_kept;
     if (w->is_sliding) return is_kept ? end : clock_earlier(alarm_end, first_end(stage, cell));
     if (!is_kept && alarm_end == STORE_NEVER && (!w->is_unordered || cell->rows_count == 0)) return STORE_NEVER;
     if (w->is_unordered)
@@ -1034,8 +1034,8 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
         head_of(stage, cell)->seen++;
     }
     if (is_while) advance_while_window(p, stage, cell, value);
-    bool is_idle = UNLIKELY(program->feeds_alarm) && feed_of(stage, cell)->is_idle;
-    if (is_idle) feed_of(stage, cell)->is_idle = false;
+    bool is_idle = UNLIKELY(program->feeds_alarm) && window_alarm_of(stage, cell)->is_idle;
+    if (is_idle) window_alarm_of(stage, cell)->is_idle = false;
     if (program->kind == PROGRAM_WINDOW_TIME && (cell->due_ms == STORE_NEVER || is_idle))
         stage_set_due(p, stage, cell, result_after(w, boundary_after(w, now_ms), now_ms));
     if (program->kind == PROGRAM_WINDOW_SESSION || (program->kind == PROGRAM_WINDOW_TRAILING && !program->feeds_alarm))
@@ -1101,7 +1101,7 @@ static void window_convert_cell(const struct conversion *c, struct cell *cell)
         return;
     if (w->program->feeds_alarm)
         window_alarm_schedule(c->p, stage, cell);
-    else if (conversion_find(c, AREA_HEAD, COLUMN_FEED) != NULL)
+    else if (conversion_find(c, AREA_HEAD, COLUMN_ALARM) != NULL)
         cell_set_due(&stage->store, cell, head->last_ms + w->program->length);
 }
 

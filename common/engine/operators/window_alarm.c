@@ -28,7 +28,7 @@ static int64_t resume_after(const struct stage *stage, int64_t outage_ms, int64_
 
 int64_t window_alarm_listened_ms(const struct pipeline *p, const struct stage *stage, struct cell *cell, int64_t at_ms)
 {
-    int64_t length_ms = stage->op->window->length, resume_ms = feed_of(stage, cell)->resume_ms;
+    int64_t length_ms = stage->op->window->length, resume_ms = window_alarm_of(stage, cell)->resume_ms;
     if (stage_is_paused(stage)) return clock_later(at_ms, p->scheduler.target_ms) + 1;
     for (uint32_t i = 0; p->event_time != NULL && i < p->event_time->outages.count; i++) {
         struct outage outage = p->event_time->outages.items[i];
@@ -46,7 +46,7 @@ void window_resume_alarm_results(struct pipeline *p, struct stage *stage, int64_
     for (uint32_t i = 0; i < stage->store.cells_used; i++) {
         struct cell *cell = stage->store.cells[i];
         if (cell == NULL) continue;
-        feed_of(stage, cell)->resume_ms = resume_after(stage, outage_ms, now_ms);
+        window_alarm_of(stage, cell)->resume_ms = resume_after(stage, outage_ms, now_ms);
         if (stage->timing.has_departures && cell->due_ms != STORE_NEVER) window_alarm_schedule(p, stage, cell);
     }
 }
@@ -61,31 +61,32 @@ static int64_t oldest_pane_ms(const struct stage *stage, struct cell *cell)
  * pane leaves with the watermark, as in any trailing window. */
 void window_alarm_schedule(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
-    int64_t from_ms =
-        clock_earlier(oldest_pane_ms(stage, cell) + feed_of(stage, cell)->lag_ms, head_of(stage, cell)->last_ms);
+    int64_t from_ms = clock_earlier(oldest_pane_ms(stage, cell) + window_alarm_of(stage, cell)->lag_ms,
+                                    head_of(stage, cell)->last_ms);
     stage_set_due(p, stage, cell, clock_later(from_ms + stage->op->window->length + 1, p->scheduler.clock_ms));
 }
 
 int64_t window_alarm_record_event(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
 {
-    struct alarm_feed *feed = feed_of(stage, cell);
+    struct window_alarm *alarm = window_alarm_of(stage, cell);
     retained_event_set(p, stage, cell->head, event);
     (void)retained_event_reduce(p, stage, cell->head);
-    feed->lag_ms = clock_earlier(clock_later(p->scheduler.clock_ms - p->vm.now_ms, 0), stage->op->window->length);
+    alarm->lag_ms = clock_earlier(clock_later(p->scheduler.clock_ms - p->vm.now_ms, 0), stage->op->window->length);
     window_alarm_schedule(p, stage, cell);
-    return p->event_time != NULL && feed->departed_ms > 0 ? clock_later(p->vm.now_ms, feed->departed_ms) : p->vm.now_ms;
+    return p->event_time != NULL && alarm->departed_ms > 0 ? clock_later(p->vm.now_ms, alarm->departed_ms)
+                                                           : p->vm.now_ms;
 }
 
 bool window_alarm_begin_departure(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
-    struct alarm_feed *feed = feed_of(stage, cell);
+    struct window_alarm *alarm = window_alarm_of(stage, cell);
     int64_t length_ms = stage->op->window->length;
     int64_t at_ms =
-        clock_later(due_ms - 1 - feed->lag_ms, clock_earlier(oldest_pane_ms(stage, cell) + length_ms, due_ms - 1));
+        clock_later(due_ms - 1 - alarm->lag_ms, clock_earlier(oldest_pane_ms(stage, cell) + length_ms, due_ms - 1));
     int64_t next_ms = window_alarm_listened_ms(p, stage, cell, at_ms);
     if (next_ms > at_ms)
-        stage_set_due(p, stage, cell, next_ms + 1 + (stage_is_paused(stage) ? length_ms : feed->lag_ms));
+        stage_set_due(p, stage, cell, next_ms + 1 + (stage_is_paused(stage) ? length_ms : alarm->lag_ms));
     else
-        stage->now_ms = p->vm.now_ms = feed->departed_ms = at_ms;
+        stage->now_ms = p->vm.now_ms = alarm->departed_ms = at_ms;
     return next_ms == at_ms;
 }

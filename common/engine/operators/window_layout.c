@@ -44,12 +44,12 @@ static bool is_row_valid(struct pipeline *p, const struct stage *stage, struct r
     return aggregates_are_valid(w->aggregates, row + w->pane_index, false) && end_of(stage, row)->at <= end_max &&
            end_of(stage, row)->at >= CLOCK_MS_MIN;
 }
-static bool is_feed_valid(struct pipeline *p, const struct stage *stage, struct cell *cell)
+static bool is_alarm_valid(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->context;
-    const struct alarm_feed *feed = feed_of(stage, cell);
-    return clock_is_valid(feed->resume_ms) && clock_is_valid(feed->departed_ms) && feed->lag_ms >= 0 &&
-           feed->lag_ms <= w->program->length && (!w->program->is_trailing || retained_event_is_valid(p, cell->head));
+    const struct window_alarm *alarm = window_alarm_of(stage, cell);
+    return clock_is_valid(alarm->resume_ms) && clock_is_valid(alarm->departed_ms) && alarm->lag_ms >= 0 &&
+           alarm->lag_ms <= w->program->length && (!w->program->is_trailing || retained_event_is_valid(p, cell->head));
 }
 bool window_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
@@ -62,7 +62,7 @@ bool window_validate(struct pipeline *p, const struct stage *stage, struct cell 
     uint32_t values_end = w->aggregates == NULL ? stage->store.layout.head.values : w->record_index;
     if (!retained_are_values(cell->head + w->picks_index, values_end - w->picks_index)) return false;
     if (w->aggregates != NULL && !aggregates_are_valid(w->aggregates, record_of(w, cell), true)) return false;
-    if (w->program->feeds_alarm && !is_feed_valid(p, stage, cell)) return false;
+    if (w->program->feeds_alarm && !is_alarm_valid(p, stage, cell)) return false;
     if (w->has_head && !is_head_valid(stage, cell, has_panes)) return false;
     for (uint32_t i = 0; i < cell->rows_count; i++) {
         if (!is_row_valid(p, stage, cell_row(&stage->store, cell, i), has_panes)) return false;
@@ -76,14 +76,14 @@ static uint64_t buffered_id(const struct window *w, uint32_t index)
 {
     return SCHEMA_ID(w->program->arguments[aggregates_buffered_argument(w->aggregates, index)].id);
 }
-static void describe_feed(const struct window *w, struct schema *schema)
+static void describe_alarm(const struct window *w, struct schema *schema)
 {
     uint32_t at = w->picks_index;
     schema_add(schema,
-               (struct column){COLUMN_FEED, .at.bytes = w->feed_offset, .size.bytes = sizeof(struct alarm_feed)});
+               (struct column){COLUMN_ALARM, .at.bytes = w->alarm_offset, .size.bytes = sizeof(struct window_alarm)});
     for (uint32_t i = 0; i < w->program->aggregates_count; i++)
         if (is_pick(&w->program->aggregates[i]))
-            schema_add(schema, (struct column){SCHEMA_ID(COLUMN_FEED, w->program->aggregates[i].id), .at.values = at++,
+            schema_add(schema, (struct column){SCHEMA_ID(COLUMN_ALARM, w->program->aggregates[i].id), .at.values = at++,
                                                .size.values = 1});
     if (w->program->is_trailing)
         schema_add(schema, (struct column){COLUMN_EVENT, .size.values = RETAINED_EVENT_VALUES});
@@ -102,7 +102,7 @@ void window_describe(const struct program *program UNUSED, const struct stage *s
     if (w->program->early > 0)
         schema_add(schema, (struct column){COLUMN_EARLY, .number = (uint32_t)SCHEMA_ID((uint64_t)w->program->early)});
     if (w->aggregates == NULL) return;
-    if (w->program->feeds_alarm) describe_feed(w, schema);
+    if (w->program->feeds_alarm) describe_alarm(w, schema);
     aggregates_describe(w->aggregates, AREA_HEAD, w->record_index, schema);
     if (w->has_panes) aggregates_describe(w->aggregates, AREA_ROW, w->pane_index, schema);
     if (width == 0) return;

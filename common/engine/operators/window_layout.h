@@ -22,7 +22,7 @@ struct window { /* Record layout and scratch buffers of a window operator, creat
     uint32_t pane_index; /* Index of the aggregate record in a row. */
     uint32_t head_offset; /* Offset of struct window_head in the head's raw bytes. */
     uint32_t row_end_offset; /* Offset of struct row_end in a row's raw bytes. */
-    uint32_t feed_offset, picks_index; /* Positions in the head of struct alarm_feed and of its first() or last(). */
+    uint32_t alarm_offset, picks_index; /* Positions in the head of struct window_alarm and of its first() or last(). */
     struct value *values; /* The current event's aggregate arguments, followed by its time and its group value. */
     struct value *given;
     struct bytes_buffer group, group_key;
@@ -47,14 +47,14 @@ struct group_row { /* Trailer of a row that refers to a group. The row's first v
 
 /* The state for the results that only alarms receive. The head then starts with the newest event of a trailing window,
  * and with the latest result of each first() and last(). Both keep the device recognizable in those results. */
-struct alarm_feed {
+struct window_alarm {
     int64_t resume_ms; /* After an outage on processing time, there is no such result before this time. */
     int64_t lag_ms; /* How far the newest event was behind the watermark. Departures keep that distance. */
     int64_t departed_ms; /* The time of the latest result for a departure. */
     uint64_t is_idle; /* The window has no events, and only its empty result is pending. */
 };
 
-enum { COLUMN_HEAD = 0, COLUMN_BUFFER = 1, COLUMN_PANE_TIME = 2, COLUMN_EARLY = 3, COLUMN_FEED = 4, COLUMN_EVENT = 5 };
+enum { COLUMN_HEAD = 0, COLUMN_BUFFER = 1, COLUMN_PANE_TIME = 2, COLUMN_EARLY = 3, COLUMN_ALARM = 4, COLUMN_EVENT = 5 };
 
 static inline bool has_group(const struct window *w)
 {
@@ -69,10 +69,10 @@ static inline struct window_head *head_of(const struct stage *stage, struct cell
     const struct window *w = stage->context;
     return (struct window_head *)(void *)((char *)cell_bytes(&stage->store, cell) + w->head_offset);
 }
-static inline struct alarm_feed *feed_of(const struct stage *stage, struct cell *cell)
+static inline struct window_alarm *window_alarm_of(const struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->context;
-    return (struct alarm_feed *)(void *)((char *)cell_bytes(&stage->store, cell) + w->feed_offset);
+    return (struct window_alarm *)(void *)((char *)cell_bytes(&stage->store, cell) + w->alarm_offset);
 }
 static inline bool is_pick(const struct program_aggregate *call)
 {

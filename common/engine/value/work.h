@@ -63,7 +63,7 @@ struct work {
     bool has_raised_output_budget; /* The output budget has been raised because this input releases buffered events. */
     /* Set whenever a limit prevents work, even if the fault was counted earlier. See stage_check_interrupt(). */
     bool is_interrupted;
-    bool has_gaps; /* A condition ignored some elements of an array. They were null or mistyped. */
+    bool has_ignored_items; /* A condition ignored some elements of an array. They were null or mistyped. */
     uint64_t faults; /* Number of times that a limit was hit since the pipeline started. */
     struct text_builder text; /* Scratch buffer for one string operation at a time. */
     struct bytes_buffer encode_buffer; /* Scratch buffer for serializing values. */

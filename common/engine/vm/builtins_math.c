@@ -110,7 +110,7 @@ static struct value choose_element(struct vm *vm, struct value array, enum value
     if (!work_charge(&vm->work, count / 4)) return best;
     for (uint32_t i = 0; i < count; i++) {
         struct value item = operand_number(items[i]);
-        vm->work.has_gaps |= value_is_null(item) || (i > 0 && value_rank(item.kind) != value_rank(best.kind));
+        vm->work.has_ignored_items |= value_is_null(item) || (i > 0 && value_rank(item.kind) != value_rank(best.kind));
         if (value_rank(item.kind) > value_rank(best.kind) || value_compare_charged(&vm->work, item, best) == wanted)
             best = item;
     }
@@ -158,7 +158,7 @@ static bool sum_array(struct vm *vm, struct value array, struct total *total)
     if (!work_charge(&vm->work, count / 8)) return false;
     for (uint32_t i = 0; i < count; i++) {
         struct value item = operand_summand(items[i]);
-        vm->work.has_gaps |= !value_is_number(item);
+        vm->work.has_ignored_items |= !value_is_number(item);
         if (!value_is_number(item)) continue;
         total->count++;
         total->has_float |= item.kind == VALUE_FLOAT;

@@ -71,7 +71,7 @@ static struct value is_in_array(struct work *work, struct value element, struct 
         compared += !value_is_null(is_equal);
         nulls += value_is_null(items[i]);
     }
-    work->has_gaps |= !is_constant && compared < count;
+    work->has_ignored_items |= !is_constant && compared < count;
     if (compared > 0 || count == 0) return value_bool(false);
     return nulls == count ? value_null() : count_mistyped(work);
 }

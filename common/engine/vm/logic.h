@@ -8,7 +8,7 @@
 
 /* `constants` is a set of enum constant_operand. A string constant is compared with the text of the other operand. */
 struct value logic_equal(struct work *work, struct value a, struct value b, uint32_t constants);
-/* Sets work->has_gaps if the result ignores elements that are null or mistyped. */
+/* Sets work->has_ignored_items if the result ignores elements that are null or mistyped. */
 struct value logic_in(struct work *work, struct value element, struct value container, uint32_t constants);
 /* Returns null unless the value has one of the `types`, a set of enum argument_type. */
 struct value logic_require(struct work *work, struct value v, uint32_t types);

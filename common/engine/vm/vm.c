@@ -318,7 +318,7 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_GIVEN: *top++ = vm->given[in.a]; break;
         case OP_HELD:
             *top++ = vm->held[in.a].value;
-            work->has_gaps |= vm->held[in.a].has_gaps;
+            work->has_ignored_items |= vm->held[in.a].has_ignored_items;
             break;
         case OP_POP: top--; break;
         case OP_SET_LOCAL: locals[in.a] = *--top; break;

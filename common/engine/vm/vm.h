@@ -15,7 +15,7 @@
 
 struct vm_held { /* The value of a held part of an alarm. */
     struct value value;
-    bool has_gaps; /* Reading the value sets work.has_gaps, as its evaluation did. */
+    bool has_ignored_items; /* Reading the value sets work.has_ignored_items, as its evaluation did. */
 };
 struct vm {
     const struct program *program; /* Borrowed from the caller. */
