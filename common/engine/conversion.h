@@ -42,7 +42,7 @@ void schema_write(const struct schema *schema, struct bytes_buffer *out);
 struct conversion {
     struct pipeline *p;
     struct stage *stage;
-    struct pool *pool; /* That of the stage's store. */
+    struct pool *pool; /* The pool of the stage's store. */
     struct schema old;
     int64_t now_ms; /* The operator's clock in the snapshot. */
 };

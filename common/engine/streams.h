@@ -646,7 +646,7 @@ static inline void event_time_note_pending(struct pipeline *p, int64_t time_ms)
 /* Reports an event from the future, and returns false if it must be rejected. A table row may be published in advance,
  * so only `max_ahead` applies to it. */
 MUST_CHECK bool event_time_check_ahead(struct pipeline *p, int64_t time_ms, int64_t ahead_ms_max, bool is_row);
-/* Advances the watermark to `to_ms` without pausing, even if it stands still. */
+/* Forces the watermark to `to_ms`, and runs all timers up to that time without yielding. */
 void event_time_drain(struct pipeline *p, int64_t to_ms);
 
 /* ---- window.c ---- */

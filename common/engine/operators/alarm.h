@@ -7,6 +7,9 @@
  * sets the clock there. The clock then follows the watermark at the same distance, the *lag*, until a long silence
  * makes it rejoin the watermark. Cells store times of that clock, except for cell.due_ms.
  *
+ * If a condition reads a row or the clock, it is tested again without an event. The cell then stores the *held parts*,
+ * which are the subexpressions that read only the event, and a *reference* to each row, which is its table and key.
+ *
  * Use these functions only on the pipeline's thread. */
 #pragma once
 
@@ -15,8 +18,7 @@
 #include "common/engine/operators/retained_event.h"
 #include "common/engine/store/string_index.h"
 
-/* The values of a cell. The stored event comes first. The held parts and the references of the followed rows are last.
- */
+/* The values of a cell. The stored event comes first. The held parts and the row references follow ALARM_VALUES. */
 enum {
     ALARM_LABELS = RETAINED_EVENT_VALUES, /* The map that was computed at the raise, or null. */
     ALARM_LAST_ROW, /* The expected row of a retired key, as an array of the row and its `has_parts`. */

@@ -25,7 +25,7 @@ struct timing {
     bool measures_silence; /* With processing time, the timers pause while a source is not listening. */
     bool holds_values; /* A time window whose values expire. Only that expiry pauses while a source is not listening. */
     bool feeds_alarm; /* A window whose results for alarms pause while a source is not listening. */
-    bool has_departures; /* Such a trailing window. Only the timer of its last pane ends a timeout. */
+    bool has_departures; /* A trailing window that feeds an alarm. Only its last timer ends a timeout. */
     /* The operator is not TIMING_ORDERED, but must not see an event before the watermark has reached it. */
     bool waits_for_watermark;
     bool accepts_late; /* A late event is reported but still processed, unless its key has seen a newer event. */

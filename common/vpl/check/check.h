@@ -154,8 +154,7 @@ struct scope {
     const struct stream_decl *merged; /* The stream if it merges several sources, otherwise NULL. */
     const struct expr *process; /* The call in .process, which is allowed to emit events, or NULL. */
     struct item_scope *items; /* The item list that contains the expression, or NULL. */
-    uint32_t
-        lookup_offset; /* The source offset at which a .lookup would serve the expression, or 0 if there is none. */
+    uint32_t lookup_offset; /* The source offset at which a .lookup would serve the expression, or 0. */
     bool allows_prev; /* True if prev() is allowed. */
     bool is_join_condition; /* True in .on, where a bare topic() or header() call is a join key. */
     const struct expr *key; /* In and after .aggregate, its partition key or NULL. */
@@ -203,8 +202,7 @@ struct checker {
     bool has_event_time; /* True if the sources set `time:`. */
     bool is_stateful; /* True if the current stream has a stateful operator. */
     uint32_t topic_levels_count; /* The number of levels that all sharded topics have, or 0 if it varies. */
-    uint32_t alarm_work; /* The work that check_alarm_pitfalls() has done so far. */
-    uint32_t upstream_work; /* The work that check_upstream.c has done so far. */
+    uint32_t upstream_work; /* The work that upstream_charge() has counted so far. */
     const char *table_hint; /* The hint of the latest E117, so that one fix is not reported repeatedly. */
     uint32_t lineage_work; /* The work that check_key_lineage() has done so far. */
     LIST_OF(struct keyed_state) keyed_states;
@@ -351,9 +349,9 @@ void check_partition_key(struct checker *c); /* Call it after check_shards(), be
 void check_shards(struct checker *c); /* Call it after all streams have been checked. */
 bool check_allows_prev(const struct op *op); /* True if the operator's expressions may call prev(). */
 void check_prev(struct checker *c, const struct scope *scope, struct expr *call);
-/* Resolves prev() arguments that refer to items of the same select or emit list. */
 /* Notes that a checked expression is used in arithmetic or ordering. See expr.is_numeric. */
 void check_numeric_use(struct expr *expr);
+/* Resolves prev() arguments that refer to items of the same select or emit list. */
 void check_prev_items(struct checker *c, const struct op *op);
 void check_changed(struct checker *c, struct stream_state *state, struct op *op);
 void check_interval(struct checker *c, struct op *op); /* Checks the interval of .debounce, .throttle or .delay. */
@@ -376,14 +374,14 @@ void check_loop_can_start(struct checker *c, const struct step *step, const stru
 /* Sets the inferred keys of a sequence without .partition_by, or reports W028. Defined in check_match_key.c. */
 void check_infer_match_keys(struct checker *c, const struct stream_decl *stream);
 
-/* ---- Alarms (check_alarm.c and check_alarm_pitfalls.c) ---- */
+/* ---- Alarms (check_alarm*.c) ---- */
 /* Inserts a .lookup before an alarm that has `expect`. Call it before anything points to the stream's operators. */
 void check_alarm_add_lookup(struct checker *c, struct stream_decl *stream);
 void check_alarm(struct checker *c, struct stream_state *state, struct op *op);
 void check_alarm_pitfalls(struct checker *c, const struct stream_decl *stream, const struct op *op);
-/* Warns if a held value hides an absence from the alarm `op`. Call it when the stream's window is complete. */
 /* Sets program_window.feeds_alarm and stream_decl.leads_to_alarm. Call it after all streams are checked. */
 void check_alarm_windows(struct checker *c);
+/* Warns if a held value hides an absence from the alarm `op`. Call it when the stream's window is complete. */
 void check_alarm_absence(struct checker *c, const struct stream_decl *stream, const struct op *op);
 /* Warns if the topic of a checked .to reads a field that some outputs of the stream's alarm lack. */
 void check_alarm_sink(struct checker *c, const struct op *alarm, const struct op *to);

@@ -287,7 +287,7 @@ static void find_key_fields(struct checker *c, const struct stream_state *state,
         uint32_t component = key->kind == EXPR_ARRAY ? i : PROGRAM_NONE;
         add_key_field(c, alarm, expr_key_name(c->front, component_at(key, i)), component);
         for (const struct op *before = op; before-- > state->stream->ops.items;) {
-            if (!op_is(before, OP_ID_SELECT) && !op_is(before, OP_ID_EMIT) && !op_is(before, OP_ID_AGGREGATE)) continue;
+            if (!op_builds_event(before)) continue;
             for (const struct arg *item = before->args.items; item < before->args.items + before->args.count; item++) {
                 if (item->is_key && i == 0) add_key_field(c, alarm, item->name.text, PROGRAM_NONE);
                 if (expr_equal(item->value, component_at(key, i))) add_key_field(c, alarm, item->name.text, component);

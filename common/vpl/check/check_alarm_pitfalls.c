@@ -1,20 +1,6 @@
 /* Warns about alarms that can never clear, that are raised late, or whose outputs lack a field (W035).
  * The searches follow fields from the alarm towards the sources. */
-#include "common/vpl/check/check.h"
-
-/* These limits bound the compile time and the stack. A search that reaches one of them finds nothing. */
-#define WORK_MAX 200000u /* Operators and expressions visited, for all alarms of a program. */
-#define DEPTH_MAX 32u /* Streams on one path. */
-
-struct place { /* The input of one operator, or the output of a stream if `op` is the number of its operators. */
-    const struct stream_decl *stream;
-    uint32_t op;
-};
-
-static bool charge(struct checker *c)
-{
-    return c->alarm_work < WORK_MAX && ++c->alarm_work < WORK_MAX;
-}
+#include "common/vpl/check/check_upstream.h"
 
 /* Returns the name of the field that the expression reads from the current event, or an empty string. */
 static struct text field_of(const struct expr *expr)
@@ -34,25 +20,13 @@ static bool visit_field(void *self, struct expr *expr)
 {
     struct field_search *search = self;
     search->is_found |= text_equal(field_of(expr), search->field);
-    return !search->is_found && charge(search->c);
+    return !search->is_found && upstream_charge(search->c, 0);
 }
 static bool reads_field(struct checker *c, struct expr *expr, struct text field)
 {
     struct field_search search = {.c = c, .field = field};
     expr_visit(expr, visit_field, &search);
     return search.is_found;
-}
-
-/* ---- Walking upstream ---- */
-
-static bool builds_event(const struct op *op)
-{
-    return op_is(op, OP_ID_SELECT) || op_is(op, OP_ID_EMIT) || op_is(op, OP_ID_AGGREGATE);
-}
-static struct expr *filter_of(const struct op *op)
-{
-    bool is_filter = op_is(op, OP_ID_WHERE) || op_is(op, OP_ID_FILTER) || op_is(op, OP_ID_HAVING);
-    return is_filter && op->args.count == 1 ? op->args.items[0].value : NULL;
 }
 
 /* ---- Filters that prevent clearing ---- */
@@ -63,7 +37,7 @@ static bool is_and(const struct expr *expr)
 }
 static bool implies(struct checker *c, const struct expr *filter, const struct expr *condition)
 {
-    if (!charge(c)) return false;
+    if (!upstream_charge(c, 0)) return false;
     for (uint32_t i = 0; is_and(condition) && i < condition->operands.count; i++)
         if (!implies(c, filter, condition->operands.items[i])) return false;
     for (uint32_t i = 0; is_and(filter) && i < filter->operands.count; i++)
@@ -79,26 +53,22 @@ static bool warn_of_filter(struct checker *c, const struct expr *filter, const s
 }
 
 /* Searches upstream until `field` is redefined. Returns true after a warning. */
-static bool find_filter(struct checker *c, struct place at, const struct expr *when, struct text field, uint32_t depth)
+static bool find_filter(struct checker *c, struct place at, const struct expr *when, struct text field)
 {
-    while (at.op > 0 && charge(c)) {
+    while (at.op > 0 && upstream_charge(c, at.depth)) {
         const struct op *op = &at.stream->ops.items[--at.op];
-        if (warn_of_filter(c, filter_of(op), when)) return true;
+        if (warn_of_filter(c, upstream_filter(op), when)) return true;
         if (op_is(op, OP_ID_PROCESS) || op_is(op, OP_ID_ALARM)) return false;
-        if (!builds_event(op)) continue;
+        if (!op_builds_event(op)) continue;
         const struct arg *item = op->args.items, *end = op->args.count == 0 ? item : item + op->args.count;
         while (item < end && !text_equal(item->name.text, field)) item++;
         if (item == end ? !op->copies_all_fields : !text_equal(field_of(item->value), field)) return false;
     }
-    for (uint32_t i = 0; i < at.stream->steps.count && depth <= DEPTH_MAX && charge(c); i++) {
+    struct place input;
+    for (uint32_t i = 0; i < at.stream->steps.count && upstream_charge(c, at.depth); i++) {
         const struct step *step = at.stream->steps.items[i];
-        if (step->is_table) continue;
-        if (warn_of_filter(c, step->where, when)) return true;
-        if (step->stream == PROGRAM_NONE) continue;
-        const struct stream_decl *source = c->ast->streams.items[step->stream];
-        if (!source->has_syntax_error &&
-            find_filter(c, (struct place){source, source->ops.count}, when, field, depth + 1))
-            return true;
+        if (!step->is_table && warn_of_filter(c, step->where, when)) return true;
+        if (upstream_step(c, at, i, &input) && find_filter(c, input, when, field)) return true;
     }
     return false;
 }
@@ -107,21 +77,18 @@ static bool find_filter(struct checker *c, struct place at, const struct expr *w
 
 /* Finds an upstream window that holds a value for longer than `absent_ms`. A filter may drop its results, so the search
  * ends there. */
-static const struct op *find_holding_window(struct checker *c, struct place at, int64_t absent_ms, uint32_t depth)
+static const struct op *find_holding_window(struct checker *c, struct place at, int64_t absent_ms)
 {
-    while (at.op > 0 && charge(c)) {
+    while (at.op > 0 && upstream_charge(c, at.depth)) {
         const struct op *op = &at.stream->ops.items[--at.op];
-        if (filter_of(op) != NULL || op_is(op, OP_ID_PROCESS) || op_is(op, OP_ID_ALARM)) return NULL;
+        if (upstream_filter(op) != NULL || op_is(op, OP_ID_PROCESS) || op_is(op, OP_ID_ALARM)) return NULL;
         if (op_is(op, OP_ID_WINDOW) && op->window.hold > absent_ms) return op;
     }
     const struct op *found = NULL;
-    for (uint32_t i = 0; found == NULL && i < at.stream->steps.count && depth < DEPTH_MAX && charge(c); i++) {
-        const struct step *step = at.stream->steps.items[i];
-        if (step->is_table || step->where != NULL || step->stream == PROGRAM_NONE) continue;
-        const struct stream_decl *source = c->ast->streams.items[step->stream];
-        if (!source->has_syntax_error)
-            found = find_holding_window(c, (struct place){source, source->ops.count}, absent_ms, depth + 1);
-    }
+    struct place input;
+    for (uint32_t i = 0; found == NULL && i < at.stream->steps.count && upstream_charge(c, at.depth); i++)
+        if (at.stream->steps.items[i]->where == NULL && upstream_step(c, at, i, &input))
+            found = find_holding_window(c, input, absent_ms);
     return found;
 }
 
@@ -129,8 +96,7 @@ void check_alarm_absence(struct checker *c, const struct stream_decl *stream, co
 {
     const struct program_alarm *settings = &op->alarm.settings;
     if (settings->form != PROGRAM_ALARM_ABSENCE) return;
-    struct place at = {stream, (uint32_t)(op - stream->ops.items)};
-    const struct op *window = find_holding_window(c, at, settings->raise_ms, 0);
+    const struct op *window = find_holding_window(c, place_before(stream, op), settings->raise_ms);
     if (window == NULL) return;
     report(
         c->front, W035, op->name.at, "apply `alarm` to the events before the window, or shorten its `keep`",
@@ -194,7 +160,7 @@ static void warn_of_topic(struct checker *c, const struct alarm_decl *alarm, str
 void check_alarm_sink(struct checker *c, const struct op *alarm, const struct op *to)
 {
     for (const struct op *op = alarm; op < to; op++)
-        if (builds_event(op) || op_is(op, OP_ID_PROCESS)) return;
+        if (op_builds_event(op) || op_is(op, OP_ID_PROCESS)) return;
     for (uint32_t i = 0; alarm->alarm.expect != NULL && i < to->sink.pieces.count; i++)
         warn_of_topic(c, &alarm->alarm, to->sink.pieces.items[i].expr);
 }
@@ -202,8 +168,7 @@ void check_alarm_sink(struct checker *c, const struct op *alarm, const struct op
 void check_alarm_pitfalls(struct checker *c, const struct stream_decl *stream, const struct op *op)
 {
     const struct alarm_decl *alarm = &op->alarm;
-    struct place at = {stream, (uint32_t)(op - stream->ops.items)};
     struct fields fields = fields_of(c, alarm->when);
-    if (fields.count > 0) (void)find_filter(c, at, alarm->when, field_of(fields.items[0]), 0);
+    if (fields.count > 0) (void)find_filter(c, place_before(stream, op), alarm->when, field_of(fields.items[0]));
     for (uint32_t i = 0; i < alarm->labels.count; i++) warn_of_label(c, alarm, &alarm->labels.items[i]);
 }

@@ -5,7 +5,8 @@
 #include "common/base/clock.h"
 #include "common/vpl/check/check.h"
 
-/* These limits bound the compile time and the stack. A search that reaches one of them finds nothing. */
+/* These limits bound the compile time and the stack. A search that reaches one of them finds nothing. Its result
+ * changes the outputs, so it does not share the budget of check_upstream.h with other alarms. */
 #define WORK_MAX 20000u /* Operators and expressions visited for one alarm. */
 #define BUILDERS_MAX 128u
 #define HINT_BYTES_MAX 1000u
@@ -17,7 +18,7 @@ struct search { /* Walks upstream from one alarm. */
     const struct op *builders[BUILDERS_MAX]; /* The operators on the path that build new events, nearest first. */
     uint32_t work;
 };
-struct path {
+struct path { /* The operators between the alarm and the current position. */
     uint32_t builders_count;
     bool has_key; /* The alarm's key is known. Until then, it is the key of the operators that come next. */
     struct expr *key; /* The alarm's key, or NULL for none. */
@@ -83,8 +84,7 @@ static uint64_t all_components(const struct expr *key)
     return components_count(key) < 63 ? (UINT64_C(1) << components_count(key)) - 1 : OTHER_KEY - 1;
 }
 
-/* Returns one bit for each component of the window's `key` that `expr` holds, and OTHER_KEY if it holds anything else.
- */
+/* Returns a bit for each component of the window's `key` that is in `expr`, and OTHER_KEY for anything else in it. */
 static uint64_t components_in(struct reader reader, const struct expr *expr, const struct expr *key)
 {
     uint64_t found = 0;
@@ -138,7 +138,7 @@ static const char *duration_text(struct front *front, int64_t ms)
     static const struct {
         int64_t ms;
         const char *name;
-    } units[] = {{CLOCK_DAY_MS, "d"}, {3600000, "h"}, {60000, "m"}, {1000, "s"}, {1, "ms"}};
+    } units[] = {{CLOCK_DAY_MS, "d"}, {CLOCK_HOUR_MS, "h"}, {CLOCK_MINUTE_MS, "m"}, {1000, "s"}, {1, "ms"}};
     size_t i = 0;
     while (ms % units[i].ms != 0) i++;
     return front_format(front, "%" PRId64 "%s", ms / units[i].ms, units[i].name);
@@ -260,7 +260,7 @@ static bool walk_upstream(struct search *search, struct path path, struct stream
             path = (struct path){path.builders_count, true, key_of(op), path.builders_count, path.obstacle};
         if (op_is(op, OP_ID_LOOKUP))
             (void)walk_step(search, (struct path){path.builders_count, .obstacle = "a table"}, &op->step);
-        if (op_is(op, OP_ID_SELECT) || op_is(op, OP_ID_EMIT) || op_is(op, OP_ID_AGGREGATE)) {
+        if (op_builds_event(op)) {
             if (path.builders_count == BUILDERS_MAX) return false;
             search->builders[path.builders_count++] = op;
         }

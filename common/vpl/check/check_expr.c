@@ -13,10 +13,6 @@ static bool is_call(const struct expr *expr, const char *name)
 {
     return expr != NULL && expr->kind == EXPR_CALL && text_is(expr->name, name);
 }
-static bool is_op(const struct op *op, enum op_id id)
-{
-    return op->info != NULL && op->info->id == id;
-}
 
 /* ---- Keys ---- */
 static void check_key(struct checker *c, const struct expr *key)
@@ -29,12 +25,12 @@ static void check_key(struct checker *c, const struct expr *key)
 }
 static void check_keys(struct checker *c, const struct op *op)
 {
-    bool has_keys = is_op(op, OP_ID_PARTITION_BY) || is_op(op, OP_ID_DISTINCT) || is_op(op, OP_ID_CHANGED) ||
-                    is_op(op, OP_ID_LOOKUP);
+    bool has_keys = op_is(op, OP_ID_PARTITION_BY) || op_is(op, OP_ID_DISTINCT) || op_is(op, OP_ID_CHANGED) ||
+                    op_is(op, OP_ID_LOOKUP);
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];
         bool is_window_key = text_is(arg->name.text, "while") || text_is(arg->name.text, "latest_by");
-        if (has_keys || (is_op(op, OP_ID_WINDOW) && is_window_key)) check_key(c, arg->value);
+        if (has_keys || (op_is(op, OP_ID_WINDOW) && is_window_key)) check_key(c, arg->value);
     }
 }
 
@@ -65,7 +61,7 @@ static bool follows_unaggregated_window(const struct stream_state *state, const 
 {
     if (state->window == NULL || state->aggregates > 0) return false;
     for (const struct op *before = state->window + 1; before < op; before++)
-        if (is_op(before, OP_ID_SELECT) || is_op(before, OP_ID_EMIT) || is_op(before, OP_ID_PROCESS)) return false;
+        if (op_is(before, OP_ID_SELECT) || op_is(before, OP_ID_EMIT) || op_is(before, OP_ID_PROCESS)) return false;
     return true;
 }
 /* On a join, .window limits the age of the joined events. It does not apply to a following .aggregate. */
@@ -73,7 +69,7 @@ static void check_aggregate_of_join(struct checker *c, const struct stream_state
 {
     if (state->stream->source != SOURCE_JOIN || state->window != NULL) return;
     for (uint32_t i = 0; i < state->stream->ops.count; i++) {
-        if (!is_op(&state->stream->ops.items[i], OP_ID_WINDOW)) continue;
+        if (!op_is(&state->stream->ops.items[i], OP_ID_WINDOW)) continue;
         struct text name = state->stream->name.text;
         report(
             c->front, W035, op->name.at,
@@ -120,7 +116,7 @@ static void check_topic_after_window(struct checker *c, const struct stream_stat
     else if (op->configures_source || stream->matches.count != 1 || stream->matches.items[0]->absence == NULL)
         return;
     for (uint32_t i = 0; i < op->args.count; i++) expr_visit(op->args.items[i].value, warn_of_null_topic, &result);
-    for (uint32_t i = 0; is_op(op, OP_ID_TO) && i < op->sink.pieces.count; i++)
+    for (uint32_t i = 0; op_is(op, OP_ID_TO) && i < op->sink.pieces.count; i++)
         expr_visit(op->sink.pieces.items[i].expr, warn_of_null_topic, &result);
 }
 
@@ -147,12 +143,12 @@ static void check_last_known(struct checker *c, const struct arg *item)
 
 void check_pitfalls(struct checker *c, struct stream_state *state, const struct op *op, bool has_prev)
 {
-    bool is_built = is_op(op, OP_ID_SELECT) || is_op(op, OP_ID_EMIT);
+    bool is_built = op_is(op, OP_ID_SELECT) || op_is(op, OP_ID_EMIT);
     check_keys(c, op);
     check_topic_after_window(c, state, op);
-    if (is_op(op, OP_ID_AGGREGATE)) check_aggregate_of_join(c, state, op);
+    if (op_is(op, OP_ID_AGGREGATE)) check_aggregate_of_join(c, state, op);
     for (uint32_t i = 0; i < op->args.count; i++) {
-        if (is_op(op, OP_ID_AGGREGATE)) expr_visit(op->args.items[i].value, check_aggregated_condition, c);
+        if (op_is(op, OP_ID_AGGREGATE)) expr_visit(op->args.items[i].value, check_aggregated_condition, c);
         if (is_built && follows_unaggregated_window(state, op))
             expr_visit(op->args.items[i].value, check_function_of_array, c);
         if (is_built) check_last_known(c, &op->args.items[i]);
@@ -161,7 +157,7 @@ void check_pitfalls(struct checker *c, struct stream_state *state, const struct 
         report(c->front, W035, op->name.at,
                "compute the value before filtering: `.select(*, up: v - prev(v)).where(up > 5)`",
                "`prev` here refers to the previous event that passed `.where`, not to the previous input");
-    if (is_op(op, OP_ID_WHERE) || is_op(op, OP_ID_FILTER)) state->has_prev_filter |= has_prev;
+    if (op_is(op, OP_ID_WHERE) || op_is(op, OP_ID_FILTER)) state->has_prev_filter |= has_prev;
 }
 
 /* ---- Names that are out of scope ---- */

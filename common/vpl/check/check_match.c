@@ -202,11 +202,6 @@ static struct match *new_match(struct checker *c)
 
 /* ---- Chains ---- */
 
-static bool is_call(const struct op *op, enum op_id id)
-{
-    return op->kind == OP_KIND_CALL && op->info != NULL && op->info->id == id;
-}
-
 static bool is_step(const struct op *op)
 {
     return op->kind == OP_KIND_ARROW && !op->step.is_negated;
@@ -244,8 +239,7 @@ static void add_within(struct checker *c, const struct op *op, int64_t *within)
 
 static bool is_rebuilding(const struct op *op)
 {
-    return is_call(op, OP_ID_SELECT) || is_call(op, OP_ID_EMIT) || is_call(op, OP_ID_AGGREGATE) ||
-           is_call(op, OP_ID_PROCESS) || is_call(op, OP_ID_UNNEST) || is_call(op, OP_ID_ALARM);
+    return op_builds_event(op) || op_is(op, OP_ID_PROCESS) || op_is(op, OP_ID_UNNEST) || op_is(op, OP_ID_ALARM);
 }
 
 /* Uses the first .partition_by as the key of the whole sequence, unless it follows an operator that builds new
@@ -254,7 +248,7 @@ static void find_key(struct checker *c, struct stream_decl *stream)
 {
     for (uint32_t i = 0; i < stream->ops.count && !is_rebuilding(&stream->ops.items[i]); i++) {
         struct op *op = &stream->ops.items[i];
-        if (!is_call(op, OP_ID_PARTITION_BY) || stream->states_key) continue;
+        if (!op_is(op, OP_ID_PARTITION_BY) || stream->states_key) continue;
         op->configures_source = stream->states_key = true;
         if (op->args.count > 1 || (op->args.count == 1 && op->args.items[0].name.text.length > 0))
             check_bad_args(c, op, op->name.at);
@@ -267,8 +261,8 @@ static void find_modifiers(struct checker *c, struct stream_decl *stream)
 {
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         struct op *op = &stream->ops.items[i];
-        if (is_call(op, OP_ID_STRICT)) stream->strict = op;
-        if (is_call(op, OP_ID_ONCE)) stream->once = op;
+        if (op_is(op, OP_ID_STRICT)) stream->strict = op;
+        if (op_is(op, OP_ID_ONCE)) stream->once = op;
         if (op != stream->strict && op != stream->once) continue;
         op->configures_source = true;
         if (op->args.count > 0) check_bad_args(c, op, op->name.at);
@@ -292,9 +286,9 @@ static void build_chain(struct checker *c, struct stream_decl *stream)
     if (match->steps.count == 0) return; /* The parser already reported a syntax error in sequence(...). */
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         struct op *op = &stream->ops.items[i];
-        bool is_not = is_call(op, OP_ID_NOT) || (op->kind == OP_KIND_ARROW && op->step.is_negated),
-             is_within = is_call(op, OP_ID_WITHIN);
-        if (is_step(op) && i > 0 && !op[-1].configures_source && !is_call(&op[-1], OP_ID_PARTITION_BY))
+        bool is_not = op_is(op, OP_ID_NOT) || (op->kind == OP_KIND_ARROW && op->step.is_negated),
+             is_within = op_is(op, OP_ID_WITHIN);
+        if (is_step(op) && i > 0 && !op[-1].configures_source && !op_is(&op[-1], OP_ID_PARTITION_BY))
             report(c->front, W011, op[-1].name.at, NULL,
                    "an operator between sequence steps applies to the completed match, not to the preceding step");
         if (is_step(op))
@@ -399,7 +393,7 @@ static void use_pattern(struct checker *c, struct stream_decl *stream, const str
                "a named pattern cannot be repeated");
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         struct op *op = &stream->ops.items[i];
-        bool is_within = is_call(op, OP_ID_WITHIN), is_misplaced = is_call(op, OP_ID_NOT) || op->kind == OP_KIND_ARROW;
+        bool is_within = op_is(op, OP_ID_WITHIN), is_misplaced = op_is(op, OP_ID_NOT) || op->kind == OP_KIND_ARROW;
         op->configures_source |= is_within || is_misplaced;
         if (is_within)
             add_within(c, op, &within);
@@ -431,7 +425,7 @@ static bool is_chain(const struct stream_decl *stream)
 {
     if (stream->source != SOURCE_STEP) return stream->source == SOURCE_SEQUENCE;
     for (uint32_t i = 0; i < stream->ops.count; i++)
-        if (stream->ops.items[i].kind == OP_KIND_ARROW || is_call(&stream->ops.items[i], OP_ID_NOT)) return true;
+        if (stream->ops.items[i].kind == OP_KIND_ARROW || op_is(&stream->ops.items[i], OP_ID_NOT)) return true;
     return is_counted(&stream->step);
 }
 
@@ -451,7 +445,7 @@ void check_find_matches(struct checker *c, struct stream_decl *stream)
 void check_collect_steps(struct checker *c, struct stream_decl *stream)
 {
     for (uint32_t i = 0; i < stream->ops.count; i++)
-        if (is_call(&stream->ops.items[i], OP_ID_LOOKUP) &&
+        if (op_is(&stream->ops.items[i], OP_ID_LOOKUP) &&
             map_get(&c->tables, stream->ops.items[i].step.source.text) == NULL)
             PUSH(c->front, &stream->steps, &stream->ops.items[i].step);
     for (uint32_t i = 0; i < stream->matches.count; i++) {
@@ -811,8 +805,8 @@ void check_join(struct checker *c, struct stream_state *state)
     }
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         struct op *op = &stream->ops.items[i];
-        bool is_on = op->info != NULL && op->info->id == OP_ID_ON;
-        op->configures_source = is_on || (op->info != NULL && op->info->id == OP_ID_WINDOW);
+        bool is_on = op_is(op, OP_ID_ON);
+        op->configures_source = is_on || op_is(op, OP_ID_WINDOW);
         if (is_on)
             check_on(c, state, op);
         else if (op->configures_source)

@@ -1,42 +1,44 @@
 /* Follows expressions from an operator towards the sources, to refuse keys that are the same for all messages (E118)
  * and alarms whose inputs become outdated (E119). */
-#include "common/catalog/topic_syntax.h"
-#include "common/vpl/check/check.h"
+#include "common/vpl/check/check_upstream.h"
 
-/* These limits bound the compile time and the stack. A search that reaches one of them finds nothing. */
-#define WORK_MAX 200000u /* Operators and expressions visited, for the whole program. */
+#include "common/catalog/topic_syntax.h"
+
+#define WORK_MAX 400000u /* Operators and expressions visited, for the whole program. */
 #define DEPTH_MAX 64u /* Streams and items on one path. */
 #define EXPANSION_BYTES_MAX 400u /* Limits the text that replaces a field in a hint. */
 
-struct place { /* The input of one operator, or the output of a stream if `op` is the number of its operators. */
-    const struct stream_decl *stream;
-    uint32_t op;
-    uint32_t depth;
-};
-
-static bool charge(struct checker *c, struct place at)
+bool upstream_charge(struct checker *c, uint32_t depth)
 {
-    return at.depth < DEPTH_MAX && c->upstream_work < WORK_MAX && ++c->upstream_work < WORK_MAX;
+    return depth < DEPTH_MAX && c->upstream_work < WORK_MAX && ++c->upstream_work < WORK_MAX;
 }
 
-/* Gets the output of the stream that step `index` reads. Returns false for a table or an event type, and for the steps
- * of a sequence or join, whose results are new events. */
-static bool find_input(const struct checker *c, struct place at, uint32_t index, struct place *out)
+bool upstream_step(const struct checker *c, struct place at, uint32_t index, struct place *out)
 {
     const struct step *step = at.stream->steps.items[index];
-    if (step->is_table || step->stream == PROGRAM_NONE || at.stream->source == SOURCE_JOIN ||
-        at.stream->matches.count > 0)
-        return false;
+    if (step->is_table || step->stream == PROGRAM_NONE) return false;
     const struct stream_decl *source = c->ast->streams.items[step->stream];
     *out = (struct place){source, source->ops.count, at.depth + 1};
-    return true;
+    return !source->has_syntax_error;
+}
+
+struct expr *upstream_filter(const struct op *op)
+{
+    bool is_filter = op_is(op, OP_ID_WHERE) || op_is(op, OP_ID_FILTER) || op_is(op, OP_ID_HAVING);
+    return is_filter && op->args.count == 1 ? op->args.items[0].value : NULL;
+}
+
+/* True for a sequence or a join, whose results are new events. */
+static bool combines_inputs(const struct stream_decl *stream)
+{
+    return stream->source == SOURCE_JOIN || stream->matches.count > 0;
 }
 
 /* Calls `visit` for each item of an upstream .select or .emit that defines `field`, until it returns true. */
 typedef bool (*item_visitor)(void *self, struct place at, struct expr *value);
 static bool visit_items(struct checker *c, struct place at, struct text field, item_visitor visit, void *self)
 {
-    while (at.op > 0 && charge(c, at)) {
+    while (at.op > 0 && upstream_charge(c, at.depth)) {
         const struct op *op = &at.stream->ops.items[--at.op];
         if (op_is(op, OP_ID_AGGREGATE) || op_is(op, OP_ID_PROCESS)) return false;
         if (op_is(op, OP_ID_WINDOW) && !op->configures_source) return false;
@@ -46,9 +48,10 @@ static bool visit_items(struct checker *c, struct place at, struct text field, i
                 return visit(self, (struct place){at.stream, at.op, at.depth + 1}, op->args.items[i].value);
         if (!op->copies_all_fields) return false;
     }
+    if (combines_inputs(at.stream)) return false;
     struct place input;
-    for (uint32_t i = 0; i < at.stream->steps.count && charge(c, at); i++)
-        if (find_input(c, at, i, &input) && visit_items(c, input, field, visit, self)) return true;
+    for (uint32_t i = 0; i < at.stream->steps.count && upstream_charge(c, at.depth); i++)
+        if (upstream_step(c, at, i, &input) && visit_items(c, input, field, visit, self)) return true;
     return false;
 }
 
@@ -103,7 +106,8 @@ static bool is_fixed_in_sources(struct level_search *search, struct place at)
             const struct stream_decl *source = c->ast->streams.items[s];
             bool has_type = source->source == SOURCE_FROM && text_equal(source->step.source.text, step->source.text);
             if (step->stream == PROGRAM_NONE ? !has_type : step->stream != s) continue;
-            if (!charge(c, at) || !is_fixed_in_sources(search, (struct place){source, 0, at.depth + 1})) return false;
+            if (!upstream_charge(c, at.depth) || !is_fixed_in_sources(search, (struct place){source, 0, at.depth + 1}))
+                return false;
         }
     }
     return true;
@@ -210,7 +214,7 @@ static struct expansion expand(struct checker *c, struct place at, struct expr *
 static const struct expr *find_key_clock(struct checker *c, struct place at, struct text table)
 {
     const struct expr *call = NULL;
-    while (at.op > 0 && charge(c, at)) {
+    while (at.op > 0 && upstream_charge(c, at.depth)) {
         const struct op *op = &at.stream->ops.items[--at.op];
         if (!op_is(op, OP_ID_LOOKUP) || !text_equal(op->step.source.text, table)) continue;
         for (uint32_t i = 0; i < op->args.count && call == NULL; i++) {
@@ -220,20 +224,23 @@ static const struct expr *find_key_clock(struct checker *c, struct place at, str
         }
         return call;
     }
+    if (combines_inputs(at.stream)) return NULL;
     struct place input;
-    for (uint32_t i = 0; i < at.stream->steps.count && call == NULL && charge(c, at); i++)
-        if (find_input(c, at, i, &input)) call = find_key_clock(c, input, table);
+    for (uint32_t i = 0; i < at.stream->steps.count && call == NULL && upstream_charge(c, at.depth); i++)
+        if (upstream_step(c, at, i, &input)) call = find_key_clock(c, input, table);
     return call;
 }
 
-/* An item_visitor. */
+/* An item_visitor. Replaces x->reference with the expression of its item, if that reads a row or the clock. */
 static bool substitute_item(void *self, struct place at, struct expr *value)
 {
     struct expansion *x = self, item = expand(x->c, at, value, false);
     if (x->key_clock == NULL) x->key_clock = item.key_clock;
     if (item.cause == NULL) return false;
-    if (x->cause == NULL) x->cause_stream = item.cause_stream;
-    if (x->cause == NULL) x->cause = item.cause;
+    if (x->cause == NULL) {
+        x->cause = item.cause;
+        x->cause_stream = item.cause_stream;
+    }
     if (x->reference->from < x->copied || strlen(x->text) + strlen(item.text) > EXPANSION_BYTES_MAX) return true;
     bool is_atom = value->kind == EXPR_NAME || value->kind == EXPR_ACCESS || value->kind == EXPR_CALL;
     x->text = front_format(x->c->front, is_atom ? "%s%s%s" : "%s%s(%s)", x->text,
@@ -245,7 +252,7 @@ static bool substitute_item(void *self, struct place at, struct expr *value)
 static bool visit_expanded(void *self, struct expr *expr)
 {
     struct expansion *x = self;
-    if (!charge(x->c, x->at)) return false;
+    if (!upstream_charge(x->c, x->at.depth)) return false;
     if (x->cause == NULL && !x->is_retested && is_changing(x->c, expr)) {
         x->cause = expr;
         x->cause_stream = x->at.stream;
@@ -279,18 +286,17 @@ static bool is_outdated(struct checker *c, struct place at, struct expr *conditi
 /* Finds the nearest filter that reads a row or the clock. It is harmless before an operator that combines events. */
 static bool find_outdated_filter(struct checker *c, struct place at, struct filter *out)
 {
-    while (at.op > 0 && charge(c, at)) {
+    while (at.op > 0 && upstream_charge(c, at.depth)) {
         const struct op *op = &at.stream->ops.items[--at.op];
         if (op->configures_source) continue;
         if (op_is(op, OP_ID_WINDOW) || op_is(op, OP_ID_AGGREGATE) || op_is(op, OP_ID_ALARM)) return false;
-        bool is_filter = op_is(op, OP_ID_WHERE) || op_is(op, OP_ID_FILTER) || op_is(op, OP_ID_HAVING);
-        if (is_filter && is_outdated(c, at, op->args.items[0].value, op, out)) return true;
+        if (is_outdated(c, at, upstream_filter(op), op, out)) return true;
     }
-    if (at.stream->source == SOURCE_JOIN || at.stream->matches.count > 0) return false;
+    if (combines_inputs(at.stream)) return false;
     struct place input;
-    for (uint32_t i = 0; i < at.stream->steps.count && charge(c, at); i++) {
+    for (uint32_t i = 0; i < at.stream->steps.count && upstream_charge(c, at.depth); i++) {
         if (is_outdated(c, at, at.stream->steps.items[i]->where, NULL, out)) return true;
-        if (find_input(c, at, i, &input) && find_outdated_filter(c, input, out)) return true;
+        if (upstream_step(c, at, i, &input) && find_outdated_filter(c, input, out)) return true;
     }
     return false;
 }
@@ -340,7 +346,7 @@ void check_alarm_inputs(struct checker *c, const struct stream_state *state)
 {
     const struct alarm_decl *alarm = &state->alarm->alarm;
     if (alarm->when == NULL || c->front->errors > 0) return;
-    struct place at = {state->stream, (uint32_t)(state->alarm - state->stream->ops.items), 0};
+    struct place at = place_before(state->stream, state->alarm);
     struct expr *exprs[] = {alarm->when, alarm->clear, alarm->raise_delay, alarm->clear_delay},
                 *condition = alarm->when;
     static const char *const names[] = {"when", "clear", "for", "clear_for"};

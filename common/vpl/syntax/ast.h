@@ -438,6 +438,11 @@ static inline bool op_is(const struct op *op, enum op_id id)
 {
     return op->info != NULL && op->info->id == id;
 }
+/* True if the operator's items define the fields of its outputs. */
+static inline bool op_builds_event(const struct op *op)
+{
+    return op_is(op, OP_ID_SELECT) || op_is(op, OP_ID_EMIT) || op_is(op, OP_ID_AGGREGATE);
+}
 
 struct metric_use { /* A metric, as defined by its first .tap. */
     struct name name;

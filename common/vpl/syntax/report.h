@@ -62,7 +62,7 @@ struct front {
     struct finding findings[LIMIT_VPL_DIAGNOSTICS_MAX];
     uint32_t findings_count;
     uint32_t errors; /* Total number of errors, including those dropped from `findings`. */
-    uint32_t new_errors; /* Likewise for NEW_ERROR. These are counted separately, because they stop no pass. */
+    uint32_t new_errors; /* The findings of severity NEW_ERROR. They are not in `errors`, because they stop no pass. */
     uint32_t dropped;
     uint32_t suggest_work; /* Work spent on name suggestions, limited by WORK_MAX in report.c. */
 };
