@@ -8,8 +8,6 @@
 
 #define GAP_CHECKS_MAX (600000u / CHECK_MS) /* Occurrences that are further apart count as unrelated. */
 
-_Static_assert(CONDITION_TYPES <= 64, "health.seen_types has one bit per type");
-
 /* The number of checks for which an ongoing condition must hold before it is reported. */
 static const uint32_t delays[CONDITION_TYPES] = {
     [CONDITION_SINK_FAILING] = 3,
@@ -34,7 +32,7 @@ bool condition_count(struct instance *instance, enum condition_type type, uint64
     /* An instance that is not open replays inputs that another instance has already counted. */
     if (count == 0 || instance->data->phase == INSTANCE_BUILT) return false;
     condition->new_count += count;
-    instance->data->health.seen_types |= UINT64_C(1) << type;
+    instance->data->health.seen_types[type / 64] |= UINT64_C(1) << type % 64;
     return !condition->is_observed;
 }
 
@@ -60,7 +58,7 @@ void condition_observe(struct instance *instance, enum condition_type type, cons
     (void)vsnprintf(line, sizeof line, cause, arguments);
     va_end(arguments);
     condition->is_observed = true;
-    instance->data->health.seen_types |= UINT64_C(1) << type;
+    instance->data->health.seen_types[type / 64] |= UINT64_C(1) << type % 64;
     condition->is_changed = store_text(&condition->cause, line);
     condition->is_changed |= store_text(&condition->fix, fix);
 }
@@ -127,8 +125,8 @@ static void send_change(struct instance *instance, enum condition_type type, con
 
 void conditions_report(struct instance *instance, uint64_t inputs, uint64_t outputs)
 {
-    for (uint64_t left = instance->data->health.seen_types; left != 0; left &= left - 1) {
-        enum condition_type type = (enum condition_type)__builtin_ctzll(left);
+    for (enum condition_type type = 0; type < CONDITION_TYPES; type++) {
+        if ((instance->data->health.seen_types[type / 64] >> type % 64 & 1) == 0) continue;
         struct condition *condition = &instance->data->health.conditions[type];
         bool was_active = condition->is_active, is_changed = condition->is_changed || condition->new_count > 0;
         condition->is_active = evaluate(condition, type, type == CONDITION_OUTPUTS_REJECTED ? outputs : inputs);

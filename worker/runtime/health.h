@@ -69,7 +69,7 @@ struct health {
     struct coverage *coverage; /* See coverage.c. May be NULL. */
     uv_close_cb on_closed; /* Set while the timer waits for the watches before it is closed. */
     struct condition conditions[CONDITION_TYPES];
-    uint64_t seen_types; /* One bit for each condition that was ever observed. */
+    uint64_t seen_types[(CONDITION_TYPES + 63) / 64]; /* One bit for each condition that was ever observed. */
     struct pipeline_counters counters; /* These members are as of the last check. */
     uint64_t mistyped, rejected, steps;
     struct pipeline_time_progress time;
