@@ -9,7 +9,8 @@ void window_alarm_complete(struct pipeline *p, struct stage *stage, struct cell 
     for (uint32_t i = 0; i < w->program->aggregates_count; i++) {
         const struct program_aggregate *call = &w->program->aggregates[i];
         struct value *result = &w->given[i + 1];
-        if (is_silent && call->kind == AGGREGATE_SUM && w->program->is_time_weighted) *result = value_int(0);
+        bool is_total = call->kind == AGGREGATE_SUM || call->kind == AGGREGATE_INCREASE;
+        if (is_silent && is_total && w->program->is_time_weighted) *result = value_int(0);
         if (!is_pick(call)) continue;
         if (!value_is_null(*result))
             retained_set(&stage->store.pool, stored, &p->vm.work, *result);

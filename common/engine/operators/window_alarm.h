@@ -7,7 +7,7 @@
 #include "common/engine/operators/window_layout.h"
 
 /* Call this after computing window.given for any result. An empty result for an alarm repeats the previous first() and
- * last(), which often name the device. Its sums are 0, even beside time-weighted aggregates. */
+ * last(), which often name the device. Its sum() and increase() are 0. */
 void window_alarm_complete(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Returns the earliest time from `at_ms` on at which a result may rest on the key's silence. It is only a lower bound
  * while the source is not listening. */
