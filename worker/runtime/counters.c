@@ -6,7 +6,7 @@
 #include "common/engine/operators/rule_metrics.h"
 #include "worker/runtime/runtime.h"
 
-#define MISTYPED_LINES_MAX 10u /* Operators logged per interval. The statistics list all of them. */
+#define OPERATOR_LINES_MAX 10u /* Operators logged per interval. The statistics list all of them. */
 #define LOG_INTERVAL_MS 60000u
 
 /* ---- Counters ---- */
@@ -237,7 +237,7 @@ static void log_mistyped(struct instance *instance)
 {
     if (instance->replication->standby != NULL) return;
     if (!should_log(instance, &instance->data->mistyped_log, pipeline_mistyped(instance->pipeline))) return;
-    for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(instance->pipeline) && lines < MISTYPED_LINES_MAX;
+    for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(instance->pipeline) && lines < OPERATOR_LINES_MAX;
          i++) {
         struct pipeline_operator op = pipeline_operator(instance->pipeline, i);
         if (op.mistyped == 0) continue;
@@ -253,7 +253,7 @@ static void log_expired(struct instance *instance)
     const struct pipeline *pipeline = instance->pipeline;
     if (instance->replication->standby != NULL) return;
     if (!should_log(instance, &instance->data->expired_log, pipeline_counters(pipeline)->values_expired)) return;
-    for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(pipeline) && lines < MISTYPED_LINES_MAX; i++) {
+    for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(pipeline) && lines < OPERATOR_LINES_MAX; i++) {
         struct pipeline_operator op = pipeline_operator(pipeline, i);
         if (op.expired == 0) continue;
         log_event(EVENT_VALUES_EXPIRED, "pipeline=%s stream=%.*s line=%u values=%" PRIu64 " fix=%s",
@@ -268,7 +268,7 @@ static void log_impossible_rises(struct instance *instance)
     const struct pipeline *pipeline = instance->pipeline;
     if (instance->replication->standby != NULL) return;
     if (!should_log(instance, &instance->data->rises_log, pipeline_counters(pipeline)->impossible_rises)) return;
-    for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(pipeline) && lines < MISTYPED_LINES_MAX; i++) {
+    for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(pipeline) && lines < OPERATOR_LINES_MAX; i++) {
         struct pipeline_operator op = pipeline_operator(pipeline, i);
         if (op.impossible_rises == 0) continue;
         log_event(EVENT_IMPOSSIBLE_RISES, "pipeline=%s stream=%.*s line=%u readings=%" PRIu64 " fix=%s",
