@@ -206,12 +206,11 @@ static bool write_topic(struct pipeline *p, const struct event *event, const str
 __attribute__((noinline)) static struct output_traits keyed_traits(struct pipeline *p, const struct event *event,
                                                                    const struct program_sink *sink)
 {
-    struct output_traits traits = {.has_computed_topic = sink->pieces_count > 1, .has_current_hash = true};
+    struct output_traits traits = {.has_computed_topic = sink->pieces_count > 1, .hash_version = OUTPUT_HASH_VERSION};
     struct key key = attributes_at(p, &sink->attributes).key;
     if (sink->key.code.count > 0)
         key = key_of(&p->vm.work, &p->output.key, stage_read(p, event, &sink->key.code, sink->key.path));
-    if (key_is_set(key))
-        traits.key_hash = (uint16_t)(1 + bytes_hash(BYTES_HASH_SEED, key.data, key.length) % UINT16_MAX);
+    if (key_is_set(key)) traits.key_hash = (uint16_t)(1 + key_hash(key, BYTES_HASH_SEED) % UINT16_MAX);
     return traits;
 }
 

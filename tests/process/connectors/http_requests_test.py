@@ -139,9 +139,9 @@ def test_parallel_requests_keep_each_key_in_order_through_failures(scene, operat
         return 503 if chance.random() < 0.1 else 200
 
     server = start(scene, operators, respond, parallel=8, batch=batch, timeout_ms=60000)
-    scene.publish(events)
-    by_key = sorted(wait_events(server, len(events)), key=lambda event: event["id"])
-    assert [(e["id"], e["seq"]) for e in by_key] == sorted((e["id"], e["seq"]) for e in events)
+    scene.publish([{**event, "id": chance.choice([int, str])(event["id"])} for event in events])
+    by_key = sorted(wait_events(server, len(events)), key=lambda event: int(event["id"]))
+    assert [(int(e["id"]), e["seq"]) for e in by_key] == sorted((e["id"], e["seq"]) for e in events)
 
 
 def by_key(events):

@@ -31,7 +31,7 @@ static struct batch_member member_of(struct batcher *batcher, const struct outbo
 {
     struct batch_member member = {.position = item->position, .kind = (uint8_t)kind_of(item), .is_ordered = true};
     uint64_t hash = item->traits.key_hash;
-    bool has_key = hash != 0 && item->traits.has_current_hash;
+    bool has_key = hash != 0 && item->traits.hash_version > 0;
     if (batcher->parallel == 1 || (!has_key && !batcher->allows_any_order)) return member;
     member.is_ordered = hash != 0 || item->traits.has_computed_topic;
     if (hash == 0)
@@ -64,11 +64,10 @@ void batcher_gather(struct batcher *batcher)
            batcher->candidate_bytes < (batcher->blocked > 0 ? BLOCKED_BYTES_MAX : BATCH_BYTES_MAX) &&
            outbox_peek(batcher->outbox, &item)) {
         /* An earlier version of the program or of perun may have given the same device another key, or none. */
-        bool is_new =
-            item.output_id.series != batcher->series || item.traits.has_current_hash != batcher->has_current_hash;
+        bool is_new = item.output_id.series != batcher->series || item.traits.hash_version != batcher->hash_version;
         if (is_new && batcher->outbox->sent > 0 && batcher->blocked == 0 && batcher->parallel > 1) return;
         batcher->series = item.output_id.series;
-        batcher->has_current_hash = item.traits.has_current_hash;
+        batcher->hash_version = item.traits.hash_version;
         batch_append(candidates, member_of(batcher, &item));
         batcher->blocked += is_refused(batcher, candidates->members[candidates->count - 1]);
         batcher->candidate_bytes += item.payload.length;

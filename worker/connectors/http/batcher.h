@@ -36,7 +36,7 @@ struct batcher {
     struct batch candidates; /* Outputs that are in no batch yet, oldest first. */
     size_t candidate_bytes;
     uint64_t series; /* That of the newest candidate. */
-    bool has_current_hash; /* The trait of the newest candidate. */
+    uint8_t hash_version; /* The trait of the newest candidate. */
     uint64_t overtaker_position; /* The last output that batcher_overtake selected. */
     uint32_t unordered_count;
     bool is_held[REFUSALS_KEYS];
