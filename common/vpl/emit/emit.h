@@ -17,6 +17,7 @@ struct path_set { /* A growable bit set of the field paths that a stream or func
 
 struct loop { /* A loop whose body is being emitted. */
     uint32_t next; /* The jump target of `continue`. */
+    bool is_independent; /* No iteration can affect another one, or the code after the loop. */
     LIST_OF(uint32_t) breaks; /* Jumps that must be patched to the end of the loop. */
 };
 

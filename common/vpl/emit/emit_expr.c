@@ -568,28 +568,38 @@ static void emit_return(struct emitter *e, const struct expr *expr)
     emit_op(e, OP_RETURN, 0, 0, -1);
 }
 
-/* True if the statement assigns a variable or jumps. Other statements cannot affect the rest of the function. */
-static bool affects_result(const struct stmt *stmt)
+/* True if the statement assigns a variable or jumps. Other statements cannot affect the rest of the function. Effects
+ * that end with an iteration of `loop` do not count, unless `loop` is NULL. */
+static bool affects_result(const struct stmt *stmt, const struct stmt *loop)
 {
-    bool is_affecting = stmt->kind == STMT_ASSIGN || stmt->kind == STMT_RETURN || stmt->kind == STMT_BREAK ||
-                        stmt->kind == STMT_CONTINUE;
-    for (uint32_t i = 0; i < stmt->block.count; i++) is_affecting |= affects_result(stmt->block.items[i]);
+    bool is_affecting = stmt->kind == STMT_RETURN || stmt->kind == STMT_BREAK ||
+                        (stmt->kind == STMT_ASSIGN && (loop == NULL || stmt->slot < loop->loop_slot)) ||
+                        (stmt->kind == STMT_CONTINUE && loop == NULL);
+    for (uint32_t i = 0; i < stmt->block.count; i++) is_affecting |= affects_result(stmt->block.items[i], loop);
     for (uint32_t i = 0; i < stmt->branches.count; i++)
         for (uint32_t k = 0; k < stmt->branches.items[i].block.count; k++)
-            is_affecting |= affects_result(stmt->branches.items[i].block.items[k]);
+            is_affecting |= affects_result(stmt->branches.items[i].block.items[k], loop);
     return is_affecting;
 }
 
 /* Emits a value on which a statement's control flow depends. The value is null unless it has one of the `types`. If
- * `is_required`, the function then returns null. */
+ * `is_required`, that ends the iteration of the innermost independent loop, or else the function returns null. */
 static void emit_deciding(struct emitter *e, const struct expr *expr, uint32_t types, bool is_required)
 {
+    uint32_t pending = e->depth; /* The start of a range can be on the stack. */
     (types == ARG_BOOL ? emit_truth : emit_expr)(e, expr);
     if (types != ARG_BOOL) emit_op(e, OP_REQUIRE, types, 0, 0);
     if (!is_required) return;
     uint32_t known = emit_op(e, OP_COALESCE, 0, 0, -1);
-    emit_op(e, OP_NULL, 0, 0, 1);
-    emit_op(e, OP_RETURN, 0, 0, 0);
+    uint32_t loops = e->loops.count;
+    while (loops > 0 && !e->loops.items[loops - 1].is_independent) loops--;
+    if (loops > 0) {
+        for (uint32_t i = 0; i < pending; i++) emit_op(e, OP_POP, 0, 0, 0);
+        emit_op(e, OP_JUMP, e->loops.items[loops - 1].next, 0, 1);
+    } else {
+        emit_op(e, OP_NULL, 0, 0, 1);
+        emit_op(e, OP_RETURN, 0, 0, 0);
+    }
     emit_patch(e, known);
 }
 
@@ -597,7 +607,7 @@ static void emit_deciding(struct emitter *e, const struct expr *expr, uint32_t t
 static void emit_if_stmt(struct emitter *e, const struct stmt *stmt, bool is_tail)
 {
     LIST_OF(uint32_t) ends = {0};
-    bool has_else = false, is_required = is_tail || affects_result(stmt);
+    bool has_else = false, is_required = is_tail || affects_result(stmt, NULL);
     for (uint32_t i = 0; i < stmt->branches.count; i++) {
         const struct branch *branch = &stmt->branches.items[i];
         uint32_t otherwise = 0;
@@ -634,7 +644,7 @@ static void emit_loop_body(struct emitter *e, const struct stmt *stmt, uint32_t 
 
 static void emit_for(struct emitter *e, const struct stmt *stmt)
 {
-    bool is_required = affects_result(stmt);
+    bool is_required = affects_result(stmt, stmt);
     if (stmt->expr->kind == EXPR_RANGE) {
         emit_deciding(e, stmt->expr->operands.items[0], ARG_INT, is_required);
         emit_deciding(e, stmt->expr->operands.items[1], ARG_INT, is_required);
@@ -643,7 +653,7 @@ static void emit_for(struct emitter *e, const struct stmt *stmt)
         emit_deciding(e, stmt->expr, ARG_INT | ARG_ARRAY | ARG_MAP, is_required);
         emit_op(e, OP_FOR, 0, stmt->loop_slot, -1);
     }
-    struct loop loop = {.next = emit_here(e)};
+    struct loop loop = {.next = emit_here(e), .is_independent = !is_required};
     PUSH(e->front, &e->loops, loop);
     emit_op(e, OP_FOR_NEXT, 0, stmt->loop_slot, 1);
     emit_op(e, OP_SET_LOCAL, stmt->slot, 0, -1);
@@ -657,7 +667,7 @@ static void emit_while(struct emitter *e, const struct stmt *stmt)
     emit_op(e, OP_WHILE, 0, stmt->loop_slot, 0);
     struct loop loop = {.next = emit_here(e)};
     PUSH(e->front, &e->loops, loop);
-    emit_deciding(e, stmt->expr, ARG_BOOL, affects_result(stmt));
+    emit_deciding(e, stmt->expr, ARG_BOOL, affects_result(stmt, NULL));
     uint32_t exit = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
     uint32_t limit = emit_here(e);
     emit_op(e, OP_WHILE_NEXT, 0, stmt->loop_slot, 0);
