@@ -178,7 +178,7 @@ static int read_recorded(struct event_reader *reader, struct recorded_event *out
     bool is_verbose = reader->columns.recording == RECORDING_VERBOSE;
     text = is_verbose ? recording_next_verbose(*rest) : text_slice(rest->data, rest->length - after.length);
     const char *problem = is_verbose ? recording_parse_verbose(text, reader->input.readers, &message)
-                                     : recording_parse_json(text, &reader->arena, &message);
+                                     : recording_parse_json(text, reader->input.readers, &reader->arena, &message);
     if (is_verbose && text.length == rest->length && may_continue(&reader->lines, message.payload))
         return ERR_NOT_FOUND;
     *out = (struct recorded_event){.topic = message.topic,

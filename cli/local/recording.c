@@ -130,7 +130,8 @@ static struct text find_user_properties(struct text envelope)
     return properties.text;
 }
 
-const char *recording_parse_json(struct text line, struct arena *arena, struct recording_message *out)
+const char *recording_parse_json(struct text line, struct recording_readers readers, struct arena *arena,
+                                 struct recording_message *out)
 {
     static const char usage[] = "expected an object with a topic and a payload, as printed by mosquitto_sub -F %j";
     struct text envelope = TEXT(""), payload = split_json(text_trim(line), arena, &envelope);
@@ -143,7 +144,8 @@ const char *recording_parse_json(struct text line, struct arena *arena, struct r
     /* With %J, the quotes are part of the payload, and so of its length. */
     if (payload.length != bytes && is_string(payload, arena)) {
         payload = unescape(text_slice(payload.data + 1, payload.length - 2), arena);
-        if (payload.length < bytes && !text_ends_with(payload, "}"))
+        if (payload.length < bytes && !text_ends_with(payload, "}") &&
+            (readers.count == 0 || is_subscribed(readers, unescape(topic.text, arena))))
             return "the payload is shorter than payloadlen; record binary payloads with -F '>%t hex:%x'";
     }
     *out = (struct recording_message){

@@ -25,4 +25,5 @@ enum recording_format recording_detect(struct text lines, struct recording_reade
 struct text recording_next_verbose(struct text lines);
 /* These functions return NULL, or a static description of the problem. */
 const char *recording_parse_verbose(struct text text, struct recording_readers readers, struct recording_message *out);
-const char *recording_parse_json(struct text line, struct arena *arena, struct recording_message *out);
+const char *recording_parse_json(struct text line, struct recording_readers readers, struct arena *arena,
+                                 struct recording_message *out);

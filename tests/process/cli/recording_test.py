@@ -113,6 +113,12 @@ def test_damaged_lines_are_reported_and_lose_no_other_message(tmp_path):
     assert b"p.evt:2: the payload is shorter" in result.stderr and b"p.evt:4: expected an object" in result.stderr
 
 
+def test_a_truncated_payload_that_no_rule_reads_is_no_error(tmp_path):
+    lines = [LINE % ("2026-03-02T10:10:00Z", *payload) for payload in [(9, '"cut"'), (1, '"a"')]]
+    result = replay(tmp_path, lines[0].replace("m/a", "camera/a") + lines[1], program=ECHO % "m/+")
+    assert (result.returncode, len(result.stdout.splitlines())) == (0, 1)
+
+
 @pytest.mark.parametrize(
     "filter, line, topic",
     [
