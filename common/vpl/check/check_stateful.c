@@ -147,6 +147,7 @@ struct item_names {
     struct map reused; /* The items that later items read outside prev(). */
     uint32_t current; /* Index of the item that is being visited. */
     const struct expr *null_branch; /* Of that item. See find_null_branch(). */
+    const struct expr *defaulted; /* The last `??` chain that was visited, or NULL. */
 };
 
 static bool is_prev(const struct item_names *names, const struct expr *expr)
@@ -177,9 +178,28 @@ static const struct expr *find_null_branch(const struct expr *expr)
     return NULL;
 }
 
+/* Replaces the null branch with the default of `prev`. A default that varies needs a marker that selects it. */
+static const char *corrected_reset(const struct item_names *names, const struct expr *prev)
+{
+    struct front *front = names->c->front;
+    const struct expr *branch = names->null_branch, *chain = names->defaulted;
+    if (chain == NULL || chain->operands.items[0] != prev) return front_corrected(front, branch->from, branch->to, "0");
+    const struct expr *start = chain->operands.items[1];
+    if (start->kind == EXPR_LITERAL)
+        return front_corrected(front, branch->from, branch->to, front_source(front, start->from, start->to));
+    const char *call = front_source(front, prev->from, prev->to);
+    const char *texts[] = {front_format(front, "(if %s == \"reset\" then null else %s)", call, call), "\"reset\""};
+    bool is_swapped = branch->from < prev->from;
+    const struct expr *first = is_swapped ? branch : prev, *last = is_swapped ? prev : branch;
+    return front_corrected(front, first->from, last->to,
+                           front_format(front, "%s%s%s", texts[is_swapped], front_source(front, first->to, last->from),
+                                        texts[!is_swapped]));
+}
+
 static bool resolve_item(void *self, struct expr *expr)
 {
     struct item_names *names = self;
+    if (expr->kind == EXPR_CHAIN && expr->links.items[0].opcode == OP_COALESCE) names->defaulted = expr;
     struct expr *of = is_prev(names, expr) && expr->operands.count > 0 ? expr->operands.items[0] : NULL;
     if (of == NULL || of->kind != EXPR_NAME || map_get(&names->fields, of->name) != NULL) return true;
     uintptr_t item = (uintptr_t)map_get(&names->items, of->name);
@@ -190,7 +210,7 @@ static bool resolve_item(void *self, struct expr *expr)
     const struct expr *branch = of->index == names->current ? names->null_branch : NULL;
     of->has_null_branch = branch != NULL;
     if (branch != NULL)
-        report(names->c->front, E110, branch->at, front_corrected(names->c->front, branch->from, branch->to, "0"),
+        report(names->c->front, E110, branch->at, corrected_reset(names, expr),
                "`prev(%.*s)` skips null, so this branch resets nothing; reset with a value, such as 0",
                TEXT_ARGS(of->name));
     return true;

@@ -147,8 +147,11 @@ bool check_table_read(struct checker *c, const struct scope *scope, const struct
         (scope->shape != NULL && shape_get(scope->shape, name->name, &kind)))
         return false;
     const char *hint = lookup_hint(c, scope, name->name);
+    if (scope->shape == NULL && scope->qualifiers.count > 0)
+        hint = front_format(c->front, "%s, or use `%.*s.%.*s` for a field of the message", hint,
+                            TEXT_ARGS(scope->qualifiers.items[0]), TEXT_ARGS(name->name));
     if (c->table_hint == NULL || strcmp(hint, c->table_hint) != 0)
-        report(c->front, E117, name->at, hint, "`%.*s` is always null here, because it is read without a `lookup`",
+        report(c->front, E117, name->at, hint, "the table `%.*s` is read without a `lookup`, which gives null",
                TEXT_ARGS(name->name));
     c->table_hint = hint;
     return true;

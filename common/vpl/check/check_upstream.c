@@ -34,13 +34,16 @@ static bool combines_inputs(const struct stream_decl *stream)
     return stream->source == SOURCE_JOIN || stream->matches.count > 0;
 }
 
-/* Calls `visit` for each item of an upstream .select or .emit that defines `field`, until it returns true. */
+/* Calls `visit` for each item of an upstream .select or .emit that defines `field`, until it returns true. With
+ * `is_only`, visits an item only if the field can have no other origin. */
 typedef bool (*item_visitor)(void *self, struct place at, struct expr *value);
-static bool visit_items(struct checker *c, struct place at, struct text field, item_visitor visit, void *self)
+static bool visit_items(struct checker *c, struct place at, struct text field, bool is_only, item_visitor visit,
+                        void *self)
 {
     while (at.op > 0 && upstream_charge(c, at.depth)) {
         const struct op *op = &at.stream->ops.items[--at.op];
-        if (op_is(op, OP_ID_AGGREGATE) || op_is(op, OP_ID_PROCESS)) return false;
+        if (op_is(op, OP_ID_AGGREGATE) || op_is(op, OP_ID_PROCESS) || (is_only && op_is(op, OP_ID_UNNEST)))
+            return false;
         if (op_is(op, OP_ID_WINDOW) && !op->configures_source) return false;
         if (!op_is(op, OP_ID_SELECT) && !op_is(op, OP_ID_EMIT)) continue;
         for (uint32_t i = 0; i < op->args.count; i++)
@@ -48,10 +51,10 @@ static bool visit_items(struct checker *c, struct place at, struct text field, i
                 return visit(self, (struct place){at.stream, at.op, at.depth + 1}, op->args.items[i].value);
         if (!op->copies_all_fields) return false;
     }
-    if (combines_inputs(at.stream)) return false;
+    if (combines_inputs(at.stream) || (is_only && at.stream->source == SOURCE_MERGE)) return false;
     struct place input;
     for (uint32_t i = 0; i < at.stream->steps.count && upstream_charge(c, at.depth); i++)
-        if (upstream_step(c, at, i, &input) && visit_items(c, input, field, visit, self)) return true;
+        if (upstream_step(c, at, i, &input) && visit_items(c, input, field, is_only, visit, self)) return true;
     return false;
 }
 
@@ -118,13 +121,16 @@ static bool is_fixed_key(void *self, struct place at, struct expr *key)
 {
     struct level_search *search = self;
     if (key->kind == EXPR_NAME && key->resolved == RESOLVED_FIELD)
-        return at.stream->source != SOURCE_MERGE && visit_items(search->c, at, key->name, is_fixed_key, search);
+        return visit_items(search->c, at, key->name, true, is_fixed_key, search);
     if (key->kind == EXPR_ARRAY) {
         for (uint32_t i = 0; i < key->operands.count; i++)
             if (!is_fixed_key(search, at, key->operands.items[i])) return false;
         return key->operands.count > 0;
     }
-    if (key->kind != EXPR_CALL || key->builtin != BUILTIN_TOPIC || key->operands.count != 1) return false;
+    if (key->kind != EXPR_CALL || key->operands.count != 1) return false;
+    if (key->builtin == BUILTIN_TO_INT || key->builtin == BUILTIN_LOWER || key->builtin == BUILTIN_UPPER)
+        return is_fixed_key(search, at, key->operands.items[0]);
+    if (key->builtin != BUILTIN_TOPIC) return false;
     const struct expr *level = key->operands.items[0];
     if (level->kind != EXPR_LITERAL || level->literal.kind != CONSTANT_INT) return false;
     *search = (struct level_search){.c = search->c, .call = key};
@@ -168,6 +174,9 @@ void check_topic_keys_vary(struct checker *c)
             bool is_key = op_is(op, OP_ID_PARTITION_BY) || (op_is(op, OP_ID_ON) && stream->join.keys_count == 1);
             if (is_key && op->args.count == 1)
                 check_topic_key(c, (struct place){stream, i, 0}, op->args.items[0].value);
+            for (uint32_t k = 0; op_is(op, OP_ID_WINDOW) && k < op->args.count; k++)
+                if (text_is(op->args.items[k].name.text, "latest_by"))
+                    check_topic_key(c, (struct place){stream, i, 0}, op->args.items[k].value);
         }
     }
 }
@@ -176,15 +185,38 @@ void check_topic_keys_vary(struct checker *c)
 
 struct expansion { /* Rewrites an expression so that it computes the items that read a row or the clock itself. */
     struct checker *c;
-    struct place at;
+    struct place at, alarm;
     bool is_retested; /* The expression belongs to the alarm, so only the items that it reads can be outdated. */
     const struct expr *cause; /* The first call of now() or name of a row, or NULL. */
     const struct stream_decl *cause_stream;
     const struct expr *key_clock; /* A call that reads the clock in the lookup key of a row that is read, or NULL. */
+    const struct expr *stamp; /* The cause, if it is an item that consists of now(). */
     const char *text; /* The rewritten source, which so far ends at the offset `copied`. */
     uint32_t copied;
     const struct expr *reference; /* The field that is being replaced. */
+    struct text lost; /* A field that the rewritten source reads, and that does not reach the alarm unchanged. */
+    const struct expr *overwriting; /* The item that replaces that field, as in `t: t * Row.gain`, or NULL. */
 };
+
+/* True if `field` is neither dropped nor replaced between `origin` and the downstream place `at`. */
+static bool is_kept(struct checker *c, struct place origin, struct place at, struct text field)
+{
+    bool is_origin = at.stream == origin.stream;
+    while (at.op > (is_origin ? origin.op : 0) && upstream_charge(c, at.depth)) {
+        const struct op *op = &at.stream->ops.items[--at.op];
+        bool is_copied = (!op_is(op, OP_ID_SELECT) && !op_is(op, OP_ID_EMIT)) || op->copies_all_fields;
+        for (uint32_t i = 0; op->info->args == OP_ARGS_ITEMS && i < op->args.count; i++) {
+            const struct arg *item = &op->args.items[i];
+            if (text_equal(item->name.text, field))
+                is_copied = item->value->kind == EXPR_NAME && text_equal(item->value->name, field);
+        }
+        if (!is_copied) return false;
+    }
+    struct place input;
+    for (uint32_t i = 0; !is_origin && i < at.stream->steps.count && upstream_charge(c, at.depth); i++)
+        if (upstream_step(c, at, i, &input) && is_kept(c, origin, input, field)) return true;
+    return is_origin;
+}
 
 static bool is_changing(const struct checker *c, const struct expr *expr)
 {
@@ -201,9 +233,11 @@ static bool has_cause(const struct expansion *x)
 
 static bool visit_expanded(void *self, struct expr *expr);
 
-static struct expansion expand(struct checker *c, struct place at, struct expr *expr, bool is_retested)
+static struct expansion expand(struct checker *c, struct place alarm, struct place at, struct expr *expr,
+                               bool is_retested)
 {
-    struct expansion x = {.c = c, .at = at, .is_retested = is_retested, .text = "", .copied = expr->from};
+    struct expansion x = {
+        .c = c, .at = at, .alarm = alarm, .is_retested = is_retested, .text = "", .copied = expr->from};
     expr_visit(expr, visit_expanded, &x);
     if (x.cause != NULL || is_retested)
         x.text = front_format(c->front, "%s%s", x.text, front_source(c->front, x.copied, expr->to));
@@ -219,7 +253,7 @@ static const struct expr *find_key_clock(struct checker *c, struct place at, str
         if (!op_is(op, OP_ID_LOOKUP) || !text_equal(op->step.source.text, table)) continue;
         for (uint32_t i = 0; i < op->args.count && call == NULL; i++) {
             struct expansion key =
-                expand(c, (struct place){at.stream, at.op, at.depth + 1}, op->args.items[i].value, false);
+                expand(c, at, (struct place){at.stream, at.op, at.depth + 1}, op->args.items[i].value, false);
             call = key.cause != NULL && key.cause->kind == EXPR_CALL ? key.cause : key.key_clock;
         }
         return call;
@@ -234,12 +268,17 @@ static const struct expr *find_key_clock(struct checker *c, struct place at, str
 /* An item_visitor. Replaces x->reference with the expression of its item, if that reads a row or the clock. */
 static bool substitute_item(void *self, struct place at, struct expr *value)
 {
-    struct expansion *x = self, item = expand(x->c, at, value, false);
+    struct expansion *x = self, item = expand(x->c, x->alarm, at, value, false);
     if (x->key_clock == NULL) x->key_clock = item.key_clock;
     if (item.cause == NULL) return false;
     if (x->cause == NULL) {
         x->cause = item.cause;
         x->cause_stream = item.cause_stream;
+    }
+    if (x->cause == value && value->kind == EXPR_CALL && value->builtin == BUILTIN_NOW) x->stamp = value;
+    if (x->lost.length == 0 && item.lost.length > 0) {
+        x->lost = item.lost;
+        x->overwriting = text_equal(item.lost, x->reference->name) ? value : item.overwriting;
     }
     if (x->reference->from < x->copied || strlen(x->text) + strlen(item.text) > EXPANSION_BYTES_MAX) return true;
     bool is_atom = value->kind == EXPR_NAME || value->kind == EXPR_ACCESS || value->kind == EXPR_CALL;
@@ -260,12 +299,14 @@ static bool visit_expanded(void *self, struct expr *expr)
     if (x->key_clock == NULL && expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOOKED_UP)
         x->key_clock = find_key_clock(x->c, x->at, expr->name);
     x->reference = expr;
+    bool is_covered = expr->kind != EXPR_NAME || expr->resolved != RESOLVED_FIELD;
     if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_EARLIER_ITEM && expr->operands.count == 1)
         (void)substitute_item(x, (struct place){x->at.stream, x->at.op, x->at.depth + 1}, expr->operands.items[0]);
     else if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_FIELD)
-        (void)visit_items(x->c, x->at, expr->name, substitute_item, x);
+        is_covered = visit_items(x->c, x->at, expr->name, false, substitute_item, x);
     else if (expr->kind == EXPR_ACCESS && expr->operands.items[0]->resolved == RESOLVED_QUALIFIER)
-        (void)visit_items(x->c, x->at, expr->suffixes.items[0].name.text, substitute_item, x);
+        (void)visit_items(x->c, x->at, expr->suffixes.items[0].name.text, false, substitute_item, x);
+    if (!is_covered && x->lost.length == 0 && !is_kept(x->c, x->at, x->alarm, expr->name)) x->lost = expr->name;
     return expr->kind != EXPR_NAME;
 }
 
@@ -275,28 +316,28 @@ struct filter {
     struct expansion expansion;
 };
 
-static bool is_outdated(struct checker *c, struct place at, struct expr *condition, const struct op *op,
-                        struct filter *out)
+static bool is_outdated(struct checker *c, struct place alarm, struct place at, struct expr *condition,
+                        const struct op *op, struct filter *out)
 {
     if (condition == NULL) return false;
-    *out = (struct filter){condition, op, expand(c, at, condition, false)};
+    *out = (struct filter){condition, op, expand(c, alarm, at, condition, false)};
     return has_cause(&out->expansion);
 }
 
 /* Finds the nearest filter that reads a row or the clock. It is harmless before an operator that combines events. */
-static bool find_outdated_filter(struct checker *c, struct place at, struct filter *out)
+static bool find_outdated_filter(struct checker *c, struct place alarm, struct place at, struct filter *out)
 {
     while (at.op > 0 && upstream_charge(c, at.depth)) {
         const struct op *op = &at.stream->ops.items[--at.op];
         if (op->configures_source) continue;
         if (op_is(op, OP_ID_WINDOW) || op_is(op, OP_ID_AGGREGATE) || op_is(op, OP_ID_ALARM)) return false;
-        if (is_outdated(c, at, upstream_filter(op), op, out)) return true;
+        if (is_outdated(c, alarm, at, upstream_filter(op), op, out)) return true;
     }
     if (combines_inputs(at.stream)) return false;
     struct place input;
     for (uint32_t i = 0; i < at.stream->steps.count && upstream_charge(c, at.depth); i++) {
-        if (is_outdated(c, at, at.stream->steps.items[i]->where, NULL, out)) return true;
-        if (upstream_step(c, at, i, &input) && find_outdated_filter(c, input, out)) return true;
+        if (is_outdated(c, alarm, at, at.stream->steps.items[i]->where, NULL, out)) return true;
+        if (upstream_step(c, at, i, &input) && find_outdated_filter(c, alarm, input, out)) return true;
     }
     return false;
 }
@@ -309,7 +350,7 @@ static const char *as_conjunct(struct checker *c, const struct expr *condition, 
     return binds_weakly ? front_format(c->front, "(%s)", text) : text;
 }
 
-/* Returns the alarm's line with `condition` replaced. It omits a filter on that line, and restores a dropped row. */
+/* Returns the alarm's line with `condition` replaced. It omits what has moved, and restores a dropped row. */
 static const char *corrected_alarm(struct checker *c, const struct stream_state *state, const struct expr *condition,
                                    const char *replacement, const struct filter *filter)
 {
@@ -320,14 +361,32 @@ static const char *corrected_alarm(struct checker *c, const struct stream_state 
     const char *lookup = lacks_row ? check_lookup_text(c, filter->expansion.cause_stream, cause->name) : "";
     uint32_t from = lacks_row ? alarm->from : condition->from;
     const char *text = front_format(front, "%s%s%s", lookup, front_source(front, from, condition->from), replacement);
-    if (filter->condition == NULL) return front_corrected(front, from, condition->to, text);
-    uint32_t filter_from = filter->op != NULL ? filter->op->from : filter->condition->from;
-    uint32_t filter_to = filter->op != NULL ? filter->op->to : filter->condition->to;
-    const char *between = filter_to <= from ? front_source(front, filter_to, from) : "\n";
+    const struct expr *moved = filter->condition != NULL ? filter->condition : filter->expansion.overwriting;
+    if (moved == NULL) return front_corrected(front, from, condition->to, text);
+    uint32_t moved_from = filter->op != NULL ? filter->op->from : moved->from;
+    uint32_t moved_to = filter->op != NULL ? filter->op->to : moved->to;
+    const char *between = moved_to <= from ? front_source(front, moved_to, from) : "\n";
     if (strchr(between, '\n') != NULL)
-        return front_format(front, "remove the filter, and %s", front_corrected(front, from, condition->to, text));
-    return front_corrected(front, filter_from, condition->to,
-                           front_format(front, "%s%s%s", filter->op != NULL ? "" : "true", between, text));
+        return front_format(front, "remove the %s, and %s", filter->condition != NULL ? "filter" : "item's expression",
+                            front_corrected(front, from, condition->to, text));
+    struct text rest = filter->condition == NULL ? filter->expansion.lost : text_of(filter->op != NULL ? "" : "true");
+    return front_corrected(front, moved_from, condition->to,
+                           front_format(front, "%.*s%s%s", TEXT_ARGS(rest), between, text));
+}
+
+/* Returns a field that the corrected alarm or a repeated lookup would miss, or an empty string. */
+static struct text find_lost_field(struct checker *c, const struct stream_state *state, const struct expansion *x)
+{
+    struct text lost = x->lost;
+    bool lacks_row = x->cause->kind == EXPR_NAME && check_find_part(&state->scope, x->cause->name) == NULL;
+    for (struct place at = {x->cause_stream, 0, 0}; lacks_row && at.op < at.stream->ops.count; at.op++) {
+        const struct op *op = &at.stream->ops.items[at.op];
+        if (op == state->alarm) break;
+        if (!op_is(op, OP_ID_LOOKUP) || !text_equal(op->step.source.text, x->cause->name)) continue;
+        for (uint32_t i = 0; i < op->args.count && lost.length == 0; i++)
+            lost = expand(c, x->alarm, at, op->args.items[i].value, false).lost;
+    }
+    return lost;
 }
 
 static void report_key_clock(struct front *front, const struct expr *call, const struct expr *condition)
@@ -352,9 +411,9 @@ void check_alarm_inputs(struct checker *c, const struct stream_state *state)
     static const char *const names[] = {"when", "clear", "for", "clear_for"};
     const char *name = names[0];
     struct filter found;
-    if (!find_outdated_filter(c, at, &found)) found = (struct filter){0};
+    if (!find_outdated_filter(c, at, at, &found)) found = (struct filter){0};
     for (size_t i = 0; i < ARRAY_COUNT(exprs) && !has_cause(&found.expansion); i++) {
-        if (exprs[i] != NULL) found.expansion = expand(c, at, condition = exprs[i], true);
+        if (exprs[i] != NULL) found.expansion = expand(c, at, at, condition = exprs[i], true);
         name = names[i];
     }
     if (found.expansion.key_clock != NULL) report_key_clock(c->front, found.expansion.key_clock, condition);
@@ -362,12 +421,19 @@ void check_alarm_inputs(struct checker *c, const struct stream_state *state)
     const char *text = found.expansion.text;
     if (found.condition != NULL)
         text = front_format(c->front, "%s and %s", as_conjunct(c, found.condition, text),
-                            as_conjunct(c, condition, expand(c, at, condition, true).text));
+                            as_conjunct(c, condition, expand(c, at, at, condition, true).text));
     const struct expr *cause = found.expansion.cause;
     bool is_clock = cause->kind == EXPR_CALL;
-    report(c->front, E119, condition->at,
-           front_format(c->front, "move it into `%s`: %s%s", name, corrected_alarm(c, state, condition, text, &found),
-                        is_clock ? ", or use `event_time()`" : ""),
+    const char *hint =
+        front_format(c->front, "move it into `%s`: %s%s", name, corrected_alarm(c, state, condition, text, &found),
+                     is_clock ? ", or use `event_time()`" : "");
+    struct text lost = find_lost_field(c, state, &found.expansion);
+    if (found.expansion.stamp != NULL)
+        hint = front_format(c->front, "use `event_time()`: %s",
+                            front_corrected(c->front, cause->from, cause->to, "event_time()"));
+    else if (lost.length > 0)
+        hint = front_format(c->front, "first pass `%.*s` to the alarm unchanged, then %s", TEXT_ARGS(lost), hint);
+    report(c->front, E119, condition->at, hint,
            "the alarm would miss changes of `%.*s%s`, because %s on %s reads it only when an event arrives",
            TEXT_ARGS(is_clock ? TEXT("now") : cause->name), is_clock ? "()" : "",
            found.condition != NULL ? "a filter" : "an item", front_line(c->front, cause->at, condition->at));
