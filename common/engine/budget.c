@@ -394,10 +394,21 @@ void budget_mark_discarded(struct pipeline *p, struct stage *stage, int64_t lost
 
 void budget_mark_cell(struct stage *stage, struct cell *cell)
 {
-    int64_t until_ms = effect_of(stage->op).ends_with_cell ? FOREVER_MS : affected_until_ms(stage, stage->now_ms);
+    int64_t until_ms = affected_until_ms(stage, stage->now_ms);
     (void)losses_get_or_create(&stage->store.losses);
     cell->incomplete_until_ms = clock_later(cell->incomplete_until_ms, until_ms);
     stage->is_incomplete = true;
+}
+
+void budget_mark_pending(const struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    struct effect effect = effect_of(stage->op);
+    int64_t until_ms = affected_until_ms(stage, p->scheduler.clock_ms);
+    (void)losses_get_or_create(&stage->store.losses);
+    if (effect.renewals > 0)
+        cell->renewals_left += cell->renewals_left == 0;
+    else if (until_ms != FOREVER_MS && !effect.ends_when_idle) /* Such a mark might never end. */
+        mark_cell(stage, cell, until_ms);
 }
 
 /* Returns the latest usual event time of an input that arrives by `arrival_ms`. */
@@ -520,7 +531,9 @@ __attribute__((noinline)) static bool is_cell_incomplete(struct pipeline *p, con
     mark_cell(stage, cell, stage->store.losses->all_until_ms);
     if (p->vm.now_ms <= cell->incomplete_until_ms) return true;
     if (stage->marked_until_ms != 0 && p->vm.now_ms <= stage->marked_until_ms) return true;
-    if (cell->renewals_left > 0) mark_downstream(p, stage, &key, p->vm.now_ms);
+    /* budget_mark_pending() sets no time, and its marks do not spread. */
+    if (cell->renewals_left > 0 && cell->incomplete_until_ms != LOSSES_NONE)
+        mark_downstream(p, stage, &key, p->vm.now_ms);
     return cell->renewals_left > 0;
 }
 void stage_select(struct pipeline *p, struct stage *stage, struct cell *cell)

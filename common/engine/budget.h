@@ -74,9 +74,10 @@ void budget_mark_forced(struct pipeline *p, int64_t to_ms);
 /* Marks the time windows of the stage that contain `lost_ms`, because their events so far were discarded. Other
  * operators start again as they do after a reset. */
 void budget_mark_discarded(struct pipeline *p, struct stage *stage, int64_t lost_ms);
-/* Marks the windows of one cell that contain stage->now_ms, and no other operator. The windows must be bounded by time
- * or end with the cell. */
+/* Marks the windows of one cell that contain stage->now_ms, and no other operator. They must be bounded by time. */
 void budget_mark_cell(struct stage *stage, struct cell *cell);
+/* Marks the results that one cell has begun, and no other operator. Not for windows that are bounded by time. */
+void budget_mark_pending(const struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Marks the results that depend on the stage's inputs up to the wall-clock time `until_ms`. Leaves out the marks that
  * might never end, and returns false if there are any. */
 bool budget_mark_empty(struct pipeline *p, struct stage *stage, int64_t until_ms);

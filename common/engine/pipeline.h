@@ -348,6 +348,9 @@ uint64_t pipeline_conversion_bytes(const struct pipeline *pipeline, const struct
 /* Replaces the state of a running pipeline. Returns ERR_INVALID if some of the snapshot would be discarded, or
  * ERR_CORRUPT if it is malformed. The state is unchanged on error. */
 MUST_CHECK int pipeline_replace_state(struct pipeline *pipeline, struct bytes state);
+/* Like pipeline_replace_state(), but also opens a gap as pipeline_open_gap() does. There is no gap if nothing has
+ * happened since the checkpoint, or if the first new event shows that the inputs since then are sent again. */
+MUST_CHECK int pipeline_restore_checkpoint(struct pipeline *pipeline, struct bytes state, uint64_t now_ms);
 /* Loaded state can have one key in two spellings, such as 7 and "7", of which only one is kept. Returns the number of
  * keys discarded since the last call, and appends a list of their streams to *streams. */
 uint64_t pipeline_take_collisions(struct pipeline *pipeline, struct text_builder *streams);

@@ -36,7 +36,8 @@ enum role {
     ROLE_PARTITIONS = 6,
     ROLE_EVICTION = 7,
     ROLE_GAP = 8,
-    ROLE_CLOCK_STEP = 9
+    ROLE_CLOCK_STEP = 9,
+    ROLE_FUTURE = 10
 };
 
 static enum role role_of(const struct stage *stage)
@@ -157,6 +158,7 @@ static void write_state(const struct pipeline *p, bool has_stores, struct bytes_
     write_struct(ROLE_EVICTION, &p->budget.waits, sizeof p->budget.waits, out);
     write_struct(ROLE_GAP, &p->gap, sizeof p->gap, out);
     write_struct(ROLE_CLOCK_STEP, &p->watermark.stepped_from_ms, sizeof p->watermark.stepped_from_ms, out);
+    write_struct(ROLE_FUTURE, &p->watermark.future, sizeof p->watermark.future, out);
     bytes_buffer_append_crc(out, begin);
 }
 
@@ -236,6 +238,7 @@ struct snapshot { /* A snapshot that is being restored. */
     struct eviction_waits waits;
     struct gap gap;
     int64_t stepped_from_ms;
+    struct watermark_future future;
     uint64_t partitioning_id;
     struct state_manifest manifest;
     struct bytes sections;
@@ -379,6 +382,11 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, struct te
     if (section.role == ROLE_EVICTION)
         return bytes_take(&content, &snapshot->waits, sizeof snapshot->waits) ? 0 : ERR_CORRUPT;
     if (section.role == ROLE_GAP) return gap_read(&snapshot->gap, content) ? 0 : ERR_CORRUPT;
+    if (section.role == ROLE_FUTURE) {
+        struct watermark_future *future = &snapshot->future;
+        bool is_read = bytes_take(&content, future, sizeof *future);
+        return is_read && clock_is_valid(future->first_ms) && clock_is_valid(future->last_ms) ? 0 : ERR_CORRUPT;
+    }
     if (section.role == ROLE_CLOCK_STEP) {
         bool is_read = bytes_take(&content, &snapshot->stepped_from_ms, sizeof snapshot->stepped_from_ms);
         return is_read && clock_is_valid(snapshot->stepped_from_ms) ? 0 : ERR_CORRUPT;
@@ -416,6 +424,11 @@ static int read_sections(struct pipeline *p, struct snapshot *snapshot, struct t
     /* A new shard keeps the latest gap of the shards that it replaces. */
     if (rc == 0 && snapshot->keeps_clock && (snapshot->share == NULL || snapshot->gap.until_ms > p->gap.until_ms))
         p->gap = snapshot->gap;
+    if (snapshot->share == NULL) p->watermark.future = (struct watermark_future){0};
+    if (rc == 0 && snapshot->keeps_clock && snapshot->future.last_ms != 0) {
+        watermark_observe_future(&p->watermark, snapshot->future.first_ms, WATERMARK_NONE);
+        watermark_observe_future(&p->watermark, snapshot->future.last_ms, WATERMARK_NONE);
+    }
     if (rc == 0) p->watermark.stepped_from_ms = clock_later(p->watermark.stepped_from_ms, snapshot->stepped_from_ms);
     alarm_request_match(p);
     return rc;
@@ -469,6 +482,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     struct outages outages = p->event_time == NULL ? (struct outages){0} : p->event_time->outages;
     struct eviction_waits waits = p->budget.waits;
     struct gap gap = p->gap;
+    struct watermark_future future = p->watermark.future;
     p->output.encoding.clock = (struct point_clock){0};
     wall_clock_write(p, &written_clocks);
     formats_write_state(p, &decoders);
@@ -491,6 +505,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     if (rc != 0 && p->event_time != NULL) p->event_time->outages = outages;
     if (rc != 0) p->budget.waits = waits;
     if (rc != 0) p->gap = gap;
+    if (rc != 0) p->watermark.future = future;
     if (rc != 0) formats_read_state(p, bytes_buffer_view(&decoders));
     if (rc != 0) partitions_restore(p, bytes_buffer_view(&partitions));
     struct bytes in = bytes_buffer_view(&written_clocks);

@@ -644,8 +644,9 @@ static inline void event_time_note_pending(struct pipeline *p, int64_t time_ms)
     p->event_time->is_unsettled = true;
 }
 /* Reports an event from the future, and returns false if it must be rejected. A table row may be published in advance,
- * so only `max_ahead` applies to it. */
-MUST_CHECK bool event_time_check_ahead(struct pipeline *p, int64_t time_ms, int64_t ahead_ms_max, bool is_row);
+ * so it is not reported while it waits. If it has no other use, only `max_ahead` applies to it. */
+MUST_CHECK bool event_time_check_ahead(struct pipeline *p, int64_t time_ms, int64_t ahead_ms_max, bool is_row,
+                                       bool is_row_only);
 /* Forces the watermark to `to_ms`, and runs all timers up to that time without yielding. */
 void event_time_drain(struct pipeline *p, int64_t to_ms);
 
@@ -656,7 +657,7 @@ int64_t window_start_of(const struct stage *stage, int64_t due_ms);
 /* Postpones the expiry of the held values by `by_ms`, after an outage or a clock step that ends at `now_ms`. Call it
  * before stage->paused_ms or the program clock changes. */
 void window_skip_time(struct pipeline *p, struct stage *stage, int64_t by_ms, int64_t now_ms);
-/* Marks open sessions, and forgets the samples of keys without an open window. Call it when p->gap closes. */
+/* Forgets the samples of keys without an open window. Call it when p->gap closes. */
 void window_cross_gap(struct pipeline *p, struct stage *stage);
 
 /* Postpones the results for alarms after an outage of `outage_ms` that ends at `now_ms`. */

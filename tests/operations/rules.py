@@ -117,7 +117,8 @@ class Model:
             self.emit("Relayed", n)
 
     def restore(self, replaced, gap_end):
-        """Called on the model of a checkpoint, which replaces another model. The gap ends at the input `gap_end`."""
+        """Called on the model of a checkpoint, which replaces another model. The gap ends at the input `gap_end`,
+        which is None if the inputs are repeated."""
 
 
 class FilterModel(Model):
@@ -192,7 +193,8 @@ class AlarmsModel(TotalModel):
         for stream, restored in self.alarms.items():
             if restored.is_active and not replaced.alarms[stream].is_active:
                 self.emit(stream, ["raised"])
-            restored.restart(gap_end)
+            if gap_end is not None:
+                restored.restart(gap_end)
 
 
 class EventAlarmsModel(AlarmsModel):
@@ -214,7 +216,7 @@ class OperatorsModel(TotalModel):
         self.batch, self.a, self.b, self.unmatched, self.distinct = [], [], [], [], set()
         self.is_throttling, self.latest = False, {}
         self.held, self.held_ends = [], set()
-        self.gap_end, self.has_gap_in_session = -math.inf, False
+        self.gap_end, self.has_gap_in_session, self.has_gap_in_run = -math.inf, False, False
 
     def next_generation(self):
         model = super().next_generation()
@@ -222,7 +224,9 @@ class OperatorsModel(TotalModel):
         return model
 
     def restore(self, replaced, gap_end):
-        self.gap_end, self.has_gap_in_session = gap_end, self.session > 0
+        if gap_end is None:
+            return
+        self.gap_end, self.has_gap_in_session, self.has_gap_in_run = gap_end, self.session > 0, self.run > 0
         if gap_end // 500 > self.oracle.inputs // 500:
             self.held, self.held_ends = [], set()
 
@@ -267,8 +271,8 @@ class OperatorsModel(TotalModel):
         if not self.b or self.b[-1] % 2 != n % 2:
             self.emit("Changed", n)
             if self.b:
-                self.emit("Run", self.run)
-            self.run = 0
+                self.emit("Run", incomplete(self.run) if self.has_gap_in_run else self.run)
+            self.run, self.has_gap_in_run = 0, False
         self.run += n
         self.b.append(n)
         self.latest[n % 3] = n
@@ -289,7 +293,7 @@ class OperatorsModel(TotalModel):
 
     def emit_window(self, stream, start, end, result):
         if end > self.gap_end:
-            self.emit(stream, incomplete(result) if start < self.gap_end else result)
+            self.emit(stream, incomplete(result) if start < self.gap_end + LATENESS_MS else result)
 
     def close_window(self, stream, start, end, first):
         self.emit_window(stream, start, end, sum(self.a[first:]))
@@ -311,13 +315,15 @@ class OperatorsModel(TotalModel):
     def close_session(self, n):
         if self.a[-1] == n:
             self.emit("Session", incomplete(self.session) if self.has_gap_in_session else self.session)
-            self.emit("Debounced", n)
+            if n + 300 > self.gap_end:
+                self.emit("Debounced", n)
             self.session, self.has_gap_in_session = 0, False
 
     def expire(self, n):
         if n in self.unmatched:
             self.unmatched.remove(n)
-            self.emit("Absent", n)
+            if n + 401 > self.gap_end:
+                self.emit("Absent", n)
 
     def throttle(self, now, passed):
         self.is_throttling = self.a[-1] != passed

@@ -235,7 +235,7 @@ def restore(test, random):
     # Repeated inputs would be late for a neighbour. The gap ends after the last marker, at the time of a reading.
     resumed_at = saved_at if len(pipeline.group.pipelines) == 1 else pipeline.group.inputs
     gap_end = (resumed_at + LATENESS_MS + random.choice([2, 200, 1000])) // 2 * 2
-    pipeline.oracle.restore(expected, gap_end)
+    pipeline.oracle.restore(expected, gap_end if gap_end > pipeline.group.inputs else None)
     for replica, checkpoint in enumerate(saved):
         yield from test.call_primary(pipeline, replica, "restore", {"checkpoint": checkpoint})
     pipeline.group.end_gap(gap_end)

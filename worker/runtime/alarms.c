@@ -226,6 +226,13 @@ void instance_end_alarms(struct instance *instance, const struct instance *next,
     activity_end();
 }
 
+int instance_rewind(struct instance *instance, const struct input_record *record)
+{
+    /* The inputs in the backlog are not missing. */
+    uint64_t until_ms = instance->member->cursor.is_behind ? instance->member->cursor.time_ms : record->number;
+    return pipeline_restore_checkpoint(instance->pipeline, record->payload, until_ms);
+}
+
 int instance_restore_alarms(struct instance *instance, const struct input_record *record, bool must_log)
 {
     struct pipeline *restored = pipeline_create_like(instance->pipeline);
@@ -238,5 +245,5 @@ int instance_restore_alarms(struct instance *instance, const struct input_record
         activity_end();
     }
     pipeline_free(restored);
-    return rc == 0 ? pipeline_replace_state(instance->pipeline, record->payload) : rc;
+    return rc == 0 ? instance_rewind(instance, record) : rc;
 }

@@ -179,7 +179,7 @@ int instance_restore_checkpoint(struct instance *instance, struct bytes state)
 {
     struct input_record record = {.kind = INPUT_CHECKPOINT, .number = timekeeping_peek(instance), .payload = state};
     int rc = instance->program->has_alarms ? instance_restore_alarms(instance, &record, true)
-                                           : pipeline_replace_state(instance->pipeline, state);
+                                           : instance_rewind(instance, &record);
     if (rc != 0) return rc;
     instance->replication->copy.version.index++;
     instance_replicate_state(instance, (struct bytes){0});

@@ -805,6 +805,8 @@ void instance_apply_alarm_removal(struct instance *instance, const struct input_
 void instance_end_alarms(struct instance *instance, const struct instance *next, uint64_t now_ms);
 /* Applies an INPUT_CHECKPOINT record, and logs it if `must_log` is set. An invalid checkpoint has no effect. */
 MUST_CHECK int instance_restore_alarms(struct instance *instance, const struct input_record *record, bool must_log);
+/* Replaces only the engine's state with that of an INPUT_CHECKPOINT record. */
+MUST_CHECK int instance_rewind(struct instance *instance, const struct input_record *record);
 void instance_resend_alarms(struct instance *instance); /* Call about once per second. */
 
 /* ---- members.c ---- */

@@ -365,13 +365,13 @@ static bool debounce_on_event(struct pipeline *p, struct stage *stage, const str
     struct cell *cell = stage_admit(p, stage, p->current.key);
     if (cell == NULL) return false;
     retained_event_set(p, stage, cell->head, event);
+    stage_renew(p, cell);
     stage_set_due(p, stage, cell, stage->now_ms + stage->op->number);
     return false;
 }
 static void debounce_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
-    (void)due_ms;
-    emit_pending(p, stage, cell);
+    if (!gap_includes(&p->gap, due_ms)) emit_pending(p, stage, cell);
     store_remove(&stage->store, cell);
 }
 const struct operator_class debounce_class = {.open = pending_open,

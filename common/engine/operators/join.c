@@ -203,6 +203,7 @@ static void emit_if_unmatched(struct pipeline *p, struct stage *stage, struct st
 {
     if (!stored->is_unmatched) return;
     stored->is_unmatched = false;
+    if (gap_includes(&p->gap, stage->now_ms)) return;
     (void)select_event(stage, 0, values);
     (void)emit_joined(p, stage, select_event(stage, 1, NULL), NULL);
 }

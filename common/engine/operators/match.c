@@ -677,12 +677,11 @@ static void match_on_timer(struct pipeline *p, struct stage *stage, struct cell 
 {
     const struct match *m = stage->context;
     struct offer offer = {.p = p, .stage = stage, .cell = cell};
-    bool has_matched = false;
-    (void)due_ms;
+    bool has_matched = false, can_match = m->program->is_absence && !gap_includes(&p->gap, due_ms);
     for (uint32_t i = 0; i < cell->rows_count; i++) {
         struct run *run = run_at(stage, cell, i);
         struct retained *row = cell_row(&stage->store, cell, i);
-        bool is_match = m->program->is_absence && stage->now_ms > run->deadline_ms && is_complete(m, row, run);
+        bool is_match = can_match && stage->now_ms > run->deadline_ms && is_complete(m, row, run);
         /* If runs are indexed by an equality condition, emit one match per timer to preserve the order across cells. */
         run->is_matched = is_match && (!has_matched || m->program->key_count == 0);
         run->is_finished = run->is_matched || (!is_match && !is_alive(&offer, row, run));

@@ -105,7 +105,8 @@ static bool assign_time(struct pipeline *p, const struct stage *stage, struct ev
     struct text topic = text_builder_view(p->vm.topic);
     if (!time_field_read(field, time->unit, topic, p->options.time_problems, &event->time_ms))
         return reject_element(p, PIPELINE_REJECTED_NO_TIME);
-    if (!event_time_check_ahead(p, event->time_ms, time->ahead_ms_max, p->program->streams[stage->stream].feeds_table))
+    const struct program_stream *stream = &p->program->streams[stage->stream];
+    if (!event_time_check_ahead(p, event->time_ms, time->ahead_ms_max, stream->feeds_table, stream->is_table_only))
         return reject_element(p, PIPELINE_REJECTED_AHEAD);
     p->vm.now_ms = event->time_ms;
     p->current.window_end_ms = STORE_NEVER;

@@ -498,7 +498,7 @@ static inline bool compute_aggregates(struct pipeline *p, struct stage *stage, s
 static inline bool survives_gap(const struct pipeline *p, struct stage *stage, int64_t end)
 {
     if (LIKELY(p->gap.phase == GAP_NONE) || !has_time_bounds(stage)) return true;
-    stage->is_incomplete |= window_start(stage->context, end) < p->gap.until_ms;
+    stage->is_incomplete |= window_start(stage->context, end) < p->gap.until_ms + p->gap.margin_ms;
     return !stage->timing.is_time_window || !gap_includes(&p->gap, end);
 }
 static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell, struct key key, int64_t end)
@@ -676,15 +676,12 @@ static void forget_samples(const struct stage *stage, struct cell *cell)
 }
 void window_cross_gap(struct pipeline *p, struct stage *stage)
 {
-    const struct program_window *program = stage->op->window;
     const struct period *period = stage->timing.period;
     bool has_end = stage->timing.is_time_window &&
                    (period == NULL || gap_includes(&p->gap, period_end(period, p->scheduler.clock_ms)));
-    bool is_session = program->kind == PROGRAM_WINDOW_SESSION && !program->is_time_weighted;
     for (uint32_t i = 0; i < stage->store.cells_used; i++) {
         struct cell *cell = stage->store.cells[i];
         if (cell != NULL && has_end && cell->due_ms == STORE_NEVER) forget_samples(stage, cell);
-        if (cell != NULL && is_session) budget_mark_cell(stage, cell);
     }
 }
 /* A window also marks the result that it computes from an incomplete result. */

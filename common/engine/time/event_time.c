@@ -132,16 +132,18 @@ static bool is_too_far_ahead(const struct watermark *w, int64_t time_ms, int64_t
            (latest_ms >= TIME_PLAUSIBLE_MIN_MS || !time_is_plausible(time_ms));
 }
 
-bool event_time_check_ahead(struct pipeline *p, int64_t time_ms, int64_t ahead_ms_max, bool is_row)
+bool event_time_check_ahead(struct pipeline *p, int64_t time_ms, int64_t ahead_ms_max, bool is_row, bool is_row_only)
 {
     const struct watermark *w = &p->watermark;
     enum time_ahead kind = TIME_AHEAD_WAITS;
     if (is_too_far_ahead(w, time_ms, ahead_ms_max))
         kind = TIME_AHEAD_TOO_FAR;
-    else if (is_row || !watermark_is_future(w, time_ms))
+    else if (is_row_only || !watermark_is_future(w, time_ms))
         return true;
     else if (p->budget.used_bytes * 2 >= p->budget.limit_bytes)
         kind = TIME_AHEAD_NO_CAPACITY;
+    else if (is_row)
+        return true;
     time_field_record_ahead(p->options.time_problems, text_builder_view(p->vm.topic), time_ms, w->wall_ms, kind);
     return kind == TIME_AHEAD_WAITS;
 }
@@ -150,7 +152,10 @@ static inline void record_progress(struct pipeline *p, const struct source *sour
 {
     struct event_time *time = p->event_time;
     if (UNLIKELY(time->has_element_times)) time->is_unsettled = time->must_wait = true;
-    if (UNLIKELY(watermark_is_future(&p->watermark, time_ms))) return;
+    if (UNLIKELY(watermark_is_future(&p->watermark, time_ms))) {
+        if (!source->from->is_table_only) watermark_observe_future(&p->watermark, time_ms, time->target_ms);
+        return;
+    }
     bool has_risen = watermark_observe(&p->watermark, source->connection, time_ms);
     if (source->log->count > 0) has_risen |= partitions_observe(p, source, time_ms);
     if (!has_risen) return;
@@ -180,7 +185,8 @@ bool event_time_admit(struct pipeline *p, const struct source *source, struct te
         return false;
     }
     if (time_ms > p->watermark.wall_ms &&
-        !event_time_check_ahead(p, time_ms, source->from->ahead_ms_max, source->from->feeds_table)) {
+        !event_time_check_ahead(p, time_ms, source->from->ahead_ms_max, source->from->feeds_table,
+                                source->from->is_table_only)) {
         input_reject(p, PIPELINE_REJECTED_AHEAD, payload, result);
         return false;
     }

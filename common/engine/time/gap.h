@@ -18,6 +18,9 @@ enum gap_phase {
 };
 struct gap { /* Written to snapshots as it is. A zeroed struct means that there was no gap. */
     int64_t until_ms; /* On the program clock. */
+    int64_t margin_ms; /* Inputs arrive out of order, so those up to this long after `until_ms` may be missing too. */
+    int64_t repeated_ms; /* If not 0, a first new event up to this time cancels the gap, because inputs are repeated. */
+    int64_t previous_ms; /* While it can be canceled, `until_ms` plus `margin_ms` of the gap before it, or 0. */
     uint64_t phase; /* An enum gap_phase. */
 };
 

@@ -4,6 +4,9 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 
+/* After this long, the last events of a connection no longer show how far its devices are behind the wall clock. */
+#define LAG_KNOWN_MS 3600000
+
 static const struct watermark_log *log_of(const struct watermark *w, const struct watermark_connection *c)
 {
     return &w->logs[c - w->connections];
@@ -14,12 +17,54 @@ static bool is_quiet(const struct watermark *w, const struct watermark_connectio
     return log_of(w, c)->count == 0 ? c->listening == PIPELINE_QUIET : log_of(w, c)->slowest == NULL;
 }
 
-static int64_t progress_of(const struct watermark *w, const struct watermark_connection *c)
+void watermark_observe_future(struct watermark *w, int64_t time_ms, int64_t watermark_ms)
 {
-    if (log_of(w, c)->slowest != NULL) return log_of(w, c)->slowest->newest_ms;
+    bool is_first = w->future.last_ms == 0 || w->future.last_ms - w->lateness_ms <= watermark_ms;
+    w->future.first_ms = is_first ? time_ms : clock_earlier(w->future.first_ms, time_ms);
+    w->future.last_ms = clock_later(w->future.last_ms, time_ms);
+    w->follows_wall = true;
+}
+
+static bool has_future(const struct watermark *w, const struct watermark_connection *c)
+{
+    return UNLIKELY(w->future.last_ms != 0) && w->future.last_ms > c->newest_ms;
+}
+
+/* Returns the progress that the events from the future give to the connection, or WATERMARK_NONE. It stays a minute
+ * behind the time that the other devices would report now. */
+static int64_t future_progress(const struct watermark *w, const struct watermark_connection *c)
+{
+    int64_t time_ms = w->wall_ms, silent_ms = w->wall_ms - c->raised_ms;
+    if (c->newest_ms != WATERMARK_NONE && silent_ms < LAG_KNOWN_MS)
+        time_ms = clock_earlier(time_ms, c->newest_ms + silent_ms);
+    time_ms -= LIMIT_TIME_AHEAD_MS;
+    if (time_ms < w->future.first_ms) return WATERMARK_NONE;
+    bool is_idle = w->idle_ms > 0 && time_ms - w->future.last_ms >= w->idle_ms;
+    return is_idle ? time_ms : clock_earlier(time_ms, w->future.last_ms);
+}
+
+/* Returns the wall-clock time at which future_progress() reaches `progress_ms`, or INT64_MAX. */
+static int64_t future_reaches_at(const struct watermark *w, const struct watermark_connection *c, int64_t progress_ms)
+{
+    int64_t time_ms = clock_later(progress_ms, w->future.first_ms);
+    if (time_ms > w->future.last_ms && w->idle_ms == 0) return INT64_MAX;
+    if (time_ms > w->future.last_ms) time_ms = clock_later(time_ms, w->future.last_ms + w->idle_ms);
+    time_ms += LIMIT_TIME_AHEAD_MS;
+    if (c->newest_ms == WATERMARK_NONE) return time_ms;
+    return clock_later(time_ms, c->raised_ms + clock_earlier(time_ms - c->newest_ms, LAG_KNOWN_MS));
+}
+
+static int64_t own_progress(const struct watermark *w, const struct watermark_connection *c)
+{
     if (LIKELY(w->idle_ms == 0) || c->newest_ms == WATERMARK_NONE) return c->newest_ms;
     int64_t idle_ms = w->wall_ms - c->raised_ms;
     return idle_ms < w->idle_ms ? c->newest_ms : clock_earlier(c->newest_ms + idle_ms, CLOCK_MS_MAX);
+}
+
+static int64_t progress_of(const struct watermark *w, const struct watermark_connection *c)
+{
+    if (log_of(w, c)->slowest != NULL) return log_of(w, c)->slowest->newest_ms;
+    return clock_later(own_progress(w, c), has_future(w, c) ? future_progress(w, c) : WATERMARK_NONE);
 }
 
 int64_t watermark_compute(struct watermark *w)
@@ -36,7 +81,7 @@ int64_t watermark_compute(struct watermark *w)
     }
     int64_t progress = slowest_busy == INT64_MAX ? fastest_quiet : slowest_busy;
     if (w->is_capped && progress > w->wall_ms) return w->wall_ms - w->lateness_ms;
-    w->follows_wall = w->idle_ms > 0;
+    w->follows_wall = w->idle_ms > 0 || (w->future.last_ms != 0 && w->future.last_ms > progress);
     return progress == WATERMARK_NONE ? progress : progress - w->lateness_ms;
 }
 
@@ -45,8 +90,10 @@ static int64_t progress_reaches_at(const struct watermark *w, const struct water
 {
     if (log_of(w, c)->slowest != NULL) return log_of(w, c)->slowest->newest_ms >= progress_ms ? 0 : INT64_MAX;
     if (c->newest_ms >= progress_ms) return 0;
-    if (w->idle_ms == 0 || c->newest_ms == WATERMARK_NONE || progress_ms > CLOCK_MS_MAX) return INT64_MAX;
-    return c->raised_ms + clock_later(w->idle_ms, progress_ms - c->newest_ms);
+    if (progress_ms > CLOCK_MS_MAX) return INT64_MAX;
+    int64_t at_ms = has_future(w, c) ? future_reaches_at(w, c, progress_ms) : INT64_MAX;
+    if (w->idle_ms == 0 || c->newest_ms == WATERMARK_NONE) return at_ms;
+    return clock_earlier(at_ms, c->raised_ms + clock_later(w->idle_ms, progress_ms - c->newest_ms));
 }
 
 int64_t watermark_reaches_at(const struct watermark *w, int64_t time_ms)

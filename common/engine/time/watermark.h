@@ -7,6 +7,9 @@
  * The progress of a Kafka connection is that of its slowest partition that is not idle (partitions.h). Such a
  * connection is quiet only if all its partitions are idle.
  *
+ * Events from the future count as progress only after the wall clock has reached them, and only on a connection whose
+ * other events have stopped. The progress then trails the expected time of those other events by a minute.
+ *
  * All times are milliseconds since the Unix epoch. The functions read no clock and do not allocate. */
 #pragma once
 
@@ -35,6 +38,9 @@ struct watermark_partition { /* Written to snapshots as it is, so it has no padd
     int64_t silent_ms; /* The observed time without events or a backlog, or PARTITION_JUST_ACTIVE. */
     uint64_t is_timed; /* If 0, no source reads the topic with event time, and the watermark ignores it. */
 };
+struct watermark_future { /* The times of the waiting events from the future. Written to snapshots as it is. */
+    int64_t first_ms, last_ms; /* Both are 0 if there has been no such event. */
+};
 struct watermark {
     struct watermark_connection *connections;
     struct watermark_log *logs; /* One per connection. */
@@ -43,6 +49,7 @@ struct watermark {
     int64_t idle_ms; /* Progress follows the wall clock after this long without a newer event. 0 disables this. */
     int64_t wall_ms; /* The latest reading of the wall clock. */
     int64_t stepped_from_ms; /* The highest reading before a clock step, or 0. */
+    struct watermark_future future;
     bool is_capped; /* False for recorded events, whose arrival time says nothing about their event time. */
     bool follows_wall; /* The last result of watermark_compute() may change when only wall_ms does. */
 };
@@ -55,15 +62,16 @@ static inline bool watermark_observe(const struct watermark *w, struct watermark
     c->raised_ms = c->listening == PIPELINE_NOT_LISTENING ? c->down_ms : w->wall_ms;
     return true;
 }
-/* True for an event from the future, which must not count as progress. After a step back, either reading of the wall
- * clock may be the right one. After a long step, only the new one counts, so that a wrong date has no lasting effect.
- */
+/* True for an event from the future, which is no progress yet. After a step back, either reading of the wall clock may
+ * be the right one. After a long step, only the new one counts, so that a wrong date has no lasting effect. */
 static inline bool watermark_is_future(const struct watermark *w, int64_t time_ms)
 {
     if (LIKELY(time_ms - w->wall_ms <= LIMIT_TIME_AHEAD_MS) || !w->is_capped) return false;
     return time_ms - w->stepped_from_ms > LIMIT_TIME_AHEAD_MS ||
            w->stepped_from_ms - w->wall_ms > LIMIT_MAX_AHEAD_DEFAULT_MS;
 }
+/* Records an accepted event from the future. `watermark_ms` is the current watermark. */
+void watermark_observe_future(struct watermark *w, int64_t time_ms, int64_t watermark_ms);
 /* Returns the watermark at w->wall_ms, or WATERMARK_NONE if it must stand still. The result can be lower than an
  * earlier one, so the caller keeps the maximum. */
 int64_t watermark_compute(struct watermark *w);

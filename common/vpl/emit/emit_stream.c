@@ -883,6 +883,7 @@ void emit_streams(struct emitter *e)
         streams[i].fingerprint = e->ast->streams.items[i]->fingerprint;
         streams[i].reads = emit_reads(e, &sets[i]);
         streams[i].feeds_table = e->ast->streams.items[i]->role.feeds_table;
+        streams[i].is_table_only = streams[i].feeds_table && !e->ast->streams.items[i]->role.has_other_use;
     }
     e->reads = NULL;
     register_other_types(e);

@@ -780,6 +780,7 @@ struct program_stream {
     bool is_terminal; /* True if the stream's events are outputs of the program although it has no sink. */
     bool leads_to_alarm; /* The stream lies on the path from a window with `feeds_alarm` to its alarm. */
     bool feeds_table; /* True if the stream's events can reach a PROGRAM_TABLE_LOADED. */
+    bool is_table_only; /* They reach nothing else. */
 };
 
 /* True if the input only updates a lookup table, and therefore produces no output. */

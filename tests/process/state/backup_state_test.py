@@ -221,7 +221,7 @@ def test_a_backup_wins_over_an_older_disk_and_is_not_dropped_if_its_files_are_mi
 # ---- Gaps ----
 
 
-@pytest.mark.parametrize("loss", ["none", "backup", "empty"])
+@pytest.mark.parametrize("loss", ["none", "backup", "empty", "checkpoint"])
 def test_windows_never_contradict_the_results_of_a_lost_state(loss):
     """The rules share a feed. Without a loss, they continue from the workers' directories, as in an upgrade."""
     with Cluster(coordinators=1, workers=2, coordinator_flags=SHORT_WAIT) as cluster, Webhook() as web:
@@ -255,14 +255,20 @@ stream Plain = Long.to(mq, topic: "plain", payload: kw)"""
 
         report(50)
         save(cluster)
+        checkpoints = {name: cluster.api().post(f"pipelines/g/{name}/checkpoint").json["checkpoint"] for name in names}
         report(1)
-        if loss == "empty":
-            [worker.kill() for worker in cluster.workers]
+        if loss == "checkpoint":
+            for name, placement in cluster.placements_of("g").items():
+                api, body = cluster.worker(placement["worker_id"]).api, {"checkpoint": checkpoints[name]}
+                api.post(f"{placement['pipeline_id']}/restore", body).require_success()
         else:
-            restore(cluster, cluster.workers)
-        if loss != "none":
-            shutil.rmtree(cluster.folder / "perun-state")
-        [worker.start() for worker in cluster.workers]
+            if loss == "empty":
+                [worker.kill() for worker in cluster.workers]
+            else:
+                restore(cluster, cluster.workers)
+            if loss != "none":
+                shutil.rmtree(cluster.folder / "perun-state")
+            [worker.start() for worker in cluster.workers]
         cluster.wait_running()
         report(3)
         publisher.loop_stop()
@@ -274,6 +280,47 @@ stream Plain = Long.to(mq, topic: "plain", payload: kw)"""
         if loss != "none":
             causes = wait_until(lambda: losses(cluster, kind="outputs_lost"), 30, "withheld outputs")
             assert "budget" not in str(causes)
+
+
+@pytest.mark.parametrize("kind", [JetStream, Kafka])
+def test_a_log_repeats_what_a_backup_lacks_and_leaves_no_gap(tmp_path, kind):
+    with Cluster(coordinators=1, workers=1, coordinator_flags=SHORT_WAIT) as cluster, kind(tmp_path) as log:
+        with LogScene(cluster, log) as scene:
+            window = ".window(last: 1h).aggregate(seq: last(seq), n: count()).to(web)"
+            scene.deploy_program(scene.source(', start: "earliest"') + window)
+            scene.send(9)
+            scene.wait_events(9)
+            save(cluster)
+            scene.send(9)
+            scene.wait_events(18)
+            restore(cluster, cluster.workers)
+            shutil.rmtree(cluster.folder / "perun-state")
+            scene.configure()  # The backup omits the password.
+            cluster.workers[0].start()
+            scene.send(1)
+            wait_until(lambda: any(event["n"] == 19 for event in scene.web.events()), 90, "all 19 inputs in the window")
+            assert not any("_incomplete" in event for event in scene.web.events())
+
+
+def test_an_outdated_spare_copy_has_a_gap():
+    with Cluster(coordinators=1, workers=2, coordinator_flags=SHORT_WAIT) as cluster, Webhook() as web:
+        cluster.add_connector("web", "http", {"url": web.url, "batch": 1000})
+        window = ".window(last: 1h).aggregate(seq: last(seq), n: count()).to(web)"
+        deploy(cluster, 'stream S = SensorReading.from(mq, topic: "in/0")' + window)
+        source, (primary, standby) = Source(cluster.broker.port, ["in/0"]), pair(cluster)
+
+        def next_result():
+            source.publish(1)
+            return wait_until(lambda: [e for e in web.events() if e["seq"] == source.sent - 1], 60, "a result")[0]
+
+        next_result()
+        standby.kill()
+        assert "_incomplete" not in next_result()
+        primary.process.terminate()
+        standby.start()
+        result = next_result()
+        source.close()
+        assert (result["n"], result["_incomplete"]) == (2, True)
 
 
 # ---- Older disks ----

@@ -8,6 +8,7 @@
 #include "tests/unit/test.h"
 #include "common/engine/alarms.h"
 #include "common/engine/pipeline.h"
+#include "common/engine/streams.h"
 
 struct twins {
     struct program *program;
@@ -303,6 +304,74 @@ TEST(events_from_the_future_get_half_of_the_budget_and_force_nothing)
     CHECK(pipeline_time_progress(t.pipelines[0]).watermark_ms <= 4000000);
 }
 
+TEST(a_source_that_also_feeds_a_table_gets_half_of_the_budget_for_the_future)
+{
+    OWNED(twins) t = {.options.state_budget_bytes = 16384};
+    twins_open(&t, TIMED("") "stream S = In.changed(ts)\nstream L = X.from(M, topic: \"b\", time: ts).lookup(In, k)");
+    uint64_t count = 0;
+    while (count < 1000 && act(&t, (struct action){SEND, 5000, 0, .value = 9000 + count})[0] == '\0') count++;
+    CHECK_STR(text_builder_cstr(&t.outputs[0]), "time_ahead");
+    CHECK(count > 0 && pipeline_memory_bytes(t.pipelines[0]) * 10 < 16384 * 6);
+}
+
+TEST(the_only_device_gets_its_results_a_minute_after_the_time_of_its_events)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED("") "stream W = In" COUNT "stream A = In.alarm(when: k > 0).emit(k)");
+    EXPECT("", SEND, 101, 0, 3701, 1);
+    EXPECT("", SEND, 115, 0, 3715, 1);
+    EXPECT("", WAIT, 3760);
+    CHECK(pipeline_time_progress(t.pipelines[0]).watermark_ms < 0);
+    EXPECT("A@3701{\"k\":1} ", WAIT, 3761);
+    EXPECT("W@3710{\"n\":1} ", WAIT, 9000);
+    EXPECT("", SEND, 9000, 0, 12600, 1);
+    EXPECT("", WAIT, 12659);
+    EXPECT("W@3720{\"n\":1} ", WAIT, 12660);
+}
+
+TEST(idle_continues_after_the_last_event_from_the_future)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED(", idle: 30s") "stream W = In" COUNT);
+    EXPECT("", SEND, 101, 0, 3701);
+    EXPECT("", WAIT, 3790);
+    EXPECT("W@3710{\"n\":1} ", WAIT, 3791);
+}
+
+TEST(an_event_from_the_future_makes_no_slow_device_and_no_backlog_late)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED("") "stream W = In" COUNT);
+    EXPECT("", SEND, 1000, 0, 1105);
+    EXPECT("", SEND, 1001, 0, 401);
+    EXPECT("W@410{\"n\":1} ", SEND, 1745, 0, 1101);
+    EXPECT("", LISTEN, 1746, 0, PIPELINE_NOT_LISTENING);
+    EXPECT("", LISTEN, 9000, 0, PIPELINE_LISTENING);
+    EXPECT("", SEND, 9001, 0, 9135);
+    EXPECT("", SEND, 9050, 0, 1102);
+    EXPECT("", WAIT, 9117);
+    EXPECT("W@1110{\"n\":3} ", WAIT, 9118);
+    /* After an hour, the lag of the silent device no longer counts. */
+    EXPECT("", SEND, 9118, 0, 9300);
+    EXPECT("", WAIT, 12649);
+    EXPECT("W@9140{\"n\":1} ", WAIT, 12650);
+}
+
+TEST(a_timer_is_due_when_events_from_the_future_reach_it)
+{
+    static const uint64_t other_s[] = {0, 1000, 4000}, due_s[] = {5070, 5070, 5160};
+    for (uint32_t i = 0; i < 3; i++) {
+        OWNED(twins) t = {0};
+        twins_open(&t, TIMED("") "stream W = In.where(k > 0)" COUNT);
+        if (i > 0) EXPECT("", SEND, other_s[i], 0, other_s[i] - 90);
+        EXPECT("", SEND, 4000, 0, 5001, 1);
+        EXPECT("", SEND, 4000, 0, 5020);
+        CHECK(watermark_reaches_at(&t.pipelines[0]->watermark, 5010000) == (int64_t)due_s[i] * 1000);
+        EXPECT("", WAIT, due_s[i] - 1);
+        EXPECT("W@5010{\"n\":1} ", WAIT, due_s[i]);
+    }
+}
+
 #define TODAY 1800000000
 TEST(a_gateway_that_boots_in_the_past_loses_nothing)
 {
@@ -594,6 +663,84 @@ TEST(a_gap_marks_what_is_derived_from_it_but_nothing_permanently)
     EXPECT("R@110{\"n\":1" MARK, SEND, 111, 0);
     EXPECT("R@120{\"n\":2" MARK "R@130{\"n\":1} E@211{\"n\":3" MARK, SEND, 300, 0);
     EXPECT("R@310{\"n\":1} R@320{\"n\":1} E@400{\"n\":1} ", WAIT, 400);
+}
+
+TEST(a_gap_marks_the_windows_within_the_allowed_lateness_after_it)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED(", allowed_lateness: 8s") "stream W = In" COUNT);
+    EXPECT("", RESTORE, 1000);
+    EXPECT("", SEND, 1020, 0, 535);
+    EXPECT("", SEND, 1020, 0, 545);
+    EXPECT("W@540{\"n\":1" MARK, SEND, 1020, 0, 555);
+    EXPECT("W@550{\"n\":1" MARK "W@560{\"n\":1} ", SEND, 1020, 0, 600);
+}
+
+TEST(a_timer_that_tests_absence_emits_nothing_in_a_gap_and_is_marked_after_it)
+{
+    static const char *const programs[] = {UNTIMED, TIMED(""), TIMED(", allowed_lateness: 3s")};
+    static const char *const rules[] = {"A.debounce(100s).emit(k)", "A as a .not(B).within(100s).emit(k: a.k)",
+                                        "join(A, B?).on(A.k == B.k).window(100s).emit(k: A.k)"};
+    for (size_t i = 0; i < 2 * 3 * ARRAY_COUNT(rules); i++) {
+        OWNED(twins) t = {0};
+        OWNED(text_builder) source = {0};
+        uint64_t end_s = i % 2 == 0 ? 500 : 150;
+        text_append_format(&source, "%sstream A = In.where(k == 1)\nstream B = In.where(k == 2)\nstream S = %s",
+                           programs[i / 2 % 3], rules[i / 6]);
+        twins_open(&t, text_builder_cstr(&source));
+        EXPECT("", SEND, 100, 0, 100, 1);
+        EXPECT("", RESTORE, end_s);
+        EXPECT("", SEND, end_s, 0, end_s);
+        const char *result = act(&t, (struct action){SEND, 1000, 0, .value = 1000});
+        CHECK_STR(result[0] == 'S' ? strchr(result, '{') : result, end_s == 500 ? "" : "{\"k\":1" MARK);
+        EXPECT("", SEND, 1000, 0, 1000, 1);
+        CHECK(strstr(act(&t, (struct action){SEND, 2000, 0, .value = 2000}), "{\"k\":1} ") != NULL);
+    }
+}
+
+TEST(a_gap_marks_one_weighted_session_and_one_while_window)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream S = In.window(session: 100s).aggregate(i: increase(k))\n"
+                           "stream W = In.window(while: k).aggregate(n: count())\n"
+                           "stream V = In.window(while: k).aggregate(n: count())\n"
+                           "stream R = V.aggregate(n: count())");
+    EXPECT("", SEND, 5, 0, 0, 1);
+    EXPECT("", RESTORE, 500);
+    EXPECT("W@501{\"n\":1" MARK "R@501{\"n\":1} ", SEND, 501, 0, 0, 2);
+    EXPECT("S@601{\"i\":1" MARK "W@700{\"n\":1} R@700{\"n\":2} ", SEND, 700, 0, 0, 3);
+    EXPECT("S@800{\"i\":1} ", WAIT, 800);
+}
+
+TEST(a_checkpoint_opens_a_gap_unless_no_input_is_missing)
+{
+    static const struct {
+        const char *source;
+        uint64_t lost_s, next_s, restores;
+        const char *results;
+    } cases[] = {
+        {UNTIMED, 0, 200, 1, "W@110{\"n\":1} "},
+        {UNTIMED, 105, 200, 1, ""},
+        {UNTIMED, 105, 200, 2, ""},
+        {TIMED(""), 150, 150, 1, "W@110{\"n\":1} "},
+        {TIMED(""), 150, 150, 2, "W@110{\"n\":1} "},
+        {TIMED(""), 150, 151, 1, ""},
+        {TIMED(", allowed_lateness: 5s"), 150, 120, 1, "W@110{\"n\":1} "},
+        {TIMED(", allowed_lateness: 5s"), 150, 148, 1, ""},
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        OWNED(twins) t = {0};
+        OWNED(text_builder) source = {0};
+        OWNED(bytes_buffer) saved = {0};
+        text_append_format(&source, "%sstream W = In" COUNT, cases[i].source);
+        twins_open(&t, text_builder_cstr(&source));
+        EXPECT("", SEND, 101, 0, 101);
+        pipeline_write_state(t.pipelines[0], &saved);
+        if (cases[i].lost_s > 0) (void)act(&t, (struct action){SEND, cases[i].lost_s, 0, .value = cases[i].lost_s});
+        for (uint64_t n = 0; n < 2 * cases[i].restores; n++)
+            CHECK(pipeline_restore_checkpoint(t.pipelines[n % 2], bytes_buffer_view(&saved), 200000) == 0);
+        EXPECT(cases[i].results, SEND, 200, 0, cases[i].next_s);
+    }
 }
 
 TEST(a_gap_follows_the_correction_of_a_wrong_clock)
