@@ -5,6 +5,7 @@
  * the same outputs and state as the first. */
 #include <inttypes.h>
 
+#include "common/base/clock.h"
 #include "common/engine/alarms.h"
 #include "common/engine/operators/tables.h"
 #include "common/json/scan.h"
@@ -21,7 +22,7 @@ struct twins {
     struct text_builder outputs[2];
 };
 struct action {
-    enum { SEND, RETAINED, WAIT, DOWN, UP, RESTART, STEP, LOAD, SWEEP, REMOVE, REMOVE_ALL } kind;
+    enum { SEND, RETAINED, WAIT, DOWN, UP, RESTART, RESTORE, STEP, LOAD, SWEEP, REMOVE, REMOVE_ALL } kind;
     uint64_t at_s;
     const char *name; /* A topic or a key. */
     const char *json;
@@ -102,6 +103,11 @@ static void apply(struct pipeline *p, struct action a)
     case DOWN: pipeline_set_listening(p, 0, PIPELINE_NOT_LISTENING, now_ms); break;
     case UP: pipeline_set_listening(p, 0, PIPELINE_LISTENING, now_ms); break;
     case RESTART: (void)pipeline_restart(p, now_ms); break;
+    case RESTORE:
+        pipeline_open_gap(p, now_ms);
+        (void)pipeline_restart(p, now_ms);
+        pipeline_set_listening(p, 0, PIPELINE_LISTENING, now_ms);
+        break;
     case STEP: pipeline_step_clock(p, now_ms, a.to_s * 1000); break;
     case LOAD: (void)pipeline_load_rows(p, TABLES_LOADABLE, 0, text_of(a.name), payload, now_ms, now_ms); break;
     case SWEEP:
@@ -332,6 +338,36 @@ TEST(a_clock_step_keeps_active_alarms_and_remaining_durations)
     EXPECT("a:cleared@540 ", WAIT, 540);
 }
 
+TEST(a_window_that_a_clock_step_closes_has_not_been_silent)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".window(10s).aggregate(n: count()).alarm(when: n == 0)");
+    EXPECT("", SEND, 1001, "d/a");
+    EXPECT("", WAIT, 1011);
+    EXPECT_STEP("", 1012, 500);
+}
+
+TEST(the_first_empty_window_after_a_gap_clears_the_alarm)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".window(10s).aggregate(n: count()).alarm(when: n > 0)");
+    EXPECT("", SEND, 101, "d/a");
+    EXPECT("a:raised@110 ", WAIT, 111);
+    EXPECT("", RESTORE, 115);
+    EXPECT("a:cleared@130 ", WAIT, 200);
+}
+
+TEST(a_retained_message_does_not_end_a_gap)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED("") ".window(10s).aggregate(t: max(t)).alarm(when: t > 80)");
+    EXPECT("", SEND, 100, "d/a", AT(100, 70));
+    EXPECT("", RESTORE, 1000);
+    EXPECT("", RETAINED, 1000, "d/b", AT(150, 90));
+    EXPECT("", SEND, 1001, "d/a", AT(1001, 90));
+    EXPECT("a:raised@1010 ", SEND, 1070, "d/a", AT(1070, 90));
+}
+
 TEST(a_clock_step_back_on_event_time_only_delays_the_timers)
 {
     OWNED(twins) t = {0};
@@ -441,6 +477,55 @@ TEST(a_load_is_tested_when_it_has_ended)
     EXPECT("", LOAD, 300, "row/b", "{\"id\":\"b\",\"max\":80}");
     EXPECT("", SWEEP, 300);
     EXPECT("a:cleared@300 ", WAIT, 300);
+}
+
+TEST(restored_keys_follow_their_rows_in_a_pipeline_that_has_run)
+{
+    OWNED(twins) t = {0}, other = {0};
+    OWNED(bytes_buffer) state = {0};
+    twins_open(&t, ROWS LIMITED("when: t > T.max"));
+    twins_open(&other, ROWS LIMITED("when: t > T.max"));
+    EXPECT("", SEND, 100, "d/a", HOT);
+    EXPECT("", SEND, 100, "row/a", "{\"id\":\"a\",\"max\":95}");
+    for (char topic[] = "d/b"; topic[2] <= 'c'; topic[2]++)
+        apply(other.pipelines[0], (struct action){SEND, 100, topic, .json = HOT});
+    pipeline_write_state(other.pipelines[0], &state);
+    CHECK_INT(pipeline_replace_state(t.pipelines[0], bytes_buffer_view(&state)), 0);
+    apply(t.pipelines[0], (struct action){SEND, 110, "row/c", .json = "{\"id\":\"c\",\"max\":80}"});
+    CHECK_STR(text_builder_cstr(&t.outputs[0]), "c:raised@110 ");
+}
+
+/* Restores a snapshot in which the first occurrence of a number is replaced. */
+static int restore_damaged(struct twins *t, int64_t number, int64_t replacement)
+{
+    OWNED(bytes_buffer) state = {0};
+    pipeline_write_state(t->pipelines[0], &state);
+    void *found = memmem(state.data, state.length, &number, sizeof number);
+    INVARIANT(found != NULL);
+    memcpy(found, &replacement, sizeof replacement);
+    state.length -= BYTES_CRC_BYTES;
+    bytes_buffer_append_crc(&state, 0);
+    return pipeline_replace_state(t->pipelines[1], bytes_buffer_view(&state));
+}
+
+TEST(a_snapshot_with_an_impossible_lag_is_refused)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED("") ".alarm(when: t > 80, for: 60s)");
+    EXPECT("", SEND, 9000, "d/b", AT(9000, 70));
+    EXPECT("", SEND, 9000, "d/a", AT(100, 90));
+    CHECK_INT(restore_damaged(&t, 8900000, 8900001), 0);
+    CHECK_INT(restore_damaged(&t, 8900000, INT64_MAX), ERR_CORRUPT);
+}
+
+TEST(a_snapshot_with_unordered_row_versions_is_refused)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, PRICES(""));
+    EXPECT("", SEND, 100, "p/a", PRICE(200, 2));
+    EXPECT("", SEND, 100, "p/a", PRICE(300, 3));
+    CHECK_INT(restore_damaged(&t, 200000 - CLOCK_MS_MIN, 250000 - CLOCK_MS_MIN), 0);
+    CHECK_INT(restore_damaged(&t, 200000 - CLOCK_MS_MIN, 350000 - CLOCK_MS_MIN), ERR_CORRUPT);
 }
 
 TEST(a_retained_message_that_cannot_clear_is_not_held)
