@@ -190,6 +190,7 @@ def write_site(site, broker, database):
     db = {"name": "db", "connector_type": "postgres", "params": database.params()}
     (site / "database.json").write_text(json.dumps({"connectors": [db]}))
     database.sql("CREATE TABLE pressure (time timestamptz PRIMARY KEY, id text, low float8, mean float8, high float8)")
+    database.sql("ALTER TABLE pressure ADD _incomplete boolean")
     rule = (FOLDER / "hourly-pressure.vpl").read_text().split(".to(")[0] + '.to(db, table: "pressure", upsert: "time")'
     (site / "rows.vpl").write_text(rule.replace("avg(bar), 3", "avg(bar), 0"))
     return rule
@@ -242,7 +243,10 @@ def test_a_day_with_faults_gives_the_calculated_results(tmp_path):
         cluster.wait_redundant()
         assert not cluster.has_lost_state()
 
-        # All disks are lost.
+        # All disks are lost. The restore marks the reports that were open at the backup.
+        for series, reports in expected.items():
+            if series.startswith("reports/"):
+                reports[18 if series.endswith("/pressure") else 0]["_incomplete"] = True
         database.wait_rows(ROWS, 18)
         cluster.client("echo correct-horse-battery > phrase; perun backup save site.backup --passphrase-file phrase")
         cluster.kill(2, 3)
