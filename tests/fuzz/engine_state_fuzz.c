@@ -30,7 +30,10 @@ static const char *const programs[] = {
     "stream Beat = timer(5s)\n"
     "stream Hot = A.partition_by(k).alarm(when: v > 3, clear: v < 2, for: 1s, clear_for: 1s, repeat: 2s)\n"
     "stream Gone = A.partition_by(t).alarm(absent: 1s)\n"
-    "stream Seen = B.partition_by(k).alarm(clear_for: 2s)\n",
+    "stream Seen = B.partition_by(k).alarm(clear_for: 2s)\n"
+    "stream Row = A.lookup(B, k).partition_by(t).alarm(when: v > B.v and hour(now()) > 0, for: B.k * 1s)\n"
+    "stream Few = A.partition_by(k).window(1s).aggregate(n: count(), t: last(t)).alarm(when: n < 1)\n"
+    "stream Many = A.partition_by(k).window(last: 3s).aggregate(n: count()).alarm(when: n > 1)\n",
 
     "stream N = A.partition_by(k).window(4).aggregate(k, s: sum(v), d: stddev(v), a: avg(v), l: last(t), f: first(t), "
     "c: collect(t))\n"
@@ -69,7 +72,11 @@ static const char *const programs[] = {
     "stream In = A.from(Mq, topic: \"in\", time: ts, allowed_lateness: 2s)\n"
     "stream W = In.partition_by(k).window(3s, sliding: 1s).aggregate(k, n: count(), s: sum(v))\n"
     "stream H = In.debounce(1s)\n"
-    "stream Hot = In.partition_by(k).alarm(when: v > 3, for: 1s, repeat: 2s)\n",
+    "stream Hot = In.partition_by(k).alarm(when: v > 3, for: 1s, repeat: 2s)\n"
+    "stream T = B.from(Mq, topic: \"in\", time: ts)\n"
+    "stream Row = In.lookup(T, k).partition_by(t).alarm(when: v > T.v, for: 1s)\n"
+    "stream Many = In.partition_by(k).window(last: 3s).aggregate(n: count()).alarm(when: n > 1)\n"
+    "stream Up = In.window(2s).aggregate(i: increase(v, max_per_hour: 5))\n",
 };
 
 static void on_output(void *self, const struct pipeline_output *output)

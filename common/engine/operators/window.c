@@ -684,7 +684,7 @@ void window_cross_gap(struct pipeline *p, struct stage *stage)
         if (cell != NULL && has_end && cell->due_ms == STORE_NEVER) forget_samples(stage, cell);
     }
 }
-/* A window also marks the result that it computes from an incomplete result. */
+/* Returns the cell for the current event, like stage_admit(). An incomplete event marks the window as incomplete. */
 static inline struct cell *admit_event(struct pipeline *p, struct stage *stage)
 {
     struct cell *cell = stage_admit(p, stage, p->current.key);
@@ -711,7 +711,7 @@ static int64_t close_empty_window(struct pipeline *p, struct stage *stage, struc
     emit_for_alarm(p, stage, cell_key(&stage->store, cell), NULL);
     return STORE_NEVER;
 }
-/* The departure is new, even if the newest event was a retained message. */
+/* Emits the result for events that have left a trailing window. It never counts as a retained message. */
 static void emit_departure(struct pipeline *p, struct stage *stage, struct key key, const struct event *newest)
 {
     const struct metadata *stored = p->vm.metadata;
@@ -730,8 +730,11 @@ static bool depart(struct pipeline *p, struct stage *stage, struct cell *cell, i
         emit_for_alarm(p, stage, key, NULL);
     else
         retained_event_deliver(p, stage, key, cell->head, emit_departure);
-    if (cell->rows_count > 0) window_alarm_schedule(p, stage, cell);
-    return cell->rows_count > 0;
+    /* A damaged snapshot can have a pane after the newest event. Its timer would fire forever. */
+    if (cell->rows_count == 0 || head_of(stage, cell)->last_ms + stage->op->window->length <= stage->now_ms)
+        return false;
+    window_alarm_schedule(p, stage, cell);
+    return true;
 }
 static void emit_arrival(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
 {
