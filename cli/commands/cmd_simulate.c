@@ -360,7 +360,7 @@ static void count_discarded(const struct simulation *s, struct discarded *discar
 
 static void record_match(const struct simulation *s, const struct pipeline_result *result)
 {
-    struct site *site = s->site;
+    struct simulations *site = s->site;
     struct text topic = s->event->topic;
     if (site->broker.current.connector != NULL) return;
     bool is_malformed = topic.length == 0 && result->outcome == PIPELINE_REJECTED;
@@ -469,13 +469,13 @@ static void run_line(struct simulation *s, struct arena *arena, const struct rec
 }
 
 /* ---- Chained rules share one clock and receive each other's outputs ---- */
-static bool has_stopped(const struct site *site)
+static bool has_stopped(const struct simulations *site)
 {
     return is_interrupted || site->has_diverged || site->broker.has_loop;
 }
 
 /* Returns false if no rule subscribes to the event. */
-static bool run_subscribers(struct site *site, struct arena *arena, const struct recorded_event *event)
+static bool run_subscribers(struct simulations *site, struct arena *arena, const struct recorded_event *event)
 {
     bool is_delivered = false;
     RULES_EACH (s, site) {
@@ -489,7 +489,7 @@ static bool run_subscribers(struct site *site, struct arena *arena, const struct
 }
 
 /* Delivers outputs until the rules publish no more. They are attributed to `line` of the input. */
-static void run_outputs(struct site *site, uint64_t line)
+static void run_outputs(struct simulations *site, uint64_t line)
 {
     const struct site_message *message = &site->broker.current;
     while (!has_stopped(site) && site_broker_next(&site->broker))
@@ -503,7 +503,7 @@ static void run_outputs(struct site *site, uint64_t line)
 }
 
 /* The clock stops at every timer, so that its outputs arrive at that time. */
-static void advance_site(struct site *site, int64_t to_ms, uint64_t line)
+static void advance_site(struct simulations *site, int64_t to_ms, uint64_t line)
 {
     for (;;) {
         run_outputs(site, line);
@@ -515,7 +515,7 @@ static void advance_site(struct site *site, int64_t to_ms, uint64_t line)
     }
 }
 
-static void run_site_line(struct site *site, struct arena *arena, const struct recorded_event *event)
+static void run_site_line(struct simulations *site, struct arena *arena, const struct recorded_event *event)
 {
     struct simulation *first = site->rules;
     int64_t at_ms = event->offset_ms == EVENT_NO_TIME ? EVENT_NO_TIME : first->start_ms + event->offset_ms;
@@ -531,7 +531,7 @@ static void run_site_line(struct site *site, struct arena *arena, const struct r
 
 /* Returns the rule whose timer is next after the end of the input, or NULL. Sets *at_ms to its time on the clock. A
  * rule on event time waits for the rules upstream of it, because their remaining outputs would otherwise be late. */
-static struct simulation *find_next_timer(const struct site *site, int64_t lag_ms, int64_t *at_ms)
+static struct simulation *find_next_timer(const struct simulations *site, int64_t lag_ms, int64_t *at_ms)
 {
     struct simulation *next = NULL;
     uint32_t depth = UINT32_MAX;
@@ -550,7 +550,7 @@ static struct simulation *find_next_timer(const struct site *site, int64_t lag_m
 }
 
 /* Fires the remaining timers of all rules in order. Event time continues at its current distance from the clock. */
-static void run_out_site(struct site *site)
+static void run_out_site(struct simulations *site)
 {
     int64_t watermark_ms = INT64_MIN;
     RULES_EACH (s, site) {
@@ -753,7 +753,7 @@ static int run_program(struct simulation *s, const struct vpl_options *vpl)
     if (open_files(s) != EXIT_OK) return EXIT_FAILED;
     if (s->options->is_verbose && !s->is_embedded)
         fprintf(stderr, "program: %u streams\n", pipeline_streams_count(s->file.pipeline));
-    struct site *site = s->site;
+    struct simulations *site = s->site;
     struct simulate_options silent = {.is_quiet = true, .end = s->options->end};
     RULES_EACH (rule, site) start(rule, &silent);
     int exit_code = s->client != NULL ? run_history(s) : run_events(s);
@@ -768,7 +768,7 @@ static int run_program(struct simulation *s, const struct vpl_options *vpl)
 }
 
 /* Adds a copy of `settings` that runs the program in `path`. Prints the diagnostics, and returns false on errors. */
-static bool add_rule(struct site *site, const struct simulation *settings, const char *path, const char *source,
+static bool add_rule(struct simulations *site, const struct simulation *settings, const char *path, const char *source,
                      const struct vpl_options *vpl)
 {
     struct simulation *s = &site->rules[site->count++];
@@ -786,7 +786,7 @@ static bool add_rule(struct site *site, const struct simulation *settings, const
     return s->file.pipeline != NULL;
 }
 
-static void site_free(struct site *site)
+static void simulations_free(struct simulations *site)
 {
     RULES_EACH (s, site) {
         delivery_free(s->delivery);
@@ -808,7 +808,7 @@ static int run_site(const struct simulation *settings, const struct simulate_con
 {
     const struct simulate_options *options = settings->options;
     OWNED(option_list) paths = {0};
-    OWNED(site) site = {.is_chained = context->is_site, .requires_match = context->is_test};
+    OWNED(simulations) site = {.is_chained = context->is_site, .requires_match = context->is_test};
     if (!site.is_chained)
         option_list_add(&paths, text_of(options->program));
     else if (options->state != NULL || options->late != NULL || strcmp(options->end, "flush") == 0)

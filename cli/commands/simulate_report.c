@@ -102,8 +102,7 @@ static void print_mistyped(const struct pipeline *pipeline)
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
         struct pipeline_operator op = pipeline_operator(pipeline, i);
         if (op.unknown > 0)
-            fprintf(stderr,
-                    "unknown inputs: stream=%.*s operator=%s line=%u events=%" PRIu64 " (%s)\n",
+            fprintf(stderr, "unknown inputs: stream=%.*s operator=%s line=%u events=%" PRIu64 " (%s)\n",
                     TEXT_ARGS(op.stream), op.name, op.line, op.unknown,
                     strcmp(op.name, "to") == 0 ? "not published because the payload was null"
                                                : "they did not change the alarm");
@@ -188,7 +187,7 @@ static void print_summary(const struct simulation *s, uint64_t start_ns)
             s->events, s->outputs, s->rejected.count, s->late.count, seconds, rate);
 }
 
-static void print_site_summary(const struct site *site, uint64_t start_ns)
+static void print_site_summary(const struct simulations *site, uint64_t start_ns)
 {
     RULES_EACH (s, site) {
         OWNED(capture) capture = {0};
@@ -201,7 +200,7 @@ static void print_site_summary(const struct site *site, uint64_t start_ns)
 
 /* ---- Inputs that make a simulation fail ---- */
 /* Prints an error and returns false if the input matched no source. Programs that only have timers need no match. */
-static bool check_match(const struct site *site)
+static bool check_match(const struct simulations *site)
 {
     OWNED(text_builder) topics = {0}, sources = {0};
     OWNED(map) seen = {0};

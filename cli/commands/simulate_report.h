@@ -24,8 +24,8 @@ struct discarded { /* Counts the events that were discarded for one cause (rejec
 };
 
 /* The simulations of one command. There is one, unless `perun test` runs a folder. The first one reads the input. */
-struct site {
-    struct simulation *rules; /* Followed by their standbys. */
+struct simulations {
+    struct simulation *rules; /* The primaries, followed by their standbys. */
     const struct program **programs;
     size_t count;
     bool is_chained; /* Outputs go through `broker` to the rules that subscribe to them. */
@@ -38,7 +38,7 @@ struct site {
     for (struct simulation *rule = (site)->rules; rule < (site)->rules + (site)->count; rule++)
 
 struct simulation {
-    struct site *site;
+    struct simulations *site;
     const struct simulate_options *options;
     const char *command; /* Command name to use in error messages. */
     const struct bytes_buffer *checkpoint; /* State of a deployed pipeline to start from, or NULL. */

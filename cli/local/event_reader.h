@@ -67,7 +67,7 @@ struct event_reader {
 
 /* Opens the file and reads its first lines. Returns ERR_IO after printing a message. Free *out in either case. */
 MUST_CHECK int event_reader_open(struct event_reader *out, const struct event_input *input);
-struct text event_reader_peek(const struct event_reader *reader); /* Returns those lines, except in a CSV file. */
+struct text event_reader_peek(const struct event_reader *reader); /* Returns the first lines, unless it is CSV. */
 /* Selects the columns. Call it once, before reading. The names are borrowed. */
 void event_reader_select(struct event_reader *reader, const struct event_columns *columns);
 /* Reads at least one event. Blocks only if no complete line is buffered. Errors are those of lines_next. */

@@ -23,7 +23,7 @@ struct recording_message { /* The strings point into the input or the arena. */
 enum recording_format recording_detect(struct text lines, struct recording_readers readers);
 /* Returns the first message of RECORDING_VERBOSE `lines`, with the line feed of its last line. */
 struct text recording_next_verbose(struct text lines);
-/* These functions return NULL, or a static description of the problem. */
+/* The parsers return NULL on success, or a static description of the problem. */
 const char *recording_parse_verbose(struct text text, struct recording_readers readers, struct recording_message *out);
 const char *recording_parse_json(struct text line, struct recording_readers readers, struct arena *arena,
                                  struct recording_message *out);

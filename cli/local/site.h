@@ -13,7 +13,7 @@
 struct program_connector;
 
 struct site_message {
-    const struct program_connector *connector; /* Through which the message was published. Borrowed. */
+    const struct program_connector *connector; /* The connector that published the message. Borrowed. */
     struct text topic, payload;
     struct metadata metadata;
     uint32_t hops; /* The number of rules that led to this message. The broker sets it. */

@@ -12,7 +12,7 @@ typedef void (*history_result_fn)(void *self, const struct history_record *input
 struct history_replay {
     uint64_t now_ms; /* The arrival clock. During an output callback, it is the time that caused the output. */
     uint64_t unmatched; /* Messages that no source of the program subscribes to. */
-    struct text_builder reset_reason; /* Of the latest HISTORY_STATE. See pipeline_read_past_state(). */
+    struct text_builder reset_reason; /* Set by the latest HISTORY_STATE. See pipeline_read_past_state(). */
 
     /* Private. */
     struct pipeline *pipeline;

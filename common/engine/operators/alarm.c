@@ -47,7 +47,7 @@ static int64_t to_watermark(struct lag lag, int64_t time_ms)
 
 /* ---- Timers ----
  * These functions return a time of the key's clock, or STORE_NEVER. */
-/* The time of the raise, clear or removal, if all time counts. */
+/* The time of the raise, clear or removal, without regard to outages. */
 static int64_t plain_deadline_ms(const struct stage *stage, struct cell *cell)
 {
     const struct alarm_state *state = alarm_state_of(stage, cell);
@@ -55,7 +55,7 @@ static int64_t plain_deadline_ms(const struct stage *stage, struct cell *cell)
     int64_t length_ms = delay_ms(stage, cell, state->is_active);
     return length_ms == STORE_NEVER || state->is_deferred ? STORE_NEVER : state->start_ms + length_ms;
 }
-/* The same time if no event arrives. Silence says nothing during an outage, so that time does not count. */
+/* The time of the raise, clear or removal if no event arrives. The time of an outage does not count. */
 static int64_t deadline_ms(const struct pipeline *p, const struct stage *stage, struct cell *cell, struct lag lag)
 {
     const struct alarm_state *state = alarm_state_of(stage, cell);
@@ -201,6 +201,7 @@ static bool run_timer(struct pipeline *p, struct stage *stage, struct cell *cell
     settle(p, stage, cell, deadline_in(p, stage, cell, advance));
     return true;
 }
+/* Sets the time of a test that was requested during a load, when no clock reading was available. */
 static void resolve_retest(const struct stage *stage, struct cell *cell, int64_t now_ms)
 {
     struct alarm_tests *tests = alarm_tests_of(stage, cell);

@@ -1,6 +1,8 @@
 /* The timing and the contents of the results that only alarms receive. See program_window.feeds_alarm.
  *
- * A tumbling or sliding window keeps its timer for one empty window. A trailing window sets it for each departure.
+ * A tumbling or sliding window keeps its timer for one empty window. A trailing window sets it for each *departure*,
+ * which is the time at which its oldest events leave.
+ *
  * These functions take the stage of such a window and one of its cells. window.c emits the results. */
 #pragma once
 

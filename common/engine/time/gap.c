@@ -74,7 +74,8 @@ int pipeline_restore_checkpoint(struct pipeline *p, struct bytes state, uint64_t
     return 0;
 }
 
-/* A log repeats old records, so they do not show how much another source has lost. */
+/* True if the current event shows that the inputs have resumed. A retained message can be old. So can the record of a
+ * log, so it does not show how much another source has lost. */
 static bool can_close(const struct pipeline *p, const struct source *source)
 {
     if (p->vm.metadata != NULL && p->vm.metadata->is_retained) return false;

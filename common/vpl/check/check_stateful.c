@@ -146,7 +146,7 @@ struct item_names {
     struct map fields; /* The input fields that the list reads outside prev(). */
     struct map reused; /* The items that later items read outside prev(). */
     uint32_t current; /* Index of the item that is being visited. */
-    const struct expr *null_branch; /* Of that item. See find_null_branch(). */
+    const struct expr *null_branch; /* The result of find_null_branch() for the item. */
     const struct expr *defaulted; /* The last `??` chain that was visited, or NULL. */
 };
 
