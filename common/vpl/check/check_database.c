@@ -6,26 +6,29 @@
 #define REFRESH_DEFAULT_MS 60000
 #define REFRESH_MS_MIN 1000
 #define NAME_BYTES_MAX 131u /* Two quoted identifiers of 63 bytes and a dot. */
+#define ARGUMENTS_MAX 3u
 #define KEYS_MAX 32u /* The number of columns that an index can have. */
 
-struct clause { /* Both clauses take one required and one optional argument after the connector. */
-    const char *name, *arguments[2], *usage;
+struct clause { /* The first argument after the connector is required. Unused names are NULL. */
+    const char *name, *arguments[ARGUMENTS_MAX], *usage;
 };
 
 /* Stores the values of the clause's arguments. Returns false if the required one is missing. */
 static bool read_arguments(struct checker *c, const struct clause *clause, const struct arg_list *args,
-                           const struct expr *values[2])
+                           struct expr *values[ARGUMENTS_MAX])
 {
     for (uint32_t i = 1; i < args->count; i++) {
         const struct arg *arg = &args->items[i];
-        bool is_optional = text_is(arg->name.text, clause->arguments[1]);
-        if (arg->name.text.length > 0 && !text_is(arg->name.text, clause->arguments[is_optional]))
+        uint32_t at = 0;
+        for (uint32_t k = 1; k < ARGUMENTS_MAX && clause->arguments[k] != NULL; k++)
+            if (text_is(arg->name.text, clause->arguments[k])) at = k;
+        if (arg->name.text.length > 0 && !text_is(arg->name.text, clause->arguments[at]))
             report(c->front, E037, arg->name.at, clause->usage, "`%s` has no parameter `%.*s` for a database",
                    clause->name, TEXT_ARGS(arg->name.text));
-        else if (arg->name.text.length == 0 || values[is_optional] != NULL)
+        else if (arg->name.text.length == 0 || values[at] != NULL)
             report(c->front, E022, arg->value->at, clause->usage, "invalid arguments for `%s`", clause->name);
         else
-            values[is_optional] = arg->value;
+            values[at] = arg->value;
     }
     if (values[0] == NULL)
         report(c->front, E033, args->items[0].value->at, clause->usage, "missing %s", clause->arguments[0]);
@@ -44,10 +47,11 @@ static struct text string_of(const struct checker *c, const struct expr *expr)
 void check_database_from(struct checker *c, struct stream_decl *stream)
 {
     static const struct clause clause = {
-        "from", {"query", "refresh"}, "usage: .from(db, query: \"SELECT id, name FROM assets\", refresh: 1m)"};
-    const struct expr *values[2] = {0};
+        "from", {"query", "refresh", "time"}, "usage: .from(db, query: \"SELECT id, name FROM assets\", refresh: 1m)"};
+    struct expr *values[ARGUMENTS_MAX] = {0};
     struct program_from *from = &stream->from;
     if (!read_arguments(c, &clause, &stream->args, values)) return;
+    stream->time = values[2];
     from->topic = stream->name.text;
     from->typing = PROGRAM_TYPING_NONE;
     from->query = text_trim(string_of(c, values[0]));
@@ -92,7 +96,7 @@ void check_database_to(struct checker *c, const struct shape *shape, struct op *
 {
     static const struct clause clause = {
         "to", {"table", "upsert"}, "usage: .to(db, table: \"hourly\", upsert: [\"machine\", \"hour\"])"};
-    const struct expr *values[2] = {0};
+    struct expr *values[ARGUMENTS_MAX] = {0};
     OWNED(text_builder) topic = {0};
     op->sink.has_time = true;
     if (!read_arguments(c, &clause, &op->args, values)) return;

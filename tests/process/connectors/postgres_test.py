@@ -43,10 +43,10 @@ class Scene(SinkScene):
             "db", "postgres", self.db.params(**{"port": self.bridge.port, "sslmode": "disable", **changes})
         )
 
-    def put(self, operators, wait=9, dead_letter=None, refusal=None, **settings):
+    def put(self, operators, wait=9, dead_letter=None, refusal=None, params="", **settings):
         """Creates or updates the pipeline. More streams may follow the operators. With `refusal`, the check must fail
         with that message."""
-        source = f'stream Out = Reading.from(mq, topic: "{self.name}", type: null){operators}'
+        source = f'stream Out = Reading.from(mq, topic: "{self.name}", type: null{params}){operators}'
         pipelines = [{"name": "p", "source": source, **settings}]
         spec = {"name": self.name, "pipelines": pipelines, "dead_letter": dead_letter or {"connector": "letters"}}
         response = self.api.put(f"pipeline-groups/{self.name}?wait={wait}&allow_duplicates=true", spec)
@@ -674,6 +674,49 @@ def test_query_table_is_refreshed_and_survives_a_takeover_without_the_database(s
     db.sql("DELETE FROM assets")
     scene.bridge.open()
     wait_until(lambda: names(1, 2) == [None, None], 30, "the empty result", every=0.1)
+
+
+def test_refreshes_keep_the_versions_of_timed_rows_and_reach_an_alarm(scene, db):
+    db.sql("CREATE TABLE plans (id int, start timestamptz, max int)")
+    db.sql("INSERT INTO plans VALUES (1, '2020-01-01', 10), (1, '2020-01-02', 20), (1, '2020-01-20', 1)")
+    scene.put(
+        """.lookup(Plan, id: 1)
+        stream Plan = Row.from(db, query: "SELECT * FROM plans ORDER BY start DESC", refresh: 1s, time: start)
+        stream Found = Out.emit(token, max: Plan.max).to(letters)
+        stream Over = Out.where(v > 0).alarm(when: v > Plan.max).select(transition, max: Plan.max).to(letters)""",
+        params=", time: ts",
+    )
+
+    def limits(*days, **fields):
+        token = random.random()
+        scene.publish([{"ts": f"2020-01-{day:02}T12:00:00Z", "token": token, **fields} for day in days])
+        found = lambda: [e.get("max") for e in scene.letters.events() if e.get("token") == token]
+        wait_until(lambda: len(found()) == len(days), 30, "the lookups")
+        return found()
+
+    def transitions():
+        return [(e["transition"], e["timestamp"][8:13], e["max"]) for e in scene.letters.events() if "transition" in e]
+
+    assert limits(1, 2, 3, v=15) == [10, 20, 20]
+    assert "table_incomplete" not in str(scene.placement()["conditions"])  # Versions are not duplicates.
+
+    # A correction applies to the alarm at once. A future version is withdrawn, and a past one stays.
+    db.sql(
+        "UPDATE plans SET max = 12 WHERE max = 20; DELETE FROM plans WHERE max IN (1, 10);"
+        "INSERT INTO plans VALUES (1, '2020-01-10', 30)"
+    )
+    wait_until(lambda: len(transitions()) == 3, 30, "the corrected row")
+    assert limits(1, 2) == [10, 12]
+    scene.wait_in_sync()
+    scene.kill_primary()
+    assert limits(21) == [30]
+
+    # An empty result ends the row, and late events still find its versions.
+    db.sql("DELETE FROM plans")
+    wait_until(lambda: limits(21) == [None], 30, "the empty result", every=0.1)
+    assert limits(1, 2, 20) == [10, 12, 30]
+    expected = [("raised", "01T12", 10), ("cleared", "02T00", 20), ("raised", "03T12", 12), ("cleared", "10T00", 30)]
+    assert list(dict.fromkeys(transitions())) == expected  # The takeover may repeat an output.
 
 
 def test_duplicate_keys_of_a_query_are_reported_until_they_are_gone(scene, db):
