@@ -46,7 +46,7 @@ static void window_layout(struct window *w, struct store_layout *layout)
 {
     uint32_t values = w->program->kind == PROGRAM_WINDOW_WHILE;
     if (w->program->feeds_alarm && w->program->is_trailing) values = w->picks_index = RETAINED_EVENT_VALUES;
-    for (uint32_t i = 0; w->program->feeds_alarm && i < w->program->aggregates_count; i++)
+    for (uint32_t i = 0; stores_picks(w) && i < w->program->aggregates_count; i++)
         values += is_pick(&w->program->aggregates[i]);
     if (w->aggregates == NULL) {
         layout->head.values = values;
@@ -513,7 +513,7 @@ static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell
     }
     bool is_merged = compute_aggregates(p, stage, cell, rows, end);
     if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, key);
-    if (UNLIKELY(w->program->feeds_alarm)) window_alarm_complete(p, stage, cell);
+    if (stores_picks(w)) window_alarm_complete(p, stage, cell);
     emit_result(p, stage, key);
     if (is_merged) aggregates_release_merged(w->aggregates, &stage->store.pool);
 }

@@ -14,7 +14,7 @@ void window_alarm_complete(struct pipeline *p, struct stage *stage, struct cell 
         if (!is_pick(call)) continue;
         if (!value_is_null(*result))
             retained_set(&stage->store.pool, stored, &p->vm.work, *result);
-        else if (is_silent)
+        else if (is_silent || w->program->holds_picks)
             *result = retained_get(stored, &p->vm.work);
         stored++;
     }
@@ -49,21 +49,6 @@ void window_resume_alarm_results(struct pipeline *p, struct stage *stage, int64_
         if (cell == NULL) continue;
         window_alarm_of(stage, cell)->resume_ms = resume_after(stage, outage_ms, now_ms);
         if (stage->timing.has_departures && cell->due_ms != STORE_NEVER) window_alarm_schedule(p, stage, cell);
-    }
-}
-
-void window_schedule_alarm_results(struct pipeline *p, struct stage *stage)
-{
-    const struct period *period = stage->timing.period;
-    int64_t now_ms = p->scheduler.clock_ms;
-    for (uint32_t i = 0; i < stage->store.cells_used; i++) {
-        struct cell *cell = stage->store.cells[i];
-        if (cell == NULL || cell->due_ms == STORE_NEVER) continue;
-        if (stage->timing.has_departures)
-            window_alarm_schedule(p, stage, cell);
-        else if (window_alarm_of(stage, cell)->is_idle)
-            stage_set_due(p, stage, cell,
-                          period == NULL ? now_ms + stage->op->window->length : period_end(period, now_ms));
     }
 }
 

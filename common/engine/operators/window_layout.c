@@ -76,15 +76,18 @@ static uint64_t buffered_id(const struct window *w, uint32_t index)
 {
     return SCHEMA_ID(w->program->arguments[aggregates_buffered_argument(w->aggregates, index)].id);
 }
-static void describe_alarm(const struct window *w, struct schema *schema)
+static void describe_picks(const struct window *w, struct schema *schema)
 {
     uint32_t at = w->picks_index;
-    schema_add(schema,
-               (struct column){COLUMN_ALARM, .at.bytes = w->alarm_offset, .size.bytes = sizeof(struct window_alarm)});
     for (uint32_t i = 0; i < w->program->aggregates_count; i++)
         if (is_pick(&w->program->aggregates[i]))
             schema_add(schema, (struct column){SCHEMA_ID(COLUMN_ALARM, w->program->aggregates[i].id), .at.values = at++,
                                                .size.values = 1});
+}
+static void describe_alarm(const struct window *w, struct schema *schema)
+{
+    schema_add(schema,
+               (struct column){COLUMN_ALARM, .at.bytes = w->alarm_offset, .size.bytes = sizeof(struct window_alarm)});
     if (w->program->is_trailing)
         schema_add(schema, (struct column){COLUMN_EVENT, .size.values = RETAINED_EVENT_VALUES});
 }
@@ -102,6 +105,7 @@ void window_describe(const struct program *program UNUSED, const struct stage *s
     if (w->program->early > 0)
         schema_add(schema, (struct column){COLUMN_EARLY, .number = (uint32_t)SCHEMA_ID((uint64_t)w->program->early)});
     if (w->aggregates == NULL) return;
+    if (stores_picks(w)) describe_picks(w, schema);
     if (w->program->feeds_alarm) describe_alarm(w, schema);
     aggregates_describe(w->aggregates, AREA_HEAD, w->record_index, schema);
     if (w->has_panes) aggregates_describe(w->aggregates, AREA_ROW, w->pane_index, schema);

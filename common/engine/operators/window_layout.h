@@ -74,6 +74,10 @@ static inline struct window_alarm *window_alarm_of(const struct stage *stage, st
     const struct window *w = stage->context;
     return (struct window_alarm *)(void *)((char *)cell_bytes(&stage->store, cell) + w->alarm_offset);
 }
+static inline bool stores_picks(const struct window *w)
+{
+    return UNLIKELY(w->program->feeds_alarm || w->program->holds_picks);
+}
 static inline bool is_pick(const struct program_aggregate *call)
 {
     return call->kind == AGGREGATE_FIRST || call->kind == AGGREGATE_LAST;

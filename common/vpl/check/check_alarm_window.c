@@ -29,6 +29,7 @@ struct reader { /* An expression whose fields come from the builders in [first, 
     struct search *search;
     uint32_t first, end;
     bool is_found;
+    bool (*is_wanted)(uint32_t aggregate); /* For visit_aggregates(). */
 };
 
 static bool charge(struct search *search)
@@ -47,28 +48,38 @@ static const struct arg *find_item(struct reader *reader, struct text name)
     return NULL;
 }
 
-/* ---- Counts and sums ---- */
+/* ---- The window's aggregates that an expression reads ---- */
 
-static bool visit_total(void *self, struct expr *expr);
+static bool is_total(uint32_t aggregate)
+{
+    return aggregate == AGGREGATE_COUNT || aggregate == AGGREGATE_SUM || aggregate == AGGREGATE_COUNT_DISTINCT;
+}
 
-static bool is_total(struct reader reader, struct text field)
+static bool is_pick(uint32_t aggregate)
+{
+    return aggregate == AGGREGATE_FIRST || aggregate == AGGREGATE_LAST;
+}
+
+static bool visit_aggregates(void *self, struct expr *expr);
+
+static bool reads_aggregate(struct reader reader, struct text field)
 {
     const struct arg *item = find_item(&reader, field);
-    if (item != NULL) expr_visit(item->value, visit_total, &reader);
+    if (item != NULL) expr_visit(item->value, visit_aggregates, &reader);
     return reader.is_found;
 }
 
 /* The member of a row or of a joined event can also be an item of the window. */
-static bool visit_total(void *self, struct expr *expr)
+static bool visit_aggregates(void *self, struct expr *expr)
 {
     struct reader *reader = self;
     if (reader->is_found || !charge(reader->search)) return false;
     if (expr->kind == EXPR_CALL && expr->is_given && reader->first == reader->end)
-        reader->is_found =
-            expr->index == AGGREGATE_COUNT || expr->index == AGGREGATE_SUM || expr->index == AGGREGATE_COUNT_DISTINCT;
-    if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_FIELD) reader->is_found = is_total(*reader, expr->name);
+        reader->is_found = reader->is_wanted(expr->index);
+    if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_FIELD)
+        reader->is_found = reads_aggregate(*reader, expr->name);
     for (uint32_t i = 0; expr->kind == EXPR_ACCESS && !reader->is_found && i < expr->suffixes.count; i++)
-        reader->is_found = is_total(*reader, expr->suffixes.items[i].name.text);
+        reader->is_found = reads_aggregate(*reader, expr->suffixes.items[i].name.text);
     return true;
 }
 
@@ -127,7 +138,7 @@ static bool has_same_key(struct search *search, struct path path, const struct s
     const struct expr *key = NULL;
     for (const struct op *op = stream->ops.items; op < window; op++)
         if (op_is(op, OP_ID_PARTITION_BY)) key = key_of(op);
-    struct reader reader = {search, path.key_builder, path.builders_count, false};
+    struct reader reader = {search, path.key_builder, path.builders_count, false, NULL};
     return !path.has_key || components_in(reader, path.key, key) == all_components(key);
 }
 
@@ -201,13 +212,16 @@ static bool connect_window(struct search *search, struct path path, const struct
 {
     struct front *front = search->c->front;
     const struct op *aggregate = search->builders[path.builders_count - 1];
+    struct reader key = {search, path.key_builder, path.builders_count, false, is_pick};
+    expr_visit(path.key, visit_aggregates, &key);
+    window->window.holds_picks |= key.is_found && (window->window.keep > 0 || window->window.hold > 0);
     if (window->window.keep >= 2 * window->window.length) return false;
     if (aggregate->group != NULL) path.obstacle = "a `partition_by` after the window";
     if (path.obstacle == NULL && !has_same_key(search, path, stream, window)) path.obstacle = "another key";
     if (path.obstacle == NULL) return window->window.feeds_alarm = true;
-    struct reader reader = {search, 0, path.builders_count, false};
-    expr_visit(search->alarm->alarm.when, visit_total, &reader);
-    expr_visit(search->alarm->alarm.clear, visit_total, &reader);
+    struct reader reader = {search, 0, path.builders_count, false, is_total};
+    expr_visit(search->alarm->alarm.when, visit_aggregates, &reader);
+    expr_visit(search->alarm->alarm.clear, visit_aggregates, &reader);
     if (reader.is_found && window->window.hold < 2 * window->window.length)
         report(front, E128, window->name.at, corrected_window(front, window, aggregate),
                "the alarm on %s cannot follow this count or sum down to 0, because %s lies between them",

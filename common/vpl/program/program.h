@@ -314,6 +314,7 @@ struct program_window {
     /* A condition alarm follows this time window. It also receives the first empty result, or one result per departure
      * from a trailing window. No other reader receives these. */
     bool feeds_alarm;
+    bool holds_picks; /* An empty result repeats the previous first() and last(), because they are an alarm's key. */
     bool has_aggregate; /* If false, the window releases its events one at a time. */
     const struct program_argument *arguments;
     uint32_t arguments_count;
