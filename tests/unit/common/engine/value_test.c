@@ -217,11 +217,12 @@ TEST(ints_and_floats_are_compared_exactly)
     work = (struct work){.stream = WORK_NO_STREAM};
 }
 
+/* "~" marks values that only `==` treats as equal, so they also need the same hash. */
 TEST(equality_is_deep_and_equal_values_hash_alike)
 {
     static const char *const cases[][3] = {
         {"1", "1.0", "="},
-        {"1", "\"1\"", "!"},
+        {"1", "\"1\"", "~"},
         {"null", "null", "="},
         {"null", "false", "!"},
         {"true", "true", "="},
@@ -242,7 +243,7 @@ TEST(equality_is_deep_and_equal_values_hash_alike)
         work_begin(&work);
         struct value a = read(cases[i][0]), b = read(cases[i][1]);
         bool are_equal = value_equal(&work, a, b), hash_alike = value_hash(&work, a) == value_hash(&work, b);
-        if (are_equal != (cases[i][2][0] == '=') || are_equal != hash_alike)
+        if (are_equal != (cases[i][2][0] == '=') || hash_alike != (cases[i][2][0] != '!'))
             test_fail(__FILE__, __LINE__, "%s and %s", cases[i][0], cases[i][1]);
     }
     work_free(&work);
