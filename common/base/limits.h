@@ -210,6 +210,7 @@
 #define LIMIT_STATE_BYTES_MAX (2u << 30)
 /* The versions of a table row that start at or before the clock. Late events read them. */
 #define LIMIT_ROW_PAST_VERSIONS_MAX 100u
+#define LIMIT_ROW_DELETED_MS 604800000 /* A deleted row keeps them for seven days. */
 /* A larger event can be reduced to the fields that the program names. An alarm always does that. */
 #define LIMIT_STORED_EVENT_BYTES_MAX (64u << 10)
 /* Near the state budget, larger keys are rejected first, and larger stored values are evicted. */

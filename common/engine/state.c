@@ -359,6 +359,7 @@ static int restore_stage(struct pipeline *p, struct snapshot *snapshot, struct s
                                                : read_store(p, stage, section.paused_ms, content);
     if (rc != 0 && rc != ERR_TYPE) return rc;
     if (stage != NULL) key_merge(p, stage);
+    if (rc == 0 && stage->class == &lookup_class && !snapshot->keeps_clock) table_change_clock(p, stage);
     if (rc == 0 && stage->op->identity->is_loaded_table && stage->op->identity->inputs_id != old->inputs_id)
         table_unload(p, stage);
     if ((rc == 0 && effect == STATE_KEPT) || old->is_rebuilt || section.role == ROLE_KEY_CLOCKS) return 0;

@@ -114,7 +114,7 @@ struct pending_events { /* The unprocessed events of a message that contains sev
 struct event_time { /* State of a program whose sources use `time:`. */
     int64_t target_ms; /* The watermark, to which the clock advances. Initially WATERMARK_NONE. */
     int64_t newest_ms; /* The newest accepted event time, except for events from the future. */
-    uint64_t arrivals; /* Number of events that have entered a reorder buffer. */
+    uint64_t arrivals; /* Number of events that have entered a reorder buffer or an alarm that follows rows. */
     uint64_t released; /* While a reorder buffer releases an event, its position among those, from 1. Otherwise 0. */
     bool is_behind; /* The clock paused before target_ms. See pipeline_options.outputs_per_advance. */
     struct outages outages; /* Recorded only if the program has alarms. */
@@ -462,9 +462,11 @@ void tables_open(struct pipeline *p); /* Call after the stages are created. */
 void tables_close(struct pipeline *p);
 /* Attaches the matching row to the event and runs the rest of the stream. */
 void lookup_run(struct pipeline *p, struct stage *stage, const struct event *event);
-/* Reads the row that out->table and out->reference identify, as it is at `time_ms`. Leaves *out unchanged if the row
- * does not exist. Lowers *change_ms to the row's next change. Returns false if the program has no such lookup. */
-bool lookup_follow(struct pipeline *p, int64_t time_ms, struct event_lookup_result *out, int64_t *change_ms);
+/* Reads the row that out->table and out->reference identify, as it is at `time_ms`. A row without a time is read as of
+ * the watermark, or of the arrival `position` if that is later. Leaves *out unchanged if the row does not exist. Lowers
+ * *change_ms to the next change of a row with a time. Returns false if the program has no such lookup. */
+bool lookup_follow(struct pipeline *p, int64_t time_ms, uint64_t position, struct event_lookup_result *out,
+                   int64_t *change_ms);
 /* The following functions take the stage of a lookup. */
 const struct store *lookup_rows(const struct stage *stage);
 bool lookup_is_complete(const struct stage *stage); /* False while the table has to be loaded. */
@@ -486,12 +488,15 @@ void tables_delete_topic(struct pipeline *p);
 void tables_load_deletion(struct pipeline *p, enum table_scope scope); /* Applies a tombstone that a load has read. */
 /* Prepares a restored table for a new load after an upstream edit. Keeps only the rows that a load cannot supply. */
 void table_unload(struct pipeline *p, struct stage *stage);
+/* Adapts a restored table to an edit of `time:`. Only the rows of a source have times of their own. Of any other row,
+ * the newest version then always applies. */
+void table_change_clock(struct pipeline *p, struct stage *stage);
 /* Removes past versions of rows until the state is at most `target_bytes`. */
 void tables_evict_versions(struct pipeline *p, size_t target_bytes);
 /* Above `target_bytes`, leaves each row `count` versions that are past by the wall clock. A stalled watermark then
  * cannot fill the budget with versions, but events in a backlog may find no row. */
 void tables_evict_superseded(struct pipeline *p, size_t target_bytes, uint32_t count);
-uint32_t table_rows_count(struct store *store); /* Includes the deleted rows that still have past versions. */
+uint32_t table_rows_count(const struct stage *stage);
 bool tables_have_rows_of(const struct pipeline *p, uint32_t source); /* True if the source feeds a non-empty table. */
 /* True if every replica stores the same state in this stage. */
 static inline bool stage_is_replicated(const struct stage *stage)
@@ -660,7 +665,6 @@ void window_skip_time(struct pipeline *p, struct stage *stage, int64_t by_ms, in
 /* Forgets the samples of keys without an open window. Call it when p->gap closes. */
 void window_cross_gap(struct pipeline *p, struct stage *stage);
 
-void window_schedule_alarm_results(struct pipeline *p, struct stage *stage); /* After an outage has been shortened. */
 /* Postpones the results for alarms after an outage of `outage_ms` that ends at `now_ms`. */
 void window_resume_alarm_results(struct pipeline *p, struct stage *stage, int64_t outage_ms, int64_t now_ms);
 

@@ -5,6 +5,8 @@
 
 Rows arrive in advance, late, repeatedly and as deletions. Events arrive out of order, and some behind the watermark.
 Each history runs on event time and on arrival time, with and without restarts.
+
+A second model covers an alarm on rows without a time, whose events wait for the watermark or arrive behind it.
 """
 import random
 import sys
@@ -97,7 +99,59 @@ def expected(messages, is_event_time):
     return each, totals
 
 
+ALARM = f"""stream Limit = L.from(mq, topic: "limit/+")
+stream Over = M.from(mq, topic: "meter", time: ts, time_unit: "s", allowed_lateness: {LATENESS_S}s)
+    .lookup(Limit, id).partition_by(id).alarm(when: v > (Limit.max ?? 5)).select(key, transition)
+"""
+
+
+def random_alarm_messages(rng):
+    """The clock of the key `c` is behind the watermark. An event of the key `a` separates the rows in time."""
+    messages = [(0, "meter", {"id": "a", "v": 0, "ts": START_S})]
+    for now in range(1, STEPS):
+        for key in KEYS:
+            reading = {"id": key, "v": rng.randrange(10), "ts": START_S + now - 30 * (key == "c")}
+            messages += [(now, "meter", reading)] * (key == "a" or rng.random() < 0.3)
+        for key in rng.sample(KEYS, rng.choice([0, 0, 1, 2])):
+            messages.append(
+                (now, f"limit/{key}", {"id": key, "max": rng.randrange(10)} if rng.random() < 0.8 else None)
+            )
+    return messages
+
+
+def expected_transitions(messages):
+    """The keys `a` and `b` get the transitions of arrival order. For `c`, each event has the row of its arrival."""
+    limits, readings, transitions = {}, {}, {key: [] for key in KEYS}
+    delayed = []  # The changes of the row of `c` that the watermark has not reached.
+
+    def test(key, limit, t):
+        if key in readings and (readings[key] > limit) != len(transitions[key]) % 2:
+            transitions[key].append(("raised" if readings[key] > limit else "cleared", None if key == "c" else t))
+
+    for now, topic, fields in [*messages, (STEPS + LATENESS_S, "end", None)]:
+        while delayed and delayed[0][0] <= now - LATENESS_S:
+            test("c", delayed.pop(0)[1], None)
+        key = fields["id"] if fields else topic[-1]
+        if topic == "meter":
+            readings[key] = fields["v"]
+            delayed = [] if key == "c" else delayed
+        else:
+            limits[key] = fields["max"] if fields else 5
+        if key == "c" and topic != "meter":
+            delayed.append((now, limits[key]))
+        else:
+            test(key, limits.get(key, 5), now)
+    return transitions
+
+
 def check(perun, seed):
+    messages = random_alarm_messages(random.Random(seed))
+    for flags in RESTARTS:
+        found = {key: [] for key in KEYS}
+        for o in simulate(perun, ALARM, messages, flags)["Over"]:
+            found[o["key"]].append((o["transition"], None if o["key"] == "c" else seconds(o["timestamp"])))
+        for key, transitions in expected_transitions(messages).items():
+            yield f"Over {key} {flags}", transitions, found[key]
     messages = random_messages(random.Random(seed))
     for time in ("", f', time: ts, time_unit: "s", allowed_lateness: {LATENESS_S}s'):
         each, totals = expected(messages, bool(time))

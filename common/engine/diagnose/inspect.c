@@ -105,10 +105,9 @@ void inspect_operators(struct pipeline *p, const struct inspect_query *query, st
     struct stage **stages = select_stages(p, query);
     json_begin_array(w);
     for (struct stage **stage = stages; *stage != NULL; stage++) {
-        struct store store = (*stage)->store; /* A search must not advance the tick of the real store. */
         json_begin_object(w);
         put_operator(p, *stage, w);
-        json_field_u64(w, "keys", is_table(*stage) ? table_rows_count(&store) : store.count);
+        json_field_u64(w, "keys", is_table(*stage) ? table_rows_count(*stage) : (*stage)->store.count);
         json_end_object(w);
     }
     json_end_array(w);

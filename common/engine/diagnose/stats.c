@@ -110,7 +110,7 @@ uint64_t pipeline_measure(struct pipeline *p)
     uint64_t rejected = 0;
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
         struct stage *stage = p->stages.stateful[i];
-        uint32_t partitions = stage->class == &lookup_class ? table_rows_count(&stage->store) : stage->store.count;
+        uint32_t partitions = stage->class == &lookup_class ? table_rows_count(stage) : stage->store.count;
         atomic_store_explicit(&stage->partitions, partitions, memory_order_relaxed);
         atomic_store_explicit(&stage->bytes, stage->store.pool.logical_bytes, memory_order_relaxed);
         atomic_store_explicit(&stage->rejected, stage->store.rejected, memory_order_relaxed);

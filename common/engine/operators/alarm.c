@@ -281,7 +281,7 @@ static struct cell *add_key(struct pipeline *p, struct stage *stage)
     if (cell == NULL) return NULL;
     alarm_state_of(stage, cell)->start_ms = STORE_NEVER;
     if (stage->op->alarm->stores_all_keys)
-        *alarm_tests_of(stage, cell) = (struct alarm_tests){stage->now_ms, STORE_NEVER};
+        *alarm_tests_of(stage, cell) = (struct alarm_tests){.tested_ms = stage->now_ms, .retest_ms = STORE_NEVER};
     return cell;
 }
 /* Returns the key's cell with the event stored in it, or NULL if the state budget admits no more keys. */
@@ -500,12 +500,6 @@ static void shift(struct pipeline *p UNUSED, struct stage *stage, struct cell *c
     tests->tested_ms = clock_shifted(tests->tested_ms, by_ms);
     if (tests->retest_ms != ALARM_LATER) tests->retest_ms = clock_shifted(tests->retest_ms, by_ms);
 }
-void alarm_schedule_timers(struct pipeline *p)
-{
-    for (struct stage **stage = p->alarms.stages; stage < p->alarms.stages + p->alarms.count; stage++)
-        for (uint32_t i = 0; i < (*stage)->store.cells_used; i++)
-            if ((*stage)->store.cells[i] != NULL) schedule(p, *stage, (*stage)->store.cells[i]);
-}
 void alarm_restart_timers(struct pipeline *p, int64_t now_ms)
 {
     for (struct stage **stage = p->alarms.stages; stage < p->alarms.stages + p->alarms.count; stage++)
@@ -519,6 +513,7 @@ void alarm_restart_timers(struct pipeline *p, int64_t now_ms)
             schedule(p, *stage, cell);
         }
 }
+enum { AREA_RAISE_DELAY = AREA_NESTED, AREA_CLEAR_DELAY }; /* The id of the only column is a constant delay. */
 /* The durations are part of the schema, so that an edit of one of them schedules the cells again. */
 static void describe(const struct program *program UNUSED, const struct stage *stage, struct schema *schema)
 {
@@ -526,6 +521,16 @@ static void describe(const struct program *program UNUSED, const struct stage *s
     uint64_t id = SCHEMA_ID((uint64_t)alarm->raise_ms, (uint64_t)alarm->clear_ms, (uint64_t)alarm->repeat_ms);
     schema_add(schema, (struct column){.id = id});
     if (alarm->stores_all_keys) alarm_condition_describe(stage, schema);
+    if (alarm->form != PROGRAM_ALARM_CONDITION) return;
+    if (alarm->raise_ms > 0) schema_add(schema, (struct column){(uint64_t)alarm->raise_ms, .area = AREA_RAISE_DELAY});
+    if (alarm->clear_ms > 0) schema_add(schema, (struct column){(uint64_t)alarm->clear_ms, .area = AREA_CLEAR_DELAY});
+}
+/* A constant that an edit replaces with an expression is the previous value of that expression. */
+static void inherit_delay(const struct conversion *c, struct cell *cell, uint32_t held, uint32_t area)
+{
+    for (const struct column *old = c->old.columns; old < c->old.columns + c->old.header.columns_count; old++)
+        if (old->area == area && held != PROGRAM_NONE)
+            retained_set(c->pool, &cell->head[ALARM_VALUES + held], &c->p->vm.work, value_duration((int64_t)old->id));
 }
 static bool are_times_valid(const struct stage *stage, struct cell *cell)
 {
@@ -544,7 +549,12 @@ static void convert_cell(const struct conversion *c, struct cell *cell)
 {
     const struct program_alarm *alarm = c->stage->op->alarm;
     const struct alarm_state *state = alarm_state_of(c->stage, cell);
-    if (alarm->stores_all_keys) *alarm_tests_of(c->stage, cell) = (struct alarm_tests){c->now_ms, ALARM_LATER};
+    if (alarm->stores_all_keys) {
+        alarm_tests_of(c->stage, cell)->tested_ms = c->now_ms;
+        alarm_tests_of(c->stage, cell)->retest_ms = ALARM_LATER;
+    }
+    inherit_delay(c, cell, alarm->raise_held, AREA_RAISE_DELAY);
+    inherit_delay(c, cell, alarm->clear_held, AREA_CLEAR_DELAY);
     if (alarm->form == PROGRAM_ALARM_CONDITION && !needs_cell(c->stage, state))
         store_remove(&c->stage->store, cell);
     else if (are_times_valid(c->stage, cell))

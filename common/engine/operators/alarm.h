@@ -43,6 +43,7 @@ static inline struct alarm_state *alarm_state_of(const struct stage *stage, stru
 struct alarm_tests { /* Follows struct alarm_state if the alarm stores all keys. */
     int64_t tested_ms; /* The time of the rows that the latest test has read. */
     int64_t retest_ms; /* The time of the next known change of a row, STORE_NEVER or ALARM_LATER. */
+    uint64_t position; /* The arrival of the key's latest event. See lookup_follow(). */
     uint64_t has_ignored_items[]; /* For each held part. See struct vm_held. */
 };
 static inline struct alarm_tests *alarm_tests_of(const struct stage *stage, struct cell *cell)
@@ -86,7 +87,6 @@ void alarm_retire(struct pipeline *p, struct stage *stage, struct cell *cell, in
 void alarm_remove(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Emits `raised` for a key that is already active. Call it only between inputs. */
 void alarm_raise_again(struct pipeline *p, struct stage *stage, struct cell *cell);
-void alarm_schedule_timers(struct pipeline *p); /* Call after an outage has been shortened. */
 /* Restarts the pending timers of all alarms at `now_ms`, after a gap or a reset of the program clock. */
 void alarm_restart_timers(struct pipeline *p, int64_t now_ms);
 /* Schedules a test of the keys that follow a row, which changes from `change_ms` on. `is_load` is set if the current
@@ -116,7 +116,7 @@ struct alarm_verdict alarm_condition_retest(struct pipeline *p, struct stage *st
 void alarm_condition_commit(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Adds the rows that the key follows to the event, as they are at `time_ms`. They borrow from the cell, the tables and
  * the work arena. Lowers *change_ms to their next change. */
-void alarm_condition_add_rows(struct pipeline *p, const struct stage *stage, const struct cell *cell, int64_t time_ms,
+void alarm_condition_add_rows(struct pipeline *p, const struct stage *stage, struct cell *cell, int64_t time_ms,
                               struct event *event, int64_t *change_ms);
 
 /* ---- alarm_output.c ---- */

@@ -69,7 +69,7 @@ static void store_references(struct pipeline *p, struct stage *stage, struct cel
     }
 }
 
-void alarm_condition_add_rows(struct pipeline *p, const struct stage *stage, const struct cell *cell, int64_t time_ms,
+void alarm_condition_add_rows(struct pipeline *p, const struct stage *stage, struct cell *cell, int64_t time_ms,
                               struct event *event, int64_t *change_ms)
 {
     const struct program_alarm *alarm = stage->op->alarm;
@@ -80,8 +80,16 @@ void alarm_condition_add_rows(struct pipeline *p, const struct stage *stage, con
         if (found == NULL) continue;
         *found = (struct event_lookup_result){
             .previous = event->lookups, .table = alarm->followed[i].table, .reference = retained_text(reference)};
-        if (lookup_follow(p, time_ms, found, change_ms)) event->lookups = found;
+        if (lookup_follow(p, time_ms, alarm_tests_of(stage, cell)->position, found, change_ms)) event->lookups = found;
     }
+}
+
+/* The result of a timer has no arrival, so it reads the rows as of the watermark. */
+static void store_position(struct pipeline *p, const struct stage *stage, struct cell *cell)
+{
+    struct event_time *time = p->event_time;
+    if (time == NULL || stage->op->alarm->followed_count == 0) return;
+    alarm_tests_of(stage, cell)->position = p->scheduler.timers_firing > 0 ? time->released : ++time->arrivals;
 }
 
 /* ---- Held parts ---- */
@@ -182,7 +190,7 @@ static struct alarm_verdict test(struct pipeline *p, const struct stage *stage, 
 }
 
 /* Turns `event` into the input of the remaining code, and updates the parts that do not need an event. */
-static void prepare(struct pipeline *p, const struct stage *stage, const struct cell *cell, int64_t rows_ms,
+static void prepare(struct pipeline *p, const struct stage *stage, struct cell *cell, int64_t rows_ms,
                     struct event *event)
 {
     struct alarm_context *context = stage->context;
@@ -207,6 +215,7 @@ static struct alarm_verdict test_with_parts(struct pipeline *p, struct stage *st
     uint32_t read_count = 0, replaced_count = 0;
     struct event input = *event;
     store_references(p, stage, cell, event);
+    store_position(p, stage, cell);
     load_parts(p, stage, cell);
     for (uint32_t i = 0; i < alarm->held_count; i++) {
         if (alarm->held[i].is_retested) continue;

@@ -2,7 +2,10 @@
  *
  * All lookups with the same source and key fields share one table. Its rows are the state of the first of these
  * lookups. A table stores whole rows, so its state does not depend on the fields that the program reads.
- * Rows with `time:` have several versions (row_versions.h). */
+ * Rows with `time:` have several versions (row_versions.h). Such a row has a timer while it is deleted.
+ *
+ * A row without a time has one version, unless a change is *pending*: an alarm follows the row, and earlier events
+ * still wait for the watermark. The row's timer then applies the change to the alarm after those events. */
 
 #include "common/base/mem.h"
 #include "common/base/utf8.h"
@@ -167,7 +170,22 @@ static const struct table *resolve_reference(struct pipeline *p, struct text ref
     return NULL;
 }
 
-bool lookup_follow(struct pipeline *p, int64_t time_ms, struct event_lookup_result *out, int64_t *change_ms)
+static bool is_pending(const struct cell *row, const struct retained *version)
+{
+    return row->due_ms <= version_start_ms(version);
+}
+
+/* Returns the newest version of a row without a time, except for the pending ones that are after `position`. */
+static const struct retained *version_at_position(const struct store *store, struct cell *row, uint64_t position)
+{
+    for (uint32_t i = row->rows_count;; i--) {
+        const struct retained *version = versions_get(store, row, i);
+        if (i == 0 || !is_pending(row, version) || version_of(version)->position <= position) return version;
+    }
+}
+
+bool lookup_follow(struct pipeline *p, int64_t time_ms, uint64_t position, struct event_lookup_result *out,
+                   int64_t *change_ms)
 {
     struct key key;
     const struct table *table = resolve_reference(p, out->reference, &key);
@@ -175,7 +193,11 @@ bool lookup_follow(struct pipeline *p, int64_t time_ms, struct event_lookup_resu
     const struct store *store = &table->stage->store;
     struct cell *row = store_peek(store, key);
     if (row == NULL) return true;
-    uint32_t count = table->lookup->has_versions ? versions_up_to(store, row, time_ms) : row->rows_count + 1;
+    if (!table->lookup->has_versions) {
+        (void)read_version(p, table->stage, version_at_position(store, row, position), out);
+        return true;
+    }
+    uint32_t count = versions_up_to(store, row, time_ms);
     if (count > 0) (void)read_version(p, table->stage, versions_get(store, row, count - 1), out);
     if (count <= row->rows_count)
         *change_ms = clock_earlier(*change_ms, version_start_ms(versions_get(store, row, count)));
@@ -303,6 +325,8 @@ static int64_t untimed_change_ms(const struct pipeline *p)
 {
     if (p->event_time == NULL) return p->scheduler.clock_ms;
     int64_t newest_ms = p->event_time->newest_ms;
+    if (p->watermark.idle_ms > 0 && p->event_time->target_ms > 0)
+        newest_ms = clock_later(newest_ms, p->event_time->target_ms + p->watermark.lateness_ms);
     if (p->watermark.is_capped) newest_ms = clock_earlier(newest_ms, p->watermark.wall_ms);
     return clock_later(newest_ms, p->scheduler.clock_ms);
 }
@@ -331,17 +355,56 @@ static bool read_row_time(struct pipeline *p, const struct table *table, int64_t
     return false;
 }
 
+/* Call this after the versions of a row have changed. */
+static void set_timer(struct pipeline *p, const struct table *table, struct cell *row)
+{
+    int64_t due_ms = STORE_NEVER;
+    if (!table->lookup->has_versions && row->rows_count > 0)
+        due_ms = version_start_ms(versions_get(&table->stage->store, row, 1));
+    else if (table->lookup->has_versions && version_is_deletion(row->head))
+        due_ms = version_start_ms(row->head) + LIMIT_ROW_DELETED_MS;
+    stage_set_due(p, table->stage, row, clock_later(due_ms, p->scheduler.clock_ms));
+}
+
+/* Call this before changing the newest version of a row without a time. Makes the change pending if necessary. */
+static void keep_for_waiting_events(struct pipeline *p, const struct table *table, struct cell *row)
+{
+    struct store *store = &table->stage->store;
+    struct row_version *newest = version_of(row->head);
+    if (!is_pending(row, row->head)) {
+        cell_shift(store, row, row->rows_count); /* An update can remove `time:`. */
+        newest->start = newest->position = 0;
+    }
+    int64_t start_ms = untimed_change_ms(p), previous_ms = version_start_ms(row->head);
+    if (table->lookup->table->is_followed && start_ms > p->scheduler.clock_ms && p->scheduler.timers_firing == 0) {
+        /* After an update, a load supplies the rows that the waiting events had already found. */
+        bool is_reloaded = p->input.load_ms != 0 && version_is_deletion(row->head) && !lookup_is_complete(table->stage);
+        bool is_unread = start_ms <= previous_ms && newest->position > p->event_time->arrivals;
+        if (!is_reloaded && !is_unread && !budget_is_tight(&p->budget)) {
+            versions_repeat(store, row, clock_later(start_ms, previous_ms + 1));
+            record_position(p, row->head, UNTIMED);
+        }
+    }
+    set_timer(p, table, row);
+}
+
+static void announce_to_followers(struct pipeline *p, const struct table *table, const struct cell *row,
+                                  int64_t change_ms, bool is_load)
+{
+    if (!table->lookup->table->is_followed) return;
+    struct work_mark mark = work_mark(&p->vm.work);
+    alarm_on_row_change(p, table->lookup->table, reference_of(p, table->lookup, cell_key(&table->stage->store, row)),
+                        change_ms, is_load);
+    work_reclaim(&p->vm.work, mark);
+}
+
 /* Every change of a row is announced here. `change_ms` is the earliest time at which a lookup finds something else. A
  * deletion is announced while the newest version is still there, and any other change afterwards. */
 static void announce_change(struct pipeline *p, const struct table *table, const struct cell *row, bool is_deleted,
                             int64_t change_ms, int64_t now_ms)
 {
     if (p->alarms.count > 0) alarm_on_row(p, table, row, is_deleted, now_ms);
-    if (!table->lookup->table->is_followed) return;
-    struct work_mark mark = work_mark(&p->vm.work);
-    alarm_on_row_change(p, table->lookup->table, reference_of(p, table->lookup, cell_key(&table->stage->store, row)),
-                        change_ms, now_ms == ALARM_LATER);
-    work_reclaim(&p->vm.work, mark);
+    announce_to_followers(p, table, row, change_ms, now_ms == ALARM_LATER);
 }
 
 /* Returns the version that a row with the time *start_ms overwrites, or NULL if the state budget rejects a new one. A
@@ -350,8 +413,7 @@ static struct retained *admit_version(struct pipeline *p, struct table *table, s
 {
     struct store *store = &table->stage->store;
     if (!table->lookup->has_versions) {
-        cell_shift(store, cell, cell->rows_count); /* An update can remove `time:`. */
-        version_of(cell->head)->start = 0;
+        keep_for_waiting_events(p, table, cell);
         return cell->head;
     }
     if (version_is_deletion(cell->head) && cell->rows_count > 0 && *start_ms < version_start_ms(cell->head)) {
@@ -393,6 +455,7 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     retained_set(&stage->store.pool, &version[ROW_HAS_PARTS], work, has_parts ? value_bool(true) : value_null());
     if (table->lookup->has_versions) record_position(p, version, is_untimed ? UNTIMED : p->current.number);
     versions_trim(&stage->store, cell, p->scheduler.clock_ms, LIMIT_ROW_PAST_VERSIONS_MAX);
+    set_timer(p, table, cell);
     string_index_update(&table->topics, &stage->store, cell);
     work_resume(work, steps_left);
     stage_renew(p, cell);
@@ -406,6 +469,7 @@ static void remove_version(struct pipeline *p, struct table *table, struct cell 
     struct store *store = &table->stage->store;
     int64_t change_ms = version_start_ms(versions_get(store, row, index));
     versions_remove(store, row, index);
+    set_timer(p, table, row);
     string_index_update(&table->topics, store, row);
     announce_change(p, table, row, false, change_ms, now_ms);
 }
@@ -413,19 +477,35 @@ static void remove_version(struct pipeline *p, struct table *table, struct cell 
 /* Withdraws the newest version if it has not started yet. Otherwise ends the row, which keeps its past versions. */
 static void delete_row(struct pipeline *p, struct table *table, struct cell *row, int64_t now_ms)
 {
-    int64_t end_ms = table->lookup->has_versions ? untimed_change_ms(p) : CLOCK_MS_MIN;
-    bool has_started = table->lookup->has_versions && version_start_ms(row->head) <= end_ms;
-    if (!has_started && row->rows_count > 0 && table->lookup->has_versions) {
-        bool is_last = version_is_deletion(cell_row(&table->stage->store, row, row->rows_count - 1));
-        if (is_last) announce_change(p, table, row, true, version_start_ms(row->head), now_ms);
+    struct store *store = &table->stage->store;
+    bool has_versions = table->lookup->has_versions;
+    if (!has_versions) keep_for_waiting_events(p, table, row);
+    int64_t start_ms = version_start_ms(row->head), end_ms = has_versions ? untimed_change_ms(p) : start_ms;
+    if (start_ms > end_ms && row->rows_count > 0) {
+        bool is_last = version_is_deletion(cell_row(store, row, row->rows_count - 1));
+        if (is_last) announce_change(p, table, row, true, start_ms, now_ms);
         remove_version(p, table, row, row->rows_count, now_ms);
         return;
     }
-    announce_change(p, table, row, true, end_ms, now_ms);
-    if (!has_started || (row->rows_count == 0 && version_start_ms(row->head) == end_ms))
-        store_remove(&table->stage->store, row);
+    announce_change(p, table, row, true, has_versions ? end_ms : CLOCK_MS_MIN, now_ms);
+    if (row->rows_count == 0 && start_ms >= end_ms) {
+        store_remove(store, row);
+        return;
+    }
+    record_position(p, versions_end(store, row, end_ms), UNTIMED);
+    set_timer(p, table, row);
+}
+
+/* Applies a pending change, or forgets a deleted row. */
+static void table_on_timer(struct pipeline *p, struct stage *stage, struct cell *row, int64_t due_ms)
+{
+    const struct table *table = stage->context;
+    versions_trim(&stage->store, row, due_ms, 1);
+    if (!table->lookup->has_versions) announce_to_followers(p, table, row, CLOCK_MS_MIN, false);
+    if (row->rows_count == 0 && version_is_deletion(row->head))
+        store_remove(&stage->store, row);
     else
-        record_position(p, versions_end(&table->stage->store, row, end_ms), UNTIMED);
+        set_timer(p, table, row);
 }
 
 static void table_shed(struct pipeline *p, struct stage *stage, struct cell *cell)
@@ -441,7 +521,7 @@ static void trim_tables(struct pipeline *p, int64_t time_ms, uint32_t count)
         struct store *store = &table->stage->store;
         for (uint32_t i = 0; table->lookup->kind != PROGRAM_TABLE_FILE && i < store->cells_used; i++) {
             struct cell *row = store->cells[i];
-            if (row == NULL || row->key_length == 0) continue;
+            if (row == NULL || row->key_length == 0 || is_pending(row, row->head)) continue;
             uint32_t count_before = row->rows_count;
             versions_trim(store, row, time_ms, count);
             if (time_ms > p->scheduler.clock_ms) store->rejected += count_before - row->rows_count;
@@ -481,7 +561,7 @@ static void table_inspect(struct cell_view *view)
         if (!cell_view_begin_row(view)) continue;
         struct value row = cell_view_stored(view, &version[ROW_FIELDS]);
         if (lookup->kind == PROGRAM_TABLE_FILE) row = file_row(&view->p->vm.work, lookup->table, row.integer);
-        if (lookup->has_versions && version_of(version)->start > 0)
+        if ((lookup->has_versions || is_pending(view->cell, version)) && version_of(version)->start > 0)
             cell_view_time(view, "start", version_start_ms(version));
         cell_view_value(view, "values", row);
         json_end_object(view->w);
@@ -490,6 +570,7 @@ static void table_inspect(struct cell_view *view)
 
 const struct operator_class lookup_class = {.open = table_open,
                                             .on_event = table_on_row,
+                                            .on_timer = table_on_timer,
                                             .shed = table_shed,
                                             .validate = table_validate,
                                             .describe = table_describe,
@@ -544,9 +625,11 @@ bool tables_need_input(const struct pipeline *p, uint32_t stream, uint32_t input
                        p->input.rows_only);
 }
 
-uint32_t table_rows_count(struct store *store)
+uint32_t table_rows_count(const struct stage *stage)
 {
-    return store->count - (store_find(store, LOADED_KEY) != NULL);
+    const struct store *store = &stage->store;
+    uint32_t deleted = stage->op->lookup->has_versions ? store->timers_count : 0;
+    return store->count - deleted - (store_peek(store, LOADED_KEY) != NULL);
 }
 
 struct text pipeline_find_table(const struct pipeline *p, enum table_scope scope)
@@ -565,8 +648,8 @@ uint32_t pipeline_tables_count(const struct pipeline *p)
 struct pipeline_table pipeline_table(const struct pipeline *p, uint32_t table)
 {
     return (struct pipeline_table){p->tables.items[table].lookup->table->name,
-                                   table_rows_count(&p->tables.items[table].stage->store),
-                                   p->tables.items[table].duplicates, is_partial(&p->tables.items[table])};
+                                   table_rows_count(p->tables.items[table].stage), p->tables.items[table].duplicates,
+                                   is_partial(&p->tables.items[table])};
 }
 
 bool tables_have_rows_of(const struct pipeline *p, uint32_t source)
@@ -627,7 +710,7 @@ static bool sweep_row(struct pipeline *p, struct table *table, const struct swee
 {
     struct store *store = &table->stage->store;
     bool is_loaded = has_loaded_version(sweep, store, row);
-    for (uint32_t i = row->rows_count + 1; i > 0 && row->rows_count > 0; i--) {
+    for (uint32_t i = row->rows_count + 1; table->lookup->has_versions && i > 0 && row->rows_count > 0; i--) {
         const struct retained *version = versions_get(store, row, i - 1);
         bool is_future = version_start_ms(version) > untimed_change_ms(p), is_newest = version == row->head;
         if (is_missing_from_load(sweep, version) && (is_loaded ? is_newest || (is_future && is_query) : is_future))
@@ -682,12 +765,15 @@ static bool is_row_subscribed(struct pipeline *p, const struct table *table, con
 static void unload_row(struct pipeline *p, struct table *table, struct cell *row)
 {
     struct store *store = &table->stage->store;
-    if (row->rows_count == 0)
+    if (row->rows_count == 0 || !table->lookup->has_versions) {
         store_remove(store, row);
-    else if (version_start_ms(row->head) > p->scheduler.clock_ms)
+        return;
+    }
+    if (version_start_ms(row->head) > p->scheduler.clock_ms)
         versions_remove(store, row, row->rows_count);
     else
         (void)versions_end(store, row, p->scheduler.clock_ms);
+    set_timer(p, table, row);
 }
 
 void table_unload(struct pipeline *p, struct stage *stage)
@@ -707,6 +793,22 @@ void table_unload(struct pipeline *p, struct stage *stage)
         work_reclaim(&p->vm.work, start);
     }
     work_resume(&p->vm.work, steps_left);
+}
+
+void table_change_clock(struct pipeline *p, struct stage *stage)
+{
+    const struct program_lookup *lookup = stage->op->lookup;
+    struct store *store = &stage->store;
+    for (uint32_t i = 0; i < store->cells_used; i++) {
+        struct cell *row = store->cells[i];
+        if (row == NULL || row->key_length == 0) continue;
+        for (uint32_t k = 0; k <= row->rows_count; k++) version_of(versions_get(store, row, k))->position = 0;
+        if (lookup->has_versions && lookup->kind == PROGRAM_TABLE_LOADED) continue;
+        cell_shift(store, row, row->rows_count);
+        version_of(row->head)->start = 0;
+        set_timer(p, stage->context, row);
+        if (version_is_deletion(row->head)) store_remove(store, row);
+    }
 }
 
 bool pipeline_mark_stale(struct pipeline *p, uint32_t route)

@@ -64,6 +64,15 @@ struct retained *versions_put(struct store *store, struct cell *cell, int64_t st
     return values;
 }
 
+void versions_repeat(struct store *store, struct cell *cell, int64_t start_ms)
+{
+    struct retained *copy = cell_push(store, cell);
+    for (uint32_t i = 0; i < ROW_VALUES; i++) retained_copy(&store->pool, &copy[i], &cell->head[i]);
+    *version_of(copy) = *version_of(cell->head);
+    version_of(copy)->origin = (struct row_origin){0};
+    version_of(cell->head)->start = (uint64_t)(start_ms - CLOCK_MS_MIN);
+}
+
 struct retained *versions_end(struct store *store, struct cell *cell, int64_t start_ms)
 {
     struct retained *values = versions_put(store, cell, start_ms);

@@ -1,7 +1,7 @@
 /* The versions of a table row, ordered by the time from which they apply.
  *
  * The head of the row's cell is the newest version, and the cell's queue holds the earlier ones. Both have the same
- * layout. A row without a time has a single version, which always applies. Pointers to versions are valid until the
+ * layout. Pointers to versions are valid until the
  * cell changes. Use these functions only on the pipeline's thread. */
 #pragma once
 
@@ -49,6 +49,8 @@ bool versions_are_valid(const struct store *store, struct cell *cell);
 uint32_t versions_up_to(const struct store *store, struct cell *cell, int64_t time_ms);
 /* Returns the version that starts at `start_ms`. If there is none, inserts a deletion for the caller to fill in. */
 struct retained *versions_put(struct store *store, struct cell *cell, int64_t start_ms);
+/* Adds a copy of the newest version that starts later, at `start_ms`. Only the copy has the origin. */
+void versions_repeat(struct store *store, struct cell *cell, int64_t start_ms);
 /* Makes the version that starts at `start_ms` a deletion, and returns it. */
 struct retained *versions_end(struct store *store, struct cell *cell, int64_t start_ms);
 void versions_remove(struct store *store, struct cell *cell, uint32_t index); /* The cell must have another version. */

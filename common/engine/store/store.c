@@ -265,6 +265,7 @@ static void reset_empty_store(struct store *store)
 }
 void store_remove(struct store *store, struct cell *cell)
 {
+    store->timers_count -= cell->due_ms != STORE_NEVER;
     store->cells[cell->index] = NULL;
     store->free[store->free_count++] = cell->index;
     store->count--;
@@ -428,6 +429,7 @@ static void enqueue(struct store *store, struct cell *cell)
 void cell_set_due(struct store *store, struct cell *cell, int64_t due_ms)
 {
     bool is_later = cell->timer_id != NOT_QUEUED && due_ms >= cell->due_ms;
+    store->timers_count += (uint32_t)((due_ms != STORE_NEVER) - (cell->due_ms != STORE_NEVER));
     cell->due_ms = due_ms;
     if (!is_later && due_ms != STORE_NEVER) enqueue(store, cell);
 }
@@ -488,6 +490,7 @@ struct cell *store_pop_due(struct store *store, int64_t now_ms)
     timers_pop(&store->timers, next);
     cell->timer_id = NOT_QUEUED;
     cell->due_ms = STORE_NEVER;
+    store->timers_count--;
     return cell;
 }
 

@@ -77,6 +77,7 @@ struct store {
     uint32_t slots_count;
     /* Ordered by due time, then creation tick. May contain stale entries (see cell.timer_id). */
     struct store_timers timers;
+    uint32_t timers_count; /* Number of cells whose timer is set. */
     uint64_t tick; /* Logical clock, incremented whenever a cell is created or accessed. */
     uint16_t last_timer_id;
     bool has_equal_keys; /* store_read() has added another spelling of a key. See key_merge.h. */

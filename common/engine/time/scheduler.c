@@ -9,16 +9,17 @@
 #define REVIEW_MS 60000 /* Cached pool memory is released after it has been unused for this long. */
 
 /* ---- The order of simultaneous timers ---- */
-/* Time windows come first, because their results belong to the time before the boundary. Waiting events come last,
- * because an operator fires the timers of a time before it takes the events of that time. Within each rank, upstream
- * operators come first. */
-enum rank { RANK_TIME_WINDOW, RANK_OPERATOR, RANK_KEY_CLOCKS, RANK_REORDER_BUFFER, RANKS };
+/* Time windows come first, because their results belong to the time before the boundary. Waiting events come late,
+ * because an operator fires the timers of a time before it takes the events of that time. The change of a table row
+ * follows the events that arrived before it. Within each rank, upstream operators come first. */
+enum rank { RANK_TIME_WINDOW, RANK_OPERATOR, RANK_KEY_CLOCKS, RANK_REORDER_BUFFER, RANK_TABLE, RANKS };
 
 static struct stage *stage_of_rank(struct stage *stage, enum rank rank)
 {
     if (stage->ordering != NULL && rank == RANK_KEY_CLOCKS) return &stage->ordering->clocks;
     if (stage->ordering != NULL && rank == RANK_REORDER_BUFFER) return &stage->ordering->buffer;
     if (stage->class == NULL || stage->class->on_timer == NULL) return NULL;
+    if (stage->class == &lookup_class) return rank == RANK_TABLE ? stage : NULL;
     return rank == (stage->timing.emits_windows ? RANK_TIME_WINDOW : RANK_OPERATOR) ? stage : NULL;
 }
 
@@ -62,8 +63,8 @@ static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
         int64_t due = stage->store.count == 0 ? 0 : store_due_ms(&stage->store);
         bool is_paused = due > stage_timers_paused_ms(stage) && stage->class->resume == NULL;
         if (due > next_ms || is_paused || due == STORE_NEVER) continue;
-        if (due == next_ms &&
-            (!ordering_is_buffer(next) || ordering_next_arrival(next) <= ordering_next_arrival(stage)))
+        if (due == next_ms && (!ordering_is_buffer(next) || !ordering_is_buffer(stage) ||
+                               ordering_next_arrival(next) <= ordering_next_arrival(stage)))
             continue;
         next_ms = due;
         next = stage;

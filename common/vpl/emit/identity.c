@@ -296,9 +296,11 @@ static void identify_lookup(struct builder *b, struct flow *flow, struct op *op)
     uint64_t origin = lineage_mix(lineage_name(op->step.source.text), hash_operator(b, &flow->scope, op));
     if (op->table.is_expected) origin = lineage_mix(origin, flow->key);
     /* The rows of a loaded table must not wait, because a load does not move the watermark. */
-    if (op->table.is_by_time && b->clocks.count > 0 && !b->stream->role.feeds_table)
+    if (op->table.is_by_time && b->clocks.count > 0 && !b->stream->role.feeds_table) {
         op->table.reorder =
             add_identity(b, flow, "reorder", op->name.at, lineage_mix(lineage_name(TEXT("reorder")), flow->key), row);
+        op->table.reorder->holds_times = false;
+    }
     op->identity = identify_table(b, &table, op);
     lineage_add_part(&b->lineage, &row, op->step.source.text, origin, &table.scope.fields);
     flow->scope.fields = lineage_overlay(&b->lineage, row, &flow->scope.fields);

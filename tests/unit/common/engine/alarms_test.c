@@ -260,9 +260,10 @@ TEST(the_silence_of_a_window_does_not_count_during_an_outage)
         EXPECT("", DOWN, 103);
         EXPECT("", WAIT, 500);
         EXPECT("", UP, 1005);
-        EXPECT("", WAIT, 1014);
-        EXPECT(windows[i / 2][1], WAIT, 1100);
-        EXPECT("", WAIT, 2000);
+        uint64_t behind_s = i % 2 * (1005 - 103); /* Without new events, the watermark continues where it stopped. */
+        EXPECT("", WAIT, 1014 + behind_s);
+        EXPECT(windows[i / 2][1], WAIT, 1021 + behind_s);
+        EXPECT("", WAIT, 3000);
     }
 }
 
@@ -325,6 +326,25 @@ TEST(past_versions_make_room_for_new_ones_even_without_events)
         EXPECT("0@100 ", SEND, 190, "d/a", AT(100, 0));
         CHECK((pipeline_measure(t.pipelines[0]) == 0) == has_events);
     }
+}
+
+TEST(a_deleted_row_is_not_counted_and_is_forgotten_after_a_week)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, PRICES(""));
+    EXPECT("", SEND, 100, "p/a", PRICE(50, 1));
+    EXPECT("1@100 ", SEND, 100, "d/a", AT(100, 0));
+    EXPECT("", SEND, 100, "p/a", "");
+    CHECK(pipeline_table(t.pipelines[0], 0).rows == 0 && pipeline_table(t.pipelines[1], 0).rows == 0);
+    EXPECT("", SEND, 100, "p/a", PRICE(200, 2));
+    CHECK(pipeline_table(t.pipelines[0], 0).rows == 1);
+    EXPECT("2@200000 ", SEND, 200000, "d/a", AT(200000, 0));
+    EXPECT("", SEND, 200000, "p/a", "");
+    EXPECT("0@804799 ", SEND, 804799, "d/a", AT(804799, 0));
+    EXPECT("1@60 ", SEND, 804799, "d/a", AT(60, 0));
+    EXPECT("0@804800 ", SEND, 804800, "d/a", AT(804800, 0));
+    EXPECT("0@60 ", SEND, 804800, "d/a", AT(60, 0));
+    CHECK(pipeline_table(t.pipelines[0], 0).rows == 0 && pipeline_memory_bytes(t.pipelines[0]) == 0);
 }
 
 /* ---- Clock steps ---- */
@@ -462,6 +482,55 @@ TEST(an_edited_file_is_tested_against_the_held_readings)
     EXPECT_EDIT("", 450, LIMITED("when: t > T.max"));
     EXPECT("", WAIT, 460);
     EXPECT("b:cleared@470 ", SEND, 470, "d/b", HOT);
+}
+
+TEST(a_constant_delay_is_the_previous_value_of_the_expression_that_replaces_it)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".alarm(when: t > 80, for: 60s, clear_for: 30s)");
+    EXPECT("", SEND, 100, "d/a", HOT);
+    EXPECT("a:raised@160 ", SEND, 170, "d/b", HOT);
+    EXPECT("", SEND, 170, "d/a", COOL);
+    EXPECT_EDIT("", 180, KEYED ".alarm(when: t > 80, for: wait * 1s, clear_for: wait * 2s)");
+    EXPECT("a:cleared@200 b:raised@230 ", WAIT, 300);
+}
+
+#define MAX(id, max) "{\"id\":\"" #id "\",\"max\":" #max "}"
+#define WAITING(time, filter) \
+    "stream T = Row.from(M, topic: \"row/+\")" filter \
+    "\n" TIMED(", allowed_lateness: 60s" time) ".lookup(T, id: topic(1)).alarm(when: t > (T.max ?? 0))"
+TEST(a_refresh_reaches_an_alarm_after_the_waiting_events)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, WAITING("", ""));
+    EXPECT("", LOAD, 100, "row/a", MAX(a, 95));
+    EXPECT("", LOAD, 100, "row/b", MAX(b, 95));
+    EXPECT("", SWEEP, 100);
+    EXPECT("", SEND, 100, "d/a", AT(100, 90));
+    EXPECT("", SEND, 100, "d/b", AT(100, 90));
+    /* The waiting events find the rows that are loaded again after an edit. */
+    EXPECT_EDIT("", 110, WAITING("", ".where(max > 0)"));
+    EXPECT("", SEND, 120, "d/b", AT(120, 90));
+    EXPECT("", LOAD, 120, "row/a", MAX(a, 95));
+    EXPECT("", LOAD, 120, "row/b", MAX(b, 95));
+    EXPECT("", SWEEP, 120);
+    EXPECT("", SEND, 200, "d/a", AT(200, 70));
+    EXPECT("", LOAD, 200, "row/a", MAX(a, 80));
+    EXPECT("", SWEEP, 200);
+    EXPECT("", SEND, 259, "d/a", AT(259, 70));
+    EXPECT("b:raised@200 ", SEND, 260, "d/a", AT(260, 70));
+    CHECK(pipeline_table(t.pipelines[0], 0).rows == 1);
+}
+
+TEST(with_idle_a_row_without_a_time_applies_from_the_estimated_event_time)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, WAITING(", idle: 5s", ""));
+    EXPECT("", SEND, 100, "row/a", MAX(a, 95));
+    EXPECT("", SEND, 100, "d/a", AT(100, 90));
+    EXPECT("", SEND, 500, "row/a", MAX(a, 80));
+    EXPECT("", SEND, 520, "row/a", MAX(a, 95));
+    EXPECT("a:raised@500 a:cleared@520 ", WAIT, 600);
 }
 
 TEST(a_load_is_tested_when_it_has_ended)

@@ -396,10 +396,7 @@ TEST(edits_of_sequences_joins_and_tables)
         {"join(A, B).on(<<k|A.k == B.k and A.w > B.w>>).window(9s).emit(v: B.v)", "A3 | B4 B1", "v:1", KEPT},
         {"join(A, B).on(<<k|v>>).window(9s).emit(v: A.v)", "A3 | B1", "", RESET},
         {"B.lookup(A, k).where(v > <<5|0>>).emit(x: A.<<v|w>>)", "A3 | B1", "x:30", KEPT},
-        {"stream S<<|2>> = B.lookup(A, k: <<k|v>>).emit(x: A.v)", "A3 | B1", "x:3", KEPT},
         {"B.lookup(A, k).debounce(1s).emit(x: A.<<v|w>>)", "A3 B1 | @1", "@1 x:30", KEPT},
-        {"stream T = A.aggregate(k: last(k), s: sum(v))\nstream S<<|2>> = B.lookup(T, k).emit(x: T.s)", "A3 | B1",
-         "x:3", KEPT},
         {"stream T = A.aggregate(k: last(k), s: sum(v))\nstream S = B.lookup(T, <<k|s: v>>).emit(v, x: T.s)", "A3 | B1",
          "v:1", RESET},
     };
@@ -415,7 +412,6 @@ TEST(changing_the_time_resets_only_state_that_holds_times)
         {"A.aggregate(s: sum(v), f: first(v), l: last(v))", "A3 | A1", "s:4,f:3,l:1", KEPT},
         {"A.changed(v).distinct(w).limit(2).emit(p: prev(v))", "A3 | A3 A1 A2", "p:3", KEPT},
         {"A.window(2).aggregate(s: sum(v), c: collect(v))", "A3 | A1", "s:4,c:[3,1]", KEPT},
-        {"stream T = A.limit(9)\nstream S = B.lookup(T, k).emit(x: T.v)", "A3 | B1", "x:3", KEPT},
         {"A.emit(p: prev(v), t: prev(timestamp))", "A3 | A1", "p:3", RESET},
         {"A.window(10s)" SUM, "A3 | A1 @10", "@10 s:1", RESET},
         {"A.debounce(5s).emit(v)", "A3 | @5", "", RESET},
@@ -425,6 +421,25 @@ TEST(changing_the_time_resets_only_state_that_holds_times)
     for (size_t i = 0; i < ARRAY_COUNT(edits); i++)
         for (size_t k = 0; k < ARRAY_COUNT(times); k++) failures += !run_edit(&edits[i], times[k]);
     CHECK_INT(failures, 0);
+}
+
+/* On event time, a lookup has a reorder buffer that belongs to its stream. The preview reports its removal. */
+TEST(rows_outlive_the_stream_and_the_time_of_their_lookup)
+{
+    static const struct edit renames[] = {
+        {"stream S<<|2>> = B.lookup(A, k: <<k|v>>).emit(x: A.v)", "A3 | B1", "x:3", KEPT},
+        {"stream T = A.aggregate(k: last(k), s: sum(v))\nstream S<<|2>> = B.lookup(T, k).emit(x: T.s)", "A3 | B1",
+         "x:3", KEPT},
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(renames); i++) {
+        struct edit timed = renames[i];
+        timed.effect = STATE_REMOVED;
+        CHECK(run_edit(&renames[i], "") && run_edit(&timed, ", time: ts"));
+    }
+    struct edit edit = {"stream T = A.limit(9)\nstream S = B.lookup(T, k).emit(x: T.v)", "A3 | B1", "x:3", KEPT};
+    CHECK(run_edit(&edit, ", time: <<ts|old, time_unit: \"s\">>") && run_edit(&edit, "<<|, time: old * 1000>>"));
+    edit.effect = STATE_REMOVED;
+    CHECK(run_edit(&edit, "<<, time: ts|>>"));
 }
 
 #define BATCH "A.select(k, xs: [{\"v\": v}, {\"v\": w}])"
