@@ -665,6 +665,7 @@ void window_skip_time(struct pipeline *p, struct stage *stage, int64_t by_ms, in
 /* Forgets the samples of keys without an open window. Call it when p->gap closes. */
 void window_cross_gap(struct pipeline *p, struct stage *stage);
 
+void window_schedule_alarm_results(struct pipeline *p, struct stage *stage); /* After an outage has been shortened. */
 /* Postpones the results for alarms after an outage of `outage_ms` that ends at `now_ms`. */
 void window_resume_alarm_results(struct pipeline *p, struct stage *stage, int64_t outage_ms, int64_t now_ms);
 

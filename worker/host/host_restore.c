@@ -228,6 +228,8 @@ static void on_loaded(struct state_job *job)
     if (job->rc != 0 && slot->restore.backup_parts > 0) fail_backup(slot, unreadable);
     if (job->rc != 0 && slot->restore.backup_parts == 0) slot_decline(slot, RUN_CLAIM_NO_COPY, unreadable);
     if (job->rc != 0) return;
+    if (job->why.length == 0 && job->savepoint != NULL)
+        text_append(&job->why, text_builder_view(&job->savepoint->loss));
     if (job->why.length > 0) record_loss(slot, text_builder_cstr(&job->why));
     slot->restore.phase = RESTORE_CLAIMING;
     if (!job->is_claim) return;

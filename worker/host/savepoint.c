@@ -34,6 +34,7 @@ void savepoint_release(struct savepoint **savepoint)
 {
     if (*savepoint != NULL && --(*savepoint)->references == 0) {
         bytes_buffer_free(&(*savepoint)->bytes);
+        text_builder_free(&(*savepoint)->loss);
         free(*savepoint);
     }
     *savepoint = NULL;
@@ -188,6 +189,7 @@ static void replay(struct reading *r, struct instance_spec environment, struct b
     int rc = journal_read(feed_replication(feed), r->state_dir, &r->verdict, &r->refusal);
     r->error = errno;
     if (rc == 0 && release_0_3_is_complete(feed, &r->refusal)) r->savepoint = savepoint_take(feed_instance(feed));
+    if (r->savepoint != NULL) release_0_3_describe_collisions(feed, &r->savepoint->loss);
     if (rc == ERR_UNSUPPORTED && r->refusal.length == 0) text_append_cstr(&r->refusal, "a record is incomplete");
     feed_discard(feed);
 }

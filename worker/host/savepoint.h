@@ -20,6 +20,7 @@ struct savepoint {
     uint32_t references; /* Control loop only. */
     struct bytes_buffer bytes;
     size_t sent_bytes; /* How far a new shard has downloaded it. */
+    struct text_builder loss; /* Describes state of the journal that is not in `bytes`. Usually empty. */
 };
 
 /* Takes ownership of *bytes. Returns NULL if they are too short. */

@@ -1,4 +1,4 @@
-/* Reads the shared feeds of release 0.3. */
+/* Reads the shared feeds and the keys of release 0.3. */
 #include "worker/runtime/release_0_3.h"
 
 #include "common/base/clock.h"
@@ -35,4 +35,16 @@ bool release_0_3_has_same_role(const struct instance *instance, struct bytes sna
     text_append_cstr(why, "perun 0.3.0 moved a pipeline into a shared feed, and only one of the restored backup and "
                           "the stored state has that change");
     return false;
+}
+
+void release_0_3_describe_collisions(const struct feed *feed, struct text_builder *loss)
+{
+    EACH_MEMBER (member, feed) {
+        OWNED(text_builder) streams = {0};
+        if (member->instance == NULL || pipeline_take_collisions(member->instance->pipeline, &streams) == 0) continue;
+        if (loss->length == 0)
+            text_append_cstr(loss, "of keys both with and without quotes, only an active alarm or else the newer "
+                                   "state was kept");
+        text_append_format(loss, "; %s: %s", member->instance->label, text_builder_cstr(&streams));
+    }
 }

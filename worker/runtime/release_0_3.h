@@ -1,6 +1,6 @@
-/* Reads the shared feeds of release 0.3. That release turned a running pipeline into a carrier when a second pipeline
- * joined it. The rules continued in the feed's first member, which then logged their state. The outputs that were
- * queued at that moment stayed with the carrier (see output_queue_earlier). */
+/* Reads the shared feeds and the keys of release 0.3. That release turned a running pipeline into a carrier when a
+ * second pipeline joined it. The rules continued in the feed's first member, which then logged their state. The outputs
+ * that were queued at that moment stayed with the carrier (see output_queue_earlier). */
 #pragma once
 
 #include "worker/runtime/instance.h"
@@ -16,3 +16,5 @@ MUST_CHECK bool release_0_3_is_complete(const struct feed *feed, struct text_bui
  * carrier. The backup and the snapshot are then from different sides of the change. */
 MUST_CHECK bool release_0_3_has_same_role(const struct instance *instance, struct bytes snapshot,
                                           struct text_builder *why);
+/* Appends a description to *loss if loading the feed has discarded state, because a key had two spellings. */
+void release_0_3_describe_collisions(const struct feed *feed, struct text_builder *loss);

@@ -500,6 +500,12 @@ static void shift(struct pipeline *p UNUSED, struct stage *stage, struct cell *c
     tests->tested_ms = clock_shifted(tests->tested_ms, by_ms);
     if (tests->retest_ms != ALARM_LATER) tests->retest_ms = clock_shifted(tests->retest_ms, by_ms);
 }
+void alarm_schedule_timers(struct pipeline *p)
+{
+    for (struct stage **stage = p->alarms.stages; stage < p->alarms.stages + p->alarms.count; stage++)
+        for (uint32_t i = 0; i < (*stage)->store.cells_used; i++)
+            if ((*stage)->store.cells[i] != NULL) schedule(p, *stage, (*stage)->store.cells[i]);
+}
 void alarm_restart_timers(struct pipeline *p, int64_t now_ms)
 {
     for (struct stage **stage = p->alarms.stages; stage < p->alarms.stages + p->alarms.count; stage++)

@@ -87,6 +87,7 @@ void alarm_retire(struct pipeline *p, struct stage *stage, struct cell *cell, in
 void alarm_remove(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Emits `raised` for a key that is already active. Call it only between inputs. */
 void alarm_raise_again(struct pipeline *p, struct stage *stage, struct cell *cell);
+void alarm_schedule_timers(struct pipeline *p); /* Call after an outage has been shortened. */
 /* Restarts the pending timers of all alarms at `now_ms`, after a gap or a reset of the program clock. */
 void alarm_restart_timers(struct pipeline *p, int64_t now_ms);
 /* Schedules a test of the keys that follow a row, which changes from `change_ms` on. `is_load` is set if the current

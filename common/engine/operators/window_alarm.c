@@ -52,6 +52,21 @@ void window_resume_alarm_results(struct pipeline *p, struct stage *stage, int64_
     }
 }
 
+void window_schedule_alarm_results(struct pipeline *p, struct stage *stage)
+{
+    const struct period *period = stage->timing.period;
+    int64_t now_ms = p->scheduler.clock_ms;
+    for (uint32_t i = 0; i < stage->store.cells_used; i++) {
+        struct cell *cell = stage->store.cells[i];
+        if (cell == NULL || cell->due_ms == STORE_NEVER) continue;
+        if (stage->timing.has_departures)
+            window_alarm_schedule(p, stage, cell);
+        else if (window_alarm_of(stage, cell)->is_idle)
+            stage_set_due(p, stage, cell,
+                          period == NULL ? now_ms + stage->op->window->length : period_end(period, now_ms));
+    }
+}
+
 /* ---- Departures ---- */
 static int64_t oldest_pane_ms(const struct stage *stage, struct cell *cell)
 {

@@ -16,6 +16,17 @@ void outages_add(struct outages *outages, int64_t from_ms, int64_t length_ms)
     items[outages->count++] = (struct outage){from_ms, clock_shifted(from_ms, length_ms)};
 }
 
+bool outages_end_by(struct outages *outages, int64_t limit_ms)
+{
+    bool has_changed = false;
+    for (struct outage *outage = outages->items; outage < outages->items + outages->count; outage++) {
+        int64_t until_ms = clock_later(outage->from_ms, limit_ms);
+        has_changed |= until_ms < outage->until_ms;
+        outage->until_ms = clock_earlier(outage->until_ms, until_ms);
+    }
+    return has_changed;
+}
+
 int64_t outages_deadline(const struct outages *outages, int64_t start_ms, int64_t length_ms)
 {
     int64_t deadline_ms = start_ms + length_ms;

@@ -18,6 +18,8 @@ struct outages { /* A zeroed struct is empty. */
 
 /* Adds an outage that began at the event time `from_ms`. Forgets the oldest one if the list is full. */
 void outages_add(struct outages *outages, int64_t from_ms, int64_t length_ms);
+/* Removes the time after `limit_ms` from the outages. Returns true if there was any. */
+bool outages_end_by(struct outages *outages, int64_t limit_ms);
 /* Returns the time at which `length_ms` have passed outside the outages since `start_ms`. */
 int64_t outages_deadline(const struct outages *outages, int64_t start_ms, int64_t length_ms);
 struct bytes outages_view(const struct outages *outages); /* Returns the serialized form, which borrows the list. */

@@ -2,6 +2,7 @@
 #include "common/engine/time/wall_clock.h"
 
 #include "common/base/mem.h"
+#include "common/engine/operators/alarm.h"
 #include "common/engine/time/partitions.h"
 
 /* ---- Connections ---- */
@@ -126,6 +127,18 @@ bool pipeline_needs_listening(const struct pipeline *p)
     return p->event_time != NULL && p->stages.stateful_count > 0;
 }
 
+/* An outage cannot end in the future. It seems to if the date was wrong before or after a restart, and it would then
+ * silence the alarms for as long as the date was off. */
+static void limit_outages(struct pipeline *p)
+{
+    if (p->event_time == NULL) return;
+    int64_t limit_ms = clock_later(p->watermark.wall_ms, p->event_time->newest_ms) + LIMIT_TIME_AHEAD_MS;
+    if (!outages_end_by(&p->event_time->outages, limit_ms)) return;
+    alarm_schedule_timers(p);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        if (p->stages.stateful[i]->timing.feeds_alarm) window_schedule_alarm_results(p, p->stages.stateful[i]);
+}
+
 /* Records an outage that ends now. A log is left out, because it retains the events of an outage. */
 static void record_outage(struct pipeline *p, const struct source *source)
 {
@@ -136,6 +149,7 @@ static void record_outage(struct pipeline *p, const struct source *source)
     /* The source may have been silent before the outage, while its event time stood still. */
     int64_t from_ms = clock_later(p->event_time->target_ms, clock_shifted(c->newest_ms, c->down_ms - c->raised_ms));
     outages_add(&p->event_time->outages, from_ms, p->watermark.wall_ms - c->down_ms);
+    if (p->watermark.wall_ms >= from_ms) limit_outages(p); /* Otherwise the date is still wrong. */
 }
 
 void pipeline_set_listening(struct pipeline *p, uint32_t route, enum pipeline_listening state, uint64_t now_ms)
@@ -191,6 +205,7 @@ void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
     if (p->event_time == NULL) step_processing_time(p, (int64_t)to_ms);
     gap_step_clock(p, before_ms, (int64_t)to_ms);
     watermark_shift(&p->watermark, (int64_t)to_ms - before_ms);
+    limit_outages(p);
 }
 
 int64_t pipeline_restart(struct pipeline *p, uint64_t now_ms)

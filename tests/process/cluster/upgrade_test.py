@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from tests.harness.cluster import Broker, binary
-from tests.harness.process import ROOT
+from tests.harness.process import ROOT, wait_until
 from tests.harness.site import Site
 from tests.upgrade import stopped_cluster
 from tests.upgrade.checkpoints import simulate
@@ -73,6 +73,25 @@ def test_two_spellings_of_a_key_keep_an_active_alarm_or_else_the_newer_state():
         "Before": [[7, 4], [100, 1], [20, 6], [30, 7]],
     }
     assert re.search(r"the state of 8 keys .*: Sum .*, Hot .*, Latest .*, Before ", done.stderr)
+
+
+def test_a_site_reports_the_keys_with_two_spellings_in_its_journals(tmp_path):
+    unpack(ROOT / "tests/upgrade/quoted_keys.tar.xz", tmp_path)
+    restore = [binary(), "backup", "restore", "site.backup", "--data-dir", "site/.perun/coordinator"]
+    subprocess.run(restore, cwd=tmp_path, check=True, capture_output=True)
+
+    def causes():
+        conditions = site.api.get("conditions").json["conditions"]
+        return [condition["cause"] for condition in conditions if condition["type"] == "state_lost"]
+
+    with fixed_ports():
+        broker = Broker(tmp_path, BROKER_PORT).start()
+        try:
+            with Site(tmp_path, "site") as site:
+                (cause,) = wait_until(causes, 60, "the condition state_lost")
+        finally:
+            broker.stop()
+    assert "with and without quotes" in cause and "site/count: Count (line 1)" in cause
 
 
 def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():

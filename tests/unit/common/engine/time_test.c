@@ -121,6 +121,8 @@ static const char *act(struct twins *t, struct action a)
 #define TIMED(options) "stream In = A.from(M, topic: \"a\", time: ts" options ")\n"
 #define UNTIMED "stream In = A.from(M, topic: \"a\")\n"
 #define COUNT ".window(10s).aggregate(n: count())\n"
+#define RAISED "{\"transition\":\"raised\"} "
+#define CLEARED "{\"transition\":\"cleared\"} "
 
 /* ---- Event time ---- */
 TEST(a_fast_device_cannot_close_a_window_before_the_wall_clock)
@@ -387,6 +389,32 @@ TEST(a_gateway_that_boots_in_the_past_loses_nothing)
         EXPECT("", SEND, boot_s + 11, 0, TODAY + 11);
         EXPECT("", STEP, boot_s + 30, 0, TODAY + 30);
         EXPECT("W@1800000010{\"n\":1} W@1800000020{\"n\":1} ", SEND, TODAY + 31, 0, TODAY + 31);
+    }
+}
+
+TEST(a_wrong_date_at_a_restart_silences_no_alarm_after_its_correction)
+{
+    for (uint32_t is_ahead = 0; is_ahead < 2; is_ahead++) {
+        OWNED(twins) t = {0};
+        uint64_t wrong_s = is_ahead ? TODAY + 365 * 86400 : 5;
+        twins_open(&t,
+                   TIMED("") "stream One = In.where(k == 1)\n"
+                             "stream A = One.alarm(absent: 30s).emit(transition)\n"
+                             "stream W = One.window(10s).aggregate(n: count()).alarm(when: n > 0).emit(transition)\n"
+                             "stream L = One.window(last: 15s).aggregate(n: count()).alarm(when: n > 0)"
+                             ".emit(transition)");
+        EXPECT("L@1800000001" RAISED, SEND, TODAY + 1, 0, TODAY + 1, 1);
+        EXPECT("", RESTART, wrong_s);
+        EXPECT("", LISTEN, wrong_s, 0, PIPELINE_LISTENING);
+        if (is_ahead) {
+            EXPECT("W@1800000010" RAISED, SEND, wrong_s + 100, 0, TODAY + 100);
+            EXPECT("", STEP, wrong_s + 100, 0, TODAY + 100);
+        } else {
+            EXPECT("", RESTART, TODAY + 100);
+            EXPECT("", LISTEN, TODAY + 100, 0, PIPELINE_LISTENING);
+            EXPECT("W@1800000010" RAISED, SEND, TODAY + 160, 0, TODAY + 100);
+        }
+        EXPECT("W@1800000170" CLEARED "L@1800000175" CLEARED "A@1800000190" RAISED, SEND, TODAY + 300, 0, TODAY + 300);
     }
 }
 
