@@ -313,6 +313,9 @@ static enum vpl_kind check_function_call(struct checker *c, struct scope *scope,
     call->builtin = BUILTIN_COUNT;
     if (call->operands.count != function->params.count && !function->has_syntax_error)
         report_argument_count(c, call, function->params.count, function->params.count, signature_of(c, function));
+    bool is_checked = function->locals_count > 0; /* False for a callee that is declared later. */
+    for (uint32_t i = 0; is_checked && i < call->operands.count && i < function->params.count; i++)
+        if (!function->params.items[i].has_other_use) check_numeric_use(call->operands.items[i]);
     if (scope->kind == SCOPE_STREAM && function->has_emit && scope->process != call)
         report_emit_outside_process(c, function, call->at);
     if (scope->function != NULL && function->last_caller != scope->function) {
@@ -492,6 +495,8 @@ static enum vpl_kind check_name(struct checker *c, struct scope *scope, struct e
     if (local != NULL) {
         expr->resolved = RESOLVED_LOCAL;
         expr->index = local->slot;
+        if (scope->function != NULL && local->slot < scope->function->params.count)
+            PUSH(c->front, &scope->function->param_reads, expr);
         return local->kind;
     }
     const struct global_info *global = map_get(&c->globals, expr->name);
@@ -1083,6 +1088,10 @@ static void check_function(struct checker *c, struct fn_decl *function)
     }
     check_block(c, &scope, &function->block);
     function->locals_count = scope.slots_count;
+    for (uint32_t i = 0; i < function->param_reads.count; i++) {
+        const struct expr *read = function->param_reads.items[i];
+        function->params.items[read->index].has_other_use |= !read->is_numeric;
+    }
 }
 
 void check_functions(struct checker *c)

@@ -80,6 +80,8 @@ static enum program_held_type operand_type(const struct expr *expr, uint32_t ind
     if (expr->kind == EXPR_IF) return index == 0 ? PROGRAM_HELD_TRUTH : type;
     if (expr->kind == EXPR_UNARY) return expr->opcode == OP_NOT ? PROGRAM_HELD_TRUTH : PROGRAM_HELD_NUMBER;
     if (expr->kind == EXPR_CALL && expr->builtin == BUILTIN_LATEST) return type;
+    if (expr->kind == EXPR_CALL && expr->builtin == BUILTIN_COUNT)
+        return expr->operands.items[index]->is_numeric ? PROGRAM_HELD_NUMBER : PROGRAM_HELD_ANY;
     if (expr->kind == EXPR_CALL && builtin_has(expr->builtin, FN_STRICT | FN_COMPARES)) return PROGRAM_HELD_NUMBER;
     if (expr->kind != EXPR_CHAIN || expr->links.items[index == 0 ? 0 : index - 1].is_concat) return PROGRAM_HELD_ANY;
     switch (expr->links.items[0].opcode) {

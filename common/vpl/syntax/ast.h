@@ -130,7 +130,7 @@ struct expr {
     /* True for a call of an aggregate or prev(), whose result the operator supplies. The checker stores the enum
      * aggregate in `index`. The emitter replaces it with the operand of OP_GIVEN. */
     bool is_given;
-    bool is_numeric; /* For prev() and latest(), true if the result is used in arithmetic or ordering. */
+    bool is_numeric; /* The value is used in arithmetic or ordering, possibly by a function that receives it. */
     bool has_null_branch; /* For RESOLVED_ITEM, true if the item reads its own result and has a `null` branch. */
     uint32_t held; /* Set by the emitter for a held part of an alarm: the operand of OP_HELD plus 1. */
     uint64_t id; /* Identifies the value across program versions. See lineage.h. */
@@ -236,6 +236,7 @@ struct table_decl { /* table Name = csv("path") or json("path") */
 struct field_decl {
     struct name name;
     struct type_expr *type;
+    bool has_other_use; /* For a parameter, true if the function also reads it outside arithmetic and ordering. */
 };
 
 struct event_decl {
@@ -264,6 +265,7 @@ struct fn_decl {
     /* Name of an event field or built-in that makes the function depend on the current event (see E041), or NULL. */
     const char *reads;
     bool reads_clock; /* The function calls now(), directly or through another function. */
+    LIST_OF(struct expr *) param_reads; /* The names in the body that refer to a parameter. */
     LIST_OF(struct fn_decl *) calls; /* The functions that this function calls, without duplicates. */
     /* The last function that added this one to its `calls`. Used to avoid duplicates. */
     const struct fn_decl *last_caller;
