@@ -98,7 +98,8 @@ def growths(readings, max_per_hour=math.inf):
 
 
 def total_of(growth):
-    return int(sum(growth)) if sum(growth) <= 2**53 else float(sum(growth))
+    """Above 2**53, each growth is rounded to a float before the exact sum."""
+    return int(sum(growth)) if sum(growth) <= 2**53 else math.fsum(map(float, growth))
 
 
 def generate_meters(rng):

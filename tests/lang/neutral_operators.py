@@ -82,6 +82,11 @@ def is_in_order(place):
     return place.clock != "disordered" and not (place.clock == "event time" and place.rule == "released events")
 
 
+def allows_sorting(place):
+    """A lookup in rows with a time waits for the watermark. The order of these rules' results shows arrival order."""
+    return place.clock != "disordered" or place.rule not in ("filter", "topics", "timer")
+
+
 def follows(pattern):
     """Selects the position directly after the head of a stream, if the head matches."""
     return lambda place: re.search(pattern, place.before) and " ." not in place.before
@@ -114,7 +119,7 @@ NEUTRAL = {
         Neutral(".lookup(File, dev).emit(*, row: File.site).emit(*, row: null)", 'table File = json("rows.json")'),
         Neutral(".lookup(Rows, dev)", ROWS),
         Neutral(".lookup(Rows, dev).lookup(Rows, dev)", ROWS),  # The second lookup shares the table of the first.
-        Neutral(".lookup(Seen, dev)", "stream Seen = Reading.distinct(dev)"),
+        Neutral(".lookup(Seen, dev)", "stream Seen = Reading.distinct(dev)", applies=allows_sorting),
     ],
     "process": [
         Neutral(".process(same())", "fn same():\n    emit Same(id, dev, v, a, b, c)", lambda p: "->" not in p.before)

@@ -87,6 +87,13 @@ def check(perun, seed):
         sent = [(t + delay(t, d), f"d/{d}", {"id": d, "v": v, "ts": START_S + t}) for t, d, v in events]
         return rows + sorted(sent, key=lambda message: message[0])
 
+    def add_keys(outputs):
+        """The results that `keep` adds repeat `last(id)` if it is the alarm's key."""
+        for i, (window, chain, *_) in enumerate(rules):
+            for output in outputs.get(f"Other{i}", []) if "keep" in window and "(name)" in chain else ():
+                output["name"] = output["id"]
+        return outputs
+
     def others(outputs):
         """The order of the keys within one time is not defined."""
         return {name: sorted(found, key=lambda o: o["id"]) for name, found in outputs.items() if "Other" in name}
@@ -97,7 +104,7 @@ def check(perun, seed):
         ("", messages(lambda t, d: 0)),
         (f"{timed}, allowed_lateness: {LATENESS_S}s", messages(lambda t, d: delays[t])),
     ):
-        alone = others(simulate(perun, program(rules, time, False), sent, []))
+        alone = others(add_keys(simulate(perun, program(rules, time, False), sent, [])))
         for flags in RESTARTS:
             outputs = simulate(perun, program(rules, time, True), sent, flags)
             yield f"other readers{time} {flags}", alone, others(outputs)
@@ -114,7 +121,7 @@ def check(perun, seed):
     steady = [(t, "d/a", {"id": "a", "v": 1, "ts": START_S + t}) for t in range(now + 3)]
     sent = rows + sorted(steady + slow, key=lambda message: message[0])
     with_alarms, alone = (others(simulate(perun, program(rules, timed, a), sent, [])) for a in (True, False))
-    yield "other readers of a slow device", alone, with_alarms
+    yield "other readers of a slow device", add_keys(alone), with_alarms
 
 
 if __name__ == "__main__":
