@@ -1,6 +1,7 @@
 /* Rejects events at the state budget and tracks the results that the rejections affect. */
 #include "common/engine/budget.h"
 
+#include "common/engine/aggregates/counter.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/streams.h"
 
@@ -36,11 +37,19 @@ static struct effect window_effect(const struct program_window *window)
     }
     UNREACHABLE();
 }
-/* Time-weighted aggregates carry the latest sample into the next window, however late that window starts. */
+static bool has_counter(const struct program_window *window)
+{
+    for (uint32_t i = 0; i < window->aggregates_count; i++)
+        if (window->aggregates[i].kind == AGGREGATE_INCREASE && window->aggregates[i].number <= 0) return true;
+    return false;
+}
+/* Time-weighted aggregates carry the latest sample into the next window, however late that window starts. A counter
+ * that is not strict books the growth after a reset several readings later. */
 static struct effect weighted_effect(const struct program_window *window)
 {
     struct effect effect = window_effect(window);
     effect.renewals = effect.ends_with_cell ? 2 : effect.renewals + 1;
+    if (has_counter(window) && program_window_has_bounds(window)) effect.renewals += COUNTER_LEVEL_RISES;
     effect.ends_with_cell = false;
     return effect;
 }
@@ -602,10 +611,12 @@ void stage_renew(const struct pipeline *p, struct cell *cell)
 }
 void stage_renew_sample(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
-    if (cell->renewals_left == 0 || p->vm.now_ms <= cell->incomplete_until_ms) return;
+    bool is_counter = has_counter(stage->op->window);
+    bool has_begun = is_counter && cell->renewals_left <= COUNTER_LEVEL_RISES;
+    if (cell->renewals_left == 0 || (p->vm.now_ms <= cell->incomplete_until_ms && !has_begun)) return;
     struct key key = cell_key(&stage->store, cell);
-    cell->renewals_left = 0;
-    cell->incomplete_until_ms = affected_until_ms(stage, p->vm.now_ms);
+    cell->renewals_left = is_counter ? cell->renewals_left - 1 : 0;
+    cell->incomplete_until_ms = clock_later(cell->incomplete_until_ms, affected_until_ms(stage, p->vm.now_ms));
     mark_downstream(p, stage, &key, cell->incomplete_until_ms);
 }
 void stage_discard_cell(struct pipeline *p, struct stage *stage, struct cell *cell)

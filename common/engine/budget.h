@@ -89,7 +89,7 @@ void stage_propagate_marks(struct pipeline *p, const struct stage *stage);
  * by time call this function, so that their results become complete again after a rejection. */
 void stage_renew(const struct pipeline *p, struct cell *cell);
 /* Like stage_renew(), for a new sample of a time-weighted aggregate. The time windows that contain the sample remain
- * incomplete, because they also use the previous sample. */
+ * incomplete, because they also use the previous sample. A counter needs several such samples. */
 void stage_renew_sample(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Removes the cell, or calls the operator's `shed` callback. */
 void stage_discard_cell(struct pipeline *p, struct stage *stage, struct cell *cell);

@@ -4,7 +4,6 @@
 #include <float.h>
 #include <math.h>
 
-#define LEVEL_RISES 3u /* The number of rises that confirm a new level. */
 #define FEW_STEPS 10 /* A distance of at most this many steps can be real use. */
 #define HOUR_MS 3600000.0
 
@@ -66,7 +65,7 @@ static bool extend_run(struct counter *counter, struct counter_reading reading)
     }
     counter->run_last = store(reading.value);
     counter->run_ms = reading.at_ms;
-    return counter->run_rises == LEVEL_RISES;
+    return counter->run_rises == COUNTER_LEVEL_RISES;
 }
 
 /* Makes the reading the mark, and returns `growth`. */
@@ -124,6 +123,7 @@ bool counter_is_valid(const struct counter *counter)
 {
     return is_number_valid(counter->run_first) && is_number_valid(counter->run_last) &&
            is_number_valid(counter->old_mark) && is_number_valid(counter->regrowth) &&
-           counter->run_rises < LEVEL_RISES && (counter->run_rises == 0 || counter->run_first.kind != VALUE_NULL) &&
+           counter->run_rises < COUNTER_LEVEL_RISES &&
+           (counter->run_rises == 0 || counter->run_first.kind != VALUE_NULL) &&
            (counter->old_mark.kind == VALUE_NULL) == (counter->regrowth.kind == VALUE_NULL);
 }

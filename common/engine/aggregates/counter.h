@@ -5,6 +5,8 @@
 
 #include "common/engine/value/value.h"
 
+#define COUNTER_LEVEL_RISES 3u /* The number of rises that confirm a new level. */
+
 struct counter_number {
     int64_t kind; /* The enum value_kind of a number, or VALUE_NULL. */
     int64_t bits;

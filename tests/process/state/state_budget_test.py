@@ -24,7 +24,10 @@ PROGRAMS = {
     "session": KEYED + ".window(session: 1500ms)" + SUMS,
     "groups": "stream S = In.window(10s).partition_by(dev)" + SUMS,
     "running": KEYED + SUMS,
-    "weighted": KEYED + ".window(10s).aggregate(dev, up: increase(v))",
+    "weighted": KEYED + ".window(10s).aggregate(dev, up: increase(v, strict: true))",
+    # The counter is reset while its readings are rejected.
+    "counter": KEYED
+    + ".window(1s).aggregate(dev, up: increase(if ts < 25000 then 1000 + ts / 1000 else ts / 1000 - 25))",
     "held": KEYED + ".window(10s, keep: 15s, early: 5s).aggregate(dev, a: integral(v))",
     "latest": KEYED + ".window(latest_by: dev, keep: 5s)" + SUMS,
     "prev": KEYED + ".emit(dev, d: v - prev(v, 2), odd: latest(if v % 2 == 1 then v else null))",
