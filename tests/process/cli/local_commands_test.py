@@ -854,7 +854,7 @@ stream Again = E.from(Mq, topic: "in").partition_by(k).aggregate(k, n: count()).
             b'{"k":',
             b"",
             b'{"k":[%d]}' % k,
-            b'{"k":"%d","fill":"so that it has a shape"}' % k,
+            b'{"k":"0%d","fill":"so that it has a shape"}' % k,
             b'{"k":%d}' % k,
         ):
             sent = listener.client.publish("in", payload, qos=1)

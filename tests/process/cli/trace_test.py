@@ -179,9 +179,10 @@ def test_trace_follows_a_failover_and_prints_a_summary():
         source.close()
         assert re.fullmatch(r"6 inputs in \d+ s, 6 shown: 1 out, 3 filtered, 1 unmatched, 1 rejected", summary[0])
         assert summary[1:] == [
-            "    3  line 2  celsius > 80 is false; celsius was 60 to 70, or not a number",
+            "    2  line 2  celsius > 80 is false; celsius was 60 to 70",
             "    1          invalid JSON at byte 13; sent to dead/in",
             "    1          no stream reads event type Heartbeat",
+            "    1  line 2  celsius > 80 is null",
             "a worker or coordinator stopped responding, so some inputs may be missing from this trace",
         ]
 

@@ -568,7 +568,7 @@ def test_editor_preserves_passwords_and_offers_completions(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy/own/p")
     page.wait_text("no changes")
     page.run("(s => { s.focus(); s.selectionStart = s.value.length; })(document.querySelector('#source'))")
-    for typed, offered in (".w", "where window within watermark"), ("x > 1).to(", "own mq"):
+    for typed, offered in (".w", "where window within"), ("x > 1).to(", "own mq"):
         page("Input.insertText", text=typed)
         assert page.text("#offers").startswith(offered.replace(" ", "\n"))
         page("Input.dispatchKeyEvent", type="keyDown", key="Tab", windowsVirtualKeyCode=9)

@@ -305,7 +305,7 @@ def seconds_as_milliseconds(rule):
 def sloppy(rule):
     rule.deploy(f"fn depth(n): if n < 1 then 0 else 1 + depth(n - 1)\n{FROM}.where(k > 1 and depth(k) > 0){TO}")
     rule.publish({"k": "hot"}, qos=0)  # Each condition lasts until another input succeeds.
-    rule.expect("inputs_mistyped", "stream S, where", 1)
+    rule.expect("inputs_mistyped", "stream S, where", 2)  # An unknown operand does not end `and`.
     rule.publish({"k": 100000}, qos=0)
     rule.expect("evaluation_failed", count=1)
     rule.expect("inputs_at_most_once", "sloppy/in", 2)
