@@ -228,6 +228,7 @@ static void tokens_init(struct tokens *t, struct key key)
 {
     t->rest = bytes_of(key.data, key.length);
     t->depth = 0;
+    t->open[0] = (struct container){0}; /* Without optimization, GCC otherwise warns of uninitialized reads. */
 }
 
 /* Advances past a token, and sets *string if it is one. Returns false if the rest of the key is not a whole token. */

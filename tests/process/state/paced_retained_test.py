@@ -13,7 +13,7 @@ ROWS, BATCH = 30, 10
 LIMITS = 'stream Limits = Limit.from(paced, topic: "limit/+")\n'
 TABLE = (
     LIMITS + 'stream Over = Level.from(paced, topic: "level").lookup(Limits, tank)'
-    '.to(mq, topic: "out/table", qos: 2, payload: Limits.high)'
+    '.to(mq, topic: "out/table", qos: 2, payload: Limits.high ?? "null")'
 )
 DIRECT = LIMITS + 'stream Copy = Limits.to(mq, topic: "out/a", qos: 1, payload: [tank, high])'
 OTHER_FILTER = '\nstream Other = E.from(paced, topic: "other")'
