@@ -172,7 +172,7 @@ static const struct table *resolve_reference(struct pipeline *p, struct text ref
 
 static bool is_pending(const struct cell *row, const struct retained *version)
 {
-    return row->due_ms <= version_start_ms(version);
+    return row->due_ms != STORE_NEVER && row->due_ms <= version_start_ms(version); /* A file has no start times. */
 }
 
 /* Returns the newest version of a row without a time, except for the pending ones that are after `position`. */

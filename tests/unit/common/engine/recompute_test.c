@@ -174,12 +174,12 @@ TEST(results_after_a_snapshot_equal_those_of_a_program_that_always_ran)
 {
     static const struct {
         const char *before, *after, *reset;
-        uint64_t skipped; /* One window of the four keys has 4 results. */
+        uint64_t skipped; /* One window of the four keys has 4 results. A new counter also needs four readings. */
     } cases[] = {
         {INCREASE("v") ".emit(k, v: -v)", INCREASE("v"), "", 4},
         {INCREASE("v"), OUT ".window(10s, early: 2s).aggregate(k, v: increase(v))", "", 4},
-        {INCREASE("w"), INCREASE("v"), "the update changed Out", 8},
-        {OUT ".emit(k)", INCREASE("v"), "", 8},
+        {INCREASE("w"), INCREASE("v"), "the update changed Out", 10},
+        {OUT ".emit(k)", INCREASE("v"), "", 10},
         {"stream Out = " TOTAL ".emit(k, v: -v)", "stream Out = " TOTAL, "", 0},
         {OUT ".alarm(when: v > 1000 and v < 200000)", OUT ".alarm(when: v > 1000 and v < 200000)", "", 0},
         {"stream Other = " TOTAL, "stream Out = " TOTAL, "the update changed Out", 0},
