@@ -404,6 +404,9 @@ void check_chain_op(struct checker *c, struct stream_state *state, const struct 
 void check_stated_key(struct checker *c, struct stream_state *state, const struct op *op, const char *what);
 
 /* ---- Searches towards the sources (check_upstream.c) ---- */
+/* If `expr` calls a user-defined function, visits the fields that the function reads without receiving them. */
+void check_visit_function_fields(struct checker *c, const struct expr *expr, bool (*visit)(void *, struct expr *),
+                                 void *self);
 void check_topic_keys_vary(struct checker *c); /* Call it after all streams have been checked. */
 void check_alarm_inputs(struct checker *c, const struct stream_state *state); /* Call it directly after .alarm. */
 

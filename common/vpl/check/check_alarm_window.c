@@ -78,6 +78,7 @@ static bool visit_aggregates(void *self, struct expr *expr)
         reader->is_found = reader->is_wanted(expr->index);
     if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_FIELD)
         reader->is_found = reads_aggregate(*reader, expr->name);
+    check_visit_function_fields(reader->search->c, expr, visit_aggregates, reader);
     for (uint32_t i = 0; expr->kind == EXPR_ACCESS && !reader->is_found && i < expr->suffixes.count; i++)
         reader->is_found = reads_aggregate(*reader, expr->suffixes.items[i].name.text);
     return true;

@@ -320,6 +320,7 @@ static enum vpl_kind check_function_call(struct checker *c, struct scope *scope,
         report_emit_outside_process(c, function, call->at);
     if (scope->function != NULL && function->last_caller != scope->function) {
         PUSH(c->front, &scope->function->calls, function);
+        PUSH(c->front, &scope->function->input_reads, call);
         function->last_caller = scope->function;
     }
     if (scope->kind == SCOPE_GLOBAL) {
@@ -459,6 +460,7 @@ static enum vpl_kind check_event_name(struct checker *c, struct scope *scope, st
     if (check_aggregate_field(c, scope, (struct name){.text = expr->name, .at = expr->at})) return KIND_UNKNOWN;
     if (scope->function != NULL && scope->function->reads == NULL)
         scope->function->reads = front_format(c->front, "%.*s", TEXT_ARGS(expr->name));
+    if (scope->function != NULL) PUSH(c->front, &scope->function->input_reads, expr);
     if (text_is(expr->name, "event_type")) {
         expr->resolved = RESOLVED_EVENT_TYPE;
         return KIND_STRING;

@@ -6,6 +6,7 @@
 
 #define WORK_MAX 400000u /* Operators and expressions visited, for the whole program. */
 #define DEPTH_MAX 64u /* Streams and items on one path. */
+#define CALL_DEPTH_MAX 4u /* Nested function calls whose fields are followed. */
 #define EXPANSION_BYTES_MAX 400u /* Limits the text that replaces a field in a hint. */
 
 bool upstream_charge(struct checker *c, uint32_t depth)
@@ -56,6 +57,24 @@ static bool visit_items(struct checker *c, struct place at, struct text field, b
     for (uint32_t i = 0; i < at.stream->steps.count && upstream_charge(c, at.depth); i++)
         if (upstream_step(c, at, i, &input) && visit_items(c, input, field, is_only, visit, self)) return true;
     return false;
+}
+
+static void visit_fields(struct checker *c, const struct expr *call, uint32_t depth,
+                         bool (*visit)(void *, struct expr *), void *self)
+{
+    const struct fn_decl *function = call->kind == EXPR_CALL ? map_get(&c->functions, call->name) : NULL;
+    if (function == NULL || function->reads == NULL || depth == CALL_DEPTH_MAX) return;
+    for (uint32_t i = 0; i < function->input_reads.count && upstream_charge(c, 0); i++) {
+        struct expr *read = function->input_reads.items[i];
+        if (read->kind == EXPR_NAME) (void)visit(self, read);
+        if (!text_equal(read->name, call->name)) visit_fields(c, read, depth + 1, visit, self);
+    }
+}
+
+void check_visit_function_fields(struct checker *c, const struct expr *expr, bool (*visit)(void *, struct expr *),
+                                 void *self)
+{
+    visit_fields(c, expr, 0, visit, self);
 }
 
 /* ==== Keys that are a fixed topic level ==== */
@@ -195,6 +214,7 @@ struct expansion { /* Rewrites an expression so that it computes the items that 
     uint32_t copied;
     const struct expr *reference; /* The field that is being replaced. */
     struct text lost; /* A field that the rewritten source reads, and that does not reach the alarm unchanged. */
+    const struct expr *hidden; /* A field that leads to the cause and is read inside a function, or NULL. */
     const struct expr *overwriting; /* The item that replaces that field, as in `t: t * Row.gain`, or NULL. */
 };
 
@@ -274,6 +294,7 @@ static bool substitute_item(void *self, struct place at, struct expr *value)
     if (x->cause == NULL) {
         x->cause = item.cause;
         x->cause_stream = item.cause_stream;
+        x->hidden = item.hidden;
     }
     if (x->cause == value && value->kind == EXPR_CALL && value->builtin == BUILTIN_NOW) x->stamp = value;
     if (x->lost.length == 0 && item.lost.length > 0) {
@@ -288,6 +309,17 @@ static bool substitute_item(void *self, struct place at, struct expr *value)
     return true;
 }
 
+/* A field inside a function cannot be rewritten at the call. */
+static bool visit_hidden(void *self, struct expr *field)
+{
+    struct expansion *x = self, item = expand(x->c, x->alarm, x->at, field, false);
+    if (x->cause != NULL || item.cause == NULL) return false;
+    x->cause = item.cause;
+    x->cause_stream = item.cause_stream;
+    x->hidden = field;
+    return false;
+}
+
 static bool visit_expanded(void *self, struct expr *expr)
 {
     struct expansion *x = self;
@@ -298,6 +330,7 @@ static bool visit_expanded(void *self, struct expr *expr)
     }
     if (x->key_clock == NULL && expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOOKED_UP)
         x->key_clock = find_key_clock(x->c, x->at, expr->name);
+    check_visit_function_fields(x->c, expr, visit_hidden, x);
     x->reference = expr;
     bool is_covered = expr->kind != EXPR_NAME || expr->resolved != RESOLVED_FIELD;
     if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_EARLIER_ITEM && expr->operands.count == 1)
@@ -428,7 +461,10 @@ void check_alarm_inputs(struct checker *c, const struct stream_state *state)
         front_format(c->front, "move it into `%s`: %s%s", name, corrected_alarm(c, state, condition, text, &found),
                      is_clock ? ", or use `event_time()`" : "");
     struct text lost = find_lost_field(c, state, &found.expansion);
-    if (found.expansion.stamp != NULL)
+    if (found.expansion.hidden != NULL)
+        hint = front_format(c->front, "pass `%.*s` to the function as an argument, and move its expression into `%s`",
+                            TEXT_ARGS(found.expansion.hidden->name), name);
+    else if (found.expansion.stamp != NULL)
         hint = front_format(c->front, "use `event_time()`: %s",
                             front_corrected(c->front, cause->from, cause->to, "event_time()"));
     else if (lost.length > 0)
