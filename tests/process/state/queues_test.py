@@ -231,7 +231,8 @@ def test_large_outputs_do_not_displace_small_ones(scene):
     scene.deploy(READ + f".emit(seq, wide: {wide})" + ECHO + hook.to, buffer="1MiB")
     wait_in_sync(scene.cluster)
     scene.publish(2000)
-    wait_until(lambda: scene.metric("perun_pipeline_lost_total"), 30, "a discard")
+    # The metric also counts uncommitted discards, whose outputs the standby would still deliver.
+    wait_until(scene.lost, 30, "a committed discard")
     scene.kill_primary()
     scene.publish(500)
     hook.recover()
