@@ -69,7 +69,9 @@ struct log_io {
     void *on_closed_arg;
     unsigned pending_tasks;
     bool is_closing;
-    uv_timer_t mark_timer;
+    uv_timer_t timer; /* Starts the background work: syncs of the mark, preallocation and scrubbing. */
+    uint64_t started_ms;
+    uint64_t timer_due_ms; /* UINT64_MAX while the timer is stopped, and 0 before log_io_start. */
     struct work mark_work;
     int mark_status;
     bool is_syncing_mark;
@@ -117,6 +119,7 @@ static struct job *queue_take_all(struct queue *queue)
 }
 
 static void close_if_idle(struct log_io *log);
+static void arm_timer(struct log_io *log);
 
 static void on_work(uv_work_t *req)
 {
@@ -131,6 +134,7 @@ static void on_work_done(uv_work_t *req, int status)
     (void)status;
     work->done(work);
     log->pending_tasks--;
+    arm_timer(log);
     close_if_idle(log);
 }
 
@@ -165,11 +169,14 @@ static void on_spare_made(struct work *work)
                                       has_disk_pressure ? text_builder_cstr(&log->spare_error) : NULL);
 }
 
+static uint64_t next_spare_ms(const struct log_io *log)
+{
+    return !log->is_spare_wanted || log->is_making_spare || log->spare >= 0 ? UINT64_MAX : log->spare_retry_ms;
+}
+
 static void maybe_make_spare(struct log_io *log)
 {
-    if (!log->is_spare_wanted || log->is_making_spare || log->spare >= 0 || log->is_closing ||
-        uv_now(log->options.loop) < log->spare_retry_ms)
-        return;
+    if (log->is_closing || uv_now(log->options.loop) < next_spare_ms(log)) return;
     log->is_making_spare = true;
     log->spare_number = log->store.log.next_number++;
     begin_work(log, &log->spare_work, make_spare, on_spare_made);
@@ -284,11 +291,16 @@ static void on_scrub_done(struct work *work)
         uv_now(log->options.loop) + (log->health == LOG_IO_REPLACED ? RECHECK_MS : log->options.check_ms);
 }
 
+static uint64_t next_check_ms(const struct log_io *log)
+{
+    return log->is_checking || log->health == LOG_IO_DAMAGED ? UINT64_MAX : log->check_due_ms;
+}
+
 /* Starts the next check if it is due. The segment is chosen by a batch job because only the writer may read the segment
  * list. */
 static void maybe_check(struct log_io *log)
 {
-    if (log->is_checking || log->health == LOG_IO_DAMAGED || uv_now(log->options.loop) < log->check_due_ms) return;
+    if (uv_now(log->options.loop) < next_check_ms(log)) return;
     log->is_checking = true;
     struct job *job = job_new(JOB_CHECK, 0);
     job->index = log->checked_segment;
@@ -447,14 +459,35 @@ static void on_mark_synced(struct work *work)
     if (work->log->mark_status != 0) work->log->store.vote.is_mark_synced = false;
 }
 
-static void on_mark_timer(uv_timer_t *timer)
+static bool needs_mark_sync(const struct log_io *log)
+{
+    return !log->store.vote.is_mark_synced && !log->is_syncing_mark;
+}
+
+/* ---- Scheduling the background work ---- */
+
+static void on_timer(uv_timer_t *timer)
 {
     struct log_io *log = timer->data;
+    log->timer_due_ms = UINT64_MAX;
     maybe_make_spare(log);
     maybe_check(log);
-    if (log->store.vote.is_mark_synced || log->is_syncing_mark) return;
-    log->is_syncing_mark = log->store.vote.is_mark_synced = true;
-    begin_work(log, &log->mark_work, sync_mark, on_mark_synced);
+    if (needs_mark_sync(log)) {
+        log->is_syncing_mark = log->store.vote.is_mark_synced = true;
+        begin_work(log, &log->mark_work, sync_mark, on_mark_synced);
+    }
+    arm_timer(log);
+}
+
+static void arm_timer(struct log_io *log)
+{
+    uint64_t now_ms = uv_now(log->options.loop), due_ms = UINT64_MAX;
+    if (needs_mark_sync(log)) due_ms = now_ms + SYNC_MARK_MS - (now_ms - log->started_ms) % SYNC_MARK_MS;
+    if (next_spare_ms(log) < due_ms) due_ms = next_spare_ms(log);
+    if (next_check_ms(log) < due_ms) due_ms = next_check_ms(log);
+    if (log->is_closing || due_ms >= log->timer_due_ms) return;
+    log->timer_due_ms = due_ms;
+    (void)uv_timer_start(&log->timer, on_timer, due_ms > now_ms ? due_ms - now_ms : 0, 0);
 }
 
 /* ---- Opening and closing ---- */
@@ -487,8 +520,8 @@ int log_io_open(struct log_io **out, const struct log_io_options *options, struc
         return rc == ERR_IO ? ERR_IO : ERR_CORRUPT;
     }
     if (options->file_bytes > 0) log->store.log.size = options->file_bytes;
-    (void)uv_timer_init(options->loop, &log->mark_timer);
-    log->mark_timer.data = log;
+    (void)uv_timer_init(options->loop, &log->timer);
+    log->timer.data = log;
     *out = log;
     return 0;
 }
@@ -504,7 +537,9 @@ void log_io_start(struct log_io *log)
     log->is_spare_wanted = true;
     /* On a full disk, the attempt would take the space that the first segment needs. */
     log->spare_retry_ms = uv_now(log->options.loop) + PREALLOCATE_RETRY_MS;
-    (void)uv_timer_start(&log->mark_timer, on_mark_timer, SYNC_MARK_MS, SYNC_MARK_MS);
+    log->started_ms = uv_now(log->options.loop);
+    log->timer_due_ms = UINT64_MAX;
+    arm_timer(log);
 }
 
 enum log_io_health log_io_health(const struct log_io *log)
@@ -523,7 +558,7 @@ static void on_timer_closed(uv_handle_t *handle)
 
 static void close_if_idle(struct log_io *log)
 {
-    if (log->is_closing && log->pending_tasks == 0) uv_close((uv_handle_t *)&log->mark_timer, on_timer_closed);
+    if (log->is_closing && log->pending_tasks == 0) uv_close((uv_handle_t *)&log->timer, on_timer_closed);
 }
 
 void log_io_close(struct log_io *log, void (*on_closed)(void *arg), void *arg)
@@ -531,6 +566,6 @@ void log_io_close(struct log_io *log, void (*on_closed)(void *arg), void *arg)
     log->is_closing = true;
     log->on_closed = on_closed;
     log->on_closed_arg = arg;
-    (void)uv_timer_stop(&log->mark_timer);
+    (void)uv_timer_stop(&log->timer);
     close_if_idle(log);
 }

@@ -20,6 +20,8 @@
 #define ELECTION_MS_MAX 10000u
 #define PING_MS_MIN 50u
 #define PING_MS_MAX 500u
+#define ALONE_TICK_MS \
+    1000u /* The only member of a cluster has no peer to time out. Its ticks only retry failed steps. */
 /* Size of the libuv thread pool. Log writes must not queue behind DNS lookups, snapshots or preallocation. */
 #define POOL_THREADS "8"
 
@@ -126,6 +128,15 @@ static void fit_election_timeout(struct replog *log)
     core_set_election_timeout(&log->core, needed_ms > log->election_ms ? (unsigned)needed_ms : log->election_ms);
 }
 
+static bool is_alone(const struct replog *log)
+{
+    for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++)
+        if (number != log->id && log->wanted[number].is_wanted) return false;
+    return log->core.state == RAFT_LEADER && log->core.members.n == 1;
+}
+
+static void start_ticks(struct replog *log);
+
 void replog_step(struct replog *log)
 {
     if (!replog_is_running(log)) return;
@@ -133,6 +144,7 @@ void replog_step(struct replog *log)
     replog_machine_apply(log);
     if (log->is_fatal) return;
     replog_members_step(log);
+    if (is_alone(log) != log->is_alone) start_ticks(log);
     if (log->bootstrap_size > 0) check_bootstrap_complete(log);
     if (!log->is_caught_up) log->is_caught_up = has_caught_up(log);
     uint64_t applied = log->applied_index;
@@ -186,16 +198,32 @@ static void on_ping_timer(uv_timer_t *timer)
     replog_members_step(log);
 }
 
+static uint64_t tick_ms(const struct replog *log)
+{
+    return log->is_alone ? ALONE_TICK_MS : log->heartbeat_ms;
+}
+
 /* The first late tick is skipped, so that queued messages are read before a peer times out. */
 static void on_tick_timer(uv_timer_t *timer)
 {
     struct replog *log = container_of(timer, struct replog, tick_timer);
     bool was_late = log->is_tick_late;
-    log->is_tick_late = uv_now(log->loop) - log->last_tick_ms > (uint64_t)LATE_TICKS * log->heartbeat_ms;
+    log->is_tick_late = uv_now(log->loop) - log->last_tick_ms > LATE_TICKS * tick_ms(log);
     log->last_tick_ms = uv_now(log->loop);
     if (!replog_is_running(log) || (log->is_tick_late && !was_late)) return;
     core_tick(&log->core);
     replog_step(log);
+}
+
+static void start_ticks(struct replog *log)
+{
+    uint32_t ping_ms = log->election_ms / 2;
+    if (ping_ms < PING_MS_MIN) ping_ms = PING_MS_MIN;
+    if (ping_ms > PING_MS_MAX) ping_ms = PING_MS_MAX;
+    log->is_alone = is_alone(log);
+    (void)uv_timer_start(&log->ping_timer, on_ping_timer, 1, log->is_alone ? 0 : ping_ms);
+    (void)uv_timer_start(&log->tick_timer, on_tick_timer, tick_ms(log), tick_ms(log));
+    log->last_tick_ms = uv_now(log->loop);
 }
 
 static void on_failover_step(struct failover *failover)
@@ -487,12 +515,7 @@ static void log_startup_damage(struct replog *log)
 
 static void start_timers(struct replog *log)
 {
-    uint32_t ping_ms = log->election_ms / 2;
-    if (ping_ms < PING_MS_MIN) ping_ms = PING_MS_MIN;
-    if (ping_ms > PING_MS_MAX) ping_ms = PING_MS_MAX;
-    (void)uv_timer_start(&log->ping_timer, on_ping_timer, 1, ping_ms);
-    (void)uv_timer_start(&log->tick_timer, on_tick_timer, log->heartbeat_ms, log->heartbeat_ms);
-    log->last_tick_ms = uv_now(log->loop);
+    start_ticks(log);
     log->is_started = true;
     log->seen_applied = log->applied_index;
     replog_arm(log, uv_now(log->loop));
@@ -558,11 +581,11 @@ int replog_open(struct replog **out, uv_loop_t *loop, const struct replog_option
     init_timers(log);
     open_transport(log, options);
     /* Only a node that has never voted or followed a leader may bootstrap a cluster. */
-    bool is_blank = log_io_store(log->io)->vote.vote.term == 0, is_alone = !log->has_others;
-    if (!is_alone) rc = replog_listen(log, why);
-    log->is_waiting = is_blank && !is_alone && !options->is_joining && is_first(log);
+    bool is_blank = log_io_store(log->io)->vote.vote.term == 0, is_single = !log->has_others;
+    if (!is_single) rc = replog_listen(log, why);
+    log->is_waiting = is_blank && !is_single && !options->is_joining && is_first(log);
     log->waiting_since_ms = uv_now(loop);
-    if (rc == 0 && !log->is_waiting) rc = start_core(log, is_blank && is_alone, why);
+    if (rc == 0 && !log->is_waiting) rc = start_core(log, is_blank && is_single, why);
     if (rc != 0) {
         log->is_closing = true;
         close_now(log); /* The log frees itself once the loop has closed its handles. */

@@ -68,6 +68,7 @@ struct replog {
     uv_timer_t timer; /* Handles deadlines and work deferred to the next loop iteration. */
     uv_timer_t ping_timer, tick_timer;
     uint64_t last_tick_ms;
+    bool is_alone; /* This node leads a cluster without other members, so it ticks slowly and sends no pings. */
     bool is_tick_late; /* The last tick was late because the loop stalled. */
     unsigned open_timers;
     uint32_t id;

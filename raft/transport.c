@@ -572,6 +572,7 @@ static void on_accept(void *self, struct net_stream *stream)
         oldest = other; /* The list is ordered newest first. */
     }
     if (unauthenticated > UNAUTHENTICATED_MAX) drop(oldest);
+    wake_within(t, CHECK_MS);
     net_stream_set_owner(stream, &stream_events, c);
     start_tls(c);
 }
@@ -617,7 +618,7 @@ static void on_timer(uv_timer_t *timer)
             pause_ms = (unsigned)(peer->retry_at_ms - now);
         if (peer->out != NULL && peer->is_suspect && pause_ms > SUSPECT_MS / 2) pause_ms = SUSPECT_MS / 2;
     }
-    wake_within(t, pause_ms);
+    if (t->peers != NULL || t->connections != NULL) wake_within(t, pause_ms);
 }
 
 static void wake_within(struct transport *t, unsigned delay_ms)
