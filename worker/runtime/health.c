@@ -583,7 +583,7 @@ static void on_check(uv_timer_t *timer);
 /* All instances of a thread are checked in the same wake-up. */
 static void schedule(uv_timer_t *timer)
 {
-    (void)uv_timer_start(timer, on_check, CHECK_MS - uv_now(timer->loop) % CHECK_MS, 0);
+    (void)uv_timer_start(timer, on_check, timer_aligned_ms(CHECK_MS, uv_now(timer->loop)), 0);
 }
 
 static void on_check(uv_timer_t *timer)

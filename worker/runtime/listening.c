@@ -20,7 +20,9 @@ static void record_idle_time(struct instance *instance, uint64_t now_ms)
         listening->progress = progress;
         listening->progress_ms = now_ms;
     }
-    if (now_ms - listening->progress_ms < IDLE_RECORD_MS - PING_MS) return;
+    /* All idle pipelines log the time at the start of the same period, so the members of a feed share the sync. */
+    uint64_t period_ms = IDLE_RECORD_MS - PING_MS;
+    if (now_ms / period_ms == listening->progress_ms / period_ms) return;
     if (instance_is_behind(instance) && !instance->data->is_frozen) {
         timekeeping_queue_clock(instance);
         instance_batch_end(instance);
@@ -44,7 +46,7 @@ static void on_ping_timer(uv_timer_t *timer)
             /* A response would advance the clock, but timers must wait for the lookup tables. */
             bool is_sent = (!instance->data->loads.is_active || instance_is_behind(instance)) &&
                            instance->channels[i]->class->source->ping(data->connection);
-            data->listening.ping_at_ms = now_ms + (is_sent ? PING_MS : PING_RETRY_MS);
+            data->listening.ping_at_ms = now_ms + timer_aligned_ms(is_sent ? PING_MS : PING_RETRY_MS, now_ms);
         }
         if (data->listening.ping_at_ms < next_ms) next_ms = data->listening.ping_at_ms;
     }

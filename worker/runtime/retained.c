@@ -15,7 +15,7 @@
 #include "worker/runtime/runtime.h"
 
 #define POLL_MS 20u
-#define IDLE_POLL_MS 100u
+#define IDLE_POLL_MS 250u
 #define OWN_POLL_MS 1000u
 #define LIVE_COPY_MS 500u /* How long a late message waits for the copy that the carrier may be about to receive. */
 #define SLICE_BYTES (256u << 10)
@@ -187,12 +187,8 @@ static void on_fetch_timer(uv_timer_t *timer)
                               "the retained messages could not be read: %s", retained->fetch->error);
     }
     bool has_changed = !primary_is_ahead(instance->replication, 0) && step_fetch(instance);
-    if (retained->fetch != NULL)
-        (void)uv_timer_start(timer, on_fetch_timer,
-                             has_changed                ? 1
-                             : retained->is_first_batch ? POLL_MS
-                                                        : IDLE_POLL_MS,
-                             0);
+    uint64_t poll_ms = retained->is_first_batch ? POLL_MS : timer_aligned_ms(IDLE_POLL_MS, uv_now(timer->loop));
+    if (retained->fetch != NULL) (void)uv_timer_start(timer, on_fetch_timer, has_changed ? 1 : poll_ms, 0);
     if (has_changed) instance_batch_end(instance);
 }
 
@@ -253,7 +249,7 @@ static void on_own_timer(uv_timer_t *timer)
         if (data->retained.silent_ms > LOAD_PAUSE_MS_MAX)
             close_own(instance->channels[i]);
         else
-            (void)uv_timer_start(timer, on_own_timer, OWN_POLL_MS, 0);
+            (void)uv_timer_start(timer, on_own_timer, timer_aligned_ms(OWN_POLL_MS, uv_now(timer->loop)), 0);
     }
 }
 

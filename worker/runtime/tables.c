@@ -24,7 +24,7 @@
 #define ATTEMPTS_MAX 3u
 #define RETRY_MS 250u
 #define POLL_MS 20u
-#define IDLE_POLL_MS 100u
+#define IDLE_POLL_MS 250u
 #define FREQUENT_MS 60000u /* The backoff grows if the next load ends within this time after it. */
 #define BACKOFF_MS_MIN 5000u
 #define BACKOFF_MS_MAX 640000u
@@ -478,12 +478,13 @@ static void on_timer(uv_timer_t *timer)
     struct instance *instance = timer->data;
     struct table_loads *loads = &instance->data->loads;
     bool is_done = true, has_applied = false, has_loads = false;
+    uint64_t idle_ms = timer_aligned_ms(IDLE_POLL_MS, uv_now(timer->loop));
     if (instance_is_closing(instance)) return;
     if ((instance->data->is_paused && instance_is_behind(instance)) || instance->member->is_converting) {
         /* The rows that arrive during a pause precede the queued inputs. */
         for (uint32_t i = 0; i < instance->channels_count; i++)
             loads->is_active |= has_late_rows(&instance->channels[i]->data->load);
-        (void)uv_timer_start(timer, on_timer, IDLE_POLL_MS, 0);
+        (void)uv_timer_start(timer, on_timer, idle_ms, 0);
         return;
     }
     bool may_apply = !primary_is_ahead(instance->replication, 0);
@@ -495,7 +496,7 @@ static void on_timer(uv_timer_t *timer)
     }
     if (has_applied) instance_batch_end(instance);
     if (has_loads && !instance_is_closing(instance))
-        (void)uv_timer_start(timer, on_timer, has_applied ? 1 : is_done ? IDLE_POLL_MS : POLL_MS, 0);
+        (void)uv_timer_start(timer, on_timer, has_applied ? 1 : is_done ? idle_ms : POLL_MS, 0);
     if (is_done && loads->is_active) finish(instance);
 }
 

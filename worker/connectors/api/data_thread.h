@@ -60,6 +60,12 @@ static inline uint64_t timer_wait_ms(uint64_t then_ms, uint64_t now_ms)
     return then_ms > now_ms ? then_ms - now_ms : 1;
 }
 
+/* Returns the time until the next multiple of period_ms. Timers that use it share one wake-up of their thread. */
+static inline uint64_t timer_aligned_ms(uint64_t period_ms, uint64_t now_ms)
+{
+    return period_ms - now_ms % period_ms;
+}
+
 struct connect_permit { /* Permission for one connection attempt. Idle when zeroed. Data thread only. */
     struct list node;
     bool is_queued;

@@ -179,7 +179,7 @@ static bool start_linger(struct log *log)
 {
     uint32_t count = log->inputs.batch.count;
     if (count == 0 || count > LINGER_RECORDS_MAX || log->reader_lag > 0) return false;
-    (void)uv_timer_start(&log->linger, on_linger_end, LINGER_MS - uv_now(log->linger.loop) % LINGER_MS, 0);
+    (void)uv_timer_start(&log->linger, on_linger_end, timer_aligned_ms(LINGER_MS, uv_now(log->linger.loop)), 0);
     return true;
 }
 

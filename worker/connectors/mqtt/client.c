@@ -502,13 +502,15 @@ static uint64_t client_response_due_ms(const struct mqtt_client *c)
 }
 /* Returns the time of the next ping. The broker disconnects a client that is silent for 1.5 keepalive intervals, even
  * if responses are outstanding. Pings also detect a hung broker on an idle connection, since its kernel still
- * acknowledges TCP packets. */
+ * acknowledges TCP packets. The time is rounded down, so that idle connections share their wake-ups. */
 static uint64_t client_ping_due_ms(const struct mqtt_client *c)
 {
     uint64_t silent_since_ms =
         c->liveness.pings == 0 && c->liveness.read_ms < c->liveness.sent_ms ? c->liveness.read_ms : c->liveness.sent_ms;
-    return silent_since_ms + (c->mqtt.response_timeout_ms < c->mqtt.keepalive_s * 500u ? c->mqtt.response_timeout_ms
-                                                                                       : c->mqtt.keepalive_s * 500u);
+    uint64_t interval_ms = c->mqtt.keepalive_s * 500u;
+    if (c->mqtt.response_timeout_ms < interval_ms) interval_ms = c->mqtt.response_timeout_ms;
+    uint64_t due_ms = silent_since_ms + interval_ms;
+    return due_ms - due_ms % (interval_ms / 5);
 }
 void client_ping(struct mqtt_client *c)
 {

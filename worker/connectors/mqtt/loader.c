@@ -16,6 +16,7 @@
 #include "worker/connectors/mqtt/shared_ops.h"
 
 #define TICK_MS 50u /* Time is counted in ticks, so that a stall of this process does not count as silence. */
+#define SLOW_TICK_MS 500u /* Applies once no load is waiting for its first batch. */
 #define QUIET_MS 500u
 #define STALLED_MS 5000u
 #define FIRST_BATCH_MS_MAX 60000u
@@ -43,7 +44,7 @@ struct mqtt_loader {
     struct connection_stats stats;
     struct connection *connection;
     uv_timer_t timer;
-    uint32_t silent_ms, total_ms;
+    uint32_t tick_ms, silent_ms, total_ms;
     char *error;
 };
 
@@ -58,6 +59,12 @@ struct mqtt_load {
 };
 
 static void on_tick(uv_timer_t *timer);
+
+static void start_ticks(struct mqtt_loader *loader, uint32_t tick_ms)
+{
+    loader->tick_ms = tick_ms;
+    (void)uv_timer_start(&loader->timer, on_tick, tick_ms, tick_ms);
+}
 
 /* ---- Ending ---- */
 
@@ -106,7 +113,7 @@ static void end(struct mqtt_loader *loader, const char *error)
 static void on_cancel_timer(uv_timer_t *timer)
 {
     struct mqtt_loader *loader = timer->data;
-    (void)uv_timer_start(timer, on_tick, TICK_MS, TICK_MS);
+    start_ticks(loader, TICK_MS);
     LIST_EACH (node, &loader->loads) {
         struct mqtt_load *load = container_of(node, struct mqtt_load, node);
         if (load->is_cancelled && loader->phase != LOADER_ENDED) finish_load(load);
@@ -123,6 +130,7 @@ static void cancel(struct loader *base, const char *reason)
     load->is_cancelled = true;
     mem_replace(&load->reason, reason);
     LIST_EACH (node, &loader->loads) is_needed |= !container_of(node, struct mqtt_load, node)->is_cancelled;
+    loader->tick_ms = TICK_MS; /* Prevents mqtt_load from replacing the timer's callback. */
     if (is_needed)
         (void)uv_timer_start(&loader->timer, on_cancel_timer, 1, 0);
     else
@@ -150,8 +158,9 @@ static void start_connecting(struct mqtt_loader *loader)
     loader->connection->class->connect(loader->connection);
 }
 
-static void report_pause(const struct mqtt_loader *loader)
+static void report_pause(struct mqtt_loader *loader)
 {
+    start_ticks(loader, SLOW_TICK_MS);
     LIST_EACH (node, &loader->loads) {
         struct mqtt_load *load = container_of(node, struct mqtt_load, node);
         if (load->has_paused || load->is_cancelled) continue;
@@ -168,6 +177,8 @@ static void check_progress(struct mqtt_loader *loader)
     uint32_t stalled_ms = STALLED_MS + (may_pause ? LOAD_PAUSE_MS_MAX : 0);
     if (loader->live_ms > 0 && loader->total_ms > loader->live_ms)
         end(loader, is_subscribed ? NULL : "the broker did not respond in time");
+    else if (loader->live_ms == UINT32_MAX && is_subscribed)
+        (void)uv_timer_stop(&loader->timer); /* Nothing can time out any more. */
     else if (loader->live_ms > 0 && is_subscribed)
         return;
     else if (loader->stats.messages_dropped > 0)
@@ -183,8 +194,8 @@ static void check_progress(struct mqtt_loader *loader)
 static void on_tick(uv_timer_t *timer)
 {
     struct mqtt_loader *loader = timer->data;
-    loader->silent_ms += TICK_MS;
-    loader->total_ms += TICK_MS;
+    loader->silent_ms += loader->tick_ms;
+    loader->total_ms += loader->tick_ms;
     if (loader->phase == LOADER_RESTARTING) {
         loader->phase = LOADER_GATHERING;
         loader->connection->class->disconnect(loader->connection);
@@ -336,7 +347,7 @@ static struct mqtt_loader *open_loader(const struct load_request *request, const
     list_init(&loader->node);
     (void)uv_timer_init(&options.thread->loop, &loader->timer);
     loader->timer.data = loader;
-    (void)uv_timer_start(&loader->timer, on_tick, TICK_MS, TICK_MS);
+    start_ticks(loader, TICK_MS);
     if (request->live_ms > 0) {
         start_connecting(loader);
     } else {
@@ -355,6 +366,7 @@ struct loader *mqtt_load(const struct load_request *request, struct text_builder
     if (loader == NULL) loader = open_loader(request, id.data, why);
     if (loader == NULL) return NULL;
     if (loader->phase > LOADER_CONNECTING) loader->phase = LOADER_RESTARTING;
+    if (loader->tick_ms != TICK_MS) start_ticks(loader, TICK_MS);
     loader->is_background |= request->is_background;
     struct mqtt_load *load = mem_alloc(sizeof *load);
     *load = (struct mqtt_load){.base.cancel = cancel, .loader = loader, .request = *request};
