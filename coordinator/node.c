@@ -23,6 +23,10 @@
 #include "coordinator/recovery.h"
 
 #define TICK_MS 100u
+/* A site that cannot fail over ticks slowly while nothing happens. The short retries that depend on the tick all follow
+ * an event. */
+#define IDLE_TICK_MS 500u
+#define IDLE_AFTER_MS 2000u
 #define HANDOVER_MS 2000u
 #define DRAIN_TIMEOUT_MS 1000u /* Time that requests in flight get to finish during shutdown. */
 #define DRAIN_POLL_MS 10u
@@ -105,11 +109,31 @@ static void on_wake(void *arg)
     api_wake(node->api);
 }
 
-void node_wake(struct node *node)
+static void schedule_wake(struct node *node)
 {
-    if (node->is_wake_due || node->api == NULL) return;
+    if (node->is_wake_due) return;
     node->is_wake_due = true;
     net_loop_defer(node->loop, on_wake, node);
+}
+
+static void on_tick(void *arg);
+
+static void start_ticks(struct node *node, uint64_t tick_ms)
+{
+    if (node->tick_ms == tick_ms || node->is_stopping) return;
+    node->tick_ms = tick_ms;
+    node->api->tick_due_ms = clock_monotonic_ms() + tick_ms;
+    ws_hub_start_ticks(node->hub, tick_ms == IDLE_TICK_MS ? tick_ms : node->config.options->ping_interval_ms / 10 + 1);
+    net_timer_stop(&node->tick);
+    node->tick = net_timer_start(node->loop, tick_ms, tick_ms, on_tick, node);
+}
+
+void node_wake(struct node *node)
+{
+    if (node->tick_ms == 0) return; /* The node is not serving yet. */
+    node->last_event_ms = clock_monotonic_ms();
+    start_ticks(node, TICK_MS);
+    schedule_wake(node);
 }
 
 static void on_log_change(void *self)
@@ -188,7 +212,7 @@ static void on_tick(void *arg)
     struct node *node = arg;
     uint64_t now = clock_monotonic_ms();
     node->api->loop_lag_ms = now > node->api->tick_due_ms ? now - node->api->tick_due_ms : 0;
-    node->api->tick_due_ms = now + TICK_MS;
+    node->api->tick_due_ms = now + node->tick_ms;
     liveness_tick(&node->liveness, now);
     if (now - node->sampled_ms >= 1000) {
         node->sampled_ms = now;
@@ -199,7 +223,9 @@ static void on_tick(void *arg)
         api_scaling_tick(node->api, now);
         log_missing_leader(node);
     }
-    node_wake(node);
+    bool is_idle = node->liveness.ping_factor > 1 && now - node->last_event_ms >= IDLE_AFTER_MS;
+    start_ticks(node, is_idle ? IDLE_TICK_MS : TICK_MS);
+    schedule_wake(node);
 }
 
 /* ---- Shutdown and signals ---- */
@@ -329,7 +355,8 @@ static void open_liveness(struct node *node)
                                              .heartbeat_timeout_ms = (uint32_t)seconds_ms(o->heartbeat_timeout),
                                              .grace_ms = (uint32_t)seconds_ms(node->config.grace_s),
                                              .node_silence_ms = 3 * GOSSIP_INTERVAL_MS,
-                                             .orphan_ms = (uint32_t)o->raft_election_ms});
+                                             .orphan_ms = (uint32_t)o->raft_election_ms,
+                                             .is_site = o->is_local});
 }
 
 /* Without a cluster secret, anyone can derive the Raft key. A coordinator with mTLS then requires certificates. */
@@ -473,8 +500,7 @@ static void start_serving(struct node *node)
     net_loop_on_signal(node->loop, on_signal, node);
     node->sampled_ms = clock_monotonic_ms();
     node->backend.leaderless_since_ms = clock_wall_ms();
-    node->api->tick_due_ms = node->sampled_ms + TICK_MS;
-    node->tick = net_timer_start(node->loop, TICK_MS, TICK_MS, on_tick, node);
+    start_ticks(node, TICK_MS);
     warn_about_config(node);
     log_event(EVENT_LISTENING, "url=%s node=%u", node->backend.own_url, node->config.id);
     if (node->config.secret.is_new && !node->config.is_joining) log_join_command(node);

@@ -47,6 +47,8 @@ struct node {
     struct rng rng;
     bool is_drain_expired;
     uint64_t drain_deadline_ms;
+    uint64_t tick_ms; /* The current interval of `tick`, or 0 before the node serves. */
+    uint64_t last_event_ms; /* Time of the last node_wake. */
     uint64_t sampled_ms;
     uint64_t leader_term; /* The last term in which this node was the leader. */
     uint32_t known_leader; /* The leader id that was last logged. */

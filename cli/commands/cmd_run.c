@@ -30,8 +30,6 @@
 #define DEFAULT_URL "http://127.0.0.1:9100"
 #define WORKER_ID "w1"
 #define WORKER_CAPACITY "10000" /* The worker's --max-pipelines. A site has no other worker to use. */
-/* No other machine could take over, so a stall is not treated as a failure. */
-#define PING_MISSES "--ping-misses=100"
 #define TICK_MS 300
 #define RETRY_MS 20u
 #define LOCK_WAIT_MS 1000u /* The children of a killed run hold the lock until they have exited. */
@@ -107,7 +105,6 @@ static bool parse_daemon_options(struct site *site, struct arguments *arguments,
 {
     OWNED(option_rest) rest = {0};
     OWNED(text_builder) why = {0};
-    add(arguments, PING_MISSES, "");
     add(arguments, "--api-key=", site->options->api_key);
     add(arguments, "--log-level=", site->options->log_level);
     add(arguments, "--log-format=", site->options->log_format);
@@ -130,8 +127,6 @@ static int run_coordinator(void *arg)
     add(&arguments, "--data-dir=", text_builder_cstr(&site->state_dir));
     add(&arguments, "--bind=", site->options->bind);
     add(&arguments, "--port=", port);
-    add(&arguments,
-        "--reconnect-grace=", "0"); /* The worker of a killed run is gone, and its successor must not wait. */
     if (!parse_daemon_options(site, &arguments, coordinator_option_table, coordinator_option_count, &options))
         return EXIT_USAGE;
     (void)dup2(STDERR_FILENO, STDOUT_FILENO); /* Standard output belongs to the console sinks. */
@@ -377,7 +372,8 @@ static bool supervise(struct site *site)
         if (!supervisor_keep_running(supervisor, &site->coordinator) ||
             !supervisor_keep_running(supervisor, &site->worker) || !supervisor_keep_running(supervisor, &site->apply))
             return false;
-        supervisor_wait(supervisor, TICK_MS);
+        bool awaits_restart = site->coordinator.pid <= 0 || site->worker.pid <= 0 || site->apply.pid <= 0;
+        supervisor_wait(supervisor, awaits_restart ? TICK_MS : -1);
         if (supervisor->is_ready && !was_ready) announce(site);
     }
     return true;

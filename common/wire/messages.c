@@ -281,6 +281,7 @@ static const struct wire_field welcome_rows[] = {
      .min = 1,
      .max = UINT32_MAX,
      .check = check_interval},
+    {.key = "ping_factor", WIRE_U64, AT(wire_welcome, ping_factor), .max = 10},
     {.key = "coordinators",
      WIRE_STRINGS,
      ENTRIES(wire_welcome, coordinators),

@@ -29,6 +29,7 @@ struct wire_identity {
 
 struct wire_welcome {
     uint64_t heartbeat_interval_ms; /* At least 1. */
+    uint64_t ping_factor; /* Multiplies the worker's ping interval and ping timeout. 0 means 1. */
     const char *const *coordinators; /* URLs of all coordinators in the Raft cluster. */
     uint32_t coordinators_count;
     uint64_t desired_index; /* Log index of the last change to this worker's assignments. */

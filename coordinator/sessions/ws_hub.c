@@ -43,7 +43,7 @@ struct ws_session {
     uint64_t opened_ms;
     uint64_t sent_ms; /* When the last message was sent to the worker. */
     uint64_t listing_requested_ms; /* When the worker was last asked to list its copies. */
-    uint64_t sent_members_hash; /* Hash of the cluster id and the coordinator addresses last sent to the worker. */
+    uint64_t sent_welcome_hash; /* The welcome_hash of the last IdentifyAck. */
     struct command *join; /* The registration command, or NULL once it has completed. */
     bool is_join_in_flight;
     uint64_t join_retry_ms; /* Earliest time of the next registration attempt. */
@@ -108,7 +108,8 @@ bool ws_hub_can_confirm(const struct ws_hub *hub)
 
 bool ws_hub_is_leaderless(const struct ws_hub *hub)
 {
-    return clock_monotonic_ms() - hub->leader_known_ms > ELECTIONS_MAX * hub->election_ms;
+    return clock_monotonic_ms() - hub->leader_known_ms > ELECTIONS_MAX * hub->election_ms &&
+           backend_status(hub->backend).leader_id == 0;
 }
 
 /* ---- Sending messages ---- */
@@ -285,7 +286,8 @@ static bool check_admission(struct ws_session *s, const struct wire_identity *id
     return false;
 }
 
-static uint64_t members_hash(const struct ws_hub *hub)
+/* Covers the fields of IdentifyAck that are sent again when they change. */
+static uint64_t welcome_hash(const struct ws_hub *hub)
 {
     const struct control *control = backend_control(hub->backend);
     uint64_t hash = text_hash(BYTES_HASH_SEED, text_of(control->cluster_id));
@@ -293,7 +295,7 @@ static uint64_t members_hash(const struct ws_hub *hub)
         const char *address = control->members[i].address;
         if (address != NULL) hash = bytes_hash(hash, address, strlen(address) + 1);
     }
-    return hash;
+    return hash + liveness_of(hub)->ping_factor;
 }
 
 static void send_ack(struct ws_session *s)
@@ -301,7 +303,9 @@ static void send_ack(struct ws_session *s)
     OWNED(arena) arena = {0};
     struct ws_frame frame = {.kind = WS_FRAME_IDENTIFY_ACK};
     ws_hub_welcome(s->hub, control_worker(backend_control(s->hub->backend), s->worker_id), &arena, &frame.identify_ack);
-    s->sent_members_hash = members_hash(s->hub);
+    if (liveness_of(s->hub)->ping_factor > 1) frame.identify_ack.ping_factor = liveness_of(s->hub)->ping_factor;
+    s->sent_welcome_hash = welcome_hash(s->hub);
+    websocket_set_stall_timeout(s->socket, liveness_timeout_ms(liveness_of(s->hub)));
     session_send(s, &frame);
 }
 
@@ -352,6 +356,7 @@ static void session_identify(struct ws_session *s, struct wire_identity *identit
         push_claim(&s->push, identity->running[i].pipeline_id, identity->running[i].epoch);
         reports_add(hub->reports, s->worker_id, s->session, &identity->running[i], now);
     }
+    liveness_fit_pings(liveness_of(hub), backend_control(hub->backend), hub->connections, now);
     send_ack(s);
     hub->on_change(hub->self);
 }
@@ -403,7 +408,7 @@ static void on_too_large(void *arg, const struct run_assignment *assignment)
     reports_add(s->hub->reports, s->worker_id, s->session, &report, clock_monotonic_ms());
 }
 
-static void session_step(struct ws_session *s, uint64_t members, uint64_t now)
+static void session_step(struct ws_session *s, uint64_t welcome, uint64_t now)
 {
     const struct worker *worker = control_worker(backend_control(s->hub->backend), s->worker_id);
     bool is_registered = worker != NULL && worker->session == s->session;
@@ -421,7 +426,7 @@ static void session_step(struct ws_session *s, uint64_t members, uint64_t now)
     if (is_registered) {
         s->phase = WS_JOINED;
         s->previous_session = 0;
-        if (s->sent_members_hash != members) send_ack(s);
+        if (s->sent_welcome_hash != welcome) send_ack(s);
     }
     if (s->join != NULL && !s->is_join_in_flight && now >= s->join_retry_ms) {
         s->is_join_in_flight = true;
@@ -494,10 +499,11 @@ void ws_hub_wake(struct ws_hub *hub)
     uint64_t now = clock_monotonic_ms();
     if (hub->is_stopping) return;
     update_leader_contact(hub, now);
-    uint64_t members = members_hash(hub);
+    liveness_fit_pings(liveness_of(hub), backend_control(hub->backend), hub->connections, now);
+    uint64_t welcome = welcome_hash(hub);
     LIST_EACH (node, &hub->sessions) {
         struct ws_session *s = container_of(node, struct ws_session, node);
-        if (s->phase == WS_PENDING || s->phase == WS_JOINED) session_step(s, members, now);
+        if (s->phase == WS_PENDING || s->phase == WS_JOINED) session_step(s, welcome, now);
     }
     probe_orphans(hub, now);
     reports_wake(hub->reports, now);
@@ -549,7 +555,8 @@ static void session_check(struct ws_session *s, uint64_t now)
         return;
     }
     session_suspect(s, now);
-    if (now - s->sent_ms >= s->hub->ping_interval_ms) session_send(s, &(struct ws_frame){.kind = WS_FRAME_PING});
+    if (now - s->sent_ms >= s->hub->ping_interval_ms * liveness->ping_factor)
+        session_send(s, &(struct ws_frame){.kind = WS_FRAME_PING});
 }
 
 static void rest_session_free(struct ws_hub *hub, struct rest_session *rest)
@@ -620,6 +627,8 @@ static void on_heartbeat(struct ws_session *s, const struct wire_heartbeat *hear
                     wire_memory_is_low(heartbeat->memory_used_bytes, heartbeat->memory_limit_bytes));
     telemetry_heartbeat(s->hub->backend->telemetry, s->worker_id, s->hub->backend->node_id, heartbeat, now);
     if (heartbeat->has_desired_index) push_heartbeat(&s->push, heartbeat->desired_index);
+    /* The worker may be waiting for a confirmation of ownership, and an idle site ticks slowly. */
+    if (!s->push.has_sent && liveness_of(s->hub)->ping_factor > 1) s->hub->backend->wake(s->hub->backend->self);
     OWNED(arena) arena = {0};
     struct ws_frame ack = {.kind = WS_FRAME_HEARTBEAT_ACK};
     const struct worker *worker = control_worker(backend_control(s->hub->backend), s->worker_id);
@@ -695,7 +704,7 @@ void ws_hub_accept(struct ws_hub *hub, struct http_request *http, struct text ke
     s->handler = (struct websocket_handler){.self = s, .on_message = on_message, .on_close = on_close};
     list_append(&hub->sessions, &s->node);
     s->socket = http_upgrade(http, &s->handler);
-    websocket_set_stall_timeout(s->socket, liveness_of(hub)->options.silence_ms);
+    websocket_set_stall_timeout(s->socket, liveness_timeout_ms(liveness_of(hub)));
 }
 
 /* ---- REST sessions ---- */
@@ -778,9 +787,13 @@ struct ws_hub *ws_hub_new(const struct ws_hub_options *options)
     hub->self = options->self;
     hub->on_change = options->on_change;
     list_init(&hub->sessions);
-    uint64_t tick_ms = hub->ping_interval_ms / 10 + 1;
-    hub->tick = net_timer_start(hub->backend->loop, tick_ms, tick_ms, on_tick, hub);
     return hub;
+}
+
+void ws_hub_start_ticks(struct ws_hub *hub, uint64_t interval_ms)
+{
+    net_timer_stop(&hub->tick);
+    hub->tick = net_timer_start(hub->backend->loop, interval_ms, interval_ms, on_tick, hub);
 }
 
 void ws_hub_count_reports(const struct ws_hub *hub, struct reports_counts *out)

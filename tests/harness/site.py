@@ -1,7 +1,7 @@
 """Starts `perun run` and finds its child processes."""
 import pathlib
 
-from .cluster import binary
+from .cluster import RELAXED_PINGS, binary
 from .http import Api
 from .process import Process, free_port
 
@@ -13,7 +13,7 @@ class Site(Process):
         self.port = free_port(2)
         self.url = f"http://127.0.0.1:{self.port}"
         self.api = Api(self.url)
-        patient = {"PERUN_WAIT": 30, "PERUN_TIMEOUT": 60, **(env or {})}
+        patient = {"PERUN_WAIT": 30, "PERUN_TIMEOUT": 60, "PERUN_PING_MISSES": RELAXED_PINGS[1], **(env or {})}
         super().__init__(name, [binary(), "run", "--port", self.port, *argv], folder, env=patient, cwd=folder)
 
     def __enter__(self):

@@ -10,7 +10,6 @@
 /* Stop waiting after this long without progress, which usually means that no other worker is available. */
 #define HANDOVER_STALL_MS 1500u
 #define HANDOVER_MS_MAX 6000u /* Stopping can take another 3 s, and Docker kills the process after 10 s. */
-#define MEMORY_WATCH_MS 20u /* Poll often, because memory can run out quickly. */
 
 /* ---- Sockets ---- */
 static struct agent_socket *socket_of(struct agent *agent, uint32_t link)
@@ -103,7 +102,6 @@ static void dial(struct agent *agent, const struct session_effect *effect)
         rc = websocket_connect(&socket->socket, agent->loop, text_builder_cstr(&agent->text), &key,
                                agent->api_key == NULL ? 0 : 1, DIAL_TIMEOUT_MS, &socket->handler);
     if (rc == 0) {
-        websocket_set_stall_timeout(socket->socket, agent->silence_ms);
         agent->sockets = socket;
         return;
     }
@@ -116,6 +114,7 @@ static int write_frame(struct agent *agent, struct agent_socket *socket, const s
 {
     text_builder_clear(&agent->text);
     ws_frame_write(&agent->text, frame);
+    websocket_set_stall_timeout(socket->socket, session_timeout_ms(agent->session));
     return websocket_send(socket->socket, text_builder_view(&agent->text));
 }
 
@@ -317,6 +316,8 @@ static void on_memory_timer(void *arg)
     struct memory_use use = memory_use_now(&agent->memory);
     bool was_low = agent->is_memory_low;
     agent->is_memory_low = wire_memory_is_low(use.used_bytes, use.limit_bytes);
+    net_timer_stop(&agent->memory_timer);
+    agent->memory_timer = net_timer_start(agent->loop, memory_watch_pause_ms(use), 0, on_memory_timer, agent);
     if (agent->is_memory_low && !was_low) agent_step(agent, (struct session_event){.kind = SESSION_PULSE});
 }
 
@@ -324,7 +325,7 @@ static void watch_memory(struct agent *agent)
 {
     memory_limits_read(&agent->memory);
     if (memory_limits_any(&agent->memory))
-        agent->memory_timer = net_timer_start(agent->loop, MEMORY_WATCH_MS, MEMORY_WATCH_MS, on_memory_timer, agent);
+        agent->memory_timer = net_timer_start(agent->loop, MEMORY_WATCH_MS_MIN, 0, on_memory_timer, agent);
 }
 
 /* ---- Startup ---- */
@@ -355,7 +356,6 @@ struct agent *agent_open(const struct agent_options *options)
     *agent = (struct agent){.loop = options->loop,
                             .session = session_new(&options->session),
                             .work = options->work,
-                            .silence_ms = options->session.ping_interval_ms * options->session.ping_misses,
                             .metrics = options->metrics,
                             .worker_id = mem_strdup(options->session.worker_id),
                             .api_key = copy_optional(options->api_key),

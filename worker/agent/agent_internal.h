@@ -48,7 +48,6 @@ struct agent {
     struct named_text *labels; /* The agent owns the array and its strings. */
     uint32_t labels_count;
 
-    uint32_t silence_ms; /* Disconnect from a coordinator that stops reading for this long. */
     struct memory_limits memory;
     /* During shutdown, polls whether other workers have taken over the stateful pipelines. */
     struct net_timer *handover_timer;

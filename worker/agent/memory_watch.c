@@ -9,6 +9,8 @@
 #include <unistd.h>
 
 #define FILE_BYTES_MAX 4096
+#define GROWTH_BYTES_PER_MS (2u << 20) /* About the rate at which a thread can fill new pages. */
+#define WATCH_MS_MAX 1000u
 #define NO_LIMIT_BYTES (UINT64_C(1) << 60) /* cgroup v1 represents "unlimited" as a number close to 2^63. */
 
 /* ---- Parsing ---- */
@@ -53,6 +55,12 @@ struct memory_use memory_use_of(const struct memory_limits *limits, const char *
     update_tightest(&tightest, size * page_bytes, limits->size);
     update_tightest(&tightest, data * page_bytes, limits->data);
     return tightest;
+}
+
+uint64_t memory_watch_pause_ms(struct memory_use use)
+{
+    uint64_t pause_ms = use.used_bytes < use.limit_bytes ? (use.limit_bytes - use.used_bytes) / GROWTH_BYTES_PER_MS : 0;
+    return pause_ms < MEMORY_WATCH_MS_MIN ? MEMORY_WATCH_MS_MIN : pause_ms > WATCH_MS_MAX ? WATCH_MS_MAX : pause_ms;
 }
 
 /* ---- Reading limits and usage ---- */

@@ -32,3 +32,7 @@ struct memory_use memory_use_of(const struct memory_limits *limits, const char *
 bool memory_limit_path(const char *groups, bool is_v1, struct text_builder *out);
 /* Parses a cgroup memory limit file. Returns 0 (unlimited) for "max", an empty file or a huge value. */
 uint64_t memory_limit_of(const char *content);
+
+#define MEMORY_WATCH_MS_MIN 20u
+/* Returns the time until the next check, which is the time in which the remaining memory could run out. */
+uint64_t memory_watch_pause_ms(struct memory_use use);

@@ -56,6 +56,7 @@ struct session *session_new(const struct session_options *options)
     s->incarnation = options->incarnation;
     s->ping_interval_ms = options->ping_interval_ms;
     s->ping_misses = options->ping_misses;
+    s->ping_factor = 1;
     rng_init(&s->rng, options->seed);
     s->urls = mem_zalloc_array(options->urls_count, sizeof *s->urls);
     for (uint32_t i = 0; i < options->urls_count; i++) s->urls[i] = copy_url(options->urls[i]);

@@ -127,6 +127,8 @@ void session_effects_free(struct session_effects *effects);
 void session_step(struct session *session, const struct session_event *event, struct session_effects *out);
 /* Returns the time of the next TICK, or UINT64_MAX if none is needed. */
 uint64_t session_wakeup_ms(const struct session *session);
+/* Returns how long the coordinator may be silent, or not read, before the worker disconnects. */
+uint32_t session_timeout_ms(const struct session *session);
 
 /* ---- Status ---- */
 enum session_transport { SESSION_TRANSPORT_NONE, SESSION_TRANSPORT_WS, SESSION_TRANSPORT_REST };

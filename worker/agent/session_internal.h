@@ -82,6 +82,7 @@ struct session {
     uint64_t incarnation;
     uint32_t ping_interval_ms;
     uint32_t ping_misses;
+    uint32_t ping_factor; /* From the last IdentifyAck. At least 1. */
     struct rng rng;
     uint64_t now_ms;
     struct session_effects *out; /* Receives the effects of the current step. */

@@ -172,6 +172,7 @@ void session_links_welcome(struct session *s, const struct wire_welcome *welcome
      * exchange between coordinators. */
     s->heartbeat_interval_ms =
         welcome->heartbeat_interval_ms < COUNTERS_EVERY_MS ? welcome->heartbeat_interval_ms : COUNTERS_EVERY_MS;
+    s->ping_factor = welcome->ping_factor == 0 ? 1 : (uint32_t)welcome->ping_factor;
     update_discovered_urls(s, welcome);
     session_work_cluster(s, welcome->cluster_id);
     mem_free_at(&s->refusal);
@@ -365,7 +366,7 @@ static void on_frame(struct session *s, struct link *link, const struct ws_frame
         if (link->state == LINK_IDENTIFYING && !s->is_stopping)
             on_acknowledged(s, link, &frame->identify_ack);
         else if (is_serving)
-            session_links_welcome(s, &frame->identify_ack); /* The Raft cluster has formed or changed. */
+            session_links_welcome(s, &frame->identify_ack); /* The cluster has formed or changed. */
         return;
     case WS_FRAME_PING: session_send(s, link, &(struct ws_frame){.kind = WS_FRAME_PONG}); return;
     case WS_FRAME_BYE: on_bye(s, link, &frame->bye); return;
@@ -406,9 +407,19 @@ void session_links_frame(struct session *s, const struct session_event *event)
 }
 
 /* ---- Timeouts ---- */
+uint32_t session_timeout_ms(const struct session *s)
+{
+    return s->ping_interval_ms * s->ping_factor * s->ping_misses;
+}
+
+static uint64_t ping_due_ms(const struct session *s, const struct link *link)
+{
+    return link->sent_ms + (uint64_t)s->ping_interval_ms * s->ping_factor;
+}
+
 static uint64_t silence_deadline_ms(const struct session *s, const struct link *link)
 {
-    return link->received_ms + (uint64_t)s->ping_interval_ms * s->ping_misses;
+    return link->received_ms + session_timeout_ms(s);
 }
 
 static bool is_handshaking(const struct link *link)
@@ -420,7 +431,7 @@ static uint64_t link_wakeup_ms(const struct session *s, const struct link *link)
 {
     if (is_handshaking(link)) return link->since_ms + IDENTIFY_ACK_TIMEOUT_MS;
     if (link->state != LINK_ACTIVE) return NEVER;
-    uint64_t ping_ms = link->sent_ms + s->ping_interval_ms, silence_ms = silence_deadline_ms(s, link);
+    uint64_t ping_ms = ping_due_ms(s, link), silence_ms = silence_deadline_ms(s, link);
     return ping_ms < silence_ms ? ping_ms : silence_ms;
 }
 
@@ -465,7 +476,7 @@ static void keep_alive(struct session *s)
         session_send(s, &s->current, &frame);
         s->heartbeat_at_ms = s->now_ms + s->heartbeat_interval_ms;
     }
-    if (s->now_ms >= s->current.sent_ms + s->ping_interval_ms)
+    if (s->now_ms >= ping_due_ms(s, &s->current))
         session_send(s, &s->current, &(struct ws_frame){.kind = WS_FRAME_PING});
 }
 

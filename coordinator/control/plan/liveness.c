@@ -50,7 +50,7 @@ uint64_t liveness_silent_ms(const struct liveness *l, uint64_t session, uint64_t
 
 void liveness_init(struct liveness *l, const struct liveness_options *options)
 {
-    *l = (struct liveness){.options = *options};
+    *l = (struct liveness){.options = *options, .ping_factor = 1};
 }
 
 static void session_free(struct liveness_session *s)
@@ -85,6 +85,37 @@ static void set_holding(struct liveness_session *s, enum liveness_holding holdin
 {
     if (s->holding != holding) s->since_ms = now_ms;
     s->holding = holding;
+}
+
+/* ---- The ping interval ---- */
+
+static bool is_alone(const struct control *c)
+{
+    uint32_t workers = 0;
+    if (c->members_count > 1) return false;
+    MAP_EACH (entry, &c->workers) {
+        const struct worker *worker = entry->value;
+        if (worker->session != 0 && (++workers > 1 || worker->transport != TRANSPORT_WS)) return false;
+    }
+    return true;
+}
+
+void liveness_fit_pings(struct liveness *l, const struct control *c, uint32_t connections, uint64_t now_ms)
+{
+    uint32_t factor = l->options.is_site && connections <= 1 && is_alone(c) ? LIVENESS_ALONE_PING_FACTOR : 1;
+    bool is_shorter = factor < l->ping_factor;
+    l->ping_factor = factor;
+    if (!is_shorter) return;
+    /* The shorter timeouts start now, because the silence so far was normal for the longer interval. */
+    MAP_EACH (entry, &l->sessions) {
+        struct liveness_session *s = entry->value;
+        if (s->holding == LIVENESS_HELD) s->heard_ms = now_ms;
+    }
+}
+
+uint32_t liveness_timeout_ms(const struct liveness *l)
+{
+    return l->options.silence_ms * l->ping_factor;
 }
 
 /* ---- Session events ---- */
@@ -182,13 +213,13 @@ bool liveness_own_is_suspect(const struct liveness *l, uint64_t session, uint64_
 {
     const struct liveness_session *s = find(l, session);
     return s != NULL && l->options.suspicion_ms != 0 &&
-           has_elapsed(read_until_ms(l, now_ms), s->heard_ms, l->options.suspicion_ms);
+           has_elapsed(read_until_ms(l, now_ms), s->heard_ms, (uint64_t)l->options.suspicion_ms * l->ping_factor);
 }
 
 static enum worker_reason overdue(const struct liveness *l, const struct liveness_session *s, uint64_t now_ms)
 {
     now_ms = read_until_ms(l, now_ms);
-    if (s->transport == TRANSPORT_WS && has_elapsed(now_ms, s->heard_ms, l->options.silence_ms))
+    if (s->transport == TRANSPORT_WS && has_elapsed(now_ms, s->heard_ms, liveness_timeout_ms(l)))
         return WORKER_REASON_PONG_TIMEOUT;
     return has_elapsed(now_ms, s->heartbeat_ms, l->options.heartbeat_timeout_ms) ? WORKER_REASON_HEARTBEAT_TIMEOUT
                                                                                  : WORKER_REASON_NONE;
@@ -319,6 +350,10 @@ void liveness_sync(struct liveness *l, const struct control *c, uint64_t now_ms)
         const struct worker *worker = entry->value;
         if (worker->session == 0 || find(l, worker->session) != NULL) continue;
         find_or_add(l, worker->id, worker->session, worker->coordinator, now_ms)->transport = worker->transport;
+        /* The worker of a killed site is gone, and its successor must not wait for the grace period. */
+        if (l->options.is_site && worker->coordinator == l->options.self && worker->transport == TRANSPORT_WS)
+            liveness_closed(l, worker->id, worker->session, worker->coordinator, WORKER_REASON_COORDINATOR_GONE,
+                            now_ms);
     }
     MAP_EACH (entry, &l->sessions) {
         struct liveness_session *s = entry->value;

@@ -20,6 +20,7 @@ struct liveness_options {
     uint32_t grace_ms; /* --reconnect-grace */
     uint32_t node_silence_ms; /* A coordinator is considered down after this long without gossip (3 intervals). */
     uint32_t orphan_ms; /* A worker is probed after this long without a message from it or from its coordinator. */
+    bool is_site; /* The coordinator belongs to `perun run`. */
 };
 
 enum liveness_holding {
@@ -60,10 +61,18 @@ struct liveness {
     uint64_t incompatible_ms; /* Time at which a holder of state was last rejected for its version, or 0. */
     uint64_t previous_poll_ms; /* All input that arrived before this time has been read. 0 means up to now. */
     uint64_t current_poll_ms;
+    uint32_t ping_factor; /* Multiplies the ping interval and the WebSocket timeout. See liveness_fit_pings. */
 };
 
 void liveness_init(struct liveness *l, const struct liveness_options *options);
 void liveness_free(struct liveness *l);
+
+/* A site with one coordinator and at most one worker cannot fail over, so it pings less often and tolerates longer
+ * stalls. */
+#define LIVENESS_ALONE_PING_FACTOR 10u
+/* Sets ping_factor. `connections` counts the local WebSocket sessions, including those that are not registered yet. */
+void liveness_fit_pings(struct liveness *l, const struct control *c, uint32_t connections, uint64_t now_ms);
+uint32_t liveness_timeout_ms(const struct liveness *l); /* Returns the current WebSocket timeout. */
 
 /* ---- Session events ---- */
 void liveness_opened(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node,

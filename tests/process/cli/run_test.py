@@ -12,10 +12,11 @@ import urllib.request
 
 import pytest
 
-from tests.harness.cluster import Broker, binary
+from tests.api.scripted_worker import ScriptedWorker
+from tests.harness.cluster import RELAXED_PINGS, Broker, binary
 from tests.harness.load import Source, new_client
 from tests.harness.preload import faulty_sin
-from tests.harness.process import free_port, wait_until
+from tests.harness.process import Process, free_port, wait_until
 from tests.harness.site import Site
 from tests.harness.stateful import PROGRAM, RATE, Results, cut_power, differences, finish
 
@@ -303,6 +304,52 @@ def test_a_rule_that_crashes_the_worker_is_quarantined(tmp_path, plant):
         plant.device.publish("bad", '{"x":1}', 1)
         assert "site/bad" in site.wait_line("pipeline quarantined", 60)
         assert plant.add_one() == 2
+
+
+def freeze_worker(site, stack):
+    """Stops the site's worker until `stack` closes."""
+    os.kill(site.worker_pid, signal.SIGSTOP)
+    stack.callback(os.kill, site.worker_pid, signal.SIGCONT)
+    threads = list(pathlib.Path(f"/proc/{site.worker_pid}/task").glob("*/status"))
+    wait_until(lambda: all("State:\tT" in thread.read_text() for thread in threads), what="the worker to stop")
+
+
+def test_a_standby_that_joins_a_site_takes_over_from_its_frozen_worker(tmp_path, plant):
+    with Site(tmp_path, "site") as site, contextlib.ExitStack() as stack:
+        assert plant.add_one() == 1
+        argv = [binary(), "worker", "--coordinator", site.url, "--worker-id", "w2", "--port", 0, *RELAXED_PINGS]
+        stack.callback(Process("w2", argv, tmp_path).start().stop)
+
+        def has_standbys():
+            return all(
+                (p["standby"] or {}).get("in_sync") for p in site.api.get("pipeline-groups/site").json["placements"]
+            )
+
+        wait_until(has_standbys, what="the standbys")
+        freeze_worker(site, stack)
+        assert plant.add_one() == 2
+        assert "worker_silent" in [event["kind"] for event in site.api.get("events").json["events"]]
+
+
+def test_a_site_announces_slow_pings_only_while_it_has_one_worker(tmp_path):
+    def factors(worker):
+        return [message.get("ping_factor", 1) for message in worker.received if message["type"] == "IdentifyAck"]
+
+    def wait_factor(worker, factor):
+        wait_until(lambda: factors(worker)[-1] == factor, what=f"the ping factor {factor}")
+
+    (tmp_path / "site").mkdir()
+    with Site(tmp_path, "site", "--watch") as site, contextlib.ExitStack() as stack:
+        freeze_worker(site, stack)  # Scripted workers take its place.
+        assert site.api.delete("workers/w1?force=true").status < 300
+        first = ScriptedWorker(site, "first").join()
+        stack.callback(first.close)
+        wait_factor(first, 10)
+        second = ScriptedWorker(site, "second").join()
+        assert factors(second)[0] == 1
+        wait_factor(first, 1)
+        second.close()
+        wait_factor(first, 10)
 
 
 def test_a_taken_port_or_state_directory_changes_nothing(tmp_path, plant):

@@ -48,6 +48,40 @@ TEST(local_worker_is_lost_on_close_silence_or_heartbeat_timeout)
     liveness_free(&s.l);
 }
 
+static uint32_t fitted_timeout_ms(struct fixture *s, const struct control *c, uint32_t connections, uint64_t now_ms)
+{
+    liveness_fit_pings(&s->l, c, connections, now_ms);
+    return liveness_timeout_ms(&s->l);
+}
+
+TEST(only_a_site_that_cannot_fail_over_has_the_longer_timeout)
+{
+    struct fixture s;
+    struct control c = {.members_count = 1};
+    struct worker second = {.id = "w2", .transport = TRANSPORT_WS};
+    fixture_init(&s, 1, TRANSPORT_WS);
+    map_put_cstr(&c.workers, "w1", &s.worker);
+    map_put_cstr(&c.workers, "w2", &second);
+    CHECK_INT(fitted_timeout_ms(&s, &c, 1, 1000), 1000);
+    s.l.options.is_site = true;
+    CHECK_INT(fitted_timeout_ms(&s, &c, 1, 1000), 10000);
+    CHECK_STR(loss_cause(&s, 10999), "");
+    CHECK_STR(loss_cause(&s, 11000), "pong_timeout");
+
+    /* A second connection shortens the timeout, and the earlier silence does not count. */
+    CHECK_INT(fitted_timeout_ms(&s, &c, 2, 5000), 1000);
+    second.session = 8;
+    CHECK_INT(fitted_timeout_ms(&s, &c, 1, 5500), 1000);
+    CHECK_STR(loss_cause(&s, 5999), "");
+    CHECK_STR(loss_cause(&s, 6000), "pong_timeout");
+    second.session = 0;
+    CHECK_INT(fitted_timeout_ms(&s, &c, 1, 6000), 10000);
+    c.members_count = 2;
+    CHECK_INT(fitted_timeout_ms(&s, &c, 1, 6000), 1000);
+    map_free(&c.workers);
+    liveness_free(&s.l);
+}
+
 TEST(rest_worker_is_lost_only_on_heartbeat_timeout)
 {
     struct fixture s;

@@ -51,6 +51,13 @@ TEST(most_utilized_limit_is_reported)
     CHECK_INT(use.limit_bytes, 0);
 }
 
+TEST(checks_become_more_frequent_as_memory_runs_out)
+{
+    CHECK_INT(memory_watch_pause_ms((struct memory_use){.used_bytes = 1 << 20, .limit_bytes = UINT32_MAX}), 1000);
+    CHECK_INT(memory_watch_pause_ms((struct memory_use){.used_bytes = 56 << 20, .limit_bytes = 256 << 20}), 100);
+    CHECK_INT(memory_watch_pause_ms((struct memory_use){.used_bytes = 257 << 20, .limit_bytes = 256 << 20}), 20);
+}
+
 TEST(memory_use_of_the_current_process_is_measured)
 {
     struct memory_use use = memory_use_now(&(struct memory_limits){.resident = UINT64_C(1) << 40});

@@ -88,6 +88,22 @@ TEST(connection_closes_after_four_silent_ping_intervals)
     run_free(run);
 }
 
+TEST(ping_factor_of_the_last_identify_ack_scales_the_pings_and_the_timeout)
+{
+    static const char slow[] = "{\"type\":\"IdentifyAck\",\"heartbeat_interval_secs\":1,\"ping_factor\":10,"
+                               "\"coordinators\":[],\"desired_index\":5,\"cluster_id\":\"k\"}";
+    struct run *run = connected("http://c1 http://c2");
+    run_frame(run, 1, slow);
+    run_until_ms(run, 2600);
+    CHECK_TRACE(run, "[1000] send 1 Heartbeat 0\n[2000] send 1 Heartbeat 0\n");
+    run_frame(run, 1, ACK);
+    run_until_ms(run, 3600);
+    CHECK_TRACE(run, "[2600] send 1 Ping\n[2850] send 1 Ping\n[3000] send 1 Heartbeat 0\n[3250] send 1 Ping\n"
+                     "[3500] send 1 Ping\n[3600] close 1 4003 (silent)\n[3600] log-disconnected http://c1 (silent)\n"
+                     "[3600] dial 2 http://c2\n");
+    run_free(run);
+}
+
 TEST(session_reconnects_to_discovered_coordinators_in_order)
 {
     struct run *run = connected("http://c1");
