@@ -1,6 +1,6 @@
 /* LD_PRELOAD library for simulating a power failure.
  *
- * After each sync, the library records the end of the written data and the file size in $SYNCED/<inode>, so that a test
+ * After each sync, the library appends the end of the written data and the file size to $SYNCED/<inode>, so that a test
  * can discard the unsynced data. Reads of the kernel's boot id are redirected to the file named by BOOT_ID. */
 #include <dlfcn.h>
 #include <stdbool.h>
@@ -19,17 +19,15 @@ static void record_path(const struct stat *info, char path[4096])
 static int sync_and_record(int fd, long call)
 {
     struct stat info;
-    char path[4096], temp_path[4200];
+    char path[4096];
     off_t end = lseek(fd, 0, SEEK_CUR); /* 0 if the descriptor has only overwritten the header. */
     int stat_rc = fstat(fd, &info), rc = (int)syscall(call, fd);
     if (rc != 0 || stat_rc != 0 || !S_ISREG(info.st_mode)) return rc;
     record_path(&info, path);
-    (void)snprintf(temp_path, sizeof temp_path, "%s.%ld", path, (long)syscall(SYS_gettid));
-    FILE *file = fopen(temp_path, "we");
+    FILE *file = fopen(path, "ae");
     if (file == NULL) return rc;
-    (void)fprintf(file, "%ld %ld", (long)(end > 0 ? end : info.st_size), (long)info.st_size);
+    (void)fprintf(file, "%ld %ld\n", (long)(end > 0 ? end : info.st_size), (long)info.st_size);
     (void)fclose(file);
-    (void)syscall(SYS_rename, temp_path, path);
     return rc;
 }
 /* Runs a rename or unlink that removes the file `name`. Also deletes the file's size record, because the inode number

@@ -1,9 +1,11 @@
 """Builds the LD_PRELOAD libraries for fault injection and provides the environment variables that enable them."""
 import pathlib
+import random
 import subprocess
 import tempfile
 
 FOLDER = pathlib.Path(__file__).parent
+SECTOR_BYTES = 512
 
 
 def _build_library(name):
@@ -64,17 +66,23 @@ class PowerCut:
     def _synced_sizes(self, path):
         """Returns the end of the data and the size of the padded file at the last sync."""
         record = self.folder / "synced" / str(path.stat().st_ino)
-        return [int(size) for size in record.read_text().split()] if record.exists() else [0, 0]
+        lines = record.read_text().splitlines() if record.exists() else []
+        return max((tuple(map(int, line.split())) for line in lines), default=(0, 0))
 
     def has_synced(self, state_dir):
         return any(self._synced_sizes(path)[0] > 0 for path in state_dir.glob("*.journal"))
 
-    def cut(self, state_dir):
-        """Discards unsynced journal data and changes the boot id. The worker must already have been killed."""
+    def cut(self, state_dir, kept=0.5):
+        """Changes the boot id, and keeps each unsynced sector and file size of the journals with the probability
+        `kept`. The worker must already have been killed."""
+        rng = random.Random(self.boots)
         for path in state_dir.glob("*.journal"):
-            with open(path, "r+b") as file:
-                for size in self._synced_sizes(path):
-                    file.truncate(size)
+            content, (end, size) = bytearray(path.read_bytes()), self._synced_sizes(path)
+            for sector in range(end - end % SECTOR_BYTES, len(content), SECTOR_BYTES):
+                lost = slice(max(sector, end), sector + SECTOR_BYTES)
+                if rng.random() >= kept:
+                    content[lost] = bytes(len(content[lost]))
+            path.write_bytes(content if rng.random() < kept else content[:size])
         self._boot()
 
 

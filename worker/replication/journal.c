@@ -26,6 +26,8 @@
 #define COMPACT_FACTOR 4u
 #define COMPACT_AT_TICK_BYTES (256u << 10)
 #define COMPACT_AT_ONCE_BYTES (8u << 20)
+/* In sync mode, a compaction costs three syncs and wastes written zeros. Ticks wait this long to start the next. */
+#define SYNCED_COMPACT_PAUSE_MS 10000u
 
 struct journal {
     struct replication *replication;
@@ -34,7 +36,9 @@ struct journal {
     uv_timer_t timer; /* The next tick, or the next retry after a write error. */
     uint64_t rewrite_ms; /* The duration of the last rewrite. */
     uint64_t compact_at_ms; /* Loop time before which a failed compaction is not repeated. */
+    uint64_t tick_compacts_at_ms; /* Loop time before which only COMPACT_AT_ONCE_BYTES starts a compaction. */
     uint64_t log_at_ms; /* Loop time before which the same error is not logged again. */
+    bool is_from_standby; /* Opened by a standby, which may have taken over since. */
     bool is_marked; /* The file on disk is durably marked as incomplete. */
     struct sync_job *sync; /* The periodic sync in progress, or NULL. */
     bool is_rename_unsynced; /* The directory has not been synced since the last compaction. */
@@ -232,21 +236,24 @@ static void on_compacted(void *self, struct bytes_buffer *snapshot)
     set_file(j, file);
     schedule_tick(j);
     j->is_rename_unsynced = !file->status.is_synced;
+    if (file->status.is_synced) j->tick_compacts_at_ms = uv_now(j->timer.loop) + SYNCED_COMPACT_PAUSE_MS;
     if (file->status.is_synced && !file_sync_parent_directory(file->path.data)) abandon(j);
+}
+static bool is_larger(const struct journal *j, uint64_t bytes_min)
+{
+    uint64_t freed_bytes = j->file->status.committed_bytes + j->replication->buffer.obsolete_bytes;
+    return freed_bytes >= bytes_min && freed_bytes / COMPACT_FACTOR >= j->file->snapshot_bytes;
 }
 static void compact_if_larger(struct journal *j, uint64_t bytes_min)
 {
-    uint64_t bytes = j->file->status.committed_bytes;
-    uint64_t freed_bytes = bytes + j->replication->buffer.obsolete_bytes;
-    if (freed_bytes < bytes_min || freed_bytes / COMPACT_FACTOR < j->file->snapshot_bytes) return;
-    if (uv_now(j->timer.loop) < j->compact_at_ms) return;
+    if (!is_larger(j, bytes_min) || uv_now(j->timer.loop) < j->compact_at_ms) return;
     if (j->compaction != NULL || j->block.length > 0) return; /* Buffered records would be applied twice. */
     if (replication_is_converting(j->replication)) return;
     struct compaction *compaction = j->compaction = mem_zalloc(sizeof *compaction);
     struct fork_snapshot_events events = {
         .self = j, .done = on_compacted, .store = compaction_store, .drop = compaction_free, .target = compaction};
     compaction->file = new_file(j->replication, j->replication->is_state_synced);
-    compaction->tail_offset = bytes;
+    compaction->tail_offset = j->file->status.committed_bytes;
     compaction->snapshot = fork_snapshot_begin(j->replication, &events);
 }
 
@@ -302,7 +309,10 @@ static void on_timer(uv_timer_t *timer)
     if (j->file == NULL) return;
     if (j->replication->journal_errno != 0) schedule_tick(j); /* Until the compaction succeeds. */
     start_sync(j);
-    compact_if_larger(j, COMPACT_AT_TICK_BYTES);
+    if (uv_now(timer->loop) >= j->tick_compacts_at_ms)
+        compact_if_larger(j, COMPACT_AT_TICK_BYTES);
+    else if (is_larger(j, COMPACT_AT_TICK_BYTES))
+        schedule_tick(j);
 }
 
 /* ---- Appending ---- */
@@ -316,16 +326,25 @@ void journal_append(struct replication *replication, const struct input_record *
 {
     if (replication->journal->file != NULL) input_record_write(open_block(replication->journal), record);
 }
+/* True if the status must reach the disk with this block, because it has a new epoch. The coordinators accept an older
+ * epoch only as an outdated copy, which has a gap. A lazy journal from a standby is exempt, so that a takeover does not
+ * wait for the disk. */
+static bool must_sync_status(const struct journal *j)
+{
+    const struct journal_status *status = &j->file->status;
+    bool has_new_epoch =
+        status->held_epoch != j->replication->epoch || status->version.epoch != j->replication->copy.version.epoch;
+    return has_new_epoch && (status->is_synced || !j->is_from_standby);
+}
 void journal_flush(struct replication *replication)
 {
     struct journal *j = replication->journal;
     if (j->block.length == 0) return;
-    /* The trailer is written after the block's sync. The coordinators will require its epoch, so it cannot wait. */
-    bool must_sync_status = j->file->status.is_synced && j->file->status.held_epoch != replication->epoch;
+    bool must_sync = must_sync_status(j);
     j->file->status.generation = replication->copy.generation;
     j->file->status.held_epoch = replication->epoch;
     j->file->status.version = replication->copy.version;
-    if (!journal_file_append(j->file, &j->block) || (must_sync_status && !journal_file_sync(j->file))) {
+    if (!journal_file_append(j->file, &j->block) || (must_sync && !journal_file_sync(j->file))) {
         abandon(j);
         return;
     }
@@ -357,6 +376,7 @@ int journal_open_standby(struct replication *replication, struct journal_file *f
     if (file == NULL) return 0;
     if (journal_file_install(file, true)) {
         set_file(attach(replication), file);
+        replication->journal->is_from_standby = true;
         return 0;
     }
     record_failure(replication);

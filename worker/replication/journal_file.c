@@ -22,7 +22,8 @@
 #define ASIDE_SUFFIX ".aside-"
 #define BOOT_BYTES 40u
 #define EXTENT_BYTES (64u << 10) /* A file grows in steps of this size. */
-#define MARK_BYTES 4096u /* Extra padding that marks a file as abandoned. One file system block. */
+#define PAGE_BYTES 4096u /* One file system block. */
+#define MARK_BYTES PAGE_BYTES /* Extra padding that marks a file as abandoned. */
 
 struct preamble {
     uint64_t magic, format;
@@ -122,6 +123,20 @@ static bool pad(int fd, uint64_t committed_bytes)
 {
     return ftruncate(fd, (off_t)padded_size(committed_bytes)) == 0;
 }
+/* In sync mode, writes zeros to the padding after the trailer at `committed_bytes`. A sync of allocated blocks writes
+ * no metadata. If the disk is full, the rest stays a hole, and the append that needs it fails.
+ *
+ * The zeros are written page by page. The kernel would cache a larger write as one folio, which some file systems write
+ * back as a whole. */
+static void allocate_padding(struct journal_file *file, uint64_t committed_bytes)
+{
+    static const uint8_t zeros[PAGE_BYTES];
+    uint64_t size = padded_size(committed_bytes);
+    if (!file->status.is_synced || file->allocated_bytes == size) return;
+    uint64_t at = (committed_bytes + sizeof(struct status_block) + PAGE_BYTES - 1) / PAGE_BYTES * PAGE_BYTES;
+    while (at < size && pwrite(file->fd, zeros, sizeof zeros, (off_t)at) == sizeof zeros) at += sizeof zeros;
+    file->allocated_bytes = size;
+}
 static bool write_block(int fd, struct bytes content)
 {
     struct block_head head = head_of(content);
@@ -168,6 +183,7 @@ bool journal_file_append(struct journal_file *file, struct bytes_buffer *block)
     uint64_t end = file->status.committed_bytes + sizeof(struct status_block) + block->length;
     bool must_grow = padded_size(end) > padded_size(file->status.committed_bytes);
     if ((must_grow && !pad(file->fd, end)) || !file_write(file->fd, block->data, block->length)) return false;
+    allocate_padding(file, end);
     if (file->status.is_synced && fdatasync(file->fd) != 0) return false;
     file->status.committed_bytes = end;
     return write_trailer(file) && (!must_grow || write_header(file->fd, &file->status));
@@ -184,6 +200,7 @@ bool journal_file_copy_tail(struct journal_file *file, const struct journal_file
     file->status.committed_bytes += from->status.committed_bytes - offset;
     file->copied_bytes = file->status.committed_bytes;
     if (!pad(file->fd, file->status.committed_bytes)) return false;
+    allocate_padding(file, file->status.committed_bytes);
     return file->status.is_synced ? journal_file_sync(file) : write_header(file->fd, &file->status);
 }
 bool journal_file_install(struct journal_file *file, bool should_sync_directory)
@@ -264,13 +281,13 @@ static bool read_block(struct reader *reader, struct bytes_buffer *content)
     reader->offset += sizeof head + head.length;
     return true;
 }
-/* Skips the trailer of a block, whose checksum shows by itself whether the block is complete. */
-static bool skip_trailer(struct reader *reader)
+/* A block is complete if its checksum is valid. After a power failure, its trailer may be torn, zeroed or beyond the
+ * end of the file. */
+static void skip_trailer(struct reader *reader)
 {
     struct status_block trailer;
-    if (!read_exactly(reader, &trailer, sizeof trailer)) return false;
+    (void)read_exactly(reader, &trailer, sizeof trailer);
     reader->offset += sizeof trailer;
-    return true;
 }
 /* Replaces the header's status with that of the last trailer, which is in the same extent. The search does not follow
  * the block lengths, so that a damaged block cannot hide the later ones. */
@@ -369,8 +386,10 @@ bool journal_scan(const char *state_dir, const char *pipeline_id, bool (*apply)(
     *out = info.status;
     if (rc != 0) return rc != ERR_NOT_FOUND;
     bool is_applied = true;
-    while (is_applied && read_block(&reader, &content))
-        is_applied = apply(arg, bytes_buffer_view(&content)) && skip_trailer(&reader);
+    while (is_applied && read_block(&reader, &content)) {
+        is_applied = apply(arg, bytes_buffer_view(&content));
+        if (is_applied) skip_trailer(&reader);
+    }
     bool is_complete = is_applied && reader.offset >= out->committed_bytes;
     if (reader.offset < reader.synced_bytes || (!is_complete && out->verdict == JOURNAL_INTACT))
         out->verdict = JOURNAL_DAMAGED;

@@ -7,6 +7,10 @@
  *
  * The file is padded with zeros to a multiple of 64 KiB, and the header implies that size. A shorter file was therefore
  * truncated. An invalid block is damaged if it is within the synced length or a trailer follows it, and is otherwise a
+ * torn write. In sync mode, the zeros are written, so that most syncs change no metadata. Otherwise they are a hole.
+ *
+ * A disk may store the sectors of one sync in any order. In sync mode, the trailer, the header and the synced length
+ * therefore cover a block only after its sync has returned. A restart always begins a new file, so no append follows a
  * torn write.
  *
  * Only the first sector is ever overwritten, so that write is atomic. The header changes when the file grows, is sealed
@@ -97,6 +101,7 @@ struct journal_file {
     int error; /* The errno of a failed journal_file_store, or 0. */
     uint64_t snapshot_bytes; /* The end of the snapshot. */
     uint64_t copied_bytes; /* The end of the blocks from journal_file_copy_tail, or 0. */
+    uint64_t allocated_bytes; /* The size of the file when zeros were last written to its padding, or 0. */
     uint32_t salt; /* For the checksums of the trailers. */
     struct bytes_buffer program;
     struct text_builder segments, history; /* The directories of the segment files and of the history. */

@@ -4,6 +4,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "common/base/file.h"
 #include "tests/unit/test.h"
 #include "worker/buffer/segment_file.h"
 #include "worker/host/copy_store.h"
@@ -15,6 +16,7 @@
 #define STATUS_BYTES 56
 #define BLOCK_BYTES 15
 #define EXTENT_BYTES 65536
+#define SECTOR_BYTES 512
 
 static struct journal_file *store(const char *directory, uint64_t held_epoch)
 {
@@ -131,6 +133,130 @@ TEST(zeros_are_damage_only_within_the_synced_length)
         for (uint64_t end = file->status.committed_bytes; end >= file->snapshot_bytes; end--) {
             zero_from(file, end);
             CHECK_INT(verdict_of(directory), end < synced ? JOURNAL_DAMAGED : undamaged);
+        }
+        destroy(file, directory);
+    }
+}
+
+/* ---- Power failures during a sync ---- */
+#define PIECES_MAX 6
+static struct {
+    const char *directory; /* Receives what a power failure leaves of the journal. If NULL, syncs are real. */
+    size_t block_start, block_end; /* The block that is being appended. */
+    struct text_builder synced; /* The content at the end of the last sync. */
+    int acknowledged_blocks, outcomes, failures;
+} disk;
+
+static void read_journal(int fd, struct text_builder *out)
+{
+    OWNED(text_builder) path = {0}, why = {0};
+    text_builder_clear(out);
+    text_append_format(&path, "/proc/self/fd/%d", fd);
+    INVARIANT(file_load(text_builder_cstr(&path), SIZE_MAX / 2, out, &why) == 0);
+}
+/* The journal must be intact and have all acknowledged blocks. It has the last block only if that is complete. */
+static void check_outcome(struct text content, bool is_complete)
+{
+    OWNED(text_builder) path = {0};
+    OWNED(bytes_buffer) block = {0};
+    int fd = open(journal_path(&path, disk.directory, "p"), O_WRONLY | O_CREAT, 0600), read_blocks = 0, rc;
+    INVARIANT(file_write(fd, content.data, content.length) && ftruncate(fd, (off_t)content.length) == 0);
+    (void)close(fd);
+    struct journal_reader *reader = journal_reader_open(path.data);
+    while ((rc = journal_reader_next(reader, &block, &(uint64_t){0})) == 0) read_blocks++;
+    journal_reader_free(reader);
+    int expected = disk.acknowledged_blocks + is_complete;
+    disk.outcomes++;
+    disk.failures += intact_blocks(disk.directory) != expected || read_blocks != expected || rc != ERR_NOT_FOUND ||
+                     stat_of(disk.directory).verdict != JOURNAL_INTACT;
+}
+/* Tries every subset of the changed sectors, with the old and the new file size. In a long run of changed sectors,
+ * those in the middle count as one piece. */
+static void cut_power_in_every_way(struct text written)
+{
+    OWNED(text_builder) old = {0}, outcome = {0};
+    size_t block_start = disk.block_start, block_end = disk.block_end;
+    size_t changed[1024], count = 0, sizes[] = {disk.synced.length, written.length};
+    text_append(&old, text_builder_view(&disk.synced));
+    while (old.length < written.length) text_append_char(&old, '\0');
+    for (size_t at = 0; at < written.length; at += SECTOR_BYTES)
+        if (memcmp(old.data + at, written.data + at, SECTOR_BYTES) != 0) changed[count++] = at;
+    size_t pieces = count < PIECES_MAX ? count : PIECES_MAX;
+    for (unsigned subset = 0; subset < 1u << pieces; subset++) {
+        text_builder_clear(&outcome);
+        text_append(&outcome, text_builder_view(&old));
+        for (size_t i = 0; i < count; i++) {
+            size_t piece = count == pieces || i < 3 ? i : count - i <= 2 ? pieces - (count - i) : 3;
+            if (subset >> piece & 1) memcpy(outcome.data + changed[i], written.data + changed[i], SECTOR_BYTES);
+        }
+        bool has_block = memcmp(outcome.data + block_start, written.data + block_start, block_end - block_start) == 0;
+        check_outcome(text_slice(outcome.data, sizes[1]), has_block);
+        if (sizes[0] != sizes[1]) check_outcome(text_slice(outcome.data, sizes[0]), has_block && block_end <= sizes[0]);
+    }
+}
+
+int __real_fdatasync(int fd);
+int __wrap_fdatasync(int fd);
+int __wrap_fdatasync(int fd)
+{
+    OWNED(text_builder) written = {0};
+    if (disk.directory == NULL) return __real_fdatasync(fd);
+    if (disk.block_end == 0) return 0;
+    read_journal(fd, &written);
+    cut_power_in_every_way(text_builder_view(&written));
+    read_journal(fd, &disk.synced);
+    return 0;
+}
+/* The periodic sync after the append never ends, so its write is still pending during the next append. */
+static void append_with_power_cuts(struct journal_file *file, size_t length)
+{
+    disk.block_start = file->status.committed_bytes + STATUS_BYTES;
+    disk.block_end = disk.block_start + length;
+    disk.outcomes = 0;
+    CHECK(append(file, length) && disk.outcomes >= 2);
+    disk.acknowledged_blocks++;
+    disk.block_end = 0;
+    CHECK(journal_sync_blocks(file->fd, &file->status));
+}
+static struct journal_file *create_synced(char *directory)
+{
+    struct journal_file *file = create(directory);
+    file->status.is_synced = true;
+    INVARIANT(journal_file_sync(file));
+    return file;
+}
+
+TEST(synced_journal_is_intact_whichever_sectors_of_its_last_sync_reach_the_disk)
+{
+    /* The second block ends this far after the first extent. Its trailer fits, straddles the end or is beyond it. */
+    static const int ends[] = {-STATUS_BYTES, 1 - STATUS_BYTES, 0, 1, 700, EXTENT_BYTES + 700};
+    for (size_t i = 0; i < ARRAY_COUNT(ends); i++) {
+        char directory[] = "/tmp/perun-journal-XXXXXX", after_cut[] = "/tmp/perun-journal-XXXXXX";
+        struct journal_file *file = create_synced(directory);
+        CHECK(append(file, EXTENT_BYTES - 2 * SECTOR_BYTES - file->status.committed_bytes - STATUS_BYTES - 400));
+        read_journal(file->fd, &disk.synced);
+        disk.directory = mkdtemp(after_cut);
+        disk.acknowledged_blocks = 4;
+        append_with_power_cuts(file, 320); /* Its trailer straddles two sectors. */
+        append_with_power_cuts(file, (size_t)(EXTENT_BYTES + ends[i]) - file->status.committed_bytes - STATUS_BYTES);
+        append_with_power_cuts(file, 600);
+        disk.directory = NULL;
+        text_builder_free(&disk.synced);
+        CHECK_INT(disk.failures, 0);
+        destroy(NULL, after_cut);
+        destroy(file, directory);
+    }
+}
+
+TEST(only_a_synced_journal_allocates_its_padding)
+{
+    for (int is_synced = 0; is_synced < 2; is_synced++) {
+        char directory[] = "/tmp/perun-journal-XXXXXX";
+        struct journal_file *file = is_synced ? create_synced(directory) : create(directory);
+        for (off_t size = EXTENT_BYTES; size <= 2 * EXTENT_BYTES; size += EXTENT_BYTES) {
+            struct stat info;
+            CHECK(append(file, size == EXTENT_BYTES ? BLOCK_BYTES : EXTENT_BYTES) && fstat(file->fd, &info) == 0);
+            CHECK(info.st_size == size && (info.st_blocks * 512 >= size) == is_synced);
         }
         destroy(file, directory);
     }
