@@ -142,7 +142,7 @@ static int run_worker(void *arg)
     OWNED(arguments) arguments = {0};
     text_append_cstr(&site->state_dir, "/worker");
     add(&arguments, "--state-dir=", text_builder_cstr(&site->state_dir));
-    add(&arguments, "--state-sync", getenv("PERUN_STATE_SYNC") == NULL ? "" : NULL);
+    add(&arguments, "--state-sync=", site->options->is_state_synced ? "true" : "false");
     add(&arguments, "--max-pipelines=", getenv("PERUN_MAX_PIPELINES") == NULL ? WORKER_CAPACITY : NULL);
     add(&arguments, "--coordinator=", text_builder_cstr(&site->url));
     add(&arguments, "--worker-id=", WORKER_ID);

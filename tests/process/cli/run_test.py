@@ -1,10 +1,12 @@
 """Tests `perun init` and the site that `perun run` supervises: its state, its files and its processes."""
 import contextlib
 import fcntl
+import itertools
 import json
 import os
 import pathlib
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -15,8 +17,9 @@ import pytest
 from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.cluster import RELAXED_PINGS, Broker, binary
 from tests.harness.load import Source, new_client
-from tests.harness.preload import faulty_sin
-from tests.harness.process import Process, free_port, wait_until
+from tests.harness.postgres import Postgres
+from tests.harness.preload import PowerCut, faulty_sin
+from tests.harness.process import Process, free_port, on_small_disk, wait_until
 from tests.harness.site import Site
 from tests.harness.stateful import PROGRAM, RATE, Results, cut_power, differences, finish
 
@@ -36,6 +39,12 @@ def contents(folder):
 def is_gone(pid):
     stat = pathlib.Path(f"/proc/{pid}/stat")
     return not stat.exists() or stat.read_text().rsplit(")", 1)[1].split()[0] == "Z"
+
+
+def crash(site):
+    children = wait_until(lambda: len(found := site.children()) == 3 and found, what="all children")
+    site.kill()
+    wait_until(lambda: all(map(is_gone, children.values())), what="the children to die with their parent")
 
 
 class Plant:
@@ -137,15 +146,91 @@ def test_results_are_exact_across_crashes_and_a_power_failure(tmp_path, plant):
         site.wait_line("the worker was killed by signal 9; restarting it")
         site.wait_line("the coordinator was killed by signal 9; restarting it")
         assert results.wait_distinct(results.distinct() + 3)
-        children = wait_until(lambda: len(found := site.children()) == 3 and found, what="all children")
-        site.kill()
-        wait_until(lambda: all(map(is_gone, children.values())), what="the children to die with their parent")
+        crash(site)
     cut_power(next(tmp_path.glob(".perun/p.vpl/worker/*.journal")))
     with site:
         assert "State: .perun/p.vpl (resumed)" in site.lines and "group p: up to date, running" in site.lines
         expected = finish(source, results)
         assert differences(results.results, expected) == []
         assert not [line for line in site.lines if "state reset" in line]
+
+
+def test_site_without_state_sync_reports_a_power_failure_and_has_no_gap(tmp_path, plant):
+    """The rules `count` and `rows` share a feed, and `alone` has its own journal. No periodic sync takes place."""
+    count = (
+        'stream S = E.from(plant, topic: "a", qos: {}).window(last: 1h).aggregate(rule: "{}", id: last(id), n: count())'
+    )
+    rules = {name: count.format(qos, name) for name, qos in [("count", 1), ("rows", 1), ("alone", 2)]}
+    power, worker = PowerCut(tmp_path / "power"), plant.site / ".perun/worker"
+    env, ids = {**power.env, "PERUN_STATE_SYNC_INTERVAL_MS": "1m"}, itertools.count()
+
+    def write_rule(name, comment=""):
+        sink = 'db, table: "counts"' if name == "rows" else 'plant, topic: "out", qos: 2'
+        (plant.site / f"{name}.vpl").write_text(f"{rules[name]}.to({sink}){comment}")
+
+    def next_counts():
+        """Sends an event, and returns the count of each rule."""
+        sent = next(ids)
+        plant.device.publish("a", json.dumps({"id": sent}), 2)
+        rows = database.wait_rows(f"SELECT n FROM counts WHERE id = {sent}", 1)
+        outputs = wait_until(lambda: len(found := [o for o in plant.outputs if o["id"] == sent]) == 2 and found, 60)
+        assert not any("_incomplete" in output for output in outputs)
+        return {"rows": rows[0][0]} | {output["rule"]: output["n"] for output in outputs}
+
+    def losses(site):
+        return [c for c in site.api.get("conditions").json["conditions"] if c["type"] == "state_lost"]
+
+    with Postgres() as database:
+        database.sql("CREATE TABLE counts (rule text, id int, n int)")
+        connector = {"name": "db", "connector_type": "postgres", "params": database.params()}
+        (plant.site / "db.json").write_text(json.dumps({"connectors": [connector]}))
+        for name in rules:
+            write_rule(name)
+        # Switching the mode in either direction loses nothing, and the synced mode survives a power failure.
+        for number, (flags, is_cut) in enumerate([(["--state-sync=false"], False), ([], True)], 1):
+            with Site(tmp_path, "site", *flags, env=env) as site:
+                assert next_counts() == dict.fromkeys(rules, number)
+                crash(site)
+            if is_cut:
+                power.cut(worker, kept=0)
+        for name in "count", "alone":
+            write_rule(name, " # An edit starts a new epoch.")
+        with Site(tmp_path, "site", "--state-sync=false", env=env) as site:
+            assert [next_counts() for _ in range(5)] == [dict.fromkeys(rules, n) for n in range(3, 8)]
+            assert losses(site) == [] and len(list(worker.glob("*.journal"))) == 2
+            crash(site)
+        for _ in range(2):
+            power.cut(worker, kept=0)
+            with Site(tmp_path, "site", env={**env, "PERUN_STATE_SYNC": "false", "PERUN_STATE_WAIT": "1h"}) as site:
+                # The broker redelivers an input whose acknowledgement was still in flight.
+                first = next_counts()
+                assert all(3 <= n < 8 for n in first.values())
+                assert next_counts() == {name: n + 1 for name, n in first.items()}
+                assert "the machine restarted" in wait_until(lambda: losses(site), 30, "the loss")[0]["cause"]
+                crash(site)
+
+
+def test_disk_that_fills_while_the_journal_grows_damages_no_record(tmp_path, plant):
+    connector = f'connector mq = mqtt(host: "127.0.0.1", port: {plant.broker.port}, qos: 2)'
+    (tmp_path / "p.vpl").write_text(connector + PROGRAM)
+    results, site = Results(plant.broker.port, qos=2), Site(tmp_path, "p.vpl", "--state-dir", "state")
+    (tmp_path / "state").mkdir()
+    site.argv[:0] = on_small_disk(tmp_path / "state/worker")
+    with site:
+        source = Source(plant.broker.port, ["in/0"]).publish(5)
+        assert results.wait_distinct(1)
+        disk = pathlib.Path(f"/proc/{site.pid}/root{tmp_path}/state/worker")
+        # The free space ends within the zeros of the journal's second extent.
+        (disk / "ballast").write_bytes(bytes(shutil.disk_usage(disk).free - 20480))
+        source.publish(900).wait_acked()
+        site.wait_line("No space left on device")
+        since = len(site.lines)
+        os.kill(site.worker_pid, signal.SIGKILL)
+        site.wait_line("No space left on device", 60, site.lines.index(site.wait_line("restarting it", 60, since)))
+        (disk / "ballast").unlink()
+        expected = finish(source, results)
+        assert differences(results.results, expected) == []
+        assert not list(disk.glob("*.aside-*")) and not any("state reset" in line for line in site.lines)
 
 
 def test_watch_applies_edits_and_keeps_state_through_bad_ones(tmp_path, plant):
