@@ -77,7 +77,7 @@ struct codec_ops {
     /* Appends the payload to `out`, or returns false and appends the cause to `why`. NULL for an input-only format. */
     bool (*encode)(const struct codec_event *event, struct text_builder *out, struct text_builder *why);
     const char *content_type; /* Required with `encode`. A sink may join "text/" payloads with line breaks. */
-    const struct codec_state_ops *state; /* NULL for a stateless codec. */
+    const struct codec_state_ops *state; /* NULL if the output depends only on the payload and the format. */
     /* Returns NULL if a source with this topic filter can send replies, and otherwise a static hint. The member is NULL
      * if the codec never replies. */
     const char *(*reply_problem)(struct text filter);

@@ -4,6 +4,7 @@
 #include "common/engine/formats.h"
 
 #include "common/base/mem.h"
+#include "common/engine/shared_input.h"
 
 #define BYTES_PER_STEP 4u /* Decoding counts as evaluation, so that a pipeline yields after expensive messages. */
 #define BUDGET_SHARE 2u /* A decoder may use one part in this many of the state budget. */
@@ -26,7 +27,7 @@ static uint32_t find_format(const struct pipeline *p, uint64_t id)
 
 void formats_open(struct pipeline *p)
 {
-    p->formats.decoded = mem_zalloc(sizeof *p->formats.decoded);
+    p->formats.decoded = p->formats.own_output = mem_zalloc(sizeof *p->formats.own_output);
     p->formats.items = mem_zalloc_array(p->routes.sources_count + 1, sizeof *p->formats.items);
     p->formats.count = FORMAT_NATIVE + 1;
     for (struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count; source++) {
@@ -47,8 +48,8 @@ void formats_open(struct pipeline *p)
 void formats_close(struct pipeline *p)
 {
     for (uint32_t i = 0; i < p->formats.count; i++) decoder_free(&p->formats.items[i].decoder);
-    if (p->formats.decoded != NULL) codec_output_free(p->formats.decoded);
-    free(p->formats.decoded);
+    if (p->formats.own_output != NULL) codec_output_free(p->formats.own_output);
+    free(p->formats.own_output);
     free(p->formats.items);
 }
 
@@ -99,18 +100,21 @@ void formats_decode(struct pipeline *p, uint32_t index, struct text payload, boo
 {
     struct format *format = &p->formats.items[index];
     const struct source *replying = replying_source(p, index);
-    decoder_run(&format->decoder,
+    bool is_shared = p->input.shared != NULL && state_ops(format) == NULL, is_new = true;
+    struct codec_output *out = is_shared ? shared_input_decoding(p->input.shared, format->id, &is_new) : p->formats.own_output;
+    if (is_new) decoder_run(&format->decoder,
                 (struct codec_input){.topic = text_builder_view(&p->matched.topic),
                                      .payload = bytes_of(payload.data, payload.length),
                                      .now_ms = (int64_t)p->counters.last_event_ms,
                                      .state_bytes_max = p->budget.limit_bytes / BUDGET_SHARE,
                                      .may_reply = replying != NULL,
                                      .has_all_messages = has_all_messages(p, index)},
-                p->formats.decoded);
-    work_record(&p->vm.work, (payload.length + p->formats.decoded->payload.length + p->formats.decoded->json.length) /
+                out);
+    p->formats.decoded = out;
+    work_record(&p->vm.work, (payload.length + out->payload.length + out->json.length) /
                                  BYTES_PER_STEP);
     if (state_ops(format) != NULL) charge_budget(p, format);
-    if (may_publish && !p->options.omits_replies && p->formats.decoded->reply_topic.length > 0)
+    if (may_publish && !p->options.omits_replies && out->reply_topic.length > 0)
         publish_reply(p, replying);
 }
 

@@ -5,6 +5,7 @@
 #include "common/engine/eviction.h"
 #include "common/engine/formats.h"
 #include "common/engine/diagnose/reason.h"
+#include "common/engine/shared_input.h"
 #include "common/engine/value/sort.h"
 
 const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = {
@@ -12,6 +13,21 @@ const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = {
 #include "common/base/reject_reasons.def"
 #undef X
 };
+
+/* ---- Scanning ---- */
+/* True if other pipelines read the same JSON, at the same address. */
+static inline bool is_json_shared(const struct pipeline *p)
+{
+    return UNLIKELY(p->input.shared != NULL) &&
+           (p->input.format == FORMAT_NATIVE || p->formats.decoded != p->formats.own_output);
+}
+
+static inline enum scan_status scan_original(struct pipeline *p, struct text json)
+{
+    struct scan_event *scan = &p->input.original.scan;
+    return is_json_shared(p) ? shared_scan_event(p->input.shared->scan, p->scanner.keys, json, scan, p->scanner.values)
+                             : scan_event(p->scanner.keys, json, scan, p->scanner.values);
+}
 
 /* ---- Matching and delivery ---- */
 static inline void catch_up(struct pipeline *p, uint64_t now_ms)
@@ -295,23 +311,14 @@ static bool is_name(const struct scan_value *value)
     return (value->kind == SCAN_STRING || value->kind == SCAN_ESCAPED) && value->text.length > 0;
 }
 
-/* Returns true if the message has a non-empty `event_type`, which always specifies the type. A `type` field counts only
- * if it names a type in the program, because devices also use that field for other purposes. */
-__attribute__((noinline)) static bool has_event_type(struct text source, const struct scan_value *found)
+/* A non-empty `event_type` always specifies the type. A `type` field counts only if it names a type in the program,
+ * because devices also use that field for other purposes. */
+static struct message_type read_message_type(struct pipeline *p)
 {
-    /* In compact JSON, the bytes before the value show which field the scanner found. That saves a second scan. */
-    if (text_ends_with(text_slice(source.data, (size_t)(found->text.data - source.data)), "\"event_type\":\""))
-        return true;
-    struct scan_value type = scan_member(text_trim(source), TEXT("event_type"));
-    return is_name(&type);
-}
-
-static struct message_type read_message_type(struct pipeline *p, struct text source)
-{
-    const struct scan_value *type = &p->input.original.scan.type;
-    if (type->kind == SCAN_MISSING) return (struct message_type){.is_explicit = false};
-    struct type_route *route = find_type_route(p, type_text(p, type));
-    return (struct message_type){.is_explicit = route != NULL || has_event_type(source, type), .route = route};
+    const struct scan_event *scan = &p->input.original.scan;
+    if (scan->type.kind == SCAN_MISSING) return (struct message_type){.is_explicit = false};
+    struct type_route *route = find_type_route(p, type_text(p, &scan->type));
+    return (struct message_type){.is_explicit = route != NULL || scan->has_event_type, .route = route};
 }
 
 /* Determines the message's type according to the rules of one source. Returns NULL if the program does not define that
@@ -374,7 +381,7 @@ __attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const 
 __attribute__((noinline)) static void read_flat(struct pipeline *p, struct text source)
 {
     struct scan_event *scan = &p->input.original.scan;
-    enum scan_status status = scan_fields(p->scanner.keys, source, &scan->body, p->scanner.values);
+    enum scan_status status = is_json_shared(p) ? shared_scan_fields(p->input.shared->scan, p->scanner.keys, source, &scan->body, p->scanner.values) : scan_fields(p->scanner.keys, source, &scan->body, p->scanner.values);
     INVARIANT(status == SCAN_OK); /* The same text has already been scanned successfully. */
     scan->timestamp.kind = SCAN_MISSING;
     scan->is_envelope = false;
@@ -383,7 +390,7 @@ __attribute__((noinline)) static void read_flat(struct pipeline *p, struct text 
 __attribute__((noinline)) static void resolve_type_and_deliver(struct pipeline *p, struct text source,
                                                                struct pipeline_result *result)
 {
-    struct message_type message_type = read_message_type(p, source);
+    struct message_type message_type = read_message_type(p);
     if (!message_type.is_explicit && p->input.original.scan.is_envelope) read_flat(p, source);
     struct type_route *route = message_type.is_explicit ? message_type.route : p->matched.default_type_route;
     if (p->matched.has_source_rules || (route == NULL && !message_type.is_explicit)) {
@@ -441,7 +448,7 @@ static bool is_earlier(const void *a, const void *b)
 
 static bool read_element_time(struct pipeline *p, struct text json, int64_t *time_ms)
 {
-    if (scan_event(p->scanner.keys, json, &p->input.original.scan, p->scanner.values) != SCAN_OK) return false;
+    if (scan_original(p, json) != SCAN_OK) return false;
     const struct source *source = timing_source(p, &(struct arrival){.json = json, .payload = json});
     return source != NULL && event_time_peek(p, source, time_ms);
 }
@@ -519,19 +526,40 @@ static bool is_context_too_large(const struct pipeline *p, uint32_t events_count
     return events_count * stream_context_bytes(p) > CONTEXT_BYTES_MAX;
 }
 
-/* Prepares to read an array of objects as one event per element. Returns SCAN_NOT_OBJECT if the text is not such an
- * array. */
-static enum scan_status open_array(struct pipeline *p, struct text source)
+/* Replaces `elements` with those of an array of objects. Returns SCAN_NOT_OBJECT if the text is not such an array. */
+static enum scan_status split_array(struct text source, struct bytes_buffer *elements)
 {
     struct scan_value root, element;
     uint32_t count = 0;
+    elements->length = 0;
     if (scan_document(source, &root) != SCAN_OK || root.kind != SCAN_ARRAY) return SCAN_NOT_OBJECT;
-    p->input.elements.length = 0;
     for (struct scan_cursor cursor = scan_cursor_of(root.text); scan_next_element(&cursor, &element); count++) {
         if (element.kind != SCAN_OBJECT) return SCAN_NOT_OBJECT;
         if (count == LIMIT_PAYLOAD_EVENTS_MAX) return SCAN_TOO_LARGE;
-        bytes_buffer_append(&p->input.elements, &(struct element){.json = element.text}, sizeof(struct element));
+        bytes_buffer_append(elements, &(struct element){.json = element.text}, sizeof(struct element));
     }
+    return SCAN_OK;
+}
+
+/* Like split_array(). Each pipeline gets a copy of the elements, because it may sort them. */
+static enum scan_status split_shared_array(struct shared_input *shared, struct text source,
+                                           struct bytes_buffer *elements)
+{
+    if (shared->array.source.data != source.data || shared->array.source.length != source.length)
+        shared->array.status = split_array(source, &shared->array.elements);
+    shared->array.source = source;
+    elements->length = 0;
+    bytes_buffer_append(elements, shared->array.elements.data, shared->array.elements.length);
+    return shared->array.status;
+}
+
+/* Prepares to read an array of objects as one event per element. The errors are those of split_array(). */
+static enum scan_status open_array(struct pipeline *p, struct text source)
+{
+    enum scan_status status = is_json_shared(p) ? split_shared_array(p->input.shared, source, &p->input.elements)
+                                                : split_array(source, &p->input.elements);
+    if (status != SCAN_OK) return status;
+    uint32_t count = (uint32_t)(p->input.elements.length / sizeof(struct element));
     if (is_context_too_large(p, count)) return SCAN_TOO_LARGE;
     p->input.pending.format = FORMAT_NATIVE;
     p->input.pending.elements_count = count;
@@ -636,7 +664,7 @@ __attribute__((noinline)) static struct source *timing_source(struct pipeline *p
     if (is_injected)
         message_type.route = find_type_route(p, arrival->type);
     else
-        message_type = read_message_type(p, arrival->json);
+        message_type = read_message_type(p);
     if (!message_type.is_explicit && p->input.original.scan.is_envelope) read_flat(p, arrival->json);
     for (uint32_t i = 0; i < p->matched.sources_count; i++) {
         struct source *source = p->matched.sources[i];
@@ -677,7 +705,7 @@ __attribute__((noinline)) static void deliver_rows(struct pipeline *p, enum tabl
     for (uint32_t i = 0; i < p->routes.sources_count; i++)
         feeds_table |= p->routes.sources[i].is_matched && p->routes.sources[i].from->feeds_table;
     if (!feeds_table) return;
-    struct message_type message_type = read_message_type(p, source);
+    struct message_type message_type = read_message_type(p);
     struct pipeline_result ignored;
     if (!message_type.is_explicit && p->input.original.scan.is_envelope) read_flat(p, source);
     p->vm.now_ms = p->input.original.time_ms = time_ms;
@@ -693,7 +721,7 @@ __attribute__((noinline)) static void deliver_rows(struct pipeline *p, enum tabl
 __attribute__((always_inline)) static inline void read_original(struct pipeline *p, struct text source,
                                                                 struct text payload, struct pipeline_result *result)
 {
-    enum scan_status status = scan_event(p->scanner.keys, source, &p->input.original.scan, p->scanner.values);
+    enum scan_status status = scan_original(p, source);
     if (UNLIKELY(status != SCAN_OK)) {
         read_non_object(p, status, source, payload, result);
         return;
@@ -748,10 +776,14 @@ static void select_format(struct pipeline *p, uint32_t format)
 /* Decodes a payload in p->input.format and prepares to read its elements. */
 static void open_decoded(struct pipeline *p, struct text payload, bool may_publish)
 {
-    struct codec_output *out = p->formats.decoded;
     formats_decode(p, p->input.format, payload, may_publish);
-    if (is_context_too_large(p, out->count))
-        codec_reject(out, CODEC_TOO_LARGE, "the topic and headers are too long for %u events", out->count);
+    const struct codec_output *out = p->formats.decoded;
+    if (is_context_too_large(p, out->count)) { /* A shared output stays valid for pipelines that ignore the headers. */
+        struct codec_output *own = p->formats.own_output;
+        own->payload = out->payload;
+        codec_reject(own, CODEC_TOO_LARGE, "the topic and headers are too long for %u events", out->count);
+        out = p->formats.decoded = own;
+    }
     p->input.elements.length = 0;
     struct element *elements = (void *)bytes_buffer_reserve(&p->input.elements, out->count * sizeof *elements);
     for (uint32_t i = 0; i < out->count; i++) {
@@ -889,7 +921,7 @@ void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fi
 /* ---- Loading table rows ---- */
 static enum scan_status load_object(struct pipeline *p, enum table_scope scope, struct text source, uint64_t now_ms)
 {
-    enum scan_status status = scan_event(p->scanner.keys, source, &p->input.original.scan, p->scanner.values);
+    enum scan_status status = scan_original(p, source);
     work_begin(&p->vm.work);
     if (status == SCAN_OK) deliver_rows(p, scope, source, (int64_t)now_ms);
     evaluation_end(p);

@@ -219,6 +219,7 @@ struct input_reader {
     struct event original; /* The current input event. An injected event uses a copy. */
     struct type_route *last_type_route; /* Caches the last type lookup. May be NULL. */
     const struct metadata *metadata; /* See pipeline_set_metadata(). */
+    struct shared_input *shared; /* See pipeline_share_input(). */
     uint32_t partition; /* See pipeline_set_partition(). */
     /* Unless this is TABLES_NONE, the current event only updates these tables and produces no output. */
     enum table_scope rows_only;
@@ -281,7 +282,8 @@ struct scheduler {
 struct format_set {
     struct format *items; /* See formats.h. */
     uint32_t count;
-    struct codec_output *decoded;
+    struct codec_output *own_output;
+    const struct codec_output *decoded; /* The last message. This is `own_output`, or part of a shared input. */
 };
 
 /* lookup.c: the lookup tables, in the order of their first lookups. */

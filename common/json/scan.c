@@ -11,20 +11,10 @@
 #include "common/base/mem.h"
 #include "common/base/utf8.h"
 #include "common/json/number.h"
+#include "common/json/scan_keys.h"
 #include "common/json/shape.h"
 
 /* ---- Field name lookup ---- */
-struct scan_keys {
-    struct scan_reader reader; /* Must be the first member, because scan_event casts to it. Owns the shape cache. */
-    uint32_t count;
-    uint32_t name_bytes_max;
-    uint32_t mask;
-    uint32_t *slots; /* Hash table with open addressing. A slot holds the name's index + 1, or 0 if empty. */
-    struct text *names;
-    const struct scan_path *paths; /* Borrowed from the caller. */
-    uint32_t paths_count;
-};
-
 static uint32_t name_hash(const char *name, size_t length)
 {
     uint32_t first = (unsigned char)name[0], middle = (unsigned char)name[length / 2],
@@ -70,6 +60,7 @@ void scan_keys_free(struct scan_keys *keys)
     for (uint32_t i = 0; i < keys->count; i++) free((char *)(uintptr_t)keys->names[i].data);
     free(keys->names);
     free(keys->slots);
+    free(keys->shared.indexes);
     shapes_free(keys->reader.shapes);
     free(keys);
 }
@@ -527,7 +518,8 @@ static enum scan_status read_event(const struct scan_keys *keys, struct text pay
 {
     enum scan_status status = read_object(keys, payload, names, &event->body, values);
     if (status != SCAN_OK) return status;
-    event->type = is_name(&names->event_type) ? names->event_type : names->type;
+    event->has_event_type = is_name(&names->event_type);
+    event->type = event->has_event_type ? names->event_type : names->type;
     if (!is_name(&event->type)) event->type.kind = SCAN_MISSING;
     event->is_envelope = false;
     event->timestamp.kind = SCAN_MISSING;

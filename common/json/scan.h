@@ -65,6 +65,7 @@ struct scan_event {
      * its own timestamp. */
     struct scan_value timestamp;
     bool is_envelope;
+    bool has_event_type; /* `type` is the value of `event_type`. */
 };
 /* Fast path for messages with the same layout as a recent event (see shape.h). This struct is the first member of
  * struct scan_keys and is exposed so that scan_event can be inlined. */

@@ -110,8 +110,8 @@ struct shape {
     struct shape_capture timestamp;
     struct shape_capture *values; /* Owned. One entry per requested field that the message contains. */
     uint32_t values_count;
+    bool is_envelope, has_event_type;
     bool is_whole; /* The event body spans the entire message. */
-    bool is_envelope;
 };
 
 /* Builds *shape from a message and the strict parser's results for it (*event and `values`). Returns false and leaves

@@ -30,6 +30,7 @@ static inline bool shape_extract(const struct shape *shape, const struct shape_w
     if (UNLIKELY(!shape->is_whole)) shape_extract_value(source, boundaries, &shape->body, &body);
     event->body = body.text;
     event->is_envelope = shape->is_envelope;
+    event->has_event_type = shape->has_event_type;
     event->type.kind = event->timestamp.kind = SCAN_MISSING;
     if (shape->timestamp.kind != SCAN_MISSING)
         shape_extract_value(source, boundaries, &shape->timestamp, &event->timestamp);

@@ -160,6 +160,7 @@ static void store_captures(const struct learner *l, struct shape *shape, const s
 {
     struct scan_value body = {.kind = SCAN_OBJECT, .text = event->body};
     shape->is_envelope = event->is_envelope;
+    shape->has_event_type = event->has_event_type;
     shape->body = capture_of(l, 0, &body);
     shape->is_whole = event->body.length == l->sample.length;
     shape->type = capture_of(l, 0, &event->type);

@@ -48,6 +48,7 @@ static void check_same(const struct scan_event *event, const struct scan_value *
               same_value(&event->timestamp, &expected_event->timestamp));
     INVARIANT(event->body.data == expected_event->body.data && event->body.length == expected_event->body.length);
     INVARIANT(event->is_envelope == expected_event->is_envelope);
+    INVARIANT(event->has_event_type == expected_event->has_event_type);
     for (size_t i = 0; i < NAMES; i++) INVARIANT(same_value(&values[i], &expected[i]));
 }
 

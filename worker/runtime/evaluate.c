@@ -196,13 +196,15 @@ static void apply_time(struct instance *instance, const struct input_record *rec
 /* A member sees a message as its own subscription would have delivered it. Only a subscription for a lookup table
  * keeps the retain flag of a live message. */
 void member_evaluate(struct instance *instance, const struct input_record *record,
-                     const struct connection_filter *filter)
+                     const struct connection_filter *filter, struct shared_input *shared)
 {
     instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
     struct connection_message message = input_record_message(record);
     message.is_retained &= filter->skips_stored || record->kind == INPUT_RETAINED;
     if (message.headers.length > 0 && !instance->program->reads_metadata) message.headers = (struct text){0};
+    pipeline_share_input(instance->pipeline, shared);
     channel_evaluate(instance_source(instance), &message, record->number);
+    pipeline_share_input(instance->pipeline, NULL);
 }
 
 void instance_apply_input(struct instance *instance, const struct input_record *record)
@@ -216,7 +218,7 @@ void instance_apply_input(struct instance *instance, const struct input_record *
     instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
     if (is_message && instance->is_member) {
         const struct connection_filter *filter = instance_match(instance, record->topic);
-        if (filter != NULL) member_evaluate(instance, record, filter);
+        if (filter != NULL) member_evaluate(instance, record, filter, NULL);
     } else if (is_message) {
         struct connection_message message = input_record_message(record);
         channel_evaluate(instance->channels[record->channel], &message, record->number);

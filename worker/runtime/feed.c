@@ -27,6 +27,7 @@ struct feed *feed_create(const struct instance_spec *from, const struct replicat
                                              .peers = from->peers};
     buffer_init(&feed->replication.buffer, from->state_dir, spec->pipeline_id, has_disk);
     feed->backlog.records.buffer = &feed->replication.buffer;
+    shared_input_init(&feed->shared_input);
     return feed;
 }
 
@@ -41,6 +42,7 @@ void feed_release(struct feed *feed)
     if (--feed->references > 0) return;
     feed_clear(feed);
     free(feed->members);
+    shared_input_free(&feed->shared_input);
     replication_free(&feed->replication);
     free(feed);
 }
@@ -93,6 +95,7 @@ void member_set_instance(struct member *member, struct instance *instance)
     if (member->number != 0) {
         member->filters_hash = hash_filters(&instance_source(instance)->data->session);
         member->uncounted_inputs = 0;
+        shared_input_forget_pipelines(&member->feed->shared_input);
         return;
     }
     member->feed->instance = instance;
@@ -134,6 +137,7 @@ void feed_remove_member(struct member *member)
     struct feed *feed = member->feed;
     feed->members[member->number] = NULL;
     feed->replication.buffer.members--;
+    shared_input_forget_pipelines(&feed->shared_input);
     if (member->instance != NULL) feed->free_instance(member->instance);
     bytes_buffer_free(&member->program);
     bytes_buffer_free(&member->retained);

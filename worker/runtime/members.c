@@ -143,6 +143,7 @@ static void share_message(struct feed *feed, const struct input_record *record)
 {
     const struct connection_filter *filter = NULL;
     uint64_t filters_hash = 0;
+    shared_input_begin(&feed->shared_input);
     EACH_READER (member, feed) {
         struct instance *instance = member->instance;
         if (instance == NULL || member->is_frozen) continue;
@@ -156,7 +157,7 @@ static void share_message(struct feed *feed, const struct input_record *record)
         member->waiting.messages += member->cursor.is_behind != 0;
         if (member->cursor.is_behind) continue;
         uint64_t first_step = pipeline_steps(instance->pipeline);
-        member_evaluate(instance, record, filter);
+        member_evaluate(instance, record, filter, &feed->shared_input);
         feed->member_steps += pipeline_steps(instance->pipeline) - first_step;
     }
 }

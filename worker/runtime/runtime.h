@@ -8,6 +8,7 @@
 #include "common/catalog/session_list.h"
 #include "common/engine/diagnose/gap_watch.h"
 #include "common/engine/operators/tables.h"
+#include "common/engine/shared_input.h"
 #include "common/engine/time/time_field.h"
 #include "worker/replication/primary.h"
 #include "worker/runtime/circuit_breaker.h"
@@ -149,6 +150,7 @@ struct feed { /* See feed.h. */
     uint32_t open_members; /* The members' instances that have not sent REPORT_CLOSED. */
     uint32_t conversions; /* The number of members with is_converting. */
     uint64_t member_steps; /* The evaluation steps that the members have taken for broadcast inputs. */
+    struct shared_input shared_input; /* The message that is being passed to the members. */
     struct cursor_run { /* The INPUT_NEXT record that cursor_advance is extending. */
         struct member *member; /* NULL if there is none. */
         uint64_t count;
@@ -784,9 +786,9 @@ void instance_send_dead_letters(struct instance *instance);
 void channel_evaluate(struct channel *channel, const struct connection_message *message, uint64_t now_ms);
 /* Passes a logged message, clock reading or timekeeping record to the engine. */
 void instance_apply_input(struct instance *instance, const struct input_record *record);
-/* Like instance_apply_input, for a message that matches the member's `filter` or an equal one. */
+/* Like instance_apply_input, for a message that matches the member's `filter` or an equal one. `shared` may be NULL. */
 void member_evaluate(struct instance *instance, const struct input_record *record,
-                     const struct connection_filter *filter);
+                     const struct connection_filter *filter, struct shared_input *shared);
 /* Stores a copy of the message as the suspended input. */
 void channel_suspend(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
                      struct pipeline_bookmark bookmark);

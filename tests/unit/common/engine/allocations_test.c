@@ -5,6 +5,7 @@
 #include "common/vpl/program/program.h"
 #include "tests/unit/test.h"
 #include "common/engine/pipeline.h"
+#include "common/engine/shared_input.h"
 
 static uint64_t allocations;
 
@@ -42,7 +43,7 @@ static void on_output(void *self, const struct pipeline_output *output)
     *(uint64_t *)self += output->payload.length > 0;
 }
 
-static void run(struct pipeline *pipeline, unsigned events)
+static void run(struct pipeline *pipeline, struct shared_input *shared, unsigned events)
 {
     static const char *const forms[] = {
         "{\"type\":\"E\",\"v\":%u.5,\"s\":\"value %u\",\"o\":{\"w\":1}}",
@@ -57,6 +58,8 @@ static void run(struct pipeline *pipeline, unsigned events)
         char event[128];
         struct pipeline_result result;
         int length = snprintf(event, sizeof event, forms[i % ARRAY_COUNT(forms)], i % 100, i);
+        shared_input_begin(shared);
+        pipeline_share_input(pipeline, i % 2 == 0 ? shared : NULL);
         pipeline_input(pipeline, 0, TEXT("in/1"), bytes_of(event, (size_t)length), i, &result);
         if (i % 64 == 63) pipeline_batch_end(pipeline);
     }
@@ -73,12 +76,15 @@ static void check_streams(struct text streams)
     struct pipeline_options pipeline_options = {.on_output = on_output, .self = &outputs};
     CHECK_INT(vpl_compile(&program, streams, &options, &why), 0);
     CHECK_INT(pipeline_create(&pipeline, program, &pipeline_options, &why), 0);
-    run(pipeline, 4096);
+    struct shared_input shared;
+    shared_input_init(&shared);
+    run(pipeline, &shared, 4096);
     uint64_t before = allocations;
-    run(pipeline, 20000);
+    run(pipeline, &shared, 20000);
     uint64_t count = allocations - before;
     CHECK(outputs > 5000 && before > 0);
     CHECK_INT(count, 0);
+    shared_input_free(&shared);
     pipeline_free(pipeline);
     program_free(program);
     diag_list_free(&why);
