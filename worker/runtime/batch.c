@@ -1,11 +1,16 @@
 /* Applies backpressure, runs time-driven work and finishes each batch of inputs. An instance that has used up its slice
  * yields: it pauses its inputs and continues from a timer, after the other pipelines of the thread have run. If it
  * keeps yielding, its engine falls behind and the inputs go to the input backlog. */
+#include "common/base/clock.h"
 #include "worker/runtime/trace.h"
 #include "worker/runtime/runtime.h"
 
 #define DUE_RETRY_MS 10u /* Retry interval for time-driven work under backpressure. */
 #define OVERLOAD_YIELDS 10u /* Consecutive yields after which the inputs no longer wait at the broker. */
+/* Publishing counters costs about as much as evaluating an event. If a batch has inputs for more members than this,
+ * those without outputs publish their counters after the delay. */
+#define PROMPT_MEMBERS_MAX 8u
+#define COUNTS_DELAY_MS 100u
 
 static void on_due(uv_timer_t *timer);
 
@@ -251,35 +256,65 @@ static void report_has_state(struct instance *instance)
     instance_report_kind(instance, REPORT_HAS_STATE);
 }
 
-static void finish_batch(struct instance *instance)
+/* `is_brief` requires that the batch has produced no outputs, and leaves the counters to the carrier's timer. */
+static void finish_batch(struct instance *instance, bool is_brief)
 {
-    instance_flush(instance);
-    instance_count_inputs(instance);
-    instance_publish_counts(instance);
+    if (!is_brief) {
+        instance_flush(instance);
+        instance_publish_counts(instance);
+        instance_log_counts(instance);
+    }
     if (instance->data->tracer != NULL) trace_flush(instance);
-    instance_log_counts(instance);
     instance_schedule_due(instance);
     if (!instance->handoff.has_reported_state && pipeline_has_state(instance->pipeline)) report_has_state(instance);
+}
+
+static void on_counts_timer(uv_timer_t *timer)
+{
+    const struct instance *carrier = timer->data;
+    feed_publish_counts(carrier->feed);
+}
+
+/* Finishes the batch for the members that it has changed, of which `readers` have received messages. */
+static void finish_members(struct feed *feed, uint32_t readers)
+{
+    struct instance *carrier = feed->instance;
+    bool may_delay = readers > PROMPT_MEMBERS_MAX && instance_is_open(carrier);
+    if (may_delay && !uv_is_active((uv_handle_t *)&carrier->data->counts_timer))
+        (void)uv_timer_start(&carrier->data->counts_timer, on_counts_timer, COUNTS_DELAY_MS, 0);
+    /* The time is 0 if the messages came from a retired channel. */
+    uint64_t received_ns = readers == 0 ? 0 : instance_source(carrier)->data->received_ns;
+    double seconds = received_ns == 0 ? 0 : (double)(clock_monotonic_ns() - received_ns) / 1e9;
+    EACH_MEMBER (member, feed) {
+        bool is_touched = member->is_touched;
+        uint32_t inputs = member->batch_inputs;
+        member->is_touched = false;
+        member->batch_inputs = 0;
+        if ((!is_touched && inputs == 0) || !instance_is_open(member->instance)) continue;
+        if (inputs > 0 && received_ns != 0 && member->instance->processing_seconds != NULL)
+            metric_observe_many(member->instance->processing_seconds, seconds, inputs);
+        finish_batch(member->instance, may_delay && !is_touched);
+    }
 }
 
 /* A batch of one instance can also change the other members, for example through a reading of the clock. */
 void instance_batch_end(struct instance *instance)
 {
     struct feed *feed = instance->feed;
+    uint32_t readers = 0;
     pipeline_batch_end(instance->pipeline);
-    EACH_MEMBER (member, feed)
-        if (member->is_touched && member->instance != instance && instance_is_open(member->instance))
+    EACH_MEMBER (member, feed) {
+        readers += member->batch_inputs > 0;
+        if ((member->is_touched || member->batch_inputs > 0) && member->instance != instance &&
+            instance_is_open(member->instance))
             pipeline_batch_end(member->instance->pipeline);
+    }
     (void)feed_limit_queues(feed);
     if (instance->replication->primary != NULL) primary_replicate_hash(instance->replication);
     replication_flush(instance->replication);
     instance->member->is_touched = false;
-    finish_batch(instance);
-    EACH_MEMBER (member, feed) {
-        bool is_touched = member->is_touched;
-        member->is_touched = false;
-        if (is_touched && instance_is_open(member->instance)) finish_batch(member->instance);
-    }
+    finish_batch(instance, false);
+    finish_members(feed, readers);
     if (instance_queues_regained_capacity(instance)) instance_resume_inputs(instance);
 }
 

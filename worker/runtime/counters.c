@@ -1,7 +1,6 @@
 /* Publishes the counters of an instance to other threads, and logs those that indicate a problem. */
 #include <inttypes.h>
 
-#include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/engine/operators/rule_metrics.h"
 #include "worker/runtime/runtime.h"
@@ -58,23 +57,19 @@ static void counts_collect(const struct instance *instance, struct host_counts *
     }
 }
 /* A member's source has no connection, so this is the only writer of its statistics. */
-void instance_count_inputs(struct instance *instance)
+static void count_inputs(struct instance *instance)
 {
     uint64_t count = instance->member->uncounted_inputs;
     if (count == 0) return;
-    const struct channel_data *source = instance_source(instance->feed->instance)->data;
     struct channel_shared *shared = &instance_source(instance)->shared;
     instance->member->uncounted_inputs = 0;
     instance->data->consumed += count;
     atomic_store_explicit(&shared->stats.messages_received, instance->data->consumed, memory_order_relaxed);
     atomic_store_explicit(&shared->last_message_wall_ms, instance->member->last_message_wall_ms, memory_order_relaxed);
-    if (source->received_ns == 0) return; /* The messages came from a retired channel. */
-    if (instance->processing_seconds != NULL)
-        metric_observe_many(instance->processing_seconds, (double)(clock_monotonic_ns() - source->received_ns) / 1e9,
-                            count);
 }
 void instance_publish_counts(struct instance *instance)
 {
+    count_inputs(instance);
     instance->data->rejected = pipeline_measure(instance->pipeline);
     struct host_counts now;
     uint64_t words[SHARED_WORDS];
@@ -321,4 +316,13 @@ void instance_log_counts(struct instance *instance)
     log_dropped(instance);
     log_discarded(instance);
     log_late_redeliveries(instance);
+}
+
+void feed_publish_counts(const struct feed *feed)
+{
+    EACH_MEMBER (member, feed) {
+        if (member->uncounted_inputs == 0 || !instance_is_open(member->instance)) continue;
+        instance_publish_counts(member->instance);
+        instance_log_counts(member->instance);
+    }
 }

@@ -203,7 +203,7 @@ void member_evaluate(struct instance *instance, const struct input_record *recor
     message.is_retained &= filter->skips_stored || record->kind == INPUT_RETAINED;
     if (message.headers.length > 0 && !instance->program->reads_metadata) message.headers = (struct text){0};
     pipeline_share_input(instance->pipeline, shared);
-    channel_evaluate(instance_source(instance), &message, record->number);
+    channel_evaluate(instance->member->source, &message, record->number);
     pipeline_share_input(instance->pipeline, NULL);
 }
 

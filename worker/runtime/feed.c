@@ -93,8 +93,9 @@ void member_set_instance(struct member *member, struct instance *instance)
     member->epoch = instance->epoch;
     instance->member = member;
     if (member->number != 0) {
-        member->filters_hash = hash_filters(&instance_source(instance)->data->session);
-        member->uncounted_inputs = 0;
+        member->source = instance_source(instance);
+        member->filters_hash = hash_filters(&member->source->data->session);
+        member->uncounted_inputs = member->batch_inputs = 0;
         shared_input_forget_pipelines(&member->feed->shared_input);
         return;
     }

@@ -259,6 +259,8 @@ static void close_timers(struct instance *instance)
     uv_close((uv_handle_t *)&instance->data->timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->listening.timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->due, on_timer_closed);
+    if (instance->is_carrier) feed_publish_counts(instance->feed);
+    uv_close((uv_handle_t *)&instance->data->counts_timer, on_timer_closed);
     retained_stop(instance, on_timer_closed);
     tables_stop(instance, on_timer_closed);
 }
@@ -555,6 +557,7 @@ static void start(struct instance *instance)
     instance_enter(instance, INSTANCE_RUNNING);
     open_timer(instance, &data->timer);
     open_timer(instance, &data->due);
+    open_timer(instance, &data->counts_timer);
     open_timer(instance, &data->health.timer);
     open_timer(instance, &data->listening.timer);
     open_timer(instance, &data->loads.timer);

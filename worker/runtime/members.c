@@ -150,10 +150,10 @@ static void share_message(struct feed *feed, const struct input_record *record)
         if (member->filters_hash != filters_hash) filter = instance_match(instance, record->topic);
         filters_hash = member->filters_hash;
         if (filter == NULL) continue;
-        seen_note(instance_source(instance), record->topic, record->payload);
+        seen_note(member->source, record->topic, record->payload);
+        member->batch_inputs++;
         member->uncounted_inputs++;
         member->last_message_wall_ms = record->number;
-        member->is_touched = true;
         member->waiting.messages += member->cursor.is_behind != 0;
         if (member->cursor.is_behind) continue;
         uint64_t first_step = pipeline_steps(instance->pipeline);

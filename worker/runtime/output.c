@@ -32,6 +32,7 @@ void instance_publish(struct instance *instance, uint32_t channel_index, struct 
         channel_publish(channel, publication);
         return;
     }
+    instance->member->is_touched = true;
     data->last_output_id.count++;
     publication->id = data->last_output_id;
     output_queue_append(channel_queue(channel), publication, data->logged_ms);

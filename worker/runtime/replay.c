@@ -239,9 +239,10 @@ static void on_committed(void *self, uint64_t count)
 static void end_standby_batch(const struct feed *feed)
 {
     EACH_MEMBER (member, feed) {
-        if (member->instance != NULL && (member->is_touched || member->number == 0))
+        if (member->instance != NULL && (member->is_touched || member->batch_inputs > 0 || member->number == 0))
             pipeline_batch_end(member->instance->pipeline);
         member->is_touched = false;
+        member->batch_inputs = 0;
     }
 }
 

@@ -7,7 +7,6 @@
 
 #include "common/base/metadata.h"
 #include "common/base/rng.h"
-#include "common/codec/codec.h"
 #include "common/engine/pipeline.h"
 #include "common/vpl/program/program.h"
 #include "tests/unit/test.h"
@@ -153,11 +152,36 @@ static void replace(struct text_builder *payload, struct text prefix, struct tex
     text_append(payload, text_builder_view(&result));
 }
 
+/* Writes containers with indefinite lengths. Strings keep their escapes, and all other scalars become integers. */
+static void append_cbor(struct text_builder *out, struct scan_value value)
+{
+    struct scan_value key, item;
+    uint64_t number;
+    if (value.kind == SCAN_OBJECT || value.kind == SCAN_ARRAY) {
+        struct scan_cursor cursor = scan_cursor_of(value.text);
+        bool is_object = value.kind == SCAN_OBJECT;
+        text_append_cstr(out, is_object ? "\xbf" : "\x9f");
+        while (is_object ? scan_next_member(&cursor, &key, &item) : scan_next_element(&cursor, &item)) {
+            if (is_object) append_cbor(out, key);
+            append_cbor(out, item);
+        }
+        text_append_cstr(out, "\xff");
+    } else if (value.kind == SCAN_STRING || value.kind == SCAN_ESCAPED) {
+        text_append_format(out, "\x78%c%.*s", (int)value.text.length, TEXT_ARGS(value.text));
+    } else {
+        if (text_parse_u64(value.text, UINT64_MAX, &number) != 0) number = (uint8_t)value.text.data[0];
+        text_append_cstr(out, "\x1b");
+        for (int shift = 56; shift >= 0; shift -= 8) text_append_char(out, (char)(number >> shift));
+    }
+}
+
 static void encode_cbor(struct text_builder *payload)
 {
-    OWNED(text_builder) out = {0}, scratch = {0}, why = {0};
-    struct codec_event event = {.json = text_builder_view(payload), .scratch = &scratch};
-    if (codec_encoder(CODEC_CBOR)->encode(&event, &out, &why)) replace(payload, TEXT(""), text_builder_view(&out));
+    OWNED(text_builder) out = {0};
+    struct scan_value root;
+    INVARIANT(scan_document(text_builder_view(payload), &root) == SCAN_OK);
+    append_cbor(&out, root);
+    replace(payload, TEXT(""), text_builder_view(&out));
 }
 
 static void gzip(struct text_builder *payload)
