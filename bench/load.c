@@ -3,9 +3,10 @@
  * effect on the measurement.
  *
  * usage: bench_load --port P --ledger FILE [--host A] [--topics N] [--rate R] [--in PREFIX] [--out PREFIX]
- *                   [--window W] [--qos Q] [--ahead N] [--payload BYTES] [--seed S]
+ *                   [--window W] [--qos Q] [--ahead N] [--payload BYTES] [--fields N] [--seed S]
  *
  * Events are evenly spaced. With a nonzero --seed, they arrive randomly instead, as from independent devices.
+ * --fields adds N numeric fields of 13 bytes each to every event.
  * --ahead limits the number of events sent but not yet received. Use it only with pipelines that forward every event.
  *
  * Commands on standard input: `rate N`, `stop` (stop publishing and wait for all acknowledgements), `quit`
@@ -38,6 +39,7 @@
 #define WINDOW_MAX 60000u
 #define READ_BYTES 65536u
 #define PAYLOAD_BYTES_MAX 4096
+#define FIELDS_MAX 256
 #define UNSENT_BYTES_MAX (1u << 20)
 
 enum record_kind { RECORD_RECEIVED, RECORD_SENT, RECORD_ACKED, RECORD_RESENT };
@@ -58,7 +60,7 @@ struct link {
 };
 struct load {
     const char *host, *ledger_path, *in, *out;
-    uint32_t port, topics, rate, window, qos, ahead, payload_bytes, seed;
+    uint32_t port, topics, rate, window, qos, ahead, payload_bytes, fields, seed;
     struct link source, sink;
     uint32_t *unacked; /* Maps a packet id to its sequence number plus 1, or to 0 if the id is free. */
     uint32_t in_flight, next_id;
@@ -154,8 +156,12 @@ static void publish_seq(struct load *l, uint32_t seq, uint16_t id, bool is_dupli
     int topic_bytes = snprintf(topic, sizeof topic, "%s%u", l->in, number);
     int payload_bytes =
         snprintf(payload, sizeof payload,
-                 "{\"event_type\":\"SensorReading\",\"seq\":%u,\"n\":%u,\"sensor\":\"s%u\",\"temperature\":%s}", seq,
+                 "{\"event_type\":\"SensorReading\",\"seq\":%u,\"n\":%u,\"sensor\":\"s%u\",\"temperature\":%s", seq,
                  seq / l->topics, seq % 97, is_hot(l, seq) ? "75.5" : "20.5");
+    for (uint32_t i = 0; i < l->fields; i++)
+        payload_bytes += snprintf(payload + payload_bytes, sizeof payload - (size_t)payload_bytes, ",\"f%03u\":%u.5", i,
+                                  100 + (seq + i) % 900);
+    payload[payload_bytes++] = '}';
     payload_bytes = pad(payload, payload_bytes, (int)l->payload_bytes);
     struct mqtt_publish publish = {.topic = {.data = topic, .length = (size_t)topic_bytes},
                                    .payload = bytes_of(payload, (size_t)payload_bytes),
@@ -415,11 +421,13 @@ static void read_options(struct load *l, int argc, char **argv)
             l->seed = parse_number(value);
         else if (strcmp(name, "--payload") == 0)
             l->payload_bytes = parse_number(value);
+        else if (strcmp(name, "--fields") == 0)
+            l->fields = parse_number(value);
         else
             die(name);
     }
     if (l->port == 0 || l->ledger_path == NULL || l->topics == 0 || l->window == 0 || l->window > WINDOW_MAX ||
-        l->qos > 1 || l->payload_bytes > PAYLOAD_BYTES_MAX)
+        l->qos > 1 || l->payload_bytes > PAYLOAD_BYTES_MAX || l->fields > FIELDS_MAX)
         die("missing or invalid option (see the usage in bench/load.c)");
 }
 int main(int argc, char **argv)

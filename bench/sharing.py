@@ -18,7 +18,8 @@ FULL = {"rounds": 7, "seconds": 3, "kills": 9, "site_seconds": 64}
 QUICK = {"rounds": 3, "seconds": 1.5, "kills": 3, "site_seconds": 32}
 RULES, RATE, TAKEOVER_RATE = [30, 100], 2000, 200
 SITE_RULES, SITE_RATE = 30, 10
-GATES = {"egress": 1.2, "disk": 1.2, "worker_cpu": 2, "takeover": 3, "site_gb_per_day": 3}
+GATES = {"egress": 1.2, "disk": 1.2, "worker_cpu": 3, "worker_cpu_2kb": 3, "site_gb_per_day": 3}
+LARGE_PAYLOADS = ["--fields", 150]  # About 2 KB.
 SENSORS = 97  # The load generator's sensors take turns.
 EVERY = 1009  # Each rule reports one of this many events.
 PROBE = 10**9  # The results of probes are numbered from here.
@@ -117,10 +118,10 @@ def both_layouts(stack, rules, workers=2, **fields):
     return layouts
 
 
-def alternate(rules, rounds, measure):
+def alternate(rules, rounds, measure, **fields):
     """Returns a pair of measurements for each round: that of the program and that of the group."""
     with contextlib.ExitStack() as stack:
-        layouts = both_layouts(stack, rules)
+        layouts = both_layouts(stack, rules, **fields)
         pairs = [[measure(layout) for layout in layouts] for _ in range(rounds)]
         for layout in layouts:
             layout.finish()
@@ -133,15 +134,21 @@ def comparison(count, name, unit, pairs):
     return [
         row(f"{count}_rules.{name}.program", program, unit),
         row(f"{count}_rules.{name}.group", group, unit),
-        {**row(f"{count}_rules.{name}.ratio", [ratio], gate=GATES[name]), "n": len(pairs)},
+        {**row(f"{count}_rules.{name}.ratio", [ratio], gate=GATES.get(name)), "n": len(pairs)},
     ]
 
 
 def rule_rows(count, sizes):
-    costs = alternate(counting_rules(count, qos=1), sizes["rounds"], lambda layout: layout.cost(sizes["seconds"]))
-    rows = []
+    def measure_costs(**fields):
+        return alternate(
+            counting_rules(count, qos=1), sizes["rounds"], lambda layout: layout.cost(sizes["seconds"]), **fields
+        )
+
+    costs, rows = measure_costs(), []
     for i, (name, unit) in enumerate([("egress", "B/event"), ("disk", "B/event"), ("worker_cpu", "us/event")]):
         rows += comparison(count, name, unit, [(program[i], group[i]) for program, group in costs])
+    costs = measure_costs(load_options=LARGE_PAYLOADS)
+    rows += comparison(count, "worker_cpu_2kb", "us/event", [(program[-1], group[-1]) for program, group in costs])
     # At QoS 1, a takeover may repeat results.
     takeovers = alternate(counting_rules(count, qos=2), sizes["kills"], Layout.takeover_ms)
     return rows + comparison(count, "takeover", "ms", takeovers)

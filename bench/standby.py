@@ -87,14 +87,16 @@ def cpu_seconds(worker):
 class Bench:
     """A cluster with stateful pipelines and a load generator."""
 
-    def __init__(self, cluster, sources, topics=None, **fields):
+    def __init__(self, cluster, sources, topics=None, load_options=(), **fields):
         self.cluster = cluster
         cluster.add_mqtt_connector()
         pipelines = [{"name": f"p{number}", "source": source, **fields} for number, source in enumerate(sources)]
         response = cluster.api().post("pipeline-groups", {"name": "g", "pipelines": pipelines})
         assert response.status == 201, response
         self.wait_in_sync()
-        self.load = Load(cluster.folder, cluster.broker.port, topics=topics or len(sources)).start()
+        self.load = Load(
+            cluster.folder, cluster.broker.port, topics=topics or len(sources), options=load_options
+        ).start()
 
     def placements(self):
         return self.cluster.api().get("pipeline-groups/g").json["placements"]

@@ -101,21 +101,21 @@ void formats_decode(struct pipeline *p, uint32_t index, struct text payload, boo
     struct format *format = &p->formats.items[index];
     const struct source *replying = replying_source(p, index);
     bool is_shared = p->input.shared != NULL && state_ops(format) == NULL, is_new = true;
-    struct codec_output *out = is_shared ? shared_input_decoding(p->input.shared, format->id, &is_new) : p->formats.own_output;
-    if (is_new) decoder_run(&format->decoder,
-                (struct codec_input){.topic = text_builder_view(&p->matched.topic),
-                                     .payload = bytes_of(payload.data, payload.length),
-                                     .now_ms = (int64_t)p->counters.last_event_ms,
-                                     .state_bytes_max = p->budget.limit_bytes / BUDGET_SHARE,
-                                     .may_reply = replying != NULL,
-                                     .has_all_messages = has_all_messages(p, index)},
-                out);
+    struct codec_output *out =
+        is_shared ? shared_input_decoding(p->input.shared, format->id, &is_new) : p->formats.own_output;
+    if (is_new)
+        decoder_run(&format->decoder,
+                    (struct codec_input){.topic = text_builder_view(&p->matched.topic),
+                                         .payload = bytes_of(payload.data, payload.length),
+                                         .now_ms = (int64_t)p->counters.last_event_ms,
+                                         .state_bytes_max = p->budget.limit_bytes / BUDGET_SHARE,
+                                         .may_reply = replying != NULL,
+                                         .has_all_messages = has_all_messages(p, index)},
+                    out);
     p->formats.decoded = out;
-    work_record(&p->vm.work, (payload.length + out->payload.length + out->json.length) /
-                                 BYTES_PER_STEP);
+    work_record(&p->vm.work, (payload.length + out->payload.length + out->json.length) / BYTES_PER_STEP);
     if (state_ops(format) != NULL) charge_budget(p, format);
-    if (may_publish && !p->options.omits_replies && out->reply_topic.length > 0)
-        publish_reply(p, replying);
+    if (may_publish && !p->options.omits_replies && out->reply_topic.length > 0) publish_reply(p, replying);
 }
 
 bool pipeline_resolve_payload(struct pipeline *p, uint32_t route, struct text topic, struct bytes payload,

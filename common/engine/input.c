@@ -381,7 +381,9 @@ __attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const 
 __attribute__((noinline)) static void read_flat(struct pipeline *p, struct text source)
 {
     struct scan_event *scan = &p->input.original.scan;
-    enum scan_status status = is_json_shared(p) ? shared_scan_fields(p->input.shared->scan, p->scanner.keys, source, &scan->body, p->scanner.values) : scan_fields(p->scanner.keys, source, &scan->body, p->scanner.values);
+    enum scan_status status = is_json_shared(p) ? shared_scan_fields(p->input.shared->scan, p->scanner.keys, source,
+                                                                     &scan->body, p->scanner.values)
+                                                : scan_fields(p->scanner.keys, source, &scan->body, p->scanner.values);
     INVARIANT(status == SCAN_OK); /* The same text has already been scanned successfully. */
     scan->timestamp.kind = SCAN_MISSING;
     scan->is_envelope = false;

@@ -1,6 +1,7 @@
 """Tests that each pipeline of a shared feed gets the results that it would get alone, whatever its neighbors do."""
 import collections
 import contextlib
+import functools
 import itertools
 import json
 import threading
@@ -317,6 +318,60 @@ def test_each_rule_publishes_its_own_dead_letters(site):
     site.client.publish("in/x", "2", 1)
     site.expect("a", [2])
     site.expect("b", [1, 2])
+
+
+MIXED_PAYLOADS = {  # The events of type E in each payload.
+    b'{"a":1,"b":2,"o":{"a":3,"b":4,"o":{"a":5}},"c":6}': [
+        {"a": 1, "b": 2, "o": {"a": 3, "b": 4, "o": {"a": 5}}, "c": 6}
+    ],
+    b'{"a":7,"b":8,"o":{"a":9,"b":1,"o":{"a":2}},"c":3}': [
+        {"a": 7, "b": 8, "o": {"a": 9, "b": 1, "o": {"a": 2}}, "c": 3}
+    ],
+    b'{"a":1,"\\u0061":"x","o":{"a":1},"o":{"b":[2]}}': [{"a": "x", "o": {"b": [2]}}],
+    b'[{"a":1,"o":{"b":2}},{"b":3}]': [{"a": 1, "o": {"b": 2}}, {"b": 3}],
+    b'{"type":"E","data":{"a":4}}': [{"a": 4}],
+    b'{"type":"other","data":{"a":5}}': [{"data": {"a": 5}}],
+    b'{"event_type": "Other", "a":6}': [],
+    b'{"a":"\xff"}': [],
+    b'{"a":1': [],
+}
+
+
+def test_rules_read_their_own_fields_from_one_scan(site):
+    def program(name):
+        source = f'stream S = E.from(mq, topic: "in/x").emit(v: {paths[name]}, n: (prev(n) ?? 0) + 1)'
+        return f'{source}.to(mq, topic: "out/{name}", qos: 2, payload: [n, v])'
+
+    def publish():
+        for payload, events in MIXED_PAYLOADS.items():
+            site.client.publish("in/x", payload, 1)
+            for event, (name, path) in itertools.product(events, paths.items()):
+                value = functools.reduce(lambda parent, key: (parent or {}).get(key), path.split("."), event)
+                expected[name].append([len(expected[name]) + 1, value])
+
+    def check():
+        for name in paths:
+            site.expect(name, expected[name])
+
+    paths = dict(zip("abcdefghij", ["a", "b", "c", "o", "o.a", "o.b", "o.o.a", "data.a", "a", "missing"]))
+    expected = collections.defaultdict(list)
+    site.deploy(**{name: program(name) for name in paths})
+    site.assert_shared()
+    publish()
+    site.do("pause", "a")
+    publish()
+    site.do("resume", "a")
+    check()
+    # The last payloads have no results, so their counts are published separately.
+    worker, count = site.cluster.worker(site.placement("j")["worker_id"]), 2 * (len(MIXED_PAYLOADS) + 1)
+    wait_until(lambda: worker.metric("perun_pipeline_events_in_total", pipeline="j") == count, what="the counters")
+    paths["b"] = "o.o"
+    site.add("b", program("b"))
+    publish()
+    check()
+    site.fail_over()
+    publish()
+    check()
 
 
 # ---- Rules on different topics ----

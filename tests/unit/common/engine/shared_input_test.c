@@ -39,13 +39,29 @@ struct message {
 static void append_stream(struct rng *rng, struct text_builder *out, unsigned number, bool has_time)
 {
     static const char *const types[] = {"A", "A", "B"}, *const topics[] = {"in/+", "in/#", "in/1"};
-    static const char *const fields[] = {"a", "b", "c", "o", "o.a", "o.b", "o.o.a", "o.o.o.c", "b.a", "data", "data.a", "type"};
-    static const char *const options[] = {"", "", "", "", ", type: null", ", type: \"c\"", ", sequence: \"a\"",
-        ", format: \"cbor\"", ", format: \"msgpack\"", ", format: \"value\"", ", format: \"sparkplug\"",
-        ", compression: \"gzip\"", ", format: \"cbor\", compression: \"gzip\""};
-    static const char *const operators[] = {"", ".emit()", ".emit(v: %s, w: %s)", ".emit(v: %s, w: %s, h: header(\"h\"))",
-        ".where(%s != null).select(v: %s)", ".partition_by(%s).emit(v: %s, n: (prev(n) ?? 0) + 1)",
-        ".window(3).aggregate(v: first(%s), w: last(%s))", ".partition_by(%s).debounce(50ms).emit(v: %s)"};
+    static const char *const fields[] = {"a",     "b",       "c",   "o",    "o.a",    "o.b",
+                                         "o.o.a", "o.o.o.c", "b.a", "data", "data.a", "type"};
+    static const char *const options[] = {"",
+                                          "",
+                                          "",
+                                          "",
+                                          ", type: null",
+                                          ", type: \"c\"",
+                                          ", sequence: \"a\"",
+                                          ", format: \"cbor\"",
+                                          ", format: \"msgpack\"",
+                                          ", format: \"value\"",
+                                          ", format: \"sparkplug\"",
+                                          ", compression: \"gzip\"",
+                                          ", format: \"cbor\", compression: \"gzip\""};
+    static const char *const operators[] = {"",
+                                            ".emit()",
+                                            ".emit(v: %s, w: %s)",
+                                            ".emit(v: %s, w: %s, h: header(\"h\"))",
+                                            ".where(%s != null).select(v: %s)",
+                                            ".partition_by(%s).emit(v: %s, n: (prev(n) ?? 0) + 1)",
+                                            ".window(3).aggregate(v: first(%s), w: last(%s))",
+                                            ".partition_by(%s).debounce(50ms).emit(v: %s)"};
     text_append_format(out, "stream S%u = %s", number, PICK(rng, types));
     text_append_format(out, ".from(mq, topic: \"%s\", dead_letter: \"dead\"", PICK(rng, topics));
     text_append_cstr(out, PICK(rng, options));
@@ -76,7 +92,8 @@ static bool open_member(struct member *member, const char *streams)
     OWNED(text_builder) source = {0};
     OWNED(diag_list) why = {0};
     text_append_format(&source, "connector mq = mqtt(host: \"h\")\n%s", streams);
-    if (vpl_compile(&member->program, text_builder_view(&source), &(struct vpl_options){.mode = VPL_SIMULATE}, &why) != 0)
+    if (vpl_compile(&member->program, text_builder_view(&source), &(struct vpl_options){.mode = VPL_SIMULATE}, &why) !=
+        0)
         return false;
     struct run *runs[] = {&member->sharing, &member->alone};
     for (size_t i = 0; i < ARRAY_COUNT(runs); i++) {
@@ -92,7 +109,8 @@ static void open_random_member(struct member *member, struct rng *rng)
     do {
         bool has_time = rng_below(rng, 3) == 0;
         text_builder_clear(&streams);
-        for (unsigned i = 0, count = 1 + (unsigned)rng_below(rng, 3); i < count; i++) append_stream(rng, &streams, i, has_time);
+        for (unsigned i = 0, count = 1 + (unsigned)rng_below(rng, 3); i < count; i++)
+            append_stream(rng, &streams, i, has_time);
     } while (!open_member(member, text_builder_cstr(&streams)));
 }
 
@@ -108,9 +126,11 @@ static void close_member(struct member *member)
 /* ---- Payloads ---- */
 
 /* `layout` chooses the keys and types, and `rng` the values. Keys repeat, and some are escaped. */
-static void append_object(struct rng *layout, struct rng *rng, struct text_builder *out, unsigned depth, uint64_t now_ms)
+static void append_object(struct rng *layout, struct rng *rng, struct text_builder *out, unsigned depth,
+                          uint64_t now_ms)
 {
-    static const char *const keys[] = {"a", "b", "c", "o", "o", "\\u0061", "\\u006f", "data", "type", "event_type", "", "x"};
+    static const char *const keys[] = {"a",       "b",    "c",    "o",          "o", "\\u0061",
+                                       "\\u006f", "data", "type", "event_type", "",  "x"};
     static const char *const strings[] = {"A", "A", "B", "C", "", "\\u0041", "x,\\\"y", "\xc3\xa9"};
     static const char *const others[] = {"null", "true", "false", "[1,{\"a\":2}]", "{}", "1.5e3"};
     text_append_format(out, "{\"ts\":%" PRIu64, now_ms - rng_below(rng, 60));
@@ -133,8 +153,8 @@ static void append_object(struct rng *layout, struct rng *rng, struct text_build
 /* Layouts recur, so that the scanner caches them. */
 static void append_event(struct rng *rng, struct text_builder *out, uint64_t seed, uint64_t now_ms)
 {
-    static const char *const envelopes[] = {"{\"type\":\"A\",\"data\":", "{\"type\":\"C\",\"timestamp\":1,\"data\":",
-                                            "{\"event_type\":\"B\",\"data\":"};
+    static const char *const envelopes[] = {
+        "{\"type\":\"A\",\"data\":", "{\"type\":\"C\",\"timestamp\":1,\"data\":", "{\"event_type\":\"B\",\"data\":"};
     struct rng layout;
     rng_init(&layout, rng_below(rng, 8) == 0 ? rng_next(rng) : seed * 4 + rng_below(rng, 4));
     bool is_envelope = rng_below(&layout, 4) == 0;
@@ -271,10 +291,10 @@ static void check_seed(uint64_t seed, uint64_t *outputs, uint64_t *hits)
     struct rng rng;
     rng_init(&rng, seed);
     shared_input_init(&shared);
-    for (struct member *member = members; member < members + MEMBERS; member++)
-        open_random_member(member, &rng);
+    for (struct member *member = members; member < members + MEMBERS; member++) open_random_member(member, &rng);
     for (unsigned i = 0; i < MESSAGES; i++) {
-        struct message message = {.topic = rng_below(&rng, 2) ? TEXT("in/1") : TEXT("in/2"), .now_ms = START_MS + i * 10,
+        struct message message = {.topic = rng_below(&rng, 2) ? TEXT("in/1") : TEXT("in/2"),
+                                  .now_ms = START_MS + i * 10,
                                   .suspend_after = rng_below(&rng, 12)};
         make_payload(&rng, &payload, seed, message.now_ms);
         message.payload = bytes_of(payload.data, payload.length);
@@ -326,7 +346,8 @@ static int64_t saved_scans(const char *first, const char *second, struct message
     return is_same ? (int64_t)hits : -1;
 }
 
-#define STREAM(options, fields) "stream S = A.from(mq, topic: \"in\"" options ").emit(" fields ").to(mq, topic: \"out\")"
+#define STREAM(options, fields) \
+    "stream S = A.from(mq, topic: \"in\"" options ").emit(" fields ").to(mq, topic: \"out\")"
 
 static struct message message_of(struct text payload)
 {
@@ -341,7 +362,10 @@ TEST(each_event_is_scanned_once)
     /* These are first scanned as an object and as an envelope. */
     CHECK_INT(saved_scans(first, second, message_of(TEXT("[{\"a\":1},{\"a\":2},{\"a\":3}]"))), 1 + 3);
     CHECK_INT(saved_scans(first, second, message_of(TEXT("{\"type\":\"other\",\"data\":{\"a\":1}}"))), 1 + 1);
-    CHECK_INT(saved_scans(STREAM(", format: \"cbor\"", "a"), STREAM(", format: \"cbor\"", "b"), message_of(TEXT("\xa1" "aa\1"))), 1);
+    CHECK_INT(saved_scans(STREAM(", format: \"cbor\"", "a"), STREAM(", format: \"cbor\"", "b"),
+                          message_of(TEXT("\xa1"
+                                          "aa\1"))),
+              1);
 }
 
 static void append_large_array(struct text_builder *out, unsigned count)
@@ -355,8 +379,8 @@ TEST(a_message_that_exceeds_the_shared_memory_has_the_same_results)
 {
     OWNED(text_builder) payload = {0};
     append_large_array(&payload, 10000);
-    int64_t saved = saved_scans(STREAM("", "a, b, c, d, e, f, g, h, i, j, k, l, m, n"), STREAM("", "v: o.a, w: o.b, x: o.c"),
-                                message_of(text_builder_view(&payload)));
+    int64_t saved = saved_scans(STREAM("", "a, b, c, d, e, f, g, h, i, j, k, l, m, n"),
+                                STREAM("", "v: o.a, w: o.b, x: o.c"), message_of(text_builder_view(&payload)));
     CHECK(saved > 1000 && saved < 10000);
 }
 
@@ -368,5 +392,7 @@ TEST(headers_that_are_too_large_for_one_pipeline_do_not_affect_the_next)
     text_append_format(&headers, "{\"h\":\"%040000u\"}", 0);
     struct message message = message_of(text_builder_view(&payload));
     message.metadata.headers = text_builder_view(&headers);
-    CHECK_INT(saved_scans(STREAM(", compression: \"gzip\"", "h: header(\"h\")"), STREAM(", compression: \"gzip\"", "a"), message), 0);
+    CHECK_INT(saved_scans(STREAM(", compression: \"gzip\"", "h: header(\"h\")"), STREAM(", compression: \"gzip\"", "a"),
+                          message),
+              0);
 }

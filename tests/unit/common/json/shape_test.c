@@ -74,7 +74,8 @@ static bool same_value(const struct scan_value *a, const struct scan_value *b)
 static bool same_event(const struct scan_event *a, const struct scan_event *b)
 {
     return same_value(&a->type, &b->type) && same_value(&a->timestamp, &b->timestamp) &&
-           a->is_envelope == b->is_envelope && a->has_event_type == b->has_event_type && a->body.data == b->body.data && a->body.length == b->body.length;
+           a->is_envelope == b->is_envelope && a->has_event_type == b->has_event_type && a->body.data == b->body.data &&
+           a->body.length == b->body.length;
 }
 
 /* Returns a heap copy without padding, so that AddressSanitizer detects reads beyond either end. */
