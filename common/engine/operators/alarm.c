@@ -180,6 +180,15 @@ static int64_t deadline_in(const struct pipeline *p, const struct stage *stage, 
 {
     return advance.lag == NULL ? plain_deadline_ms(stage, cell) : deadline_ms(p, stage, cell, *advance.lag);
 }
+/* True if the test that has just run, and is not committed yet, leaves the key's timer as it is. */
+static bool confirms_timer(const struct stage *stage, struct cell *cell, struct alarm_verdict verdict)
+{
+    const struct alarm_context *context = stage->context;
+    bool is_clear = alarm_state_of(stage, cell)->is_active;
+    uint32_t held = is_clear ? stage->op->alarm->clear_held : stage->op->alarm->raise_held;
+    return verdict.leaves == PROGRAM_TRUE &&
+           (held == PROGRAM_NONE || context->held[held].value.integer == delay_ms(stage, cell, is_clear));
+}
 /* Runs the key's next timer, which may remove the cell. Returns false if no timer is due. */
 static bool run_timer(struct pipeline *p, struct stage *stage, struct cell *cell, struct advance advance)
 {
@@ -193,6 +202,12 @@ static bool run_timer(struct pipeline *p, struct stage *stage, struct cell *cell
     p->vm.now_ms = stage->now_ms = now_ms;
     if (deadline > now_ms && retest <= now_ms) {
         struct alarm_verdict verdict = alarm_condition_retest(p, stage, cell);
+        /* An outage may postpone a transition, but not cancel it. The test runs again after the transition. */
+        if (plain_deadline_ms(stage, cell) <= now_ms && !confirms_timer(stage, cell, verdict)) {
+            p->vm.now_ms = stage->now_ms = plain_deadline_ms(stage, cell);
+            settle(p, stage, cell, stage->now_ms);
+            return true;
+        }
         alarm_condition_commit(p, stage, cell);
         apply_test(p, stage, cell, verdict.leaves);
     } else if (deadline > now_ms) {

@@ -620,6 +620,40 @@ TEST(tests_of_the_clock_wait_for_the_end_of_an_outage_and_follow_a_clock_step)
     EXPECT("a:cleared@1080 ", WAIT, 1100);
 }
 
+TEST(a_row_does_not_cancel_a_transition_that_an_outage_has_postponed)
+{
+    static const char *const cases[][3] = {
+        {"when: t > T.max, for: 60s", "", "a:raised@160 a:cleared@300 "},
+        {"when: t > T.max, clear_for: 60s", "a:raised@100 ", "a:cleared@360 a:raised@400 "},
+        {"when: t > T.max - 50, for: (T.max - 79) * 1m", "", "a:raised@160 "},
+        {"when: t > T.max - 50, for: 60s", "", ""}};
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        OWNED(twins) t = {0};
+        OWNED(text_builder) source = {0};
+        text_append_format(&source, "stream T = Row.from(M, topic: \"row/+\", time: ts * 1000)\n%s.alarm(%s)",
+                           TIMED("") ".lookup(T, id: topic(1))", cases[i][0]);
+        twins_open(&t, text_builder_cstr(&source));
+        EXPECT("", SEND, 100, "row/a", "{\"id\":\"a\",\"max\":80,\"ts\":99}");
+        EXPECT(cases[i][1], SEND, 100, "d/a", AT(100, 90));
+        EXPECT("", DOWN, 110);
+        EXPECT("", UP, 1000);
+        EXPECT("", SEND, 1000, "row/a", "{\"id\":\"a\",\"max\":95,\"ts\":300}");
+        EXPECT("", SEND, 1000, "row/a", "{\"id\":\"a\",\"max\":80,\"ts\":400}");
+        EXPECT(cases[i][2], SEND, 1030, "d/b", AT(1030, 0));
+    }
+}
+
+TEST(the_clock_does_not_cancel_a_transition_that_an_outage_has_postponed)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED("") ".alarm(when: t > 80 and hour(now()) == 0, for: 5m)");
+    EXPECT("", SEND, 100, "d/a", AT(100, 90));
+    EXPECT("", DOWN, 110);
+    EXPECT("", UP, 5000);
+    EXPECT("", SEND, 5100, "d/b", AT(3000, 70));
+    EXPECT("a:raised@400 a:cleared@3600 ", SEND, 5100, "d/b", AT(5000, 70));
+}
+
 TEST(a_long_jump_of_the_clock_tests_only_its_last_month)
 {
     for (int is_own_event = 0; is_own_event < 2; is_own_event++) {
