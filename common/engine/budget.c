@@ -2,6 +2,7 @@
 #include "common/engine/budget.h"
 
 #include "common/engine/aggregates/counter.h"
+#include "common/engine/operators/window_layout.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/streams.h"
 
@@ -401,25 +402,6 @@ void budget_mark_discarded(struct pipeline *p, struct stage *stage, int64_t lost
         record_loss(p, stage, NULL, lost_ms);
 }
 
-void budget_mark_cell(struct stage *stage, struct cell *cell)
-{
-    int64_t until_ms = affected_until_ms(stage, stage->now_ms);
-    (void)losses_get_or_create(&stage->store.losses);
-    cell->incomplete_until_ms = clock_later(cell->incomplete_until_ms, until_ms);
-    stage->is_incomplete = true;
-}
-
-void budget_mark_pending(const struct pipeline *p, struct stage *stage, struct cell *cell)
-{
-    struct effect effect = effect_of(stage->op);
-    int64_t until_ms = affected_until_ms(stage, p->scheduler.clock_ms);
-    (void)losses_get_or_create(&stage->store.losses);
-    if (effect.renewals > 0)
-        cell->renewals_left += cell->renewals_left == 0;
-    else if (until_ms != FOREVER_MS && !effect.ends_when_idle) /* Such a mark might never end. */
-        mark_cell(stage, cell, until_ms);
-}
-
 /* Returns the latest usual event time of an input that arrives by `arrival_ms`. */
 static int64_t with_margin(const struct pipeline *p, int64_t arrival_ms)
 {
@@ -468,6 +450,57 @@ void pipeline_mark_open_windows(struct pipeline *p, int64_t until_ms)
         begin_walk(&walk, p)->mode = WALK_MARK_BOUNDED;
         mark_operators(&walk, stage->stream, stage->index + 1, NULL, stage->marked_until_ms);
     }
+}
+
+/* ---- Marks of single cells ----
+ * These marks always end, and they do not mark other operators in advance. */
+/* Returns the number of calls of stage_renew() after which the results no longer use the cell's current contents.
+ * Returns 0 if the contents expire by time, or never. `has_event` adds an event that is about to be processed. */
+static uint32_t pending_renewals(const struct program_operator *op, bool has_event)
+{
+    if (op->kind == OPERATOR_DEBOUNCE) return 1u + has_event;
+    if (op->kind == OPERATOR_PREV)
+        return op->prev->is_recursive || op->prev->back_max == 0 ? 0 : op->prev->back_max + has_event;
+    if (op->kind != OPERATOR_WINDOW) return 0;
+    const struct program_window *window = op->window;
+    if (window->kind == PROGRAM_WINDOW_WHILE) return 2u + has_event; /* See advance_while_window(). */
+    if (window->kind == PROGRAM_WINDOW_COUNT && window->slide > 0) return effect_of(op).renewals - 1 + has_event;
+    return window->kind == PROGRAM_WINDOW_COUNT || window->kind == PROGRAM_WINDOW_SESSION;
+}
+static bool is_session(const struct program_operator *op)
+{
+    return op->kind == OPERATOR_WINDOW && op->window->kind == PROGRAM_WINDOW_SESSION;
+}
+static void mark_pending(struct stage *stage, struct cell *cell, uint32_t renewals)
+{
+    /* The results of a group take the mark of their window. */
+    if (renewals == 0 || (stage->op->kind == OPERATOR_WINDOW && is_group(stage, cell))) return;
+    (void)losses_get_or_create(&stage->store.losses);
+    if (renewals > cell->renewals_left) cell->renewals_left = renewals;
+    stage->is_incomplete = true;
+}
+void budget_mark_pending(struct stage *stage, struct cell *cell)
+{
+    if (stage->op->kind == OPERATOR_MATCH)
+        match_mark_runs(stage, cell);
+    else if (!is_session(stage->op) || cell->due_ms != STORE_NEVER)
+        mark_pending(stage, cell, pending_renewals(stage->op, false));
+}
+/* Marks the results that will use the current event, if it is incomplete or if a gap may hide its neighbors. */
+__attribute__((noinline)) static void mark_event(const struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    const struct program_operator *op = stage->op;
+    if (!p->current.is_incomplete && !gap_follows(&p->gap, p->vm.now_ms - (is_session(op) ? op->window->length : 0)))
+        return;
+    uint32_t renewals = pending_renewals(op, true);
+    mark_pending(stage, cell, renewals);
+    /* These operators compare their own times with the gap, or do not depend on other events. */
+    bool expires = op->kind == OPERATOR_JOIN || op->kind == OPERATOR_DELAY ||
+                   (op->kind == OPERATOR_WINDOW && op->window->kind != PROGRAM_WINDOW_ALL && renewals == 0);
+    if (!p->current.is_incomplete || !expires) return;
+    (void)losses_get_or_create(&stage->store.losses);
+    cell->incomplete_until_ms = clock_later(cell->incomplete_until_ms, affected_until_ms(stage, stage->now_ms));
+    stage->is_incomplete = true;
 }
 
 /* ---- Reporting marks ---- */
@@ -540,9 +573,8 @@ __attribute__((noinline)) static bool is_cell_incomplete(struct pipeline *p, con
     mark_cell(stage, cell, stage->store.losses->all_until_ms);
     if (p->vm.now_ms <= cell->incomplete_until_ms) return true;
     if (stage->marked_until_ms != 0 && p->vm.now_ms <= stage->marked_until_ms) return true;
-    /* budget_mark_pending() sets no time, and its marks do not spread. */
-    if (cell->renewals_left > 0 && cell->incomplete_until_ms != LOSSES_NONE)
-        mark_downstream(p, stage, &key, p->vm.now_ms);
+    /* The marks of single cells do not spread. */
+    if (cell->renewals_left > 0 && !cell_has_pending_mark(cell)) mark_downstream(p, stage, &key, p->vm.now_ms);
     return cell->renewals_left > 0;
 }
 void stage_select(struct pipeline *p, struct stage *stage, struct cell *cell)
@@ -571,16 +603,15 @@ __attribute__((noinline)) static struct cell *admit_new_key(struct pipeline *p, 
     }
     struct cell *cell = store_create(&stage->store, key);
     if (UNLIKELY(stage->store.losses != NULL)) inherit_losses(p, stage, cell, key);
-    stage_select(p, stage, cell);
-    if (UNLIKELY(stage->is_incomplete)) extend_mark(p, stage, key);
     return cell;
 }
 struct cell *stage_admit(struct pipeline *p, struct stage *stage, struct key key)
 {
     struct cell *cell = store_find(&stage->store, key);
-    if (UNLIKELY(cell == NULL)) return admit_new_key(p, stage, key);
+    if (UNLIKELY(cell == NULL) && (cell = admit_new_key(p, stage, key)) == NULL) return NULL;
     stage_select(p, stage, cell);
     if (UNLIKELY(stage->is_incomplete)) extend_mark(p, stage, key);
+    if (UNLIKELY(p->current.is_incomplete || p->gap.phase != GAP_NONE)) mark_event(p, stage, cell);
     return cell;
 }
 struct cell *stage_find(struct pipeline *p, struct stage *stage, struct key key)

@@ -74,10 +74,13 @@ void budget_mark_forced(struct pipeline *p, int64_t to_ms);
 /* Marks the time windows of the stage that contain `lost_ms`, because their events so far were discarded. Other
  * operators start again as they do after a reset. */
 void budget_mark_discarded(struct pipeline *p, struct stage *stage, int64_t lost_ms);
-/* Marks the windows of one cell that contain stage->now_ms, and no other operator. They must be bounded by time. */
-void budget_mark_cell(struct stage *stage, struct cell *cell);
-/* Marks the results that one cell has begun, and no other operator. Not for windows that are bounded by time. */
-void budget_mark_pending(const struct pipeline *p, struct stage *stage, struct cell *cell);
+/* Marks the results that one cell has begun, and no other operator. Has no effect on results that are bounded by time,
+ * or if the mark might never end. stage_admit() sets such a mark for an event that is incomplete or next to a gap. */
+void budget_mark_pending(struct stage *stage, struct cell *cell);
+static inline bool cell_has_pending_mark(const struct cell *cell)
+{
+    return UNLIKELY(cell->renewals_left > 0) && cell->incomplete_until_ms == LOSSES_NONE;
+}
 /* Marks the results that depend on the stage's inputs up to the wall-clock time `until_ms`. Leaves out the marks that
  * might never end, and returns false if there are any. */
 bool budget_mark_empty(struct pipeline *p, struct stage *stage, int64_t until_ms);

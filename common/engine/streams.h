@@ -666,6 +666,7 @@ int64_t window_start_of(const struct stage *stage, int64_t due_ms);
 void window_skip_time(struct pipeline *p, struct stage *stage, int64_t by_ms, int64_t now_ms);
 /* Forgets the samples of keys without an open window. Call it when p->gap closes. */
 void window_cross_gap(struct pipeline *p, struct stage *stage);
+void match_mark_runs(const struct stage *stage, const struct cell *cell); /* Marks all runs as incomplete. */
 
 void window_schedule_alarm_results(struct pipeline *p, struct stage *stage); /* After an outage has been shortened. */
 /* Postpones the results for alarms after an outage of `outage_ms` that ends at `now_ms`. */

@@ -84,8 +84,11 @@ class RowAlarm(Alarm):
             self.has_load, self.reading = load > 0, (n, level)
 
     def test_row(self, now, row, delays, is_reading):
+        if self.cause is None and not is_reading:
+            return  # A key is tested from its first reading on.
         when = both(at_least(self.level, row.high), self.has_load)
-        self.cause = [*self.reading, row.n]
+        # A postponed transition has the row of a later test.
+        self.cause = [*self.reading] if any(delays) else [*self.reading, row.n]
         self.test(now, when, None if when is None else not when, delays, is_reading)
 
 

@@ -149,7 +149,6 @@ class Group:
         for pipeline in self.pipelines:
             pipeline.oracle.advance(self.inputs)
         self.publish(DELAY_MIN_MS - 2)
-        self.inputs += 1  # The row of the last input applies at this time.
         for pipeline in self.pipelines:
             pipeline.oracle.postponable.clear()
 

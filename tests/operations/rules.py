@@ -23,7 +23,7 @@ OPERATORS = {
     "Counted": "In.partition_by(k).window(8).aggregate(k, «x: median(v), »r: [count_distinct(v), median(n)])",
     "Recent": "B.partition_by(k).window(4, sliding: 2).aggregate(k, «x: collect(v), »r: collect(n))",
     "Run": "B.partition_by(k).window(while: n % 2)" + SUM,
-    "Previous": "B.partition_by(k).emit(k, «x: prev(v), y: prev(n, 4), »r: prev(n, 2) ?? 0)",
+    "Previous": "B.partition_by(k).emit(k, «x: prev(v), y: prev(n, 4), »z: prev(k, 4), r: prev(n, 2) ?? 0)",
     "Distinct": "B«.select(k, n)».partition_by(k).distinct(n % 100).emit(k, r: n)",
     "Limited": "B«.where(n > 0)».partition_by(k).limit(2).emit(k, r: n)",
     "Changed": "B.partition_by(k).changed(n % 2«, by: 1»).emit(k, r: n)",
@@ -68,13 +68,13 @@ def alarm(arguments, source="In", fields="n, level"):
 
 # The odd revisions have other thresholds, but no level is between the two values.
 HYSTERESIS = f"when: level >= {HIGH}« - 1», clear: level <= {LOW}« + 1»"
-ON_ROW, ROW_FIELDS = "when: level >= Limit.high« - 0.5» and load > 0", "n, level, Limit.n"
+ON_ROW, READINGS = "when: level >= Limit.high« - 0.5» and load > 0", "In.where(n % 4 != 0)"
 ALARMS = {
     **TOTAL,
     "High": alarm(HYSTERESIS),
     DELAYED: alarm(f"{HYSTERESIS}, for: 400ms, clear_for: 400ms"),
     ABSENCE: alarm("absent: 1200ms«, repeat: 1d»"),
-    "Over": alarm(ON_ROW, "In.where(n % 4 != 0)", ROW_FIELDS),
+    "Over": alarm(ON_ROW, READINGS, "n, level, Limit.n"),
 }
 EVENT_ALARMS = {
     **TOTAL,
@@ -82,13 +82,9 @@ EVENT_ALARMS = {
     "Lasting": alarm(f"{HYSTERESIS}, for: {picked(DELAYS)} * 1ms, clear_for: 50ms"),
     ABSENCE: alarm("absent: 120ms«, repeat: 365d»"),
     "Over": ALARMS["Over"],
-    "StaysOver": alarm(f"{ON_ROW}, for: 46ms, clear_for: Limit.delay * 1ms", "In.where(n % 2 == 0)", ROW_FIELDS),
+    "StaysOver": alarm(f"{ON_ROW}, for: 46ms, clear_for: Limit.delay * 1ms", READINGS),
 }
 LIMIT = f"In.where(n % 4 == 0).select(k, n, high: {picked(LIMITS)}, delay: {picked(DELAYS)})"
-# A row could cancel a timer of StaysOver that an outage has postponed, so no timer may expire between a key's last
-# reading and a change of its row. Each row therefore applies 1 ms after a reading. Readings have even times, rows have
-# the times 4i + 1, and delays are 4i + 2 long.
-TIMED_LIMIT = LIMIT + ".select(rows: [{k: k, n: n, high: high, delay: delay}]).unnest(rows, time: n + 1)"
 
 
 def is_on_side_topic(n):
@@ -200,13 +196,11 @@ class AlarmsModel(TotalModel):
 class EventAlarmsModel(AlarmsModel):
     def add(self, n, v):
         self.alarms["Lasting"].test_level(n, LEVELS[v], (pick(DELAYS, n), 50))
-        delayed = self.alarms["StaysOver"]
-        if n % 2 == 0:
-            delayed.hold(n, LEVELS[v], pick(LOADS, n))
-            delayed.test_row(n, self.row, (46, self.row.delay), is_reading=True)
         super().add(n, v)
-        if n % 4 == 0:
-            delayed.test_row(n + 1, self.row, (46, self.row.delay), is_reading=False)
+        delayed = self.alarms["StaysOver"]
+        if n % 4 != 0:
+            delayed.hold(n, LEVELS[v], pick(LOADS, n))
+        delayed.test_row(n, self.row, (46, self.row.delay), is_reading=n % 4 != 0)
 
 
 class OperatorsModel(TotalModel):
@@ -216,7 +210,8 @@ class OperatorsModel(TotalModel):
         self.batch, self.a, self.b, self.unmatched, self.distinct = [], [], [], [], set()
         self.is_throttling, self.latest = False, {}
         self.held, self.held_ends = [], set()
-        self.gap_end, self.has_gap_in_session, self.has_gap_in_run = -math.inf, False, False
+        self.gap_end = -math.inf
+        self.session_start = self.run_start = math.inf
 
     def next_generation(self):
         model = super().next_generation()
@@ -226,9 +221,13 @@ class OperatorsModel(TotalModel):
     def restore(self, replaced, gap_end):
         if gap_end is None:
             return
-        self.gap_end, self.has_gap_in_session, self.has_gap_in_run = gap_end, self.session > 0, self.run > 0
+        self.gap_end = gap_end
         if gap_end // 500 > self.oracle.inputs // 500:
             self.held, self.held_ends = [], set()
+
+    def emit_since(self, start, stream, result):
+        """Emits a result that is incomplete if an input after `start` may be missing."""
+        self.emit(stream, incomplete(result) if start < self.gap_end + LATENESS_MS else result)
 
     def at(self, time, *call):
         self.oracle.timers[time].append(call)
@@ -238,14 +237,14 @@ class OperatorsModel(TotalModel):
         self.batch.append((n, v))
         if len(self.batch) == 8:
             numbers, kinds = zip(*self.batch)
-            self.emit("Counted", [len(set(kinds)), (numbers[3] + numbers[4]) / 2])
+            self.emit_since(numbers[0], "Counted", [len(set(kinds)), (numbers[3] + numbers[4]) / 2])
             self.batch = []
         if v == 0:
             self.add_a(n)
         elif v == 1:
             self.add_b(n)
         if v < 2 and self.a and self.b and abs(self.a[-1] - self.b[-1]) <= 400:
-            self.emit("Joined", [self.a[-1], self.b[-1]])
+            self.emit_since(min(self.a[-1], self.b[-1]), "Joined", [self.a[-1], self.b[-1]])
 
     def add_a(self, n):
         for stream, length, slide in ("Tumbling", 500, 500), ("Sliding", 600, 300):
@@ -260,6 +259,7 @@ class OperatorsModel(TotalModel):
         self.at(n + 250, self.emit, "Delayed", n)
         self.a.append(n)
         self.row = n
+        self.session_start = self.session_start if self.session else n
         self.session += n
         self.at(n + 300, self.close_session, n)
         self.unmatched.append(n)
@@ -271,29 +271,29 @@ class OperatorsModel(TotalModel):
         if not self.b or self.b[-1] % 2 != n % 2:
             self.emit("Changed", n)
             if self.b:
-                self.emit("Run", incomplete(self.run) if self.has_gap_in_run else self.run)
-            self.run, self.has_gap_in_run = 0, False
+                self.emit_since(self.run_start, "Run", self.run)
+            self.run, self.run_start = 0, self.b[-1] if self.b else n  # The value changed after the previous input.
         self.run += n
         self.b.append(n)
         self.latest[n % 3] = n
-        self.emit("Latest", [n, sum(self.latest.values())])
+        self.emit_since(n - 300, "Latest", [n, sum(self.latest.values())])
         self.at(n + 300, self.depart, n)
         if len(self.b) >= 4 and len(self.b) % 2 == 0:
-            self.emit("Recent", self.b[-4:])
+            self.emit_since(self.b[-4], "Recent", self.b[-4:])
         if len(self.b) <= 2:
             self.emit("Limited", n)
         if n % 100 not in self.distinct:
             self.distinct.add(n % 100)
             self.emit("Distinct", n)
-        self.emit("Previous", self.b[-3] if len(self.b) > 2 else 0)
+        self.emit_since(self.b[-5:][0], "Previous", self.b[-3] if len(self.b) > 2 else 0)
         self.emit("Found", self.row)
         for first in self.unmatched:
-            self.emit("Followed", [first, n])
+            self.emit_since(first, "Followed", [first, n])
         self.unmatched = []
 
     def emit_window(self, stream, start, end, result):
         if end > self.gap_end:
-            self.emit(stream, incomplete(result) if start < self.gap_end + LATENESS_MS else result)
+            self.emit_since(start, stream, result)
 
     def close_window(self, stream, start, end, first):
         self.emit_window(stream, start, end, sum(self.a[first:]))
@@ -310,20 +310,20 @@ class OperatorsModel(TotalModel):
     def depart(self, n):
         if self.latest.get(n % 3) == n:
             del self.latest[n % 3]
-            self.emit("Latest", [n + 300, sum(self.latest.values())])
+            self.emit_since(n, "Latest", [n + 300, sum(self.latest.values())])
 
     def close_session(self, n):
         if self.a[-1] == n:
-            self.emit("Session", incomplete(self.session) if self.has_gap_in_session else self.session)
+            self.emit_since(self.session_start - 300, "Session", self.session)
             if n + 300 > self.gap_end:
-                self.emit("Debounced", n)
-            self.session, self.has_gap_in_session = 0, False
+                self.emit_since(n, "Debounced", n)
+            self.session = 0
 
     def expire(self, n):
         if n in self.unmatched:
             self.unmatched.remove(n)
             if n + 401 > self.gap_end:
-                self.emit("Absent", n)
+                self.emit_since(n, "Absent", n)
 
     def throttle(self, now, passed):
         self.is_throttling = self.a[-1] != passed
@@ -378,7 +378,7 @@ def program(rule, revision=0, generation=0):
     if rule.kind == "table":
         source += f'stream Rows = TableRow.from(mq, topic: "rows/{rule.group}/+")\n'
     if "Over" in streams_of(rule):
-        source += f"stream Limit = {TIMED_LIMIT if time else LIMIT}\n"
+        source += f"stream Limit = {LIMIT}\n"
     if rule.upstream:
         source += f'stream Upstream = Link.from(mq, topic: "relay/{rule.upstream}")\n'
     if rule.has_relay:

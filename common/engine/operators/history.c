@@ -84,7 +84,9 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
                      &p->vm.work, now[i]);
         stored++;
     }
-    if (stored == program->values_count) stage_renew(p, cell);
+    /* A value may never appear again, so the mark of a gap covers the next events that have any value. */
+    if (cell_has_pending_mark(cell)) stage->is_incomplete = stored > 0;
+    if (stored == program->values_count || (cell_has_pending_mark(cell) && stored > 0)) stage_renew(p, cell);
     return true;
 }
 static void prev_describe(const struct program *program UNUSED, const struct stage *stage, struct schema *schema)

@@ -204,6 +204,8 @@ static void emit_if_unmatched(struct pipeline *p, struct stage *stage, struct st
     if (!stored->is_unmatched) return;
     stored->is_unmatched = false;
     if (gap_includes(&p->gap, stage->now_ms)) return;
+    /* A partner can precede the event by one window. */
+    stage->is_incomplete |= gap_follows(&p->gap, stored->expires_ms - 2 * stage->op->join->length_ms);
     (void)select_event(stage, 0, values);
     (void)emit_joined(p, stage, select_event(stage, 1, NULL), NULL);
 }
@@ -239,8 +241,12 @@ static bool join_on_event(struct pipeline *p, struct stage *stage, const struct 
         join->sides[p->current.input].keeps_all || !can_match; /* Events without a key do not replace each other. */
     bool is_complete = !is_row || stage_may_grow(p, stage, cell);
     if (is_complete) store_event(p, stage, cell, event, is_row);
-    for (uint32_t i = 0; i < join->sides_count; i++)
-        is_complete &= sides[i].latest.expires_ms >= stage->now_ms || sides[i].last_row > 0;
+    for (uint32_t i = 0; i < join->sides_count; i++) {
+        int64_t expires_ms = sides[i].latest.expires_ms;
+        is_complete &= expires_ms >= stage->now_ms || sides[i].last_row > 0;
+        /* An event in the gap may have replaced this one. */
+        stage->is_incomplete |= expires_ms >= stage->now_ms && gap_follows(&p->gap, expires_ms - join->length_ms);
+    }
     if (is_complete) select_key(p, stage, cell);
     if (is_complete && ((const struct join *)stage->context)->has_rows)
         (void)emit_combinations(p, stage, cell, 0);

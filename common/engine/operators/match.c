@@ -195,7 +195,8 @@ static inline void capture(struct offer *offer, const struct match *m, struct re
         retained_copy(&offer->stage->store.pool, &row[at->index], &m->shared[at->shared]);
     }
     if (UNLIKELY(plan->shared_count < plan->captures_count)) capture_per_run(offer, plan, step, row);
-    run->input = (uint16_t)offer->input;
+    run->input = offer->input & INT16_MAX;
+    if (UNLIKELY(offer->p->current.is_incomplete)) run->is_incomplete = true;
     run->last_step[plan->group] = (uint8_t)step;
     run->bound = bound_at(offer, plan, row);
     if (UNLIKELY(m->has_extra)) record_last_event(offer, m, run);
@@ -393,6 +394,7 @@ __attribute__((noinline)) static bool drop_oldest_events(const struct offer *off
         if (!m->has_sliding_start || row[m->counts[0]].integer <= (count_min > 1 ? count_min : 1)) return false;
         match_loop_drop(loop, loop_run_of(offer, row));
         extra_of(run)->first_ms = match_loop_oldest_ms(loop, loop_run_of(offer, row));
+        run->is_incomplete &= gap_follows(&offer->p->gap, extra_of(run)->first_ms);
         update_deadline(m, run);
         run->bound = (double)NAN; /* The bound may depend on the dropped event. */
     }
@@ -437,7 +439,7 @@ static void skip_strictly(const struct offer *offer, const struct retained *row,
     if (is_step_source && !extra_of(run)->has_skipped) {
         extra_of(run)->has_skipped = true;
         extra_of(run)->input_number = offer->p->current.number;
-        run->input = (uint16_t)offer->input;
+        run->input = offer->input & INT16_MAX;
         if (m->program->inputs_count > 1) return;
     }
     bool is_waiting = m->program->is_absence && is_complete(m, row, run);
@@ -489,6 +491,7 @@ static const struct run *add_run(struct offer *offer, struct cell *cell, uint32_
     const struct match *m = offer->stage->context;
     memcpy(row, m->initial_captures, m->program->captures_count * sizeof *row);
     run->deadline_ms = deadline_after(offer->stage->now_ms, m->length_ms);
+    run->is_incomplete = gap_follows(&offer->p->gap, offer->p->vm.now_ms);
     if (UNLIKELY(m->has_extra))
         *extra_of(run) =
             (struct run_extra){.first_ms = offer->stage->now_ms,
@@ -540,7 +543,8 @@ static void emit_match(const struct offer *offer, uint32_t index)
     struct event_captures captures = {.slots = m->slots, .values = row};
     struct key key = {0};
     struct event event;
-    run_at(stage, offer->cell, index)->is_matched = false;
+    struct run *run = run_at(stage, offer->cell, index);
+    run->is_matched = false;
     if (stage->op->code.count > 0) key = cell_key(&stage->store, offer->cell);
     event_init(&event, stage->op->type, offer->p->vm.now_ms);
     event.has_parts = true;
@@ -549,6 +553,8 @@ static void emit_match(const struct offer *offer, uint32_t index)
     if (UNLIKELY(m->has_computed) && !m->program->is_whole) captures.values = compute_result(offer, row);
     if (m->program->is_whole && !add_parts(offer, row, &event)) return;
     bool was_incomplete = stage->is_incomplete;
+    stage->is_incomplete |= run->is_incomplete;
+    run->is_incomplete &= run->deadline_ms != STORE_NEVER; /* Without a time limit, a run can match forever. */
     if (UNLIKELY(offer->p->vm.work.is_interrupted)) stage_mark_result(offer->p, stage, key);
     stage_emit(offer->p, stage, key, &event);
     stage->is_incomplete = was_incomplete;

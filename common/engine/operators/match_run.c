@@ -7,6 +7,10 @@
 #include "common/engine/diagnose/cell_view.h"
 
 /* ---- Clock steps ---- */
+void match_mark_runs(const struct stage *stage, const struct cell *cell)
+{
+    for (uint32_t i = 0; i < cell->rows_count; i++) run_at(stage, cell, i)->is_incomplete = true;
+}
 void match_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
 {
     const struct match *m = stage->context;

@@ -11,7 +11,8 @@ struct run { /* The progress of a partial match. Most events need only these fie
     int64_t deadline_ms; /* The last time at which the run can advance, or STORE_NEVER. */
     double bound; /* The run's value in the next step's first comparison. NAN if it is unknown or not numeric. */
     uint8_t last_step[PROGRAM_GROUPS_MAX]; /* The last matched step of each AND group, or NO_STEP. */
-    uint16_t input; /* The stream input that delivered the run's last event. */
+    uint16_t input : 15; /* The stream input that delivered the run's last event. */
+    uint16_t is_incomplete : 1; /* The run spans a gap, or has captured an incomplete event. */
     bool is_finished, is_matched; /* Set only while an event or timer is being processed. */
 };
 struct run_extra { /* Follows struct run in memory if match.has_extra is set. */

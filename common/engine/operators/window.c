@@ -498,7 +498,7 @@ static inline bool compute_aggregates(struct pipeline *p, struct stage *stage, s
 static inline bool survives_gap(const struct pipeline *p, struct stage *stage, int64_t end)
 {
     if (LIKELY(p->gap.phase == GAP_NONE) || !has_time_bounds(stage)) return true;
-    stage->is_incomplete |= window_start(stage->context, end) < p->gap.until_ms + p->gap.margin_ms;
+    stage->is_incomplete |= gap_follows(&p->gap, window_start(stage->context, end));
     return !stage->timing.is_time_window || !gap_includes(&p->gap, end);
 }
 static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell, struct key key, int64_t end)
@@ -683,13 +683,6 @@ void window_cross_gap(struct pipeline *p, struct stage *stage)
         struct cell *cell = stage->store.cells[i];
         if (cell != NULL && has_end && cell->due_ms == STORE_NEVER) forget_samples(stage, cell);
     }
-}
-/* Returns the cell for the current event, like stage_admit(). An incomplete event marks the window as incomplete. */
-static inline struct cell *admit_event(struct pipeline *p, struct stage *stage)
-{
-    struct cell *cell = stage_admit(p, stage, p->current.key);
-    if (UNLIKELY(p->current.is_incomplete) && cell != NULL && has_time_bounds(stage)) budget_mark_cell(stage, cell);
-    return cell;
 }
 
 /* ---- Results for alarms ---- */
@@ -938,11 +931,12 @@ static void advance_count_window(struct pipeline *p, struct stage *stage, struct
         discard_window(p, stage, cell);
         return;
     }
-    stage_renew(p, cell);
     if (w->aggregates == NULL && cell->rows_count > program->length) cell_shift(&stage->store, cell, 1);
-    if ((seen < first && !program->is_trailing) || (seen - first) % program->slide != 0) return;
-    if (w->aggregates != NULL && !has_group(w)) slide_to(p, stage, cell, seen);
-    emit_window(p, stage, cell, seen, false);
+    if ((seen >= first || program->is_trailing) && (seen - first) % program->slide == 0) {
+        if (w->aggregates != NULL && !has_group(w)) slide_to(p, stage, cell, seen);
+        emit_window(p, stage, cell, seen, false);
+    }
+    stage_renew(p, cell);
 }
 /* Closes a `while` window and starts a new one if the event has a different value. Null means unchanged. */
 static void advance_while_window(struct pipeline *p, struct stage *stage, struct cell *cell, struct value value)
@@ -953,8 +947,9 @@ static void advance_while_window(struct pipeline *p, struct stage *stage, struct
     if (!is_same) {
         emit_window(p, stage, cell, p->vm.now_ms, false);
         clear_all(stage, cell);
-        stage_renew(p, cell);
     }
+    /* A window that the first event after a gap starts may have begun in the gap, so it is marked too. */
+    if (!is_same || (cell_has_pending_mark(cell) && cell->renewals_left > 1)) stage_renew(p, cell);
     retained_set(&stage->store.pool, &cell->head[0], &p->vm.work, value);
 }
 /* Reports an event whose first window has closed. Returns the end of its first open window, or STORE_NEVER. */
@@ -995,7 +990,7 @@ static void add_unordered(struct pipeline *p, struct stage *stage, const struct 
     if (UNLIKELY(end <= p->scheduler.clock_ms) && p->current.window_end_ms == STORE_NEVER)
         due_ms = report_late(p, stage);
     if (UNLIKELY(due_ms == STORE_NEVER) || !read_values(p, stage, event)) return;
-    struct cell *cell = admit_event(p, stage);
+    struct cell *cell = stage_admit(p, stage, p->current.key);
     if (cell == NULL) return;
     p->outcome.is_buffered = true;
     if (UNLIKELY(w->program->early > 0))
@@ -1024,7 +1019,7 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
     }
     bool is_while = program->kind == PROGRAM_WINDOW_WHILE;
     struct value value = is_while ? stage_read(p, event, &program->value.code, program->value.path) : value_null();
-    struct cell *cell = read_values(p, stage, event) ? admit_event(p, stage) : NULL;
+    struct cell *cell = read_values(p, stage, event) ? stage_admit(p, stage, p->current.key) : NULL;
     if (cell == NULL) return false;
     int64_t now_ms = stage->now_ms;
     p->outcome.is_buffered = true;

@@ -12,22 +12,11 @@ static bool tests_absence(const struct program_operator *op)
 }
 
 /* Marks the pending results that have no start time from which to tell that they overlap the gap. */
-static void mark_pending(struct pipeline *p)
-{
-    for (struct stage **at = p->stages.stateful; at < p->stages.stateful + p->stages.stateful_count; at++) {
-        struct stage *stage = *at;
-        bool is_window = stage->class == &window_class;
-        bool is_session = is_window && stage->op->window->kind == PROGRAM_WINDOW_SESSION;
-        bool is_while = is_window && stage->op->window->kind == PROGRAM_WINDOW_WHILE;
-        if (!is_session && !is_while && (stage->owner != NULL || !tests_absence(stage->op))) continue;
-        for (struct cell **cell = stage->store.cells; cell < stage->store.cells + stage->store.cells_used; cell++)
-            if (*cell != NULL && (!is_session || (*cell)->due_ms != STORE_NEVER)) budget_mark_pending(p, stage, *cell);
-    }
-}
-
 static void interrupt(struct pipeline *p)
 {
-    mark_pending(p);
+    for (struct stage **at = p->stages.stateful; at < p->stages.stateful + p->stages.stateful_count; at++)
+        for (uint32_t i = 0; (*at)->owner == NULL && i < (*at)->store.cells_used; i++)
+            if ((*at)->store.cells[i] != NULL) budget_mark_pending(*at, (*at)->store.cells[i]);
     alarm_restart_timers(p, ALARM_LATER);
 }
 
@@ -104,7 +93,6 @@ void gap_close(struct pipeline *p, const struct source *source, int64_t time_ms)
         /* The restored events that wait for the watermark can start timers, which must restart too. */
         event_time_drain(p, clock_earlier(p->event_time->newest_ms, time_ms - p->watermark.lateness_ms));
         alarm_restart_timers(p, time_ms);
-        mark_pending(p);
     }
 }
 

@@ -28,6 +28,11 @@ static inline bool gap_includes(const struct gap *gap, int64_t time_ms)
 {
     return UNLIKELY(gap->phase != GAP_NONE) && time_ms <= gap->until_ms;
 }
+/* True if inputs after `time_ms` may be missing. */
+static inline bool gap_follows(const struct gap *gap, int64_t time_ms)
+{
+    return UNLIKELY(gap->phase != GAP_NONE) && time_ms < gap->until_ms + gap->margin_ms;
+}
 /* Ends an open gap at the time of an event that is newer than the restored state. This can fire timers. */
 void gap_close(struct pipeline *p, const struct source *source, int64_t time_ms);
 /* Adapts the gap to a step of the wall clock. */

@@ -160,6 +160,7 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
     struct stateful_calls calls = {.e = e};
     struct prev_values prev_values = {0};
     bool is_recursive = false;
+    uint32_t back_max = 0;
     for (uint32_t i = 0; i < op->args.count; i++) emit_find_stateful_calls(&calls, op->args.items[i].value);
     if (calls.count == 0) return false;
     struct program_prev_ref *refs = arena_zalloc(&e->program->arena, calls.count * sizeof *refs);
@@ -172,6 +173,7 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
         uint32_t back =
             calls.items[i]->operands.count == 1 ? 1 : (uint32_t)calls.items[i]->operands.items[1]->literal.integer;
         is_recursive |= is_item;
+        if (calls.items[i]->builtin != BUILTIN_LATEST && back > back_max) back_max = back;
         refs[i] = (struct program_prev_ref){.value = value, .back = back};
         if (prev_values.histories.items[value].events < back) prev_values.histories.items[value].events = back;
         calls.items[i]->index = i;
@@ -185,6 +187,7 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
     }
     struct program_prev *prev = arena_zalloc(&e->program->arena, sizeof *prev);
     *prev = (struct program_prev){.refs = refs,
+                                  .back_max = back_max,
                                   .is_recursive = is_recursive,
                                   .refs_count = calls.count,
                                   .values_count = prev_values.values.count,

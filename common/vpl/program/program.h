@@ -347,6 +347,7 @@ struct program_prev_ref {
 struct program_prev {
     const struct program_prev_ref *refs;
     uint32_t refs_count;
+    uint32_t back_max; /* The largest `back` of the calls of prev(). It is 0 if there are only calls of latest(). */
     bool is_recursive; /* A stored value depends on earlier stored values, as in a running total. */
     const struct program_prev_value *values;
     uint32_t values_count;

@@ -726,18 +726,79 @@ TEST(a_timer_that_tests_absence_emits_nothing_in_a_gap_and_is_marked_after_it)
     }
 }
 
-TEST(a_gap_marks_one_weighted_session_and_one_while_window)
+TEST(a_gap_marks_one_weighted_session)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, UNTIMED "stream S = In.window(session: 100s).aggregate(i: increase(k))\n"
-                           "stream W = In.window(while: k).aggregate(n: count())\n"
-                           "stream V = In.window(while: k).aggregate(n: count())\n"
-                           "stream R = V.aggregate(n: count())");
+    twins_open(&t, UNTIMED "stream S = In.window(session: 100s).aggregate(i: increase(k))");
     EXPECT("", SEND, 5, 0, 0, 1);
     EXPECT("", RESTORE, 500);
-    EXPECT("W@501{\"n\":1" MARK "R@501{\"n\":1} ", SEND, 501, 0, 0, 2);
-    EXPECT("S@601{\"i\":1" MARK "W@700{\"n\":1} R@700{\"n\":2} ", SEND, 700, 0, 0, 3);
+    EXPECT("", SEND, 501, 0, 0, 2);
+    EXPECT("S@601{\"i\":1" MARK, SEND, 700, 0, 0, 3);
     EXPECT("S@800{\"i\":1} ", WAIT, 800);
+}
+
+/* Sends an event every 10 s, whose `k` is a digit of `inputs`. A '|' is a restore and a '-' is silence. Returns the
+ * value `r` of each result, with a '!' if it is marked. */
+static const char *run_with_gap(const char *source, const char *rule, const char *inputs, struct text_builder *out)
+{
+    OWNED(twins) t = {0};
+    OWNED(text_builder) program = {0};
+    text_append_format(&program, "%sstream A = In.where(k == 1)\nstream B = In.where(k == 2)\nstream S = %s", source,
+                       rule);
+    twins_open(&t, text_builder_cstr(&program));
+    for (uint64_t i = 0, s = 1000; i <= strlen(inputs); i++, s += 10) {
+        if (inputs[i] == '-') continue;
+        struct action a = {inputs[i] == '|' ? RESTORE : SEND, s, 0, s, .key = (uint32_t)(inputs[i] - '0')};
+        const char *at = act(&t, inputs[i] == '\0' ? (struct action){WAIT, .at_s = s + 1000} : a);
+        if (strncmp(at, "the ", 4) == 0) return "the twins differ";
+        while ((at = strstr(at, "\"r\":")) != NULL) {
+            size_t length = strcspn(at += 4, ",}");
+            text_append_format(out, "%.*s%s ", (int)length, at, at[length] == ',' ? "!" : "");
+        }
+    }
+    return text_builder_cstr(out);
+}
+
+TEST(a_gap_marks_the_results_that_span_it_and_no_later_ones)
+{
+    static const char *const cases[][3] = {
+        {"In.window(4).aggregate(r: sum(k))", "12|891111", "20! 4 "},
+        {"In.window(2).aggregate(r: sum(k))", "12|89", "3 17 "},
+        {"In.window(2).aggregate(r: increase(k))", "12|5678", "1 4! 2 "},
+        {"In.window(3, sliding: 1).aggregate(r: sum(k))", "111|2222", "3 4! 5! 6 6 "},
+        {"In.window(3, sliding: 1).partition_by(k > 0).aggregate(r: sum(k))", "111|2222", "3 4! 5! 6 6 "},
+        {"In.window(while: k).aggregate(r: count())", "1|1234", "2! 1 1 "},
+        {"In.window(while: k).aggregate(r: count())", "1|2234", "1! 2! 1 "},
+        {"A.window(session: 25s).aggregate(r: count())", "0|010001000", "1! 1 "},
+        {"A.window(latest_by: ts, keep: 25s).aggregate(r: count())", "0|1000100000", "1! 0 1 0 "},
+        {"In.emit(r: k - prev(k, 2))", "11|567", "4! 5! 2 "},
+        {"In.select(v: if k > 0 then k else null).emit(r: v - prev(v), x: prev(x))", "1|056", "4! 1 "},
+        {"In.emit(r: latest(k))", "1|5", "1 5 "},
+        {"In.aggregate(r: count())", "1|1", "1 2 "},
+        {"A as a -> B as b .not(In where k == 3).emit(r: 1)", "1|1212", "1! 1 1 "},
+        {"A as a -> B as b .within(1h).once().emit(r: 1)", "1|212", "1! 1 "},
+        {"all A as a -> B .within(35s).emit(r: len(a))", "1|111112", "3 "},
+        {"A -> all B as b .emit(r: len(b))", "1|22", "1! 2 "},
+        {"join(A, B).on(to_string(A.k * 0) == to_string(B.k * 0)).window(1h).emit(r: 1)", "1|21", "1! 1 "},
+        {"join(A, B?).on(A.ts == B.ts).window(25s).emit(r: 1)", "0|10001000", "1! 1 "},
+        /* A marked result passes its mark on. */
+        {"In.window(2).aggregate(k: sum(k))\nstream R = S.window(2).aggregate(r: sum(k))", "1|1111111", "4! 4 "},
+        {"In.window(2).aggregate(k: sum(k))\nstream R = S.delay(10s).emit(r: k)", "1|1110", "2! 2 "},
+        {"In.window(2).aggregate(k: sum(k))\nstream R = S -> S .emit(r: 1)", "1|11111", "1! 1 "},
+    };
+    for (size_t i = 0; i < 2 * ARRAY_COUNT(cases); i++) {
+        OWNED(text_builder) out = {0};
+        const char *const *c = cases[i / 2];
+        CHECK_STR(run_with_gap(i % 2 == 0 ? UNTIMED : TIMED(""), c[0], c[1], &out), c[2]);
+    }
+}
+
+TEST(a_gap_marks_the_results_of_the_events_that_wait_for_the_watermark)
+{
+    OWNED(text_builder) out = {0};
+    CHECK_STR(
+        run_with_gap(TIMED(", allowed_lateness: 45s"), "A.window(2).aggregate(r: sum(k))", "111|1000011000000", &out),
+        "2! 2! 2 ");
 }
 
 TEST(a_checkpoint_opens_a_gap_unless_no_input_is_missing)
