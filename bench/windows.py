@@ -7,23 +7,23 @@ import pathlib
 import random
 import re
 import subprocess
-import sys
 import time
 
+from bench.baseline import baseline_binary
 from bench.flink import peer
+from tests.harness.cluster import binary
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 OUT = ROOT / "build/bench"
-SIMULATE = (ROOT / "build/release/perun", "simulate", "--end", "drop")
+SIMULATE = (binary(), "simulate", "--end", "drop")
 DEVICES = 1000
 SLICE = 20_000  # Events per timed slice.
 HEAD = 'connector Mq = mqtt(host: "localhost")\n'
 SOURCE = 'Reading.from(Mq, topic: "in", time: ts)'
 AGGREGATE = ".aggregate(a: avg(temperature), m: max(temperature), n: count())"
 
-# The limits, in ns per event, were set on a CPU where STATELESS_COMMIT took FILTER_NS for FILTER. That commit is the
-# last one without windows. Each run measures it again and scales the limits up on a slower CPU.
-STATELESS_COMMIT = "73984bacaba52e4d22c63c0de44b880e95feadd6"
+# The limits, in ns per event, apply to a CPU on which FILTER takes FILTER_NS. Each run measures FILTER with the previous
+# release, and scales the limits up on a slower CPU.
 FILTER = 'stream S = Reading.from(Mq, topic: "in").where(temperature > 50.0).emit(id, temperature)'
 FILTER_NS = 120
 # Maps each name to (program, limit in ns per event).
@@ -169,37 +169,19 @@ def flink(name, short, long, events):
     return (seconds[1] - seconds[0]) / events * 1e9
 
 
-def build_baseline():
-    """Builds STATELESS_COMMIT, which calibrates the thresholds for this CPU, and returns the binary's path."""
-    source = OUT / STATELESS_COMMIT[:12]
-    archive = subprocess.run(["git", "archive", STATELESS_COMMIT], cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode != 0:
-        raise SystemExit(f"this clone lacks the baseline commit {STATELESS_COMMIT[:7]}: run git fetch --unshallow")
-    source.mkdir(exist_ok=True)
-    subprocess.run(["tar", "-x", "-C", source], input=archive.stdout, check=True)
-    env = {**os.environ, "GIT_DIR": os.devnull, "PERUN_COMMIT": STATELESS_COMMIT[:7]}
-    for arguments in (
-        ["-B", "build", "-G", "Ninja", "-DPERUN_TESTS=OFF", "-DCMAKE_BUILD_TYPE=Release"],
-        ["--build", "build", "--target", "perun"],
-    ):
-        subprocess.run(["cmake", *arguments], cwd=source, env=env, stdout=sys.stderr, check=True)
-    return source / "build/perun"
-
-
 def run(quick):
     OUT.mkdir(parents=True, exist_ok=True)
     # The first `few` events are a warm-up. In a full run, they fill the longest window.
     few, many = (100_000, 600_000) if quick else (700_000, 3_000_000)
     short, long = write_events(few), write_events(many)
-    stateless = build_baseline()
     workloads = {"filter": (FILTER, FILTER_NS), **WORKLOADS}
     jobs = {
-        "stateless": (FILTER, long, (stateless, "simulate")),
+        "release": (FILTER, long, (baseline_binary(), *SIMULATE[1:])),
         **{name: (program, long) for name, (program, _) in workloads.items()},
     }
     ours = measure(jobs, few, many, 3 if quick else 15)
-    slowdown = max(1, ours["stateless"]["best"] / FILTER_NS)
-    rows = [row("filter.stateless_perun_ns_per_event", ours["stateless"]["best"], "ns", ours["stateless"]["n"])]
+    slowdown = max(1, ours["release"]["best"] / FILTER_NS)
+    rows = [row("filter.release_ns_per_event", ours["release"]["best"], "ns", ours["release"]["n"])]
     for name, (_, gate) in workloads.items():
         rows += [
             row(f"{name}.ns_per_event", ours[name]["best"], "ns", ours[name]["n"], gate and round(gate * slowdown)),
