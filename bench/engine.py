@@ -8,10 +8,10 @@ import subprocess
 import time
 
 from bench import windows
+from tests.harness.cluster import binary
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 OUT = ROOT / "build/bench"
-PERUN = ROOT / "build/release/perun"
 PEERS = OUT / "engine_peers.so"
 HEAD = 'connector Mq = mqtt(host: "localhost")\n'
 
@@ -222,7 +222,7 @@ def simulate(count, repetitions):
         started, used = time.monotonic(), resource.getrusage(resource.RUSAGE_CHILDREN)
         with open(OUT / "simulate.out", "wb") as out:
             subprocess.run(
-                [str(PERUN), "simulate", str(OUT / "F.vpl"), str(OUT / "F.ndjson")],
+                [binary(), "simulate", str(OUT / "F.vpl"), str(OUT / "F.ndjson")],
                 stdout=out,
                 stderr=subprocess.DEVNULL,
                 check=True,

@@ -77,9 +77,13 @@ def quantiles(name, values, unit, **gates):
 
 
 def cpu_seconds(worker):
-    """Returns the CPU time of the worker with nanosecond resolution, including that of threads that have exited."""
+    return process_cpu_seconds(worker.process.pid)
+
+
+def process_cpu_seconds(pid):
+    """Returns the CPU time of the process with nanosecond resolution, including that of threads that have exited."""
     clock = ctypes.c_int()
-    if error := ctypes.CDLL(None).clock_getcpuclockid(worker.process.pid, ctypes.byref(clock)):
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
         raise OSError(error, os.strerror(error))
     return time.clock_gettime(clock.value)
 
@@ -404,13 +408,17 @@ def mass_failover_qos_2(sizes):
     return mass_failover(sizes, 2)
 
 
-def run(quick, only=None):
-    rows, parts = [], {
-        part.__name__: part for part in (faults, costs, snapshots, edits, backlog, mass_failover, mass_failover_qos_2)
-    }
+def run_parts(functions, only, sizes):
+    """Calls the functions that `only` names, or all of them, and returns their rows."""
+    rows, parts = [], {part.__name__: part for part in functions}
     if unknown := set(only or ()) - set(parts):
-        raise SystemExit(f"standby: unknown part {', '.join(sorted(unknown))}; choose from {', '.join(parts)}")
+        raise SystemExit(f"unknown part {', '.join(sorted(unknown))}; choose from {', '.join(parts)}")
     for name in only or parts:
         print(f"  {name}", flush=True)
-        rows += parts[name](QUICK if quick else FULL)
+        rows += parts[name](sizes)
     return rows
+
+
+def run(quick, only=None):
+    parts = faults, costs, snapshots, edits, backlog, mass_failover, mass_failover_qos_2
+    return run_parts(parts, only, QUICK if quick else FULL)

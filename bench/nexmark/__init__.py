@@ -13,11 +13,12 @@ import time
 from bench.nexmark import generate
 from bench.nexmark.queries import QUERIES, SQL_SOURCES, VPL_SOURCES
 from bench.windows import row
+from tests.harness.cluster import binary
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 OUT = ROOT / "build/bench/nexmark"
 PACKAGES = ROOT / "build/bench/python"
-PERUN = ROOT / "build/release/perun"
+PERUN = binary()
 DUCKDB_VERSION = "2.0.1"
 RELATIVE_TOLERANCE = 1e-9
 SPEEDUP_MIN = 2

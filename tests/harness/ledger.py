@@ -17,8 +17,11 @@ REPEATED_WINDOW = 2000  # Number of recent arrivals that are searched to recogni
 
 
 def load_binary():
-    """Return the path of bench_load, next to the perun binary under test. Build it if it is missing or outdated."""
+    """Return the path of bench_load, next to the perun binary under test or else in the release build. Build it if it
+    is missing or outdated."""
     path = pathlib.Path(binary()).with_name("bench_load")
+    if not path.exists() and not path.with_name("CMakeCache.txt").exists():
+        path = ROOT / "build/release/bench_load"
     source = ROOT / "bench/load.c"
     if not path.exists() or (source.exists() and path.stat().st_mtime < source.stat().st_mtime):
         subprocess.run(
