@@ -215,11 +215,15 @@ static void gzip(struct text_builder *payload)
     replace(payload, TEXT(""), text_slice(out.data, stream.total_out));
 }
 
-/* The buffer is reused, so successive payloads have the same address and often the same length. */
+/* Successive payloads have the same address, and padding often gives them the same length. */
 static void make_payload(struct rng *rng, struct text_builder *out, uint64_t seed, uint64_t now_ms)
 {
     static const char damage[] = {'"', '\\', ',', '}', '[', '7', '\0', '\xff'};
     bool is_array = rng_below(rng, 4) == 0;
+    if (out->length > 0 && rng_below(rng, 8) == 0) {
+        out->data[rng_below(rng, out->length)] = PICK(rng, damage);
+        return;
+    }
     text_builder_clear(out);
     if (is_array) text_append_char(out, '[');
     for (uint64_t i = 0, count = is_array ? rng_below(rng, 6) : 1; i < count; i++) {
@@ -227,6 +231,7 @@ static void make_payload(struct rng *rng, struct text_builder *out, uint64_t see
         append_event(rng, out, seed, now_ms);
     }
     if (is_array) text_append_char(out, ']');
+    for (size_t unit = rng_below(rng, 2) ? 1 : 1024; out->length % unit != 0;) text_append_char(out, ' ');
     switch (rng_below(rng, 12)) {
     case 0:
     case 1:
@@ -236,7 +241,6 @@ static void make_payload(struct rng *rng, struct text_builder *out, uint64_t see
     default: break;
     }
     if (rng_below(rng, 6) == 0) gzip(out);
-    if (rng_below(rng, 12) == 0) out->data[rng_below(rng, out->length)] = PICK(rng, damage);
     if (rng_below(rng, 24) == 0) out->length = rng_below(rng, 2) * rng_below(rng, out->length);
 }
 
@@ -323,7 +327,7 @@ TEST(a_shared_input_changes_no_results)
     CHECK(outputs > seeds * MESSAGES / 2 && hits > seeds * MESSAGES * 2);
 }
 
-/* Passes the message twice to a member for each stream. Returns the scans that the second pass has saved, or -1 if any
+/* Passes the message twice to two members. Returns the scans that the second pass has saved, or -1 if any
  * result differs. */
 static int64_t saved_scans(const char *first, const char *second, struct message message)
 {
@@ -332,7 +336,7 @@ static int64_t saved_scans(const char *first, const char *second, struct message
     uint64_t hits = 0;
     bool is_same = true;
     INVARIANT(open_member(&members[0], first) && open_member(&members[1], second));
-    message.topic = TEXT("in");
+    message.topic = TEXT("spBv1.0/group/NDATA/node");
     message.now_ms = START_MS;
     shared_input_init(&shared);
     for (unsigned pass = 0; pass < 2; pass++) {
@@ -347,7 +351,7 @@ static int64_t saved_scans(const char *first, const char *second, struct message
 }
 
 #define STREAM(options, fields) \
-    "stream S = A.from(mq, topic: \"in\"" options ").emit(" fields ").to(mq, topic: \"out\")"
+    "stream S = A.from(mq, topic: \"spBv1.0/#\"" options ").emit(" fields ").to(mq, topic: \"out\")"
 
 static struct message message_of(struct text payload)
 {
@@ -366,6 +370,12 @@ TEST(each_event_is_scanned_once)
                           message_of(TEXT("\xa1"
                                           "aa\1"))),
               1);
+}
+
+TEST(a_codec_with_state_decodes_for_each_pipeline)
+{
+    const char *stream = STREAM(", format: \"sparkplug\"", "value");
+    CHECK_INT(saved_scans(stream, stream, message_of(TEXT("\x12\x07\x0a\x01x\x20\x03\x50\x05"))), 0);
 }
 
 static void append_large_array(struct text_builder *out, unsigned count)
