@@ -113,6 +113,8 @@
 #define LIMIT_REMOVED_WORKERS_MAX 1000u /* Deleted worker incarnations that are retained. */
 /* The series of outputs whose rows a database sink checks for losses. Each start of a replica begins a series. */
 #define LIMIT_SINK_POSITIONS_MAX 1000u
+/* Per worker and connector. PostgreSQL accepts 100 connections by default, which other clients need too. */
+#define LIMIT_DATABASE_CONNECTIONS_MAX 8u
 /* A pipeline's buffer holds its backlogs (worker/buffer/README.md). */
 #define LIMIT_BUFFER_DEFAULT_BYTES (UINT64_C(1) << 30)
 #define LIMIT_BUFFER_MIN_BYTES (UINT64_C(1) << 20) /* Four segments, which are the unit of a discard. */

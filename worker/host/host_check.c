@@ -21,7 +21,7 @@ struct server { /* One login at one address. */
     struct check *check;
     const struct connection_class *class;
     struct connector_params params;
-    const char *session_id;
+    const char *stored_name, *session_id;
     struct probe_item *items;
     uint32_t items_count;
     struct probe *probe;
@@ -139,7 +139,8 @@ static struct server *server_of(struct check *check, const struct channel *chann
     *server = (struct server){.check = check,
                               .class = channel->class,
                               .params = connector_params_copy(&channel->params),
-                              .session_id = copy_string(check, id.data)};
+                              .stored_name = copy_string(check, channel_stored_name(channel)),
+.session_id = copy_string(check, id.data)};
     check->servers = mem_realloc_array(check->servers, check->servers_count + 1, sizeof(struct server *));
     return check->servers[check->servers_count++] = server;
 }
@@ -323,7 +324,8 @@ static void start_probe(struct server *server)
                                                                        .params = &server->params,
                                                                        .items = server->items,
                                                                        .items_count = server->items_count,
-                                                                       .session_id = server->session_id,
+                                                                       .stored_name = server->stored_name,
+.session_id = server->session_id,
                                                                        .timeout_ms = PROBE_TIMEOUT_MS,
                                                                        .must_authenticate = true,
                                                                        .on_result = on_probe_result,

@@ -40,6 +40,7 @@ struct attempt { /* Belongs to its thread from on_start until on_result. */
     struct data_thread *thread;
     const struct connection_class *class;
     struct connector_params params;
+    char *name;
     struct text_builder session_id;
     struct probe *probe;
     char *scratch_topic, *capabilities; /* See probe.h. Both may be NULL. */
@@ -92,6 +93,7 @@ static void attempt_free(struct attempt *attempt)
     free(attempt->scratch_topic);
     free(attempt->capabilities);
     connector_params_free(&attempt->params);
+    free(attempt->name);
     text_builder_free(&attempt->session_id);
     text_builder_free(&attempt->error);
     free(attempt);
@@ -224,7 +226,8 @@ static void start_probe(struct attempt *attempt)
     attempt->probe = attempt->class->probe->open(&(struct probe_request){.class = attempt->class,
                                                                          .loop = &attempt->thread->loop,
                                                                          .params = &attempt->params,
-                                                                         .session_id = attempt->session_id.data,
+.stored_name = attempt->name,
+.session_id = attempt->session_id.data,
                                                                          .timeout_ms = PROBE_TIMEOUT_MS,
                                                                          .must_authenticate = true,
                                                                          .scratch_topic = attempt->scratch_topic,
@@ -249,6 +252,7 @@ static void resolve_connector(struct attempt *attempt, const struct json *connec
     const char *type = json_text_or(connector, "connector_type", "");
     struct text_builder *why = &attempt->error;
     struct text value;
+    mem_replace(&attempt->name, json_text_or(connector, "name", NULL));
     for (const struct json *param = json_first(json_get(connector, "params")); param != NULL;
          param = json_next(param)) {
         if (json_as_text(param, &value) != 0) continue;

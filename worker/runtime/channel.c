@@ -68,6 +68,8 @@ static void channel_connect(struct connect_permit *permit)
         channel_probe(channel);
         return;
     }
+    /* Attempts that wait in a pool must not delay those of other connectors. */
+    if (channel->class->is_pool_responsive != NULL) connect_permit_release(channel->instance->thread, permit);
     channel_enter(channel, CHANNEL_CONNECTING);
     channel->data->connection->probed_traits = channel_probed_traits(channel);
     channel->data->slow_at_ms = uv_now(&channel->instance->thread->loop) + SLOW_MS + channel->class->connect_delay_ms;
@@ -90,6 +92,10 @@ static void channel_check_slow(struct channel *channel, uint64_t now_ms)
         return;
     if (channel->data->phase != CHANNEL_CONNECTING && channel->data->phase != CHANNEL_SUBSCRIBING) return;
     if (channel->data->connection->is_negotiating) return;
+    if (channel->class->is_pool_responsive != NULL && channel->class->is_pool_responsive(channel->data->connection)) {
+        channel->data->slow_at_ms = now_ms + SLOW_MS;
+        return;
+    }
     OWNED(text_builder) why = {0};
     const char *address = channel->data->connection->address;
     text_append_format(&why, "%s %s: no response", address == NULL ? "connector" : "broker",
@@ -449,11 +455,16 @@ const char *channel_client_id(const struct channel *channel)
 {
     return !channel->is_fed && connection_has_client_id(channel->class) ? channel->data->session.id : NULL;
 }
+const char *channel_stored_name(const struct channel *channel)
+{
+    return channel->is_inline ? NULL : channel->name;
+}
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request)
 {
     request.class = channel->class;
     request.targets = &channel->targets;
     request.params = &channel->params;
+    request.stored_name = channel_stored_name(channel);
     request.session_id = channel->data->session.id;
     return channel->class->probe->open(&request);
 }
@@ -543,6 +554,7 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .has_batching_sink =
                                              program_has_sink_with(instance->program, CONNECTOR_BATCHES),
                                          .name = channel->name,
+.stored_name = channel_stored_name(channel),
                                          .label = instance->label,
                                          .targets = &channel->targets,
                                          .has_at_least_once_sink = channel->has_at_least_once_sink,

@@ -31,6 +31,7 @@ static struct channel *add_retired(struct instance *instance, const struct chann
     channel->data->session.address = before->data->session.address;
     channel->data->session.broker = before->data->session.broker;
     channel->data->session.is_persistent = before->data->session.is_persistent;
+    channel->is_inline = before->is_inline;
     channel->is_retired = true;
     return channel;
 }

@@ -218,6 +218,7 @@ static int make_channels(struct build_context *build)
         const struct program_connector *c = &program->connectors[i];
         int rc = make_channel(build, c->name, c->kind, c->params, c->params_count, &instance->channel_of_connector[i]);
         if (rc != 0) return rc;
+        instance->channels[instance->channel_of_connector[i]]->is_inline = !c->is_external;
     }
     return 0;
 }
@@ -340,6 +341,7 @@ static void make_query_channel(struct instance *instance, uint32_t subscription,
     struct text_builder id = {0};
     text_append_format(&id, "perun-%s-from-%.*s", instance->pipeline_id, TEXT_ARGS(from->topic));
     channel->first = first;
+    channel->is_inline = like->is_inline;
     channel->targets.query = mem_strndup(from->query.data, from->query.length);
     channel->data->session.id = text_builder_take(&id);
     channel->data->load.refresh_ms = (uint64_t)from->refresh_ms;

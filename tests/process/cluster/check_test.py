@@ -133,7 +133,7 @@ def test_tables_of_many_pipelines_are_checked_on_one_connection_per_worker(site)
         }
 
     def sessions():
-        return sum("application_name=perun-probe" in line for line in db.process.lines)
+        return sum("application_name=perun" in line for line in db.process.lines)
 
     with Postgres(("fsync=off", "log_connections=on")) as db:
         db.sql("".join(f"CREATE TABLE t{n} (seq int);" for n in range(20)) + "CREATE TABLE other (sep int)")

@@ -150,6 +150,9 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     uint64_t pending_outputs; /* The queued outputs, which the peer may have stored beyond those positions. */
     const struct connector_params *params;
     const char *name; /* The name of the connector. */
+    /* The same name if the cluster stores the connector. NULL if the program declares it, because other programs may
+     * then use that name for other servers. */
+    const char *stored_name;
     const char *label; /* "group/pipeline". Valid only in `open`. */
     const struct targets *targets;
     const char *session_id;
@@ -205,6 +208,9 @@ struct connection_class {
     int (*open)(struct connection **out, const struct connection_options *options, struct text_builder *why);
     /* Starts one attempt, which completes with on_connected or on_ended. */
     void (*connect)(struct connection *connection);
+    /* NULL unless connections share a pool, which limits their attempts by itself. Returns true if the peer serves
+     * the pool, so that a long attempt is only waiting for its turn. */
+    bool (*is_pool_responsive)(const struct connection *connection);
     /* Disconnects without calling on_ended. The owner may connect again. */
     void (*disconnect)(struct connection *connection);
     /* Called when other connections to the same address have timed out. If the peer does not respond promptly, on_ended

@@ -37,6 +37,7 @@ struct probe_request {
     const char *scratch_topic;
     const struct connector_params *params; /* Borrowed until probe_drop. */
     const struct targets *targets; /* The probe verifies these. Borrowed for the call, and may be NULL. */
+    const char *stored_name; /* See connection_options.stored_name. Borrowed for the call. */
     const char *session_id;
     uint32_t timeout_ms; /* 0 selects the connector's own response timeout. */
     bool must_authenticate; /* A peer that rejects the credentials counts as a failure, although it is reachable. */

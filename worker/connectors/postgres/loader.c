@@ -1,26 +1,26 @@
-/* Runs the query of a lookup table on a temporary connection. A cursor yields one consistent result in small parts. */
+/* Runs the query of a lookup table. A cursor yields one consistent result in small parts. */
 #include "common/base/mem.h"
+#include "worker/connectors/postgres/pool.h"
 #include "worker/connectors/postgres/postgres.h"
 #include "worker/connectors/postgres/table.h"
-#include "worker/connectors/postgres/thread.h"
+
+#define LOCK_WAIT_MS 1000u
 
 struct pg_loader {
     struct loader base;
-    struct pg_thread thread;
+    struct pg_job job;
     struct load_request request;
     char *topic;
     char *error;
     bool has_ended;
 };
 
-static bool fetch(struct pg_thread *thread)
+static bool fetch(struct pg_job *job)
 {
-    struct pg_session *session = &thread->session;
-    if (session->connection == NULL) {
-        if (!pg_connect(session)) return false;
-        pg_send_query(session);
-    }
-    return pg_run(session, "FETCH 1000 FROM perun_rows", NULL);
+    pg_send_query(&job->session);
+    while (pg_run(&job->session, "FETCH 1000 FROM perun_rows", NULL))
+        if (pg_rows(&job->session) == 0 || !pg_job_yield(job)) return true;
+    return false;
 }
 
 static void end(struct loader *base, const char *error)
@@ -29,26 +29,29 @@ static void end(struct loader *base, const char *error)
     if (loader->has_ended) return;
     loader->has_ended = true;
     mem_replace(&loader->error, error);
-    pg_thread_close(&loader->thread);
+    pg_job_close(&loader->job);
 }
 
-static void on_rows(struct pg_thread *thread, const char *error)
+static void on_rows(struct pg_job *job)
 {
-    struct pg_loader *loader = container_of(thread, struct pg_loader, thread);
-    uint32_t count = error == NULL ? pg_rows(&thread->session) : 0;
+    struct pg_loader *loader = container_of(job, struct pg_loader, job);
+    uint32_t count = pg_rows(&job->session);
     for (uint32_t i = 0; i < count && !loader->has_ended; i++) {
-        const char *row = pg_value(&thread->session, i, 0);
+        const char *row = pg_value(&job->session, i, 0);
         loader->request.on_message(
             loader->request.self,
             &(struct connection_message){.topic = text_of(loader->topic), .payload = bytes_of(row, strlen(row))});
     }
-    if (count == 0) end(&loader->base, error);
-    if (!loader->has_ended) pg_thread_run(thread);
 }
 
-static void on_closed(struct pg_thread *thread)
+static void on_done(struct pg_job *job, const char *error)
 {
-    struct pg_loader *loader = container_of(thread, struct pg_loader, thread);
+    end(&container_of(job, struct pg_loader, job)->base, error);
+}
+
+static void on_closed(struct pg_job *job)
+{
+    struct pg_loader *loader = container_of(job, struct pg_loader, job);
     loader->request.on_done(loader->request.self, loader->error);
     free(loader->topic);
     free(loader->error);
@@ -57,15 +60,15 @@ static void on_closed(struct pg_thread *thread)
 
 struct loader *pg_load(const struct load_request *request, struct text_builder *why)
 {
-    static const struct pg_thread_ops ops = {fetch, on_rows, on_closed};
+    static const struct pg_job_ops ops = {fetch, on_rows, on_done, on_closed};
     const struct connection_options *options = &request->connection->options;
     struct pg_loader *loader = mem_zalloc(sizeof *loader);
     (void)why;
     loader->base.cancel = end;
     loader->request = *request;
     loader->topic = mem_strndup(request->filters[0].data, request->filters[0].length);
-    pg_session_init(&loader->thread.session, options->params, options->targets, options->session_id);
-    pg_thread_open(&loader->thread, &options->thread->loop, &ops);
-    pg_thread_run(&loader->thread);
+    pg_session_init(&loader->job.session, options->params, options->targets, options->session_id);
+    pg_job_open(&loader->job, &options->thread->loop, options->stored_name, &ops);
+    pg_job_run(&loader->job, PG_JOB_QUERY, LOCK_WAIT_MS);
     return &loader->base;
 }

@@ -2,24 +2,25 @@
 #include "common/base/arena.h"
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "worker/connectors/postgres/pool.h"
 #include "worker/connectors/postgres/postgres.h"
 #include "worker/connectors/postgres/progress.h"
 #include "worker/connectors/postgres/table.h"
-#include "worker/connectors/postgres/thread.h"
 
 /* A distant database must not look unreachable because there is much to verify. After the first of these times, a probe
  * only plans its queries. After the second, its remaining items pass. */
 #define QUERIES_MS 2000u
 #define ITEMS_MS 3000u
+#define LOCK_WAIT_MS 1000u
 /* The SQLSTATE classes of errors that do not depend on the statement, such as a shutdown, a lock or a failover. */
 #define TEMPORARY_ERRORS "08 40 53 55P03 57 58"
 
 struct pg_probe {
     struct probe base;
-    struct pg_thread thread;
+    struct pg_job job;
     struct probe_request request;
     struct arena arena; /* Owns `items` and their refusals. */
-    struct probe_item *items; /* The thread's copy of request.items. */
+    struct probe_item *items; /* The job's copy of request.items. */
     uint64_t started_ms;
     bool is_installed; /* pg_progress_install has succeeded. */
 };
@@ -37,7 +38,7 @@ static bool try_query(struct pg_session *session)
 static bool verify_targets(struct pg_probe *probe)
 {
     OWNED(pg_tables) tables = {0};
-    struct pg_session *session = &probe->thread.session;
+    struct pg_session *session = &probe->job.session;
     if (!pg_tables_verify(&tables, session) || !(probe->is_installed || pg_progress_install(session))) return false;
     probe->is_installed |= session->targets.tables_count > 0;
     return clock_monotonic_ms() > probe->started_ms + QUERIES_MS || try_query(session);
@@ -46,43 +47,38 @@ static bool verify_targets(struct pg_probe *probe)
 /* Returns false if the database fails for another reason than the item. */
 static bool verify_item(struct pg_probe *probe, struct probe_item *item)
 {
-    struct pg_session *session = &probe->thread.session;
-    if (session->connection != NULL && clock_monotonic_ms() > probe->started_ms + ITEMS_MS) return true;
+    struct pg_session *session = &probe->job.session;
+    if (clock_monotonic_ms() > probe->started_ms + ITEMS_MS) return true;
     targets_free(&session->targets);
     session->targets = targets_copy(&item->targets);
-    if (session->connection == NULL && !pg_connect(session)) return false;
     if (!verify_targets(probe)) {
-        if (session->connection == NULL || pg_failed_with(session, TEMPORARY_ERRORS)) return false;
+        if (session->link->connection == NULL || pg_failed_with(session, TEMPORARY_ERRORS)) return false;
         item->refusal = arena_text(&probe->arena, text_builder_view(&session->error)).data;
     }
     if (item->targets.query != NULL) (void)pg_end(session, false);
     return true;
 }
 
-static bool verify(struct pg_thread *thread)
+static bool verify(struct pg_job *job)
 {
-    struct pg_probe *probe = container_of(thread, struct pg_probe, thread);
-    probe->started_ms = clock_monotonic_ms();
-    if (probe->request.items_count == 0) return pg_connect(&thread->session) && verify_targets(probe);
-    /* Tables come first, because they select the writable host of a list. */
+    struct pg_probe *probe = container_of(job, struct pg_probe, job);
+    if (probe->request.items_count == 0) return verify_targets(probe);
     for (uint32_t i = 0; i < probe->request.items_count; i++)
-        if (probe->items[i].targets.query == NULL && !verify_item(probe, &probe->items[i])) return false;
-    for (uint32_t i = 0; i < probe->request.items_count; i++)
-        if (probe->items[i].targets.query != NULL && !verify_item(probe, &probe->items[i])) return false;
+        if (!verify_item(probe, &probe->items[i])) return false;
     return true;
 }
 
-static void on_done(struct pg_thread *thread, const char *error)
+static void on_done(struct pg_job *job, const char *error)
 {
-    struct pg_probe *probe = container_of(thread, struct pg_probe, thread);
-    probe->base.is_rejected = !thread->session.is_established && thread->session.was_rejected;
+    struct pg_probe *probe = container_of(job, struct pg_probe, job);
+    probe->base.is_rejected = !job->session.is_established && job->session.was_rejected;
     for (uint32_t i = 0; i < probe->request.items_count; i++) probe->request.items[i].refusal = probe->items[i].refusal;
     probe->request.on_result(probe->request.self, error);
 }
 
-static void on_closed(struct pg_thread *thread)
+static void on_closed(struct pg_job *job)
 {
-    struct pg_probe *probe = container_of(thread, struct pg_probe, thread);
+    struct pg_probe *probe = container_of(job, struct pg_probe, job);
     for (uint32_t i = 0; i < probe->request.items_count; i++) targets_free(&probe->items[i].targets);
     arena_free(&probe->arena);
     free(probe);
@@ -90,22 +86,25 @@ static void on_closed(struct pg_thread *thread)
 
 static void drop(struct probe *probe)
 {
-    pg_thread_close(&container_of(probe, struct pg_probe, base)->thread);
+    pg_job_close(&container_of(probe, struct pg_probe, base)->job);
 }
 
 static struct probe *open_probe(const struct probe_request *request)
 {
-    static const struct pg_thread_ops ops = {verify, on_done, on_closed};
+    static const struct pg_job_ops ops = {.work = verify, .on_done = on_done, .on_closed = on_closed};
     struct pg_probe *probe = mem_zalloc(sizeof *probe);
     probe->base.drop = drop;
     probe->request = *request;
+    probe->started_ms = clock_monotonic_ms();
     probe->items = arena_zalloc(&probe->arena, (request->items_count + 1) * sizeof *probe->items);
-    for (uint32_t i = 0; i < request->items_count; i++)
+    pg_session_init(&probe->job.session, request->params, request->targets, "perun-probe");
+    for (uint32_t i = 0; i < request->items_count; i++) {
         probe->items[i].targets = targets_copy(&request->items[i].targets);
-    pg_session_init(&probe->thread.session, request->params, request->targets, "perun-probe");
-    if (request->timeout_ms > 0) probe->thread.session.connect_timeout_ms = request->timeout_ms;
-    pg_thread_open(&probe->thread, request->loop, &ops);
-    pg_thread_run(&probe->thread);
+        if (request->items[i].targets.tables_count > 0) pg_require_writable_host(&probe->job.session);
+    }
+    if (request->timeout_ms > 0) probe->job.session.connect_timeout_ms = request->timeout_ms;
+    pg_job_open(&probe->job, request->loop, request->stored_name, &ops);
+    pg_job_run(&probe->job, PG_JOB_PROBE, LOCK_WAIT_MS);
     return &probe->base;
 }
 

@@ -92,7 +92,8 @@ bool pg_progress_clean_up(const struct pg_progress *progress, struct pg_session 
                   PG_ARGS(session->application_name, progress->connector, confirmed_series(progress, &series)));
 }
 
-/* No timeout of the server ends a wait between Execute and Sync. Ending a healthy backend only causes a retry. */
+/* No timeout of the server ends a wait between Execute and Sync. A backend has the writer's name only during the
+ * writer's transaction. If it begins another one before the signal arrives, the pool repeats that job. */
 bool pg_progress_evict(struct pg_session *session)
 {
     return pg_run(session,
@@ -107,8 +108,7 @@ bool pg_progress_evict(struct pg_session *session)
 bool pg_progress_identify(struct pg_progress *progress, struct pg_session *session)
 {
     OWNED(text_builder) address = {0};
-    (void)pg_append_address(&session->params, &address);
-    text_append_format(&address, " %s", connector_param_or_default(&session->params, "postgres", "username"));
+    pg_append_account(&session->params, &address);
     progress->confirmed.address = progress->confirmed.database =
         text_hash(BYTES_HASH_SEED, text_builder_view(&address));
     /* If the server withholds its system identifier, only the address identifies the database. */

@@ -1,11 +1,15 @@
 /* Drives libpq in non-blocking pipeline mode. Only one transaction is in flight, so none can commit past a failed one.
- * Nothing outlives a transaction on the server, so that a pooler may use another backend for the next one. */
+ * Nothing outlives a transaction on the server, so that the next one may use another connection or backend. */
 #include "worker/connectors/postgres/session.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <poll.h>
 #include <stdio.h>
+#include <sys/socket.h>
+#include <unistd.h>
 
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/base/restricted.h"
 #include "common/base/shared_library.h"
@@ -36,8 +40,13 @@ void pg_session_init(struct pg_session *session, const struct connector_params *
                                    .application_name = mem_strdup(application_name),
                                    .timeout_ms = timeout_ms,
                                    .connect_timeout_ms =
-                                       timeout_ms < CONNECT_TIMEOUT_MS_MAX ? timeout_ms : CONNECT_TIMEOUT_MS_MAX,
-                                   .cancel_fd = -1};
+                                       timeout_ms < CONNECT_TIMEOUT_MS_MAX ? timeout_ms : CONNECT_TIMEOUT_MS_MAX};
+    if (session->targets.tables_count > 0) pg_require_writable_host(session);
+}
+
+void pg_require_writable_host(struct pg_session *session)
+{
+    session->must_be_writable = strchr(connector_param(&session->params, "host", ""), ',') != NULL;
 }
 
 void pg_session_free(struct pg_session *session)
@@ -54,6 +63,48 @@ bool pg_append_address(const struct connector_params *params, struct text_builde
     text_append_format(out, "%s:%s/%s", connector_param(params, "host", ""),
                        connector_param_or_default(params, "postgres", "port"), connector_param(params, "database", ""));
     return true;
+}
+
+void pg_append_account(const struct connector_params *params, struct text_builder *out)
+{
+    (void)pg_append_address(params, out);
+    text_append_format(out, " %s", connector_param_or_default(params, "postgres", "username"));
+}
+
+/* ---- Disconnecting ---- */
+
+static void hang_up(struct pg_link *link)
+{
+    if (link->connection == NULL) return;
+    if (pq.PQstatus(link->connection) == CONNECTION_OK)
+        link->closing_fd = fcntl(pq.PQsocket(link->connection), F_DUPFD_CLOEXEC, 0);
+    pq.PQfinish(link->connection);
+    if (link->closing_fd >= 0) (void)shutdown(link->closing_fd, SHUT_WR);
+    link->connection = NULL;
+    link->server = 0;
+}
+
+static void disconnect(struct pg_session *session)
+{
+    hang_up(session->link);
+    session->has_savepoint = false;
+    text_builder_clear(&session->prepared);
+}
+
+/* A backend closes its socket only when its process exits. */
+void pg_link_close(struct pg_link *link, uint32_t timeout_ms)
+{
+    char ignored[4096];
+    hang_up(link);
+    if (link->closing_fd < 0) return;
+    struct pollfd fds[] = {{.fd = link->closing_fd, .events = POLLIN}, {.fd = link->cancel_fd, .events = POLLIN}};
+    for (uint64_t now_ms = clock_monotonic_ms(), end_ms = now_ms + timeout_ms; now_ms < end_ms;
+         now_ms = clock_monotonic_ms())
+        if (poll(fds, ARRAY_COUNT(fds), (int)(end_ms - now_ms)) <= 0 || fds[1].revents != 0 ||
+            read(link->closing_fd, ignored, sizeof ignored) <= 0)
+            break;
+    (void)close(link->closing_fd);
+    link->closing_fd = -1;
 }
 
 /* ---- Errors ---- */
@@ -80,6 +131,14 @@ bool pg_explain(struct pg_session *session, const char *format, ...)
     text_append_format(&session->error, ": %s", cause);
     free(cause);
     return false;
+}
+
+void pg_fail_like(struct pg_session *session, const struct pg_session *other)
+{
+    (void)pg_fail(session, "", "%s", other->error.data);
+    session->is_established = false;
+    session->was_reached = other->was_reached;
+    session->was_rejected = other->was_rejected;
 }
 
 bool pg_failed_with(const struct pg_session *session, const char *prefixes)
@@ -114,10 +173,10 @@ static void record_error(struct pg_session *session, const PGresult *result)
 static bool lose_connection(struct pg_session *session)
 {
     /* Once statements have been sent, libpq's message can start with the error of a statement. */
-    struct text line = first_line(pq.PQerrorMessage(session->connection));
+    struct text line = first_line(pq.PQerrorMessage(session->link->connection));
     (void)pg_fail(session, "", "%s%.*s", session->is_established ? "the connection was lost" RESTRICTED_DETAIL : "",
                   TEXT_ARGS(line));
-    pg_disconnect(session);
+    disconnect(session);
     return false;
 }
 
@@ -125,22 +184,21 @@ static bool lose_connection(struct pg_session *session)
 
 static bool wait_for(struct pg_session *session, short events, uint32_t timeout_ms)
 {
-    struct pollfd fds[] = {{.fd = pq.PQsocket(session->connection), .events = events},
-                           {.fd = session->cancel_fd, .events = POLLIN}};
+    struct pollfd fds[] = {{.fd = pq.PQsocket(session->link->connection), .events = events},
+                           {.fd = session->link->cancel_fd, .events = POLLIN}};
     int ready;
     if (fds[0].fd < 0) return lose_connection(session);
     do ready = poll(fds, ARRAY_COUNT(fds), (int)timeout_ms);
     while (ready < 0 && errno == EINTR);
     if (ready > 0 && fds[1].revents == 0) return true;
-    pg_disconnect(session);
+    disconnect(session);
     session->was_reached = false;
     return pg_fail(session, "", "no response from the database within %u ms", timeout_ms);
 }
 
 /* Sets every credential explicitly. Otherwise libpq would take them from the worker's environment or home directory,
  * and send them to any host that a program names. */
-static void append_conninfo(struct text_builder *out, const struct pg_session *session, const char *host,
-                            bool must_be_writable)
+static void append_conninfo(struct text_builder *out, const struct pg_session *session, const char *host)
 {
     const struct connector_params *params = &session->params;
     bool has_files =
@@ -149,7 +207,7 @@ static void append_conninfo(struct text_builder *out, const struct pg_session *s
     bool must_verify = text_starts_with(text_of(mode), "verify");
     const char *const settings[][2] = {
         {"host", host},
-        {"target_session_attrs", must_be_writable ? "read-write" : "any"},
+        {"target_session_attrs", session->must_be_writable ? "read-write" : "any"},
         {"port", connector_param_or_default(params, "postgres", "port")},
         {"dbname", connector_param(params, "database", "")},
         {"user", connector_param_or_default(params, "postgres", "username")},
@@ -158,10 +216,9 @@ static void append_conninfo(struct text_builder *out, const struct pg_session *s
         {"sslrootcert", connector_param(params, "ca_file", must_verify ? SYSTEM_CA_FILE : NO_FILE)},
         {"sslcert", connector_param(params, "cert_file", NO_FILE)},
         {"sslkey", connector_param(params, "key_file", NO_FILE)},
-        {"application_name", session->application_name},
     };
     text_append_cstr(out, "hostaddr='' options='' passfile=" NO_FILE " gssencmode=disable client_encoding=UTF8"
-                          " keepalives_idle=30");
+                          " keepalives_idle=30 application_name=perun");
     for (size_t i = 0; i < ARRAY_COUNT(settings); i++) {
         text_append_format(out, " %s='", settings[i][0]);
         for (const char *at = settings[i][1]; *at != '\0'; at++) {
@@ -193,6 +250,7 @@ static bool fail_login(struct pg_session *session)
         /* These classes are an invalid authorization, an unknown database and a missing privilege. */
         session->was_rejected |=
             strncmp(code, "28", 2) == 0 || strncmp(code, "3D", 2) == 0 || strncmp(code, "42", 2) == 0;
+        session->is_server_full |= strncmp(code, "53300", CODE_BYTES) == 0;
         memmove(code, code + CODE_BYTES + SUFFIX_BYTES, strlen(code + CODE_BYTES + SUFFIX_BYTES) + 1);
         error->length -= CODE_BYTES + SUFFIX_BYTES;
     }
@@ -201,15 +259,15 @@ static bool fail_login(struct pg_session *session)
     return false;
 }
 
-static bool connect_to(struct pg_session *session, struct text host, bool must_be_writable)
+static bool connect_to(struct pg_session *session, struct text host)
 {
     OWNED(text_builder) name = {0}, text = {0};
     /* libpq would connect to the worker's local socket. */
     if (host.length == 0) return pg_fail(session, "", "parameter host has an empty entry; remove it");
     text_append(&name, host);
-    append_conninfo(&text, session, text_builder_cstr(&name), must_be_writable);
+    append_conninfo(&text, session, text_builder_cstr(&name));
     session->is_established = false;
-    PGconn *connection = session->connection = pq.PQconnectStart(text_builder_cstr(&text));
+    PGconn *connection = session->link->connection = pq.PQconnectStart(text_builder_cstr(&text));
     if (pq.PQstatus(connection) == CONNECTION_BAD) return lose_connection(session);
     (void)pq.PQsetNoticeProcessor(connection, ignore_notice, NULL);
     (void)pq.PQsetErrorVerbosity(connection, PQERRORS_VERBOSE);
@@ -233,10 +291,11 @@ static bool connect_to_any(struct pg_session *session, struct text list)
     uint32_t count = 1;
     bool was_reached = false;
     for (size_t i = 0; i < list.length; i++) count += list.data[i] == ',';
+    session->host %= count;
     for (uint32_t tried = 0; tried < count; tried++, session->host = (session->host + 1) % count) {
         struct text rest = list, host;
         for (uint32_t i = 0; i <= session->host; i++) (void)text_cut(rest, ',', &host, &rest);
-        if (connect_to(session, text_trim(host), count > 1 && session->targets.tables_count > 0)) return true;
+        if (connect_to(session, text_trim(host))) return true;
         if (count == 1) return false;
         was_reached |= session->was_reached;
         text_append_format(&errors, "%shost %.*s: %s", tried == 0 ? "" : "; ", TEXT_ARGS(text_trim(host)),
@@ -254,22 +313,14 @@ int pg_load_library(struct text_builder *why)
 bool pg_connect(struct pg_session *session)
 {
     OWNED(text_builder) why = {0};
-    session->was_reached = false;
+    session->was_reached = session->is_established = session->is_server_full = false;
     session->was_rejected = pg_load_library(&why) != 0 || connector_params_check_files(&session->params, &why) != 0;
     if (session->was_rejected) return pg_fail(session, "", "%s", text_builder_cstr(&why));
     connector_params_reload(&session->params);
-    return connect_to_any(session, text_of(connector_param(&session->params, "host", "")));
-}
-
-void pg_disconnect(struct pg_session *session)
-{
-    if (session->connection == NULL) return;
-    pq.PQclear(session->result);
-    pq.PQfinish(session->connection);
-    session->result = NULL;
-    session->connection = NULL;
-    session->has_savepoint = false;
-    text_builder_clear(&session->prepared);
+    if (connect_to_any(session, text_of(connector_param(&session->params, "host", "")))) return true;
+    if (session->is_server_full)
+        text_append_cstr(&session->error, "; close other clients, or raise max_connections or the CONNECTION LIMIT");
+    return false;
 }
 
 /* ---- Statements ---- */
@@ -277,13 +328,13 @@ void pg_disconnect(struct pg_session *session)
 static void send_statement(struct pg_session *session, const char *sql, const char *const *args)
 {
     int count = 0;
-    if (session->connection == NULL) return; /* pg_commit reports the earlier failure. */
+    if (session->link->connection == NULL) return; /* pg_commit reports the earlier failure. */
     while (args != NULL && args[count] != NULL) count++;
     bool is_prepared = strcmp(text_builder_cstr(&session->prepared), sql) == 0 ||
-                       pq.PQsendPrepare(session->connection, "", sql, 0, NULL);
+                       pq.PQsendPrepare(session->link->connection, "", sql, 0, NULL);
     text_builder_clear(&session->prepared);
     text_append_cstr(&session->prepared, sql);
-    if (!is_prepared || !pq.PQsendQueryPrepared(session->connection, "", count, args, NULL, NULL, 0))
+    if (!is_prepared || !pq.PQsendQueryPrepared(session->link->connection, "", count, args, NULL, NULL, 0))
         (void)lose_connection(session);
 }
 
@@ -292,28 +343,29 @@ void pg_send(struct pg_session *session, const char *sql, const char *const *arg
     if (session->prepared.length == 0 && session->has_savepoint) {
         if (session->has_failed) send_statement(session, "ROLLBACK TO perun", NULL);
     } else if (session->prepared.length == 0) {
-        char timeout[16];
+        char timeout[16], lock_timeout[16];
         (void)snprintf(timeout, sizeof timeout, "%u", session->timeout_ms);
+        (void)snprintf(lock_timeout, sizeof lock_timeout, "%u", session->lock_timeout_ms);
         send_statement(session,
-                       "SELECT set_config('statement_timeout', $1, true), set_config('lock_timeout', '1s', true),"
+                       "SELECT set_config('statement_timeout', $1, true), set_config('lock_timeout', $2, true),"
                        " set_config('idle_in_transaction_session_timeout', $1, true),"
-                       " set_config('TimeZone', 'UTC', true)",
-                       PG_ARGS(timeout));
+                       " set_config('TimeZone', 'UTC', true), set_config('application_name', $3, true)",
+                       PG_ARGS(timeout, lock_timeout, session->application_name));
     }
     send_statement(session, sql, args);
 }
 
 static bool await_result(struct pg_session *session)
 {
-    while (pq.PQisBusy(session->connection)) {
-        int unsent = pq.PQflush(session->connection);
+    while (pq.PQisBusy(session->link->connection)) {
+        int unsent = pq.PQflush(session->link->connection);
         if (unsent < 0) return lose_connection(session);
-        if (!pq.PQisBusy(session->connection)) break; /* Flushing also reads. */
+        if (!pq.PQisBusy(session->link->connection)) break; /* Flushing also reads. */
         if (!wait_for(session, unsent > 0 ? POLLIN | POLLOUT : POLLIN, session->timeout_ms + TIMEOUT_MARGIN_MS))
             return false;
-        if (!pq.PQconsumeInput(session->connection)) return lose_connection(session);
+        if (!pq.PQconsumeInput(session->link->connection)) return lose_connection(session);
     }
-    return pq.PQstatus(session->connection) == CONNECTION_OK || lose_connection(session);
+    return pq.PQstatus(session->link->connection) == CONNECTION_OK || lose_connection(session);
 }
 
 /* The transaction has committed only when the server confirms the sync, because a deferred constraint can still fail.
@@ -322,11 +374,11 @@ bool pg_commit(struct pg_session *session)
 {
     bool was_null = false;
     session->has_failed = false;
-    if (session->connection == NULL) return false;
+    if (session->link->connection == NULL) return false;
     text_builder_clear(&session->prepared);
-    if (!pq.PQpipelineSync(session->connection)) return lose_connection(session);
+    if (!pq.PQpipelineSync(session->link->connection)) return lose_connection(session);
     while (await_result(session)) {
-        PGresult *result = pq.PQgetResult(session->connection);
+        PGresult *result = pq.PQgetResult(session->link->connection);
         /* One NULL separates two statements. A second one means that libpq expects nothing more. */
         if (result == NULL && was_null) return lose_connection(session);
         was_null = result == NULL;
@@ -355,7 +407,7 @@ bool pg_begin(struct pg_session *session)
     pg_send(session, "BEGIN", NULL);
     pg_send(session, "SET CONSTRAINTS ALL IMMEDIATE", NULL);
     session->has_savepoint = pg_run(session, "SAVEPOINT perun", NULL);
-    if (!session->has_savepoint) pg_disconnect(session);
+    if (!session->has_savepoint) disconnect(session);
     return session->has_savepoint;
 }
 
@@ -370,10 +422,42 @@ bool pg_end(struct pg_session *session, bool commits)
     bool is_committed = commits && pg_run(session, "COMMIT", NULL);
     if (!is_committed) {
         send_statement(session, "ROLLBACK", NULL);
-        if (!pg_commit(session)) pg_disconnect(session);
+        if (!pg_commit(session)) disconnect(session);
     }
     session->has_savepoint = false;
     return is_committed;
+}
+
+bool pg_identify_server(struct pg_session *session)
+{
+    if (session->link->server != 0) return true;
+    bool is_known = pg_run(session,
+                           "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), oid)"
+                           " FROM pg_database WHERE datname = current_database()",
+                           NULL);
+    if (!is_known && !pg_failed_with(session, "42 0A")) return false;
+    /* If the server withholds these values, each connection counts as another server. */
+    session->link->server =
+        is_known ? text_hash(BYTES_HASH_SEED, text_of(pg_value(session, 0, 0))) : clock_monotonic_ns();
+    return true;
+}
+
+void pg_session_begin(struct pg_session *session, uint32_t lock_timeout_ms)
+{
+    session->lock_timeout_ms = lock_timeout_ms;
+    session->is_established = session->was_reached = true;
+    session->has_run_query = false;
+}
+
+void pg_session_end(struct pg_session *session)
+{
+    if (session->has_run_query) {
+        send_statement(session, "ROLLBACK", NULL);
+        send_statement(session, "SELECT pg_advisory_unlock_all()", NULL);
+        if (!pg_commit(session)) disconnect(session);
+    }
+    pq.PQclear(session->result);
+    session->result = NULL;
 }
 
 uint32_t pg_rows(const struct pg_session *session)

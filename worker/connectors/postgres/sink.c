@@ -1,19 +1,20 @@
-/* The connection class. It passes one batch at a time to the writer's thread. The next batch consists of the outputs
+/* The connection class. It passes one batch at a time to a job of the pool. The next batch consists of the outputs
  * that were queued in the meantime, so batches grow with the load and no timer delays a row. */
 #include <inttypes.h>
 
 #include "common/base/mem.h"
 #include "worker/connectors/api/problem.h"
 #include "worker/connectors/api/sink_queue.h"
+#include "worker/connectors/postgres/pool.h"
 #include "worker/connectors/postgres/postgres.h"
-#include "worker/connectors/postgres/thread.h"
 #include "worker/connectors/postgres/writer.h"
 
 #define BATCH_BYTES_MAX (1u << 20)
 #define CHECK_INTERVAL_MS 5000u /* An idle sink checks this often whether the database has lost rows. */
+#define LOCK_REPORT_MS 3000u /* A shorter wait for a lock is not reported. */
 
-struct writer_job { /* Outlives its sink until the thread has ended. */
-    struct pg_thread thread;
+struct writer_job { /* Outlives its sink until the job has closed. */
+    struct pg_job base;
     struct pg_writer writer;
     struct sink *sink;
 };
@@ -25,7 +26,7 @@ struct sink {
     uint32_t reported; /* The outputs of the batch that are settled in the queue. */
     /* Inputs stay at their source while the targets may be wrong, so that a corrected program still receives them. */
     bool awaits_verification;
-    bool is_checking; /* The current job only checks for lost rows. */
+    bool has_reported_lock; /* The last attempt failed because of a lock. */
     uv_timer_t timer; /* Fires for the next check, or for the next tick of a close. */
     uint32_t close_ticks;
 };
@@ -39,7 +40,7 @@ static void finish_close(struct sink *sink)
 {
     sink->phase = SINK_CLOSED;
     (void)uv_timer_stop(&sink->timer);
-    pg_thread_close(&sink->job->thread);
+    pg_job_close(&sink->job->base);
     sink_queue_close(&sink->queue);
 }
 
@@ -62,11 +63,16 @@ static void fill_batch(struct sink *sink)
 static void on_wake(struct sink_queue *queue)
 {
     struct sink *sink = sink_of(&queue->base);
-    if (sink->phase == SINK_DOWN || sink->phase == SINK_CLOSED || sink->job->thread.jobs.is_busy) return;
-    const struct pg_writer *writer = &sink->job->writer;
+    struct pg_job *job = &sink->job->base;
+    struct pg_writer *writer = &sink->job->writer;
+    if (sink->phase == SINK_DOWN || sink->phase == SINK_CLOSED) return;
+    if (job->is_busy && job->kind == PG_JOB_CHECK) pg_job_withdraw(job);
+    if (job->is_busy) return;
+    writer->has_wrong_targets = false;
     if (writer->settled == writer->count) fill_batch(sink);
     if (writer->count > 0 || sink->phase == SINK_CONNECTING)
-        pg_thread_run(&sink->job->thread);
+        /* Long attempts notice the end of a lock sooner than the backoff between attempts would. */
+        pg_job_run(job, PG_JOB_WRITE, sink->has_reported_lock ? job->session.timeout_ms : LOCK_REPORT_MS);
     else if (sink->phase == SINK_CLOSING)
         finish_close(sink);
 }
@@ -76,15 +82,14 @@ static void on_check_timer(uv_timer_t *timer)
 {
     struct sink *sink = timer->data;
     const struct pg_writer *writer = &sink->job->writer;
-    if (sink->phase != SINK_UP || sink->job->thread.jobs.is_busy) return;
+    if (sink->phase != SINK_UP || sink->job->base.is_busy) return;
     if (writer->count > 0 || writer->progress.confirmed.count == 0) return;
-    sink->is_checking = true;
-    pg_thread_run(&sink->job->thread);
+    pg_job_run(&sink->job->base, PG_JOB_CHECK, 0);
 }
 
-static bool write_batch(struct pg_thread *thread)
+static bool write_batch(struct pg_job *job)
 {
-    return pg_writer_step(&container_of(thread, struct writer_job, thread)->writer, &thread->session);
+    return pg_writer_step(&container_of(job, struct writer_job, base)->writer, &job->session, job->blocked_since_ms != 0);
 }
 
 /* The state may lack the confirmation of its queued outputs. Any further row comes from a later state. */
@@ -134,19 +139,11 @@ static void on_failure(struct sink *sink, const char *error)
     sink_queue_retry(&sink->queue, base->was_reached ? CONNECTION_BUSY : CONNECTION_UNREACHABLE, reason.data);
 }
 
-static void on_batch_done(struct pg_thread *thread, const char *error)
+static void end_write(struct sink *sink, const char *error)
 {
-    struct writer_job *job = container_of(thread, struct writer_job, thread);
-    struct sink *sink = job->sink;
     const struct connection_options *options = &sink->queue.base.options;
-    bool has_new_capacity = sink->awaits_verification && !job->writer.has_wrong_targets;
-    if (has_new_capacity) sink->awaits_verification = false;
-    sink->queue.base.was_reached = thread->session.was_reached;
-    report_results(sink, &job->writer);
-    sink_queue_wake(&sink->queue);
-    if (sink->is_checking) {
-        sink->is_checking = false; /* No output waits for a check, so its failure is not reported. */
-    } else if (error != NULL && sink->phase == SINK_CLOSING) {
+    sink->has_reported_lock = error != NULL && sink->job->base.blocked_since_ms != 0;
+    if (error != NULL && sink->phase == SINK_CLOSING) {
         finish_close(sink);
     } else if (error != NULL && sink->phase != SINK_DOWN) {
         on_failure(sink, error);
@@ -154,6 +151,20 @@ static void on_batch_done(struct pg_thread *thread, const char *error)
         sink->phase = SINK_UP;
         options->events->on_connected(options->self, false);
     }
+}
+
+static void on_batch_done(struct pg_job *base, const char *error)
+{
+    struct writer_job *job = container_of(base, struct writer_job, base);
+    struct sink *sink = job->sink;
+    const struct connection_options *options = &sink->queue.base.options;
+    bool has_new_capacity = sink->awaits_verification && !job->writer.has_wrong_targets;
+    if (has_new_capacity) sink->awaits_verification = false;
+    sink->queue.base.was_reached = base->session.was_reached;
+    report_results(sink, &job->writer);
+    sink_queue_wake(&sink->queue);
+    /* No output waits for a check, so its failure is not reported. */
+    if (base->kind == PG_JOB_WRITE) end_write(sink, error);
     sink_queue_notify(&sink->queue);
     if (has_new_capacity) options->events->on_capacity(options->self);
 }
@@ -175,7 +186,8 @@ static bool sink_is_full(const struct connection *connection)
 static void sink_flush(struct connection *connection)
 {
     struct sink *sink = sink_of(connection);
-    if (sink->phase == SINK_UP && sink->queue.outbox.waiting > 0 && !sink->job->thread.jobs.is_busy)
+    const struct pg_job *job = &sink->job->base;
+    if (sink->phase == SINK_UP && sink->queue.outbox.waiting > 0 && (!job->is_busy || job->kind == PG_JOB_CHECK))
         sink_queue_wake(&sink->queue);
 }
 
@@ -185,6 +197,11 @@ static void sink_connect(struct connection *connection)
 {
     sink_of(connection)->phase = SINK_CONNECTING;
     sink_queue_wake(&sink_of(connection)->queue);
+}
+
+static bool sink_is_pool_responsive(const struct connection *connection)
+{
+    return pg_job_is_server_responsive(&container_of(connection, const struct sink, queue.base)->job->base);
 }
 
 static void sink_disconnect(struct connection *connection)
@@ -222,9 +239,9 @@ static void on_queue_close(struct sink_queue *queue)
     uv_close((uv_handle_t *)&sink_of(&queue->base)->timer, on_timer_closed);
 }
 
-static void on_thread_closed(struct pg_thread *thread)
+static void on_job_closed(struct pg_job *base)
 {
-    struct writer_job *job = container_of(thread, struct writer_job, thread);
+    struct writer_job *job = container_of(base, struct writer_job, base);
     pg_writer_free(&job->writer);
     free(job);
 }
@@ -233,7 +250,7 @@ static int sink_open(struct connection **out, const struct connection_options *o
 {
     static const struct sink_queue_ops queue_ops = {
         .waiting_max = PG_BATCH_ROWS_MAX, .on_wake = on_wake, .on_close = on_queue_close};
-    static const struct pg_thread_ops thread_ops = {write_batch, on_batch_done, on_thread_closed};
+    static const struct pg_job_ops job_ops = {.work = write_batch, .on_done = on_batch_done, .on_closed = on_job_closed};
     int rc = connector_params_check_conflicts(options->params, postgres_class.type, why);
     if (rc != 0) return rc;
     struct sink *sink = mem_zalloc(sizeof *sink);
@@ -242,8 +259,8 @@ static int sink_open(struct connection **out, const struct connection_options *o
     sink->job = mem_zalloc(sizeof *sink->job);
     sink->job->sink = sink;
     pg_writer_init(&sink->job->writer, options->name, options->positions);
-    pg_session_init(&sink->job->thread.session, options->params, options->targets, options->session_id);
-    pg_thread_open(&sink->job->thread, &options->thread->loop, &thread_ops);
+    pg_session_init(&sink->job->base.session, options->params, options->targets, options->session_id);
+    pg_job_open(&sink->job->base, &options->thread->loop, options->stored_name, &job_ops);
     (void)uv_timer_init(&options->thread->loop, &sink->timer);
     sink->timer.data = sink;
     (void)uv_timer_start(&sink->timer, on_check_timer, CHECK_INTERVAL_MS, CHECK_INTERVAL_MS);
@@ -261,5 +278,6 @@ const struct connection_class postgres_class = {.type = "postgres",
                                                 .load_library = pg_load_library,
                                                 .open = sink_open,
                                                 .connect = sink_connect,
+.is_pool_responsive = sink_is_pool_responsive,
                                                 .disconnect = sink_disconnect,
                                                 .close = sink_close};

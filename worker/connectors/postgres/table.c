@@ -204,6 +204,7 @@ void pg_send_query(struct pg_session *session)
     /* The line break ends a trailing comment. */
     text_append_format(&sql, "DECLARE perun_rows NO SCROLL CURSOR FOR SELECT row_to_json(r.*) FROM (%s\n) r",
                        session->targets.query);
+    session->has_run_query = true;
     pg_send(session, "BEGIN READ ONLY", NULL);
     pg_send(session, text_builder_cstr(&sql), NULL);
 }

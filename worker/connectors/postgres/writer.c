@@ -1,5 +1,5 @@
 /* Each transaction stores consecutive outputs of one series and advances that series' position. The position is read
- * again after every failure, because a commit may have succeeded unnoticed or another instance may have moved it. */
+ * again after a failure, because a commit may have succeeded unnoticed or another instance may have moved it. */
 #include "worker/connectors/postgres/writer.h"
 
 #include "common/base/clock.h"
@@ -11,7 +11,6 @@
 #define SEQUENCE_EXHAUSTED "2200H"
 #define INVALID_ROW "22000"
 #define MISSING_OBJECTS "42P01 42703 42P10 42602"
-#define CONTENTION "40 55P03"
 /* Types such as tsvector and geometry report invalid input with these codes, which can also have other causes. */
 #define AMBIGUOUS_ERRORS "42601 0A000 XX000"
 #define TRANSIENT_ERRORS "08 25 40 53 55 57 58"
@@ -72,7 +71,7 @@ static const char *string_at(const struct pg_writer *writer, size_t offset)
     return (const char *)writer->data.data + offset;
 }
 
-/* ---- Connecting ---- */
+/* ---- Verification ---- */
 
 static bool reread_progress(struct pg_writer *writer, struct pg_session *session)
 {
@@ -80,16 +79,17 @@ static bool reread_progress(struct pg_writer *writer, struct pg_session *session
     return (series == 0 && session->targets.tables_count == 0) || pg_progress_read(&writer->progress, session, series);
 }
 
-static bool open_session(struct pg_writer *writer, struct pg_session *session)
+static bool verify(struct pg_writer *writer, struct pg_session *session)
 {
-    writer->has_wrong_targets = false;
-    if (!pg_connect(session)) return false;
+    writer->server = 0;
     writer->has_wrong_targets = !pg_tables_verify(&writer->tables, session) || !pg_progress_install(session);
     if (writer->has_wrong_targets) return false;
     if (session->targets.tables_count > 0 &&
         !(pg_progress_evict(session) && pg_progress_clean_up(&writer->progress, session)))
         return false;
-    return pg_progress_identify(&writer->progress, session) && reread_progress(writer, session);
+    if (!pg_progress_identify(&writer->progress, session) || !reread_progress(writer, session)) return false;
+    writer->server = session->link->server;
+    return true;
 }
 
 /* ---- Transactions ---- */
@@ -329,23 +329,23 @@ static bool settle_next(struct pg_writer *writer, struct pg_session *session)
         /* The loss is reported first. New rows would hide it from a successor that starts before that report. */
         if (writer->progress.lost_rows > 0) return true;
         if (attempt(writer, session)) continue;
-        if (clock_monotonic_ms() >= deadline_ms) return false;
-        bool can_retry = pg_table_has_changed(session)
-                             ? pg_tables_verify(&writer->tables, session)
-                             : pg_failed_with(session, CONTENTION) && pg_progress_evict(session);
-        if (!can_retry) return false;
+        if (clock_monotonic_ms() >= deadline_ms || !pg_table_has_changed(session) || !verify(writer, session))
+            return false;
     }
     return true;
 }
 
-bool pg_writer_step(struct pg_writer *writer, struct pg_session *session)
+static bool try_step(struct pg_writer *writer, struct pg_session *session, bool was_blocked)
 {
-    if (session->connection != NULL) {
-        if (writer->count == 0 ? reread_progress(writer, session) : settle_next(writer, session)) return true;
-        /* A server or a pooler may close an idle connection. That is a failure only if a new one fails too. */
-        if (session->connection != NULL || !session->was_reached) return false;
-    }
-    if (!open_session(writer, session) || !settle_next(writer, session)) return false;
-    if (session->targets.tables_count == 0 && writer->count == 0) pg_disconnect(session);
-    return true;
+    if (!pg_identify_server(session)) return false;
+    if (writer->server != session->link->server) return verify(writer, session) && settle_next(writer, session);
+    if (was_blocked && !pg_progress_evict(session)) return false;
+    return writer->count == 0 ? reread_progress(writer, session) : settle_next(writer, session);
+}
+
+bool pg_writer_step(struct pg_writer *writer, struct pg_session *session, bool was_blocked)
+{
+    if (try_step(writer, session, was_blocked)) return true;
+    if (!pg_failed_with(session, PG_CONTENTION)) writer->server = 0;
+    return false;
 }

@@ -22,8 +22,9 @@ struct pg_writer {
     uint32_t settled; /* The outputs before this index are stored or rejected. */
     struct bytes_buffer data;
     struct pg_progress progress;
-    bool has_wrong_targets; /* The last connection failed its verification. */
+    bool has_wrong_targets; /* The last verification has failed. The caller resets it. */
     /* The remaining fields are private. */
+    uint64_t server; /* The pg_link.server on which the targets and the position were verified, or 0. */
     struct pg_tables tables;
     struct pg_binder binder;
     uint32_t limit; /* Outputs per transaction. It halves after a timeout and doubles after a commit. */
@@ -34,6 +35,7 @@ void pg_writer_init(struct pg_writer *writer, const char *connector, struct byte
 void pg_writer_free(struct pg_writer *writer);
 void pg_writer_clear(struct pg_writer *writer); /* Empties the batch. */
 void pg_writer_add(struct pg_writer *writer, const struct outbox_item *item); /* Copies the output. */
-/* Connects if necessary, and settles at least one output unless it finds lost rows first. After a failure, none is
- * settled. With an empty batch, it only checks for lost rows. Runs as the job of a pg_thread. */
-bool pg_writer_step(struct pg_writer *writer, struct pg_session *session);
+/* Verifies the targets if necessary, and settles at least one output unless it finds lost rows first. After a failure,
+ * none is settled. With an empty batch, it only checks for lost rows. `was_blocked` means that the previous step met a
+ * lock, which a stale writer may hold. Runs as a pg_job. */
+bool pg_writer_step(struct pg_writer *writer, struct pg_session *session, bool was_blocked);
