@@ -140,7 +140,7 @@ static struct server *server_of(struct check *check, const struct channel *chann
                               .class = channel->class,
                               .params = connector_params_copy(&channel->params),
                               .stored_name = copy_string(check, channel_stored_name(channel)),
-.session_id = copy_string(check, id.data)};
+                              .session_id = copy_string(check, id.data)};
     check->servers = mem_realloc_array(check->servers, check->servers_count + 1, sizeof(struct server *));
     return check->servers[check->servers_count++] = server;
 }
@@ -325,7 +325,7 @@ static void start_probe(struct server *server)
                                                                        .items = server->items,
                                                                        .items_count = server->items_count,
                                                                        .stored_name = server->stored_name,
-.session_id = server->session_id,
+                                                                       .session_id = server->session_id,
                                                                        .timeout_ms = PROBE_TIMEOUT_MS,
                                                                        .must_authenticate = true,
                                                                        .on_result = on_probe_result,

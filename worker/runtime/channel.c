@@ -554,7 +554,7 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .has_batching_sink =
                                              program_has_sink_with(instance->program, CONNECTOR_BATCHES),
                                          .name = channel->name,
-.stored_name = channel_stored_name(channel),
+                                         .stored_name = channel_stored_name(channel),
                                          .label = instance->label,
                                          .targets = &channel->targets,
                                          .has_at_least_once_sink = channel->has_at_least_once_sink,

@@ -643,6 +643,143 @@ def test_campaign_finds_duplicates_if_the_database_discards_the_progress(scene, 
     assert len(stored) > len(expected) and set(stored) == set(expected)
 
 
+# ---- Shared connections ----
+
+
+class Rules(Scene):
+    """Many pipelines on one worker. The server enforces a connection limit and logs each refusal."""
+
+    def __init__(self, cluster, db, limit):
+        super().__init__(cluster, db)
+        self.callback(self.limit, -1)
+        self.limit(limit)
+
+    def limit(self, count):
+        self.db.admin(f"ALTER USER perun CONNECTION LIMIT {count}")
+        self.db.admin("SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity WHERE usename = 'perun'")
+        self.log_start = len(self.db.process.lines)
+
+    def logged(self, part):
+        return sum(part in line for line in self.db.process.lines[self.log_start :])
+
+    def put_all(self, **programs):
+        source = f'stream Out = Reading.from(mq, topic: "{self.name}", type: null)'
+        pipelines = [{"name": name, "source": source + operators} for name, operators in programs.items()]
+        self.api.put(f"pipeline-groups/{self.name}?wait=0", {"name": self.name, "pipelines": pipelines}).require_success()
+        wait_until(lambda: len(self.placements()) == len(programs), 30, "the placements")
+
+    def placements(self):
+        return self.api.get(f"pipeline-groups/{self.name}").json["placements"]
+
+    def epochs(self):
+        return {(p["pipeline_name"], p["epoch"]) for p in self.placements()}
+
+    def errors(self):
+        return {p["pipeline_name"]: p["error"] or "" for p in self.placements()}
+
+    def wait_errors(self, part, names):
+        wait_until(lambda: {name for name, e in self.errors().items() if part in e} == set(names), 30, part, every=0.1)
+
+    def lock(self, statement):
+        """Returns a function that releases the statement's locks."""
+        connection = self.db.connect()
+        self.callback(connection.close)
+        connection.cursor().execute(f"BEGIN; {statement}")
+        return connection.close
+
+    def check_all(self, table, rules, count):
+        expected = [(rule, seq) for rule in range(rules) for seq in range(count)]
+        assert self.db.wait_rows(f"SELECT rule, seq FROM {table} ORDER BY 1, 2", len(expected)) == expected
+
+
+@pytest.fixture(scope="module")
+def alone():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        cluster.add_mqtt_connector()
+        yield cluster
+
+
+def test_rules_share_eight_connections_despite_locks_slow_queries_and_edits(alone, db):
+    writers = {f"w{n}": f'.emit(rule: {n}, seq).to(db, table: "locked")' for n in range(10)}
+    upserts = {f"u{n}": f'.emit(rule: {n}, seq).to(db, table: "latest", upsert: "rule")' for n in range(10)}
+    query = '.lookup(L, seq).to(letters)\nstream L = Row.from(db, query: "SELECT * FROM delays, pg_sleep(s)", refresh: 1s)'
+    readers = {f"q{n}": query for n in range(10)}
+    with Rules(alone, db, limit=8) as scene:
+        db.sql(
+            """CREATE TABLE t (seq int, total bigint); CREATE TABLE locked (rule int, seq int);
+               CREATE TABLE latest (rule int UNIQUE, seq int); CREATE TABLE delays AS SELECT 0 AS seq, 0 AS s"""
+        )
+        scene.connect(port=db.port, timeout_ms=600000)
+        scene.put_all(p=TOTALS, **writers, **upserts, **readers)
+        scene.wait_running()
+        scene.send([0])
+        scene.check_all("latest", 10, 1)
+        scene.check_all("locked", 10, 1)
+        scene.wait_letters(10)
+
+        unlock = scene.lock("LOCK locked; SELECT FROM latest FOR UPDATE")
+        db.sql("UPDATE delays SET s = 600")
+        sleepers = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+        db.wait_rows(sleepers, 3)
+        scene.send([1])
+        scene.wait_errors("holds a lock", [*writers, *upserts])
+        scene.send([2])
+        scene.check(3)
+        assert scene.api.post("connectors/test", {"name": "db"}).json["error"] is None
+
+        # The edit cancels the queries. Their backends keep running, and count together with the new address.
+        unlock()
+        epochs = scene.epochs()
+        scene.connect(host="localhost", port=db.port)
+        wait_until(lambda: not scene.epochs() & epochs, 60, "the edit", every=0.1)
+        scene.send([3])
+        scene.check(4)
+        scene.check_all("locked", 10, 4)
+        db.wait_rows("SELECT FROM latest WHERE seq = 3", 10)
+        assert scene.logged("too many connections") == 0
+
+
+def test_rows_wait_for_a_free_connection_and_then_share_it(alone, db):
+    writers = {f"w{n}": f'.emit(rule: {n}, seq).to(db, table: "t")' for n in range(10)}
+    query = 'stream L = Row.from(db, query: "SELECT 0 AS seq, pg_advisory_lock(7), set_config(\'search_path\', \'\', false)")'
+    with Rules(alone, db, limit=0) as scene:
+        db.sql("CREATE TABLE t (rule int, seq int)")
+        scene.put_all(q=f".lookup(L, seq).to(letters)\n{query}", **writers)
+        scene.wait_errors("too many connections", ["q", *writers])
+        scene.send([0])
+        scene.limit(1)
+        scene.check_all("t", 10, 1)
+        scene.wait_letters(1)
+        scene.send([1])
+        scene.check_all("t", 10, 2)
+        assert db.sql("SELECT FROM pg_locks WHERE locktype = 'advisory'") == []
+        assert scene.api.post("connectors/test", {"name": "db"}).json["error"] is None
+
+
+def test_eviction_spares_the_transaction_of_another_rule(alone, db):
+    with Rules(alone, db, limit=8) as scene:
+        db.sql("CREATE TABLE t (seq int, total bigint); CREATE TABLE locked (rule int, seq int)")
+        scene.put_all(p=TOTALS, w='.emit(rule: 0, seq).to(db, table: "locked")')
+        scene.wait_running()
+        may_commit = threading.Event()
+        scene.callback(may_commit.set)
+
+        # Pausing in the responses of a search for bad rows leaves the backend waiting for its client.
+        scene.bridge.from_target = lambda data: b"RELEASE" in data and may_commit.wait() and data or data
+        db.sql("ALTER TABLE t ADD CHECK (seq < 1)")
+        unlock = scene.lock("LOCK locked")
+        scene.send([0, 1])
+        waiting = "SELECT pid FROM pg_stat_activity WHERE state = 'idle in transaction' AND usename = 'perun'"
+        backend = db.wait_rows(f"{waiting} AND xact_start < now() - interval '0.2 s'", 1)
+        timeouts = scene.logged("lock timeout")
+        wait_until(lambda: scene.logged("lock timeout") > timeouts + 1, 30, "two retries, which evict")
+        assert db.sql(waiting) == backend
+        may_commit.set()
+        unlock()
+        scene.check(1)
+        scene.check_all("locked", 1, 2)
+
+
 # ---- Lookup tables ----
 
 

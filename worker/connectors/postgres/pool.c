@@ -1,7 +1,8 @@
 /* A pool has a fixed number of slots, and a slot is a thread with at most one connection. Every change ends with
  * `dispatch`, which gives free slots to the oldest jobs that may use them. A pool exists while it has open jobs.
  *
- * A job does not wait for a lock on its connection. It fails after a few milliseconds and is queued again after a pause.
+ * A job does not wait for a lock on its connection. It fails after a few milliseconds and is queued again after a
+ * pause.
  *
  * One mutex protects all pools. Only the slot's thread uses its link, and never waits while it holds the mutex. */
 #include "worker/connectors/postgres/pool.h"

@@ -89,7 +89,8 @@ static void on_check_timer(uv_timer_t *timer)
 
 static bool write_batch(struct pg_job *job)
 {
-    return pg_writer_step(&container_of(job, struct writer_job, base)->writer, &job->session, job->blocked_since_ms != 0);
+    return pg_writer_step(&container_of(job, struct writer_job, base)->writer, &job->session,
+                          job->blocked_since_ms != 0);
 }
 
 /* The state may lack the confirmation of its queued outputs. Any further row comes from a later state. */
@@ -250,7 +251,8 @@ static int sink_open(struct connection **out, const struct connection_options *o
 {
     static const struct sink_queue_ops queue_ops = {
         .waiting_max = PG_BATCH_ROWS_MAX, .on_wake = on_wake, .on_close = on_queue_close};
-    static const struct pg_job_ops job_ops = {.work = write_batch, .on_done = on_batch_done, .on_closed = on_job_closed};
+    static const struct pg_job_ops job_ops = {
+        .work = write_batch, .on_done = on_batch_done, .on_closed = on_job_closed};
     int rc = connector_params_check_conflicts(options->params, postgres_class.type, why);
     if (rc != 0) return rc;
     struct sink *sink = mem_zalloc(sizeof *sink);
@@ -278,6 +280,6 @@ const struct connection_class postgres_class = {.type = "postgres",
                                                 .load_library = pg_load_library,
                                                 .open = sink_open,
                                                 .connect = sink_connect,
-.is_pool_responsive = sink_is_pool_responsive,
+                                                .is_pool_responsive = sink_is_pool_responsive,
                                                 .disconnect = sink_disconnect,
                                                 .close = sink_close};
