@@ -665,7 +665,9 @@ class Rules(Scene):
     def put_all(self, **programs):
         source = f'stream Out = Reading.from(mq, topic: "{self.name}", type: null)'
         pipelines = [{"name": name, "source": source + operators} for name, operators in programs.items()]
-        self.api.put(f"pipeline-groups/{self.name}?wait=0", {"name": self.name, "pipelines": pipelines}).require_success()
+        self.api.put(
+            f"pipeline-groups/{self.name}?wait=0", {"name": self.name, "pipelines": pipelines}
+        ).require_success()
         wait_until(lambda: len(self.placements()) == len(programs), 30, "the placements")
 
     def placements(self):
@@ -702,7 +704,9 @@ def alone():
 def test_rules_share_eight_connections_despite_locks_slow_queries_and_edits(alone, db):
     writers = {f"w{n}": f'.emit(rule: {n}, seq).to(db, table: "locked")' for n in range(10)}
     upserts = {f"u{n}": f'.emit(rule: {n}, seq).to(db, table: "latest", upsert: "rule")' for n in range(10)}
-    query = '.lookup(L, seq).to(letters)\nstream L = Row.from(db, query: "SELECT * FROM delays, pg_sleep(s)", refresh: 1s)'
+    query = (
+        '.lookup(L, seq).to(letters)\nstream L = Row.from(db, query: "SELECT * FROM delays, pg_sleep(s)", refresh: 1s)'
+    )
     readers = {f"q{n}": query for n in range(10)}
     with Rules(alone, db, limit=8) as scene:
         db.sql(
@@ -720,18 +724,20 @@ def test_rules_share_eight_connections_despite_locks_slow_queries_and_edits(alon
         unlock = scene.lock("LOCK locked; SELECT FROM latest FOR UPDATE")
         db.sql("UPDATE delays SET s = 600")
         sleepers = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
-        db.wait_rows(sleepers, 3)
+        old_sleepers = set(db.wait_rows(sleepers, 3))
         scene.send([1])
         scene.wait_errors("holds a lock", [*writers, *upserts])
         scene.send([2])
         scene.check(3)
         assert scene.api.post("connectors/test", {"name": "db"}).json["error"] is None
 
-        # The edit cancels the queries. Their backends keep running, and count together with the new address.
+        # The edit cancels the queries. Their backends count together with those of the new address.
         unlock()
         epochs = scene.epochs()
         scene.connect(host="localhost", port=db.port)
         wait_until(lambda: not scene.epochs() & epochs, 60, "the edit", every=0.1)
+        wait_until(lambda: not old_sleepers & set(db.sql(sleepers)), 30, "the cancelled queries to end", every=0.1)
+        db.sql("UPDATE delays SET s = 0")
         scene.send([3])
         scene.check(4)
         scene.check_all("locked", 10, 4)
@@ -741,7 +747,9 @@ def test_rules_share_eight_connections_despite_locks_slow_queries_and_edits(alon
 
 def test_rows_wait_for_a_free_connection_and_then_share_it(alone, db):
     writers = {f"w{n}": f'.emit(rule: {n}, seq).to(db, table: "t")' for n in range(10)}
-    query = 'stream L = Row.from(db, query: "SELECT 0 AS seq, pg_advisory_lock(7), set_config(\'search_path\', \'\', false)")'
+    query = (
+        "stream L = Row.from(db, query: \"SELECT 0 AS seq, pg_advisory_lock(7), set_config('search_path', '', false)\")"
+    )
     with Rules(alone, db, limit=0) as scene:
         db.sql("CREATE TABLE t (rule int, seq int)")
         scene.put_all(q=f".lookup(L, seq).to(letters)\n{query}", **writers)

@@ -401,11 +401,10 @@ static bool retry_later(struct pg_job *job)
 {
     uint64_t now_ms = clock_monotonic_ms();
     if (job->blocked_since_ms == 0) job->blocked_since_ms = now_ms;
-    uint64_t blocked_ms = now_ms - job->blocked_since_ms;
+    uint64_t blocked_ms = now_ms - job->blocked_since_ms, pause_ms = blocked_ms + LOCK_TIMEOUT_MS;
     if (job->has_yielded || blocked_ms >= job->lock_wait_ms)
         return pg_explain(&job->session, "another transaction holds a lock; find it in pg_locks and end it");
-    (void)uv_timer_start(&job->retry_timer, on_retry_timer,
-                         blocked_ms / 2 < RETRY_MS_MAX ? blocked_ms / 2 + 1 : RETRY_MS_MAX, 0);
+    (void)uv_timer_start(&job->retry_timer, on_retry_timer, pause_ms < RETRY_MS_MAX ? pause_ms : RETRY_MS_MAX, 0);
     return true;
 }
 

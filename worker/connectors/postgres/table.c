@@ -11,6 +11,7 @@
 #define NO_UNIQUE_KEY "42P10"
 #define UNDEFINED_OBJECT "42704"
 #define TABLE_CHANGED "perun.table_changed"
+#define CHECK_INTERVAL "client_connection_check_interval"
 
 /* A value for a `timestamp` column is parsed as `timestamptz`, because its UTC offset would otherwise be ignored. The
  * numbers are those of enum pg_conversion. */
@@ -206,6 +207,11 @@ void pg_send_query(struct pg_session *session)
                        session->targets.query);
     session->has_run_query = true;
     pg_send(session, "BEGIN READ ONLY", NULL);
+    /* Ends the query soon after a disconnect. Older versions and other systems lack or refuse the setting. */
+    pg_send(session,
+            "SELECT set_config('" CHECK_INTERVAL "', '250', true)"
+            " WHERE current_setting('" CHECK_INTERVAL "', true) IS NOT NULL AND version() LIKE '%linux%'",
+            NULL);
     pg_send(session, text_builder_cstr(&sql), NULL);
 }
 
