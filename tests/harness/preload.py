@@ -18,9 +18,11 @@ def _build_library(name):
     return str(library)
 
 
-def slow_disk(sync_ms):
-    """Returns an environment that delays every fsync by `sync_ms` milliseconds."""
-    return {"LD_PRELOAD": _build_library("slow_disk.c"), "SLOW_SYNC_MS": str(sync_ms)}
+def slow_disk(sync_ms, log=None):
+    """Returns an environment that delays every fsync by `sync_ms` milliseconds. With `log`, that applies only while
+    this file exists, and each sync appends a line with the number of syncs in progress."""
+    env = {"LD_PRELOAD": _build_library("slow_disk.c"), "SLOW_SYNC_MS": str(sync_ms)}
+    return env if log is None else env | {"SLOW_SYNC_LOG": str(log)}
 
 
 def slow_snapshot(wakeups):

@@ -8,6 +8,7 @@ void commit_group_add_input(struct commit_group *group, struct source_window *wi
 {
     group->inputs++;
     if (window == NULL) return;
+    group->acks++;
     bool is_limited = now_ms < group->limited_until_ms;
     /* Measure the peak again after each period. Mosquitto exceeds its window when it resumes a session. */
     if (!is_limited && window->peak_since_ms < group->limited_until_ms) {
@@ -19,9 +20,10 @@ void commit_group_add_input(struct commit_group *group, struct source_window *wi
     group->has_full_window |= is_limited && window->unacked == window->peak && window->peak < COMMIT_GROUP_INPUTS;
 }
 
-bool commit_group_is_due(const struct commit_group *group)
+bool commit_group_is_due(const struct commit_group *group, bool is_synced)
 {
-    return group->is_urgent || group->has_full_window || group->inputs >= COMMIT_GROUP_INPUTS ||
+    return group->is_urgent || group->has_full_window || group->acks >= COMMIT_GROUP_INPUTS ||
+           group->inputs >= (is_synced ? COMMIT_GROUP_SYNCED_INPUTS : COMMIT_GROUP_INPUTS) ||
            group->bytes >= COMMIT_GROUP_BYTES;
 }
 

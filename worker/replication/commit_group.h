@@ -17,6 +17,8 @@
 #include <stdint.h>
 
 #define COMMIT_GROUP_INPUTS 16u /* Below Mosquitto's default window of 20. */
+/* An input that needs no acknowledgement fills no window, so it counts only towards this limit in sync mode. */
+#define COMMIT_GROUP_SYNCED_INPUTS 4096u
 #define COMMIT_GROUP_BYTES (256u << 10) /* Bounds the memory of large inputs and of table loads. */
 #define COMMIT_GROUP_MS 50u
 
@@ -29,7 +31,7 @@ struct source_window { /* The inputs of one source connection that wait for a co
 struct commit_group { /* Initially zeroed. */
     bool is_urgent; /* Set by the owner if an action other than an input acknowledgement waits for the group. */
     size_t bytes; /* The owner adds the size of each record. */
-    uint32_t inputs;
+    uint32_t inputs, acks; /* `acks` counts the inputs that need an acknowledgement. */
     bool is_probing; /* The group delays the acknowledgement of an input that arrived outside a limited period. */
     bool has_full_window; /* A source may be waiting for its acknowledgements. */
 
@@ -41,7 +43,7 @@ struct commit_group { /* Initially zeroed. */
 /* Counts an input. `window` is NULL if the input needs no acknowledgement. */
 void commit_group_add_input(struct commit_group *group, struct source_window *window, uint64_t now_ms);
 /* True if the group must end now. Otherwise it ends COMMIT_GROUP_MS after its start, with commit_group_on_timeout. */
-bool commit_group_is_due(const struct commit_group *group);
+bool commit_group_is_due(const struct commit_group *group, bool is_synced);
 void commit_group_on_timeout(struct commit_group *group, uint64_t now_ms); /* Call before commit_group_end. */
 void commit_group_end(struct commit_group *group);
 /* Ends the limited period, because the window of the new connection may differ. */

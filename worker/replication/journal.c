@@ -13,6 +13,7 @@
 #include "worker/connectors/api/activity.h"
 #include "worker/replication/fork_snapshot.h"
 #include "worker/replication/standby.h"
+#include "worker/replication/sync_batch.h"
 
 /* A retry blocks the thread, so the pause before the next is RETRY_FACTOR times its duration, within these limits. */
 #define RETRY_MIN_MS 1000u
@@ -28,12 +29,21 @@
 #define COMPACT_AT_ONCE_BYTES (8u << 20)
 /* In sync mode, a compaction costs three syncs and wastes written zeros. Ticks wait this long to start the next. */
 #define SYNCED_COMPACT_PAUSE_MS 10000u
+#define BLOCK_KEPT_BYTES (1u << 20) /* A larger buffer is freed when it becomes empty. */
 
+struct write_result {
+    int error; /* An errno, or 0. */
+    bool has_block, has_replaced; /* A block was appended. The file was replaced with journal.compacted. */
+};
 struct journal {
     struct replication *replication;
     struct journal_file *file; /* NULL after a write error. */
     struct bytes_buffer block; /* The block being assembled. */
+    struct bytes_buffer first_snapshot; /* Empty unless `file` has not been stored yet. */
+    struct sync_task task; /* A write that syncs. */
+    struct write_result written;
     uv_timer_t timer; /* The next tick, or the next retry after a write error. */
+    bool has_ticked; /* The next check of the size uses COMPACT_AT_TICK_BYTES. */
     uint64_t rewrite_ms; /* The duration of the last rewrite. */
     uint64_t compact_at_ms; /* Loop time before which a failed compaction is not repeated. */
     uint64_t tick_compacts_at_ms; /* Loop time before which only COMPACT_AT_ONCE_BYTES starts a compaction. */
@@ -43,11 +53,12 @@ struct journal {
     struct sync_job *sync; /* The periodic sync in progress, or NULL. */
     bool is_rename_unsynced; /* The directory has not been synced since the last compaction. */
     struct compaction *compaction; /* The compaction in progress, or NULL. */
+    struct journal_file *compacted; /* The result of a compaction, which the next write installs. May be NULL. */
+    uint64_t tail_offset; /* The file's committed_bytes when the compaction took its snapshot. */
 };
 struct compaction { /* Freed by its fork_snapshot. */
     struct fork_snapshot *snapshot;
     struct journal_file *file;
-    uint64_t tail_offset; /* The old file's committed_bytes when the snapshot was taken. */
 };
 struct sync_job {
     uv_work_t work;
@@ -61,6 +72,11 @@ struct sync_job {
 };
 
 static void on_timer(uv_timer_t *timer);
+
+static bool has_unwritten(const struct journal *j)
+{
+    return j->block.length > 0 || j->first_snapshot.length > 0 || j->compacted != NULL;
+}
 
 /* A tick syncs the file and checks its size. */
 static void schedule_tick(struct journal *j)
@@ -136,6 +152,8 @@ static void cancel_background_work(struct journal *j)
 {
     if (j->compaction != NULL) fork_snapshot_cancel(j->compaction->snapshot);
     if (j->sync != NULL) j->sync->journal = NULL;
+    journal_file_free(j->compacted);
+    j->compacted = NULL;
     j->compaction = NULL;
     j->sync = NULL;
     (void)uv_timer_stop(&j->timer);
@@ -225,35 +243,32 @@ static void on_compacted(void *self, struct bytes_buffer *snapshot)
 {
     struct journal *j = self;
     struct compaction *compaction = j->compaction;
-    struct journal_file *file = compaction->file;
     j->compaction = NULL;
-    if (snapshot == NULL || !journal_file_copy_tail(file, j->file, compaction->tail_offset) ||
-        !journal_file_install(file, false)) {
+    if (snapshot == NULL) {
         rewrite(j);
         return;
     }
+    j->compacted = compaction->file;
     compaction->file = NULL;
-    set_file(j, file);
-    schedule_tick(j);
-    j->is_rename_unsynced = !file->status.is_synced;
-    if (file->status.is_synced) j->tick_compacts_at_ms = uv_now(j->timer.loop) + SYNCED_COMPACT_PAUSE_MS;
-    if (file->status.is_synced && !file_sync_parent_directory(file->path.data)) abandon(j);
+    journal_flush(j->replication);
 }
 static bool is_larger(const struct journal *j, uint64_t bytes_min)
 {
     uint64_t freed_bytes = j->file->status.committed_bytes + j->replication->buffer.obsolete_bytes;
     return freed_bytes >= bytes_min && freed_bytes / COMPACT_FACTOR >= j->file->snapshot_bytes;
 }
-static void compact_if_larger(struct journal *j, uint64_t bytes_min)
+static void compact_if_larger(struct journal *j)
 {
+    if (j->compaction != NULL || has_unwritten(j)) return; /* Buffered records would be applied twice. */
+    uint64_t bytes_min = j->has_ticked ? COMPACT_AT_TICK_BYTES : COMPACT_AT_ONCE_BYTES;
+    j->has_ticked = false;
     if (!is_larger(j, bytes_min) || uv_now(j->timer.loop) < j->compact_at_ms) return;
-    if (j->compaction != NULL || j->block.length > 0) return; /* Buffered records would be applied twice. */
     if (replication_is_converting(j->replication)) return;
     struct compaction *compaction = j->compaction = mem_zalloc(sizeof *compaction);
     struct fork_snapshot_events events = {
         .self = j, .done = on_compacted, .store = compaction_store, .drop = compaction_free, .target = compaction};
     compaction->file = new_file(j->replication, j->replication->is_state_synced);
-    compaction->tail_offset = j->file->status.committed_bytes;
+    j->tail_offset = j->file->status.committed_bytes;
     compaction->snapshot = fork_snapshot_begin(j->replication, &events);
 }
 
@@ -305,14 +320,12 @@ static void on_timer(uv_timer_t *timer)
         replication_end_group(j->replication); /* Commits the records of a stall that has ended. */
         return;
     }
-    journal_flush(j->replication); /* An open group would prevent the compaction. */
-    if (j->file == NULL) return;
     if (j->replication->journal_errno != 0) schedule_tick(j); /* Until the compaction succeeds. */
     start_sync(j);
-    if (uv_now(timer->loop) >= j->tick_compacts_at_ms)
-        compact_if_larger(j, COMPACT_AT_TICK_BYTES);
-    else if (is_larger(j, COMPACT_AT_TICK_BYTES))
-        schedule_tick(j);
+    j->has_ticked = uv_now(timer->loop) >= j->tick_compacts_at_ms && j->compaction == NULL && j->compacted == NULL;
+    if (!j->has_ticked && is_larger(j, COMPACT_AT_TICK_BYTES)) schedule_tick(j);
+    compact_if_larger(j);
+    replication_flush(j->replication); /* Buffered records delay the compaction until their group ends. */
 }
 
 /* ---- Appending ---- */
@@ -326,6 +339,17 @@ void journal_append(struct replication *replication, const struct input_record *
 {
     if (replication->journal->file != NULL) input_record_write(open_block(replication->journal), record);
 }
+
+/* ---- Writing. The data thread waits for write_buffered, which may run on another thread. ---- */
+static bool write_first_snapshot(struct journal *j)
+{
+    thread_activity.is_writing_snapshot = true;
+    journal_file_store(j->file, bytes_buffer_view(&j->first_snapshot));
+    thread_activity.is_writing_snapshot = false;
+    if (!journal_file_install(j->file, true)) return false;
+    bytes_buffer_free(&j->first_snapshot);
+    return true;
+}
 /* True if the status must reach the disk with this block, because it has a new epoch. The coordinators accept an older
  * epoch only as an outdated copy, which has a gap. A lazy journal from a standby is exempt, so that a takeover does not
  * wait for the disk. */
@@ -336,21 +360,82 @@ static bool must_sync_status(const struct journal *j)
         status->held_epoch != j->replication->epoch || status->version.epoch != j->replication->copy.version.epoch;
     return has_new_epoch && (status->is_synced || !j->is_from_standby);
 }
-void journal_flush(struct replication *replication)
+static bool write_block(struct journal *j)
 {
-    struct journal *j = replication->journal;
-    if (j->block.length == 0) return;
+    const struct replication *replication = j->replication;
     bool must_sync = must_sync_status(j);
     j->file->status.generation = replication->copy.generation;
     j->file->status.held_epoch = replication->epoch;
     j->file->status.version = replication->copy.version;
-    if (!journal_file_append(j->file, &j->block) || (must_sync && !journal_file_sync(j->file))) {
-        abandon(j);
-        return;
-    }
+    if (!journal_file_append(j->file, &j->block) || (must_sync && !journal_file_sync(j->file))) return false;
     j->block.length = 0;
-    schedule_tick(j);
-    compact_if_larger(j, COMPACT_AT_ONCE_BYTES);
+    if (j->block.capacity > BLOCK_KEPT_BYTES) bytes_buffer_free(&j->block);
+    return true;
+}
+/* Returns false only if neither file is usable. */
+static bool write_compacted(struct journal *j)
+{
+    struct journal_file *file = j->compacted;
+    j->written.has_replaced =
+        journal_file_copy_tail(file, j->file, j->tail_offset) && journal_file_install(file, false);
+    return !j->written.has_replaced || !file->status.is_synced || file_sync_parent_directory(file->path.data);
+}
+static void write_buffered(struct sync_task *task)
+{
+    struct journal *j = container_of(task, struct journal, task);
+    j->written = (struct write_result){.has_block = j->block.length > 0};
+    if ((j->first_snapshot.length > 0 && !write_first_snapshot(j)) || (j->written.has_block && !write_block(j)) ||
+        (j->compacted != NULL && !write_compacted(j)))
+        j->written.error = errno != 0 ? errno : EIO;
+}
+static void finish_write(struct journal *j)
+{
+    struct journal_file *compacted = j->compacted;
+    j->compacted = NULL;
+    if (j->written.has_replaced) {
+        set_file(j, compacted);
+        j->is_rename_unsynced = !compacted->status.is_synced;
+        if (compacted->status.is_synced) j->tick_compacts_at_ms = uv_now(j->timer.loop) + SYNCED_COMPACT_PAUSE_MS;
+    } else {
+        journal_file_free(compacted);
+    }
+    if (j->written.error != 0) {
+        if (j->first_snapshot.length > 0) set_file(j, NULL); /* The journal on disk may be an earlier file. */
+        bytes_buffer_free(&j->first_snapshot);
+        errno = j->written.error;
+        abandon(j);
+    } else if (compacted != NULL && !j->written.has_replaced) {
+        rewrite(j);
+    } else if (j->written.has_block || j->written.has_replaced) {
+        schedule_tick(j);
+        compact_if_larger(j);
+    }
+}
+static void write_now(struct journal *j)
+{
+    write_buffered(&j->task);
+    finish_write(j);
+}
+static void on_written(struct sync_task *task)
+{
+    struct journal *j = container_of(task, struct journal, task);
+    finish_write(j);
+    replication_on_synced(j->replication);
+}
+void journal_flush(struct replication *replication)
+{
+    struct journal *j = replication->journal;
+    if (!has_unwritten(j)) return;
+    j->task.bytes = j->block.length;
+    bool must_sync = j->file->status.is_synced || j->first_snapshot.length > 0 || must_sync_status(j);
+    if (must_sync || sync_task_is_pending(&j->task))
+        sync_batch_add(replication->thread, &j->task);
+    else
+        write_now(j);
+}
+bool journal_is_syncing(const struct replication *replication)
+{
+    return replication->journal != NULL && sync_task_is_pending(&replication->journal->task);
 }
 void journal_append_replicated(struct replication *replication, struct bytes records)
 {
@@ -364,12 +449,23 @@ static struct journal *attach(struct replication *replication)
 {
     struct journal *j = replication->journal = mem_zalloc(sizeof *j);
     j->replication = replication;
+    j->task = (struct sync_task){.run = write_buffered, .done = on_written};
+    list_init(&j->task.node);
     (void)uv_timer_init(&replication->thread->loop, &j->timer);
     return j;
 }
+/* A large snapshot is written at once, so that only one at a time is in memory. */
 void journal_open(struct replication *replication)
 {
-    if (replication->journal == NULL && needs_journal(replication)) rewrite(attach(replication));
+    if (replication->journal != NULL || !needs_journal(replication)) return;
+    struct journal *j = attach(replication);
+    if (replication_is_converting(replication) || replication_state_bytes(replication) >= SNAPSHOT_INLINE_BYTES) {
+        rewrite(j);
+        return;
+    }
+    set_file(j, new_file(replication, replication->is_state_synced));
+    replication_write_snapshot(replication, &j->first_snapshot);
+    journal_flush(replication);
 }
 int journal_open_standby(struct replication *replication, struct journal_file *file, struct text_builder *why)
 {
@@ -395,7 +491,9 @@ static void on_closed(uv_handle_t *handle)
 static struct journal_file *detach(struct replication *replication)
 {
     struct journal *j = replication->journal;
-    journal_flush(replication);
+    cancel_background_work(j); /* A compacted file would not have the current verdict. */
+    list_remove(&j->task.node);
+    write_now(j);
     cancel_background_work(j);
     bytes_buffer_free(&j->block);
     uv_close((uv_handle_t *)&j->timer, on_closed);

@@ -25,7 +25,10 @@ MUST_CHECK int journal_open_standby(struct replication *replication, struct jour
 void journal_append_replicated(struct replication *replication, struct bytes records);
 /* Buffers a record. journal_append and journal_flush require an open journal. */
 void journal_append(struct replication *replication, const struct input_record *record);
-void journal_flush(struct replication *replication); /* Writes all buffered records as one block. */
+/* Writes all buffered records as one block. A write that syncs waits for the end of the loop iteration (sync_batch.h),
+ * and includes the records that are buffered until then. It ends with replication_on_synced. */
+void journal_flush(struct replication *replication);
+bool journal_is_syncing(const struct replication *replication); /* True while such a write is pending. */
 /* Seals the file, so that it stays intact after a reboot. Does nothing if no journal is open. */
 void journal_close(struct replication *replication);
 /* Closes a standby's journal and marks it as not intact. Does nothing if no journal is open. */

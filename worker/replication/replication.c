@@ -28,10 +28,12 @@ static void write_group(struct replication *replication)
     commit_group_end(&replication->group);
     primary_flush(replication);
     if (replication->journal != NULL) journal_flush(replication);
-    if (!replication->is_journal_stalled) replication->written = replication->records;
+    bool is_syncing = journal_is_syncing(replication);
+    if (is_syncing) replication_expedite(replication); /* The sync covers later records too, so they need no timeout. */
+    if (!is_syncing && !replication->is_journal_stalled) replication->written = replication->records;
     if (replication->grouping == GROUPING_CLOSED) return;
     (void)uv_timer_stop(&replication->group_timer);
-    primary_report_committed(replication);
+    if (!is_syncing) primary_report_committed(replication);
 }
 
 static void on_group_timer(uv_timer_t *timer)
@@ -45,7 +47,8 @@ void replication_flush(struct replication *replication)
 {
     if (!replication_is_logging(replication)) return;
     bool is_open = replication->records > replication->written || replication->group.inputs > 0;
-    if (replication->grouping != GROUPING_ON || commit_group_is_due(&replication->group))
+    bool is_synced = replication->is_state_synced && replication->journal != NULL;
+    if (replication->grouping != GROUPING_ON || commit_group_is_due(&replication->group, is_synced))
         write_group(replication);
     else if (is_open && !uv_is_active((uv_handle_t *)&replication->group_timer))
         (void)uv_timer_start(&replication->group_timer, on_group_timer, COMMIT_GROUP_MS, 0);
@@ -55,6 +58,15 @@ void replication_end_group(struct replication *replication)
 {
     replication_expedite(replication);
     replication_flush(replication);
+}
+
+void replication_on_synced(struct replication *replication)
+{
+    if (replication->standby != NULL) replication_notify(replication, STANDBY_SYNCED);
+    if (!replication_is_deferring(replication)) return;
+    replication_notify(replication, PRIMARY_SYNCED);
+    replication_end_group(replication);
+    replication_notify(replication, PRIMARY_ACKED);
 }
 
 void replication_stop_grouping(struct replication *replication)

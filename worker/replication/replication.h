@@ -16,7 +16,8 @@ struct tls_files;
 
 enum replication_status {
     PRIMARY_IN_SYNC, /* The standby has caught up and may take over. */
-    PRIMARY_ACKED, /* The standby acknowledged records. */
+    PRIMARY_SYNCED, /* A write for which journal_is_syncing was true has ended. Precedes its on_committed. */
+    PRIMARY_ACKED, /* The standby or a synced journal has acknowledged records. */
     PRIMARY_RETRYING, /* The link failed before the standby was in sync. */
     PRIMARY_LOST, /* The link to an in-sync standby failed. */
     PRIMARY_STALL_STATUS, /* A journal write has begun, prolonged or ended a stall. See is_journal_stalled. */
@@ -26,6 +27,7 @@ enum replication_status {
     STANDBY_DISK_FAILED, /* The snapshot or the journal could not be written. */
     STANDBY_BUFFER_FULL, /* The backlog fits neither on the disk nor in memory. */
     STANDBY_BATCH_END, /* All received records were applied. */
+    STANDBY_SYNCED, /* The journal has synced the applied records. Call standby_link_acknowledge. */
 };
 
 enum grouping {
@@ -130,6 +132,7 @@ void replication_append(struct replication *replication, const struct input_reco
 /* Ends the current group if it is due, and otherwise starts its timeout. Call after appending records or inputs. */
 void replication_flush(struct replication *replication);
 void replication_end_group(struct replication *replication); /* Expedites and flushes. */
+void replication_on_synced(struct replication *replication); /* Commits the records of a write. See journal_flush. */
 void replication_stop_grouping(struct replication *replication); /* Ends the current group and enters GROUPING_OFF. */
 /* Closes the links to the standbys. The journal stays open. `on_closed` receives a handle whose data is `arg`. */
 void replication_close(struct replication *replication, uv_close_cb on_closed, void *arg);

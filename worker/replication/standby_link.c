@@ -65,7 +65,7 @@ static void send_ack(struct standby_link *link)
     if (link->rc == 0 && link->replication->is_journal_stalled) link->rc = ERR_IO;
     if (link->rc == 0 && refuse_if_full(link)) return;
     if (link->rc == 0) {
-        send_number(link, link->applied);
+        if (!journal_is_syncing(link->replication)) send_number(link, link->applied);
         return;
     }
     if (link->rc == ERR_IO)
@@ -207,6 +207,11 @@ void standby_link_close(struct standby_link *link, void (*done)(void *arg), void
     link->on_closed = done;
     link->arg = arg;
     if (!is_busy(link)) finish(link);
+}
+void standby_link_acknowledge(const struct replication *replication)
+{
+    struct standby_link *link = replication->standby_link;
+    if (link != NULL && link->tcp != NULL) send_ack(link);
 }
 void standby_link_continue(struct replication *replication)
 {

@@ -18,5 +18,7 @@ bool standby_link_is_connected(const struct standby_link *link);
 /* Stops acknowledging records and releases the link. `done` runs, possibly before this function returns, when the
  * feed is no longer in use. */
 void standby_link_close(struct standby_link *link, void (*done)(void *arg), void *arg);
+/* Call when the journal has synced the applied records. Does nothing without a connection. */
+void standby_link_acknowledge(const struct replication *replication);
 /* Call when a conversion has ended. Applies the records that waited for it, or completes standby_link_close. */
 void standby_link_continue(struct replication *replication);

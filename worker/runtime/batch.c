@@ -184,7 +184,7 @@ static bool has_retired_connection(const struct instance *instance)
 static void catch_up(struct instance *instance)
 {
     struct instance_data *data = instance->data;
-    replication_end_group(instance->replication);
+    primary_flush(instance->replication);
     if (primary_is_ahead(instance->replication, data->slice.previous_records)) {
         instance_set_due(instance, 0);
         return;
@@ -232,7 +232,7 @@ static void on_due(uv_timer_t *timer)
     bool was_yielding = instance->data->slice.is_yielding, is_injecting = instance->data->pending_injection != NULL;
     if (instance->data->is_paused && !is_injecting && !(was_yielding && has_retired_connection(instance))) return;
     /* Stay at most two slices ahead of the standby, which applies each group of records without yielding. */
-    if (was_yielding) replication_end_group(instance->replication);
+    if (was_yielding) primary_flush(instance->replication);
     if (was_yielding && primary_is_ahead(instance->replication, instance->data->slice.previous_records)) {
         instance_set_due(instance, 0);
         return;

@@ -1,4 +1,5 @@
 /* Delays the effects of an input until that input is committed. */
+#include "worker/replication/journal.h"
 #include "worker/runtime/runtime.h"
 
 #define DEFERRED_COUNT_MAX 20000u
@@ -78,14 +79,14 @@ void defer_start(struct channel *source)
 
 bool instance_has_unacked(const struct instance *instance)
 {
-    return primary_has_unacked(instance->replication) &&
+    return (primary_has_unacked(instance->replication) || journal_is_syncing(instance->replication)) &&
            (!instance->is_member || instance->feed->deferred.committed < instance->member->last_record);
 }
 
 bool instance_is_committed(const struct instance *instance)
 {
     const struct deferred_queue *queue = &instance->feed->deferred;
-    if (!instance->is_member) return queue->count == 0 && !primary_has_unacked(instance->replication);
+    if (!instance->is_member) return queue->count == 0 && !instance_has_unacked(instance);
     return !replication_is_deferring(instance->replication) || queue->committed >= instance->member->last_record;
 }
 
@@ -192,13 +193,19 @@ void deferred_forget(struct member *member, const struct instance *keep)
     queue->count = (uint32_t)(kept.length / sizeof action);
 }
 
+void defer_queued_outputs(struct instance *instance)
+{
+    for (uint32_t i = 0; replication_is_deferring(instance->replication) && i < instance->channels_count; i++) {
+        const struct output_queue *outputs = channel_queue(instance->channels[i]);
+        if (outputs != NULL)
+            defer_outputs(instance->channels[i], outputs->records.count - outputs->sent - outputs->uncommitted);
+    }
+}
+
 void deferred_continue(struct instance *instance)
 {
     deferred_forget(instance->member, instance);
-    for (uint32_t i = 0; replication_is_deferring(instance->replication) && i < instance->channels_count; i++) {
-        const struct output_queue *outputs = channel_queue(instance->channels[i]);
-        if (outputs != NULL) defer_outputs(instance->channels[i], outputs->records.count - outputs->sent);
-    }
+    defer_queued_outputs(instance);
 }
 
 void deferred_close(struct instance *instance)
@@ -211,5 +218,6 @@ void deferred_close(struct instance *instance)
         mailbox_post(instance->control, &action.response->item);
     }
     bytes_buffer_free(&queue->actions);
+    feed_send_reports(instance->feed);
     *queue = (struct deferred_queue){0};
 }

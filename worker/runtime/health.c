@@ -6,12 +6,14 @@
 #include "common/engine/diagnose/field_watch.h"
 #include "common/engine/diagnose/type_watch.h"
 #include "common/engine/diagnose/value_watch.h"
+#include "worker/replication/journal.h"
 #include "worker/runtime/runtime.h"
 
 #define BEHIND_SAMPLES 9u /* Out of SUSTAINED_CHECKS. */
 #define CAUGHT_UP_SAMPLES 6u
 #define REFUSED_STREAK 3u
 #define THROTTLED_MS 2000u /* A sink counts as throttled for this long after a temporary refusal. */
+#define LIMITING_SYNC_MS 10u /* A faster sync is not named as the reason for a full window. */
 #define INVALID_STREAK 10u
 #define IGNORED_TYPE_CHECKS (600000u / CHECK_MS) /* How long a dropped event type is reported. */
 #define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
@@ -217,6 +219,13 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
     else if (data->slice.is_yielding && flow->wait_checks == 0) {
         cause = "evaluating the rules takes too long";
         fix = instance_overload_fix(instance);
+    } else if (journal_is_syncing(instance->replication) && instance->thread->syncs.duration_ms >= LIMITING_SYNC_MS) {
+        condition_observe(instance, type,
+                          "use a faster disk for the worker's state directory, or let the broker send more inputs "
+                          "without an acknowledgement",
+                          "inputs wait for the disk: a sync takes %" PRIu64 " ms (worker %s)",
+                          instance->thread->syncs.duration_ms, instance->worker_id);
+        return;
     } else if (flow->slowest == NULL || (flow->wait_checks == 0 && !instance_has_waiting_acks(instance)))
         cause = instance->feed->deferred.count > 0 && primary_awaits_standby(instance->replication)
                     ? "outputs are waiting for the standby"
@@ -449,6 +458,10 @@ static void check_copies(struct instance *instance)
     const char *sync_problem = primary_sync_problem(replication);
     if (sync_problem != NULL)
         condition_observe(instance, CONDITION_STANDBY_MISSING, NULL, "the standby is not in sync: %s", sync_problem);
+    /* A sync delays all pipelines of the thread, also those without a journal. */
+    if (uv_now(&instance->thread->loop) < instance->thread->syncs.slow_until_ms)
+        condition_observe(instance, CONDITION_DISK_SLOW, NULL, "syncing the disk took %.1f s (worker %s)",
+                          (double)instance->thread->syncs.slow_ms / 1000, instance->worker_id);
     if (replication->journal_errno != 0)
         condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)%s",
                           strerror(replication->journal_errno), instance->worker_id,

@@ -622,6 +622,7 @@ static void open_channels(struct instance *instance)
 void instance_open(struct instance *instance)
 {
     start(instance);
+    defer_queued_outputs(instance); /* A replay or a standby may have applied records that are not synced. */
     open_channels(instance);
     timekeeping_start(instance);
     instance_batch_end(instance); /* Publish the counters of the restored state. */

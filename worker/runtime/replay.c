@@ -1,6 +1,7 @@
 /* Connects a feed to worker/replication. Applies the records of a primary or a journal, and writes the records
  * that start a log. */
 #include "common/base/clock.h"
+#include "worker/replication/standby_link.h"
 #include "worker/runtime/runtime.h"
 
 /* ---- Applying records ---- */
@@ -261,6 +262,8 @@ static void on_status(void *self, enum replication_status status)
         if (feed->failure_events.on_failed != NULL) feed->failure_events.on_failed(feed->failure_events.self, status);
         return;
     case STANDBY_BATCH_END: end_standby_batch(feed); return;
+    case STANDBY_SYNCED: standby_link_acknowledge(&feed->replication); return;
+    case PRIMARY_SYNCED: feed_send_reports(feed); return;
     case PRIMARY_STALL_STATUS:
         instance_report_kind(instance, feed->replication.is_journal_stalled ? REPORT_STALLED : REPORT_UNSTALLED);
         return;
@@ -271,7 +274,7 @@ static void on_status(void *self, enum replication_status status)
     case PRIMARY_ACKED:
     case PRIMARY_RETRYING: break;
     }
-    /* A close may have been waiting for the standby. */
+    /* A close may have been waiting for the standby or the journal. */
     EACH_MEMBER (member, feed)
         if (instance_is_open(member->instance)) instance_check_settled(member->instance);
 }

@@ -161,6 +161,7 @@ struct feed { /* See feed.h. */
     struct replication replication;
     struct input_backlog backlog;
     struct deferred_queue deferred;
+    struct bytes_buffer reports; /* Pointers to the instance reports that wait for a sync of the journal. */
     struct timekeeping time;
     /* These build and free instances. They are pointers, because direct calls would form a cycle between the files. */
     int (*apply_program)(struct member *member, const struct input_record *record, struct text_builder *why);
@@ -756,13 +757,15 @@ void defer_outputs(struct channel *channel, uint64_t count); /* Applies to the n
 void defer_commit(struct channel *channel, uint64_t number);
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
 void defer_unmute(struct channel *channel);
+void defer_queued_outputs(struct instance *instance); /* Unsent outputs wait for the records so far. */
 void defer_start(struct channel *source); /* Sets is_start_committed of a member. */
 bool deferred_has_capacity(struct deferred_queue *queue);
 /* Runs the actions that depend only on the first `count` records. Returns true if there may have been any. */
 bool deferred_release(struct feed *feed, uint64_t count);
-/* True if a standby has yet to acknowledge a record that concerns the instance. */
+/* True if a record that concerns the instance awaits a standby's acknowledgement or a pending sync. */
 bool instance_has_unacked(const struct instance *instance);
 bool instance_is_committed(const struct instance *instance); /* True if none of its effects waits for a commit. */
+void feed_send_reports(struct feed *feed); /* Sends the reports that have waited for a sync of the journal. */
 /* Drops the actions of the member's channels. Of `keep`, which may be NULL, it drops only the outputs. */
 void deferred_forget(struct member *member, const struct instance *keep);
 bool deferred_regained_capacity(struct deferred_queue *queue); /* True once after the queue was full. */

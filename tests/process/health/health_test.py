@@ -17,7 +17,7 @@ from tests.harness.load import new_client
 from tests.harness.logs import Record
 from tests.harness.nats import JetStream
 from tests.harness.payloads import sparkplug
-from tests.harness.preload import failing_sync, faulty_sin, rewindable_clock
+from tests.harness.preload import failing_sync, faulty_sin, rewindable_clock, slow_disk
 from tests.harness.process import ROOT, Process, free_port, wait_until
 
 TABLE, TEXT = (ROOT / "common/base/conditions.def").read_text(), r'\s+"([^"]*)"'
@@ -817,6 +817,21 @@ def broken_disk(rule):
         fault.unlink()
     rule.expect("no_input")
     rule.expect_cleared("journal_failed")
+
+
+@scenario
+def slow_syncs(rule):
+    rule.own_cluster(workers=1, worker_flags=["--state-sync"])
+    worker, log = rule.cluster.workers[0], rule.folder / "syncs"
+    worker.kill()
+    rule.cluster.env = slow_disk(1200, log)
+    worker.start()
+    wait_until(lambda: worker.api.get("/readyz").status == 200, what="the worker to restart")
+    rule.deploy(COUNTS)
+    log.touch()
+    rule.expect("disk_slow", " s (worker w1)", meanwhile=lambda: rule.publish({}))
+    log.unlink()
+    rule.expect_cleared("disk_slow")
 
 
 @scenario

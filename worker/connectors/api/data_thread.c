@@ -17,6 +17,8 @@ void thread_task_run(void *self, struct mailbox_item *item)
 static void thread_main(void *arg)
 {
     struct data_thread *thread = arg;
+    list_init(&thread->syncs.tasks);
+    (void)uv_idle_init(&thread->loop, &thread->syncs.idle);
     (void)uv_run(&thread->loop, UV_RUN_DEFAULT);
 }
 int thread_create_without_signals(uv_thread_t *id, uv_thread_cb run, void *arg)
@@ -61,6 +63,7 @@ struct exit_task {
 static void on_exit_task(struct thread_task *task)
 {
     struct exit_task *exit_task = container_of(task, struct exit_task, task);
+    uv_close((uv_handle_t *)&exit_task->thread->syncs.idle, NULL);
     mailbox_close(exit_task->thread->mailbox, NULL, NULL); /* Closing the last handle ends the loop. */
     free(exit_task);
 }

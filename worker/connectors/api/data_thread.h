@@ -21,6 +21,20 @@ void thread_task_run(void *self, struct mailbox_item *item);
 
 #define DATA_THREAD_CONNECTS_MAX 16u /* Keeps several workers together below a typical listen backlog of 100. */
 
+#define SYNC_SLOW_MS 1000u
+#define SYNC_SLOW_HOLD_MS 10000u
+
+struct sync_batch { /* See worker/replication/sync_batch.h. All times are loop times. */
+    uv_idle_t idle;
+    struct list tasks;
+    uint64_t opened_ms;
+    size_t bytes; /* The size of the tasks at the end of the previous loop iteration. */
+    uint64_t duration_ms; /* The time for which the previous batch waited for the disk. */
+    /* The longest duration in a series of batches that took at least SYNC_SLOW_MS. The series ends at slow_until_ms,
+     * after SYNC_SLOW_HOLD_MS without such a batch. */
+    uint64_t slow_ms, slow_until_ms;
+};
+
 struct data_thread {
     uv_loop_t loop;
     uv_thread_t id;
@@ -30,6 +44,7 @@ struct data_thread {
     struct send_windows *send_windows; /* See send_window.h. Borrowed, and set before the first task is posted. */
     bool watches_drops; /* See source_ops.drops_topic. Set before the first task is posted. */
     uint32_t sync_interval_ms; /* The delay from a journal write to its sync. Set before the first task is posted. */
+    struct sync_batch syncs;
     struct list connect_queue; /* List of struct connect_permit. */
     uint32_t connects; /* Connection attempts in progress. */
     uint32_t large_snapshots; /* Large snapshot transfers to standbys in progress. */

@@ -27,7 +27,7 @@ static void run(struct scene *s, uint32_t broker_window, uint64_t every_ms, uint
             commit_group_add_input(&s->group, &s->window, s->now_ms);
             s->inputs++;
         }
-        if (commit_group_is_due(&s->group)) {
+        if (commit_group_is_due(&s->group, false)) {
             end_group(s);
         } else if (s->group.inputs > 0 && s->now_ms >= s->opened_ms + COMMIT_GROUP_MS) {
             commit_group_on_timeout(&s->group, s->now_ms);
@@ -40,14 +40,24 @@ static void run(struct scene *s, uint32_t broker_window, uint64_t every_ms, uint
 TEST(a_waiting_action_or_a_large_record_ends_a_group)
 {
     struct commit_group group = {.bytes = COMMIT_GROUP_BYTES - 1};
-    CHECK(!commit_group_is_due(&group));
+    CHECK(!commit_group_is_due(&group, false));
     group.bytes++;
-    CHECK(commit_group_is_due(&group));
+    CHECK(commit_group_is_due(&group, false));
     commit_group_end(&group);
     group.is_urgent = true;
-    CHECK(commit_group_is_due(&group));
+    CHECK(commit_group_is_due(&group, false));
     commit_group_end(&group);
-    CHECK(!commit_group_is_due(&group));
+    CHECK(!commit_group_is_due(&group, false));
+}
+
+TEST(only_inputs_with_acknowledgements_hasten_a_sync)
+{
+    struct commit_group group = {0};
+    struct source_window window = {0};
+    for (uint32_t i = 0; i < COMMIT_GROUP_INPUTS; i++) commit_group_add_input(&group, NULL, 0);
+    CHECK(commit_group_is_due(&group, false) && !commit_group_is_due(&group, true));
+    for (uint32_t i = 0; i < COMMIT_GROUP_INPUTS; i++) commit_group_add_input(&group, &window, 0);
+    CHECK(commit_group_is_due(&group, true));
 }
 
 TEST(groups_have_16_inputs_if_the_window_allows_it)
@@ -113,9 +123,9 @@ TEST(each_source_has_its_own_window)
     commit_group_end(&group);
     small.unacked = large.unacked = 0;
     commit_group_add_input(&group, &large, 60);
-    CHECK(!commit_group_is_due(&group));
+    CHECK(!commit_group_is_due(&group, false));
     commit_group_add_input(&group, &small, 60);
-    CHECK(commit_group_is_due(&group));
+    CHECK(commit_group_is_due(&group, false));
 }
 
 TEST(inputs_without_acknowledgements_start_no_limited_period)
