@@ -394,10 +394,12 @@ static void run_site(struct test *test, const struct test_options *options, stru
     OWNED(known_connectors) known = {0};
     struct known_connectors_options folder = {.checked = test->program};
     context.is_site = true;
-    if (context.vpl.has_all_connectors || known_connectors_load(&known, &folder, &context.vpl) == EXIT_OK)
-        run(test, options, &context);
-    else
+    if (!context.vpl.has_all_connectors && known_connectors_load(&known, &folder, &context.vpl) != EXIT_OK) {
         text_append_format(&test->failure, "  cannot read the connectors in %s\n", test->program);
+        return;
+    }
+    context.vpl.has_all_connectors |= known.count > 0; /* Any other name is an error, as in `perun run`. */
+    run(test, options, &context);
 }
 
 /* ---- Test results ---- */

@@ -90,6 +90,9 @@ def test_an_output_reaches_only_its_broker(tmp_path):
         site__evt=">t {}\n",
     )
     assert outputs(folder) == [("t",), ("u",), ("local",)]
+    (folder / "remote.vpl").write_text(COPY % ("cloud", "u", "could", "remote"))
+    code, output, _ = run_tests(folder, "site.evt")
+    assert code == 1 and 'no connector named "could"' in output, output
 
 
 @pytest.mark.parametrize("operators", ["", '.to(mq, topic: "a")', ".delay(1s)"])
