@@ -16,7 +16,9 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 
-#define IDLE_MS 10000u /* Exceeds the check interval of a sink, so that idle sinks keep one connection. */
+#define CHECK_MS_MIN 5000u
+#define CHECK_MS_PER_JOB 250u /* Limits the rate of checks, so that many idle sinks keep neither side busy. */
+#define IDLE_MARGIN_MS 5000u /* A connection outlasts the check interval, so that idle sinks keep one. */
 #define REFUSAL_MS 5000u /* After a failed connection attempt, jobs use the existing connections for this time. */
 #define CLOSE_MS 1000u /* An idle backend exits within this time. */
 #define RESPONSIVE_MS 1000u
@@ -306,14 +308,21 @@ static void run_job(struct pg_slot *slot)
         close_connection(slot, close_ms);
 }
 
+static uint32_t check_interval_ms(const struct pg_pool *pool)
+{
+    uint32_t interval_ms = CHECK_MS_PER_JOB * pool->jobs_count;
+    return interval_ms < CHECK_MS_MIN ? CHECK_MS_MIN : interval_ms;
+}
+
 static void thread_main(void *arg)
 {
     struct pg_slot *slot = arg;
     (void)pthread_mutex_lock(&mutex);
     while (slot->pool->jobs_count > 0) {
+        int idle_ms = (int)(check_interval_ms(slot->pool) + IDLE_MARGIN_MS);
         if (slot->job != NULL)
             run_job(slot);
-        else if (!await_wake_up(slot, slot->phase == SLOT_IDLE ? (int)IDLE_MS : -1) && slot->job == NULL &&
+        else if (!await_wake_up(slot, slot->phase == SLOT_IDLE ? idle_ms : -1) && slot->job == NULL &&
                  slot->pool->jobs_count > 0)
             close_connection(slot, CLOSE_MS);
         else
@@ -480,6 +489,14 @@ void pg_job_withdraw(struct pg_job *job)
         job->is_busy = false;
     }
     (void)pthread_mutex_unlock(&mutex);
+}
+
+uint32_t pg_job_check_interval_ms(const struct pg_job *job)
+{
+    (void)pthread_mutex_lock(&mutex);
+    uint32_t interval_ms = check_interval_ms(job->pool);
+    (void)pthread_mutex_unlock(&mutex);
+    return interval_ms;
 }
 
 bool pg_job_is_server_responsive(const struct pg_job *job)

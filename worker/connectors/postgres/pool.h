@@ -57,6 +57,8 @@ void pg_job_withdraw(struct pg_job *job); /* Clears is_busy without on_done if t
 /* Waits until on_yield has run, during which the loop owns the session. Returns false if the job is closing. Only
  * `work` may call it. */
 bool pg_job_yield(struct pg_job *job);
+/* Returns how often an idle sink checks whether the database has lost rows. It grows with the jobs of the pool. */
+uint32_t pg_job_check_interval_ms(const struct pg_job *job);
 bool pg_job_is_server_responsive(const struct pg_job *job); /* The server has answered some job in the last second. */
 /* Cancels the job without calling on_done. on_closed follows promptly, unless a name lookup is in progress. */
 void pg_job_close(struct pg_job *job);

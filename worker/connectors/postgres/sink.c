@@ -10,7 +10,6 @@
 #include "worker/connectors/postgres/writer.h"
 
 #define BATCH_BYTES_MAX (1u << 20)
-#define CHECK_INTERVAL_MS 5000u /* An idle sink checks this often whether the database has lost rows. */
 #define LOCK_REPORT_MS 3000u /* A shorter wait for a lock is not reported. */
 
 struct writer_job { /* Outlives its sink until the job has closed. */
@@ -82,6 +81,8 @@ static void on_check_timer(uv_timer_t *timer)
 {
     struct sink *sink = timer->data;
     const struct pg_writer *writer = &sink->job->writer;
+    uint32_t interval_ms = pg_job_check_interval_ms(&sink->job->base);
+    (void)uv_timer_start(timer, on_check_timer, timer_aligned_ms(interval_ms, uv_now(timer->loop)), 0);
     if (sink->phase != SINK_UP || sink->job->base.is_busy) return;
     if (writer->count > 0 || writer->progress.confirmed.count == 0) return;
     pg_job_run(&sink->job->base, PG_JOB_CHECK, 0);
@@ -265,7 +266,7 @@ static int sink_open(struct connection **out, const struct connection_options *o
     pg_job_open(&sink->job->base, &options->thread->loop, options->stored_name, &job_ops);
     (void)uv_timer_init(&options->thread->loop, &sink->timer);
     sink->timer.data = sink;
-    (void)uv_timer_start(&sink->timer, on_check_timer, CHECK_INTERVAL_MS, CHECK_INTERVAL_MS);
+    (void)uv_timer_start(&sink->timer, on_check_timer, pg_job_check_interval_ms(&sink->job->base), 0);
     *out = &sink->queue.base;
     return 0;
 }
