@@ -26,6 +26,7 @@ struct source_window { /* The inputs of one source connection that wait for a co
     uint32_t unacked; /* The owner decrements this when it releases an acknowledgement. */
     uint32_t peak; /* The highest value of `unacked` since peak_since_ms. */
     uint64_t peak_since_ms;
+    uint64_t full_ms; /* The time of the syncs during which the window was probably full. The owner may reset it. */
 };
 
 struct commit_group { /* Initially zeroed. */
@@ -45,6 +46,8 @@ void commit_group_add_input(struct commit_group *group, struct source_window *wi
 /* True if the group must end now. Otherwise it ends COMMIT_GROUP_MS after its start, with commit_group_on_timeout. */
 bool commit_group_is_due(const struct commit_group *group, bool is_synced);
 void commit_group_on_timeout(struct commit_group *group, uint64_t now_ms); /* Call before commit_group_end. */
+/* Call after a sync, before its acknowledgements are released. */
+void source_window_on_synced(struct source_window *window, uint64_t duration_ms);
 void commit_group_end(struct commit_group *group);
 /* Ends the limited period, because the window of the new connection may differ. */
 void commit_group_on_connected(struct commit_group *group, struct source_window *window);

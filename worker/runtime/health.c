@@ -14,6 +14,7 @@
 #define REFUSED_STREAK 3u
 #define THROTTLED_MS 2000u /* A sink counts as throttled for this long after a temporary refusal. */
 #define LIMITING_SYNC_MS 10u /* A faster sync is not named as the reason for a full window. */
+#define FULL_WINDOW_MS (CHECK_MS / 2) /* Per check. */
 #define INVALID_STREAK 10u
 #define IGNORED_TYPE_CHECKS (600000u / CHECK_MS) /* How long a dropped event type is reported. */
 #define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
@@ -153,11 +154,24 @@ static void check_sink(const struct channel *channel, struct flow *flow)
     if (!instance_has_queues(channel->instance)) check_direct_sink(channel, settled, flow);
 }
 
+/* True if inputs wait at the source. A sync holds up the acknowledgements, so a check before it finds a window that
+ * looks full, and a check after it finds an empty one. The time with a full window is conclusive. */
+static bool check_source_backlog(struct channel *channel)
+{
+    const struct source_ops *source = channel->class->source;
+    struct source_window *window = &channel->data->window;
+    bool has_backlog = source->has_backlog != NULL && source->has_backlog(channel->data->connection);
+    bool is_misleading = journal_is_syncing(channel->instance->replication) && channel->class->log == NULL &&
+                         window->unacked > 0 && channel_can_take(channel);
+    bool was_full = window->full_ms >= FULL_WINDOW_MS;
+    window->full_ms = 0;
+    return was_full || (has_backlog && !is_misleading);
+}
+
 static void check_source(struct channel *channel, struct flow *flow)
 {
     struct channel_data *data = channel->data;
-    const struct source_ops *source = channel->class->source;
-    bool has_backlog = source->has_backlog != NULL && source->has_backlog(data->connection);
+    bool has_backlog = check_source_backlog(channel);
     drops_check(channel, has_backlog);
     flow->lag_records += channel->shared.stats.lag_records;
     if (data->phase != CHANNEL_READY || data->session.filters_count == 0) return;
@@ -203,6 +217,13 @@ static struct flow check_channels(struct instance *instance)
 
 /* ---- Progress ---- */
 
+static bool is_limited_by_disk(const struct instance *instance)
+{
+    const struct replication *replication = instance->replication;
+    return replication->is_state_synced && replication->journal != NULL &&
+           instance->thread->syncs.duration_ms >= LIMITING_SYNC_MS && primary_phase(replication) != REPLICATION_LOST;
+}
+
 static void observe_bottleneck(struct instance *instance, enum condition_type type, const struct flow *flow)
 {
     const struct instance_data *data = instance->data;
@@ -219,7 +240,7 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
     else if (data->slice.is_yielding && flow->wait_checks == 0) {
         cause = "evaluating the rules takes too long";
         fix = instance_overload_fix(instance);
-    } else if (journal_is_syncing(instance->replication) && instance->thread->syncs.duration_ms >= LIMITING_SYNC_MS) {
+    } else if (is_limited_by_disk(instance)) {
         condition_observe(instance, type,
                           "use a faster disk for the worker's state directory, or let the broker send more inputs "
                           "without an acknowledgement",

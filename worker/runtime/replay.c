@@ -237,6 +237,14 @@ static void on_committed(void *self, uint64_t count)
             instance_check_settled(member->instance);
 }
 
+static void on_synced(struct feed *feed)
+{
+    const struct instance *instance = feed->instance;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        source_window_on_synced(&instance->channels[i]->data->window, instance->thread->syncs.duration_ms);
+    feed_send_reports(feed);
+}
+
 static void end_standby_batch(const struct feed *feed)
 {
     EACH_MEMBER (member, feed) {
@@ -263,7 +271,7 @@ static void on_status(void *self, enum replication_status status)
         return;
     case STANDBY_BATCH_END: end_standby_batch(feed); return;
     case STANDBY_SYNCED: standby_link_acknowledge(&feed->replication); return;
-    case PRIMARY_SYNCED: feed_send_reports(feed); return;
+    case PRIMARY_SYNCED: on_synced(feed); return;
     case PRIMARY_STALL_STATUS:
         instance_report_kind(instance, feed->replication.is_journal_stalled ? REPORT_STALLED : REPORT_UNSTALLED);
         return;

@@ -60,6 +60,17 @@ TEST(only_inputs_with_acknowledgements_hasten_a_sync)
     CHECK(commit_group_is_due(&group, true));
 }
 
+TEST(a_window_counts_as_full_only_at_its_peak)
+{
+    struct source_window window = {.unacked = COMMIT_GROUP_INPUTS, .peak = COMMIT_GROUP_INPUTS};
+    source_window_on_synced(&window, 1);
+    window.unacked = window.peak = 20;
+    source_window_on_synced(&window, 10);
+    window.unacked--;
+    source_window_on_synced(&window, 100);
+    CHECK(window.full_ms == 10);
+}
+
 TEST(groups_have_16_inputs_if_the_window_allows_it)
 {
     struct scene s = {0};
