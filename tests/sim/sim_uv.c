@@ -80,6 +80,35 @@ uint64_t uv_now(const uv_loop_t *loop)
     return wire_sim()->now_ms;
 }
 
+void uv_update_time(uv_loop_t *loop UNUSED)
+{
+}
+
+/* ---- Idle handles, which run after the calls that are already due ---- */
+
+static void on_idle(void *arg)
+{
+    uv_idle_t *idle = arg;
+    idle->u.reserved[0] = NULL;
+    (void)uv_idle_start(idle, idle->idle_cb);
+    idle->idle_cb(idle);
+}
+
+int uv_idle_start(uv_idle_t *idle, uv_idle_cb fn)
+{
+    idle->idle_cb = fn;
+    if (idle->u.reserved[0] == NULL) idle->u.reserved[0] = wire_call(wire_loop_of(idle->loop), 0, false, on_idle, idle);
+    return 0;
+}
+
+int uv_idle_stop(uv_idle_t *idle)
+{
+    struct wire_call *call = idle->u.reserved[0];
+    wire_cancel_call(&call);
+    idle->u.reserved[0] = NULL;
+    return 0;
+}
+
 /* ---- Prepare handles, which run at the end of each loop iteration ---- */
 
 static void on_prepare(void *arg)

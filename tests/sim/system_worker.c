@@ -65,6 +65,8 @@ int __wrap_data_thread_start(struct data_thread **out)
     list_init(&thread->connect_queue);
     list_init(&thread->breakers);
     list_init(&thread->loaders);
+    list_init(&thread->syncs.tasks);
+    thread->syncs.idle.loop = &thread->loop;
     rng_init(&thread->rng, rng_next(sim_rng(wire_sim())));
     thread->loop.data = wire_newest_loop();
     return __wrap_mailbox_open(&thread->mailbox, &thread->loop, thread_task_run, thread);
