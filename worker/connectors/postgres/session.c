@@ -76,8 +76,8 @@ void pg_append_account(const struct connector_params *params, struct text_builde
 static void hang_up(struct pg_link *link)
 {
     if (link->connection == NULL) return;
-    if (pq.PQstatus(link->connection) == CONNECTION_OK)
-        link->closing_fd = fcntl(pq.PQsocket(link->connection), F_DUPFD_CLOEXEC, 0);
+    if (link->closing_fd >= 0) (void)close(link->closing_fd); /* It leads to an earlier host of the list. */
+    link->closing_fd = fcntl(pq.PQsocket(link->connection), F_DUPFD_CLOEXEC, 0); /* Fails if there is no socket. */
     pq.PQfinish(link->connection);
     if (link->closing_fd >= 0) (void)shutdown(link->closing_fd, SHUT_WR);
     link->connection = NULL;
