@@ -6,6 +6,7 @@ import sys
 
 from tests.harness.process import ROOT
 
+# Another release also needs a new RELEASE_FILTER_NS in windows.py.
 VERSION, COMMIT = "0.3.0", "0a619da4b28e3728647ade347f4a2510ab9e00f6"
 
 

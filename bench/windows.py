@@ -22,10 +22,10 @@ HEAD = 'connector Mq = mqtt(host: "localhost")\n'
 SOURCE = 'Reading.from(Mq, topic: "in", time: ts)'
 AGGREGATE = ".aggregate(a: avg(temperature), m: max(temperature), n: count())"
 
-# The limits, in ns per event, apply to a CPU on which FILTER takes FILTER_NS. Each run measures FILTER with the previous
-# release, and scales the limits up on a slower CPU.
+# The limits, in ns per event, apply to a CPU on which release 0.3.0 takes RELEASE_FILTER_NS for FILTER. Each run
+# measures that release again and scales the limits up on a slower CPU.
 FILTER = 'stream S = Reading.from(Mq, topic: "in").where(temperature > 50.0).emit(id, temperature)'
-FILTER_NS = 120
+FILTER_NS, RELEASE_FILTER_NS = 120, 141
 # Maps each name to (program, limit in ns per event).
 WORKLOADS = {
     "filter_timed": (f"stream S = {SOURCE}.where(temperature > 50.0).emit(id, temperature)", None),
@@ -180,7 +180,7 @@ def run(quick):
         **{name: (program, long) for name, (program, _) in workloads.items()},
     }
     ours = measure(jobs, few, many, 3 if quick else 15)
-    slowdown = max(1, ours["release"]["best"] / FILTER_NS)
+    slowdown = max(1, ours["release"]["best"] / RELEASE_FILTER_NS)
     rows = [row("filter.release_ns_per_event", ours["release"]["best"], "ns", ours["release"]["n"])]
     for name, (_, gate) in workloads.items():
         rows += [
