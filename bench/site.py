@@ -192,6 +192,7 @@ def steady_cost(rig):
         ("cpu", "us/event"): (rig.cpu_seconds() - cpu) / len(sent) * 1e6,
         ("delay", "ms"): statistics.median(ns - rig.load.sent_times[seq] for ns, seq in arrivals if seq in sent) / 1e6,
         ("memory", "MB"): rig.status_total("VmRSS") * 1024 / 1e6,
+        ("pss", "MB"): rig.status_total("Pss", "smaps_rollup") * 1024 / 1e6,
     }
     if has_loop_devices():
         cost["device_writes", "GB/day"] = (rig.device_bytes() - written) / len(sent) * RATE * 86400 / 1e9
