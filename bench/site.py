@@ -97,6 +97,7 @@ class Rig(contextlib.ExitStack):
             (files / f"p{number}.vpl").write_text(rule + "\n")
         self.site = Site(self.folder, files, "--state-dir", self.state_dir / "state", env=env)
         self.site.argv[:1] = [*(on_loop_device(self.state_dir) if has_device else []), str(perun)]
+        del self.site.env["PERUN_PING_MISSES"]  # Measure the default detection times.
         self.started(self.site).wait_line("Press Ctrl-C to stop", TIMEOUT_S)
         self.wait_placements(lambda placement: placement["status"] == "Running", "all rules to run")
         options = ["--payload", PAYLOAD_BYTES]
