@@ -51,7 +51,7 @@ struct journal {
     bool is_from_standby; /* Opened by a standby, which may have taken over since. */
     bool is_marked; /* The file on disk is durably marked as incomplete. */
     struct sync_job *sync; /* The periodic sync in progress, or NULL. */
-    bool is_rename_unsynced; /* The directory has not been synced since the last compaction. */
+    bool is_rename_unsynced; /* The directory has not been synced since `file` was installed. */
     struct compaction *compaction; /* The compaction in progress, or NULL. */
     struct journal_file *compacted; /* The result of a compaction, which the next write installs. May be NULL. */
     uint64_t tail_offset; /* The file's committed_bytes when the compaction took its snapshot. */
@@ -73,9 +73,14 @@ struct sync_job {
 
 static void on_timer(uv_timer_t *timer);
 
+/* A lazy journal leaves this to its periodic sync. */
+static bool must_sync_rename(const struct journal *j)
+{
+    return j->is_rename_unsynced && j->file != NULL && j->file->status.is_synced;
+}
 static bool has_unwritten(const struct journal *j)
 {
-    return j->block.length > 0 || j->first_snapshot.length > 0 || j->compacted != NULL;
+    return j->block.length > 0 || j->first_snapshot.length > 0 || j->compacted != NULL || must_sync_rename(j);
 }
 
 /* A tick syncs the file and checks its size. */
@@ -306,7 +311,7 @@ static void start_sync(struct journal *j)
     j->sync = mem_zalloc(sizeof *j->sync);
     *j->sync = (struct sync_job){.journal = j, .fd = fd, .status = j->file->status};
     if (j->is_rename_unsynced) mem_replace(&j->sync->renamed_path, j->file->path.data);
-    j->is_rename_unsynced = false;
+    j->is_rename_unsynced = must_sync_rename(j);
     if (j->file->obsolete.length > 0) mem_replace(&j->sync->segments, j->file->segments.data);
     j->sync->obsolete = j->file->obsolete;
     j->file->obsolete = (struct bytes_buffer){0};
@@ -350,6 +355,11 @@ static bool write_first_snapshot(struct journal *j)
     bytes_buffer_free(&j->first_snapshot);
     return true;
 }
+static bool sync_rename(struct journal *j)
+{
+    j->is_rename_unsynced = false;
+    return file_sync_parent_directory(j->file->path.data);
+}
 /* True if the status must reach the disk with this block, because it has a new epoch. The coordinators accept an older
  * epoch only as an outdated copy, which has a gap. A lazy journal from a standby is exempt, so that a takeover does not
  * wait for the disk. */
@@ -384,8 +394,8 @@ static void write_buffered(struct sync_task *task)
 {
     struct journal *j = container_of(task, struct journal, task);
     j->written = (struct write_result){.has_block = j->block.length > 0};
-    if ((j->first_snapshot.length > 0 && !write_first_snapshot(j)) || (j->written.has_block && !write_block(j)) ||
-        (j->compacted != NULL && !write_compacted(j)))
+    if ((j->first_snapshot.length > 0 && !write_first_snapshot(j)) || (must_sync_rename(j) && !sync_rename(j)) ||
+        (j->written.has_block && !write_block(j)) || (j->compacted != NULL && !write_compacted(j)))
         j->written.error = errno != 0 ? errno : EIO;
 }
 static void finish_write(struct journal *j)
@@ -470,9 +480,11 @@ void journal_open(struct replication *replication)
 int journal_open_standby(struct replication *replication, struct journal_file *file, struct text_builder *why)
 {
     if (file == NULL) return 0;
-    if (journal_file_install(file, true)) {
+    if (journal_file_install(file, !file->status.is_synced)) {
         set_file(attach(replication), file);
         replication->journal->is_from_standby = true;
+        replication->journal->is_rename_unsynced = file->status.is_synced;
+        journal_flush(replication);
         return 0;
     }
     record_failure(replication);

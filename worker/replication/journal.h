@@ -18,7 +18,7 @@
  * for a stateless pipeline or without a state directory. */
 void journal_open(struct replication *replication);
 /* Starts a standby's journal, and takes ownership of the result of journal_prepare. On failure, the standby must not
- * acknowledge the snapshot. */
+ * acknowledge the snapshot. In sync mode, it must first wait while journal_is_syncing. */
 MUST_CHECK int journal_open_standby(struct replication *replication, struct journal_file *file,
                                     struct text_builder *why);
 /* Appends records that a standby has already applied. Does nothing if no journal is open. */

@@ -76,7 +76,7 @@ static void send_ack(struct standby_link *link)
     drop(link);
 }
 
-/* ---- Loading and journaling a large snapshot on the thread pool ---- */
+/* ---- Loading and journaling a snapshot on the thread pool ---- */
 static void on_read(uv_work_t *work)
 {
     struct standby_link *link = container_of(work, struct standby_link, work);
@@ -135,7 +135,9 @@ static void receive_snapshot(struct standby_link *link, struct bytes bytes)
     bytes_buffer_consume(&link->snapshot, link->snapshot.length - all.length);
     all = bytes_buffer_view(&link->snapshot);
     if (refuse_if_full(link) || found == INPUT_INCOMPLETE) return;
-    if (all.length + link->replication->buffer.disk_bytes >= SNAPSHOT_INLINE_BYTES) {
+    /* In sync mode, the syncs of many new standbys would delay the thread's pipelines. */
+    if (all.length + link->replication->buffer.disk_bytes >= SNAPSHOT_INLINE_BYTES ||
+        link->replication->is_state_synced) {
         link->is_reading = true;
         net_stream_pause(link->tcp);
         INVARIANT(uv_queue_work(&link->replication->thread->loop, &link->work, on_read, on_read_done) == 0);
