@@ -239,6 +239,9 @@
 /* A key of a condition alarm rejoins the watermark after this silence plus its longest delay. Slow clocks cause false
  * alarms without this margin. */
 #define LIMIT_ALARM_REJOIN_MS 900000
+/* A gap or a marked input marks the results of `latest_by` for at most this long. Most ids have reported again by then,
+ * and an alarm cannot clear during the mark. */
+#define LIMIT_LATEST_MARK_MS 900000
 /* If the clock of a key jumps, an alarm that reads now() is tested for the minutes of at most the last 31 days. */
 #define LIMIT_ALARM_CATCH_UP_MS INT64_C(2678400000)
 #define LIMIT_EXPECT_COLUMNS_MAX 8u /* Parts of the key of an alarm with `expect`. */

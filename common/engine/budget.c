@@ -499,7 +499,9 @@ __attribute__((noinline)) static void mark_event(const struct pipeline *p, struc
                    (op->kind == OPERATOR_WINDOW && op->window->kind != PROGRAM_WINDOW_ALL && renewals == 0);
     if (!p->current.is_incomplete || !expires) return;
     (void)losses_get_or_create(&stage->store.losses);
-    cell->incomplete_until_ms = clock_later(cell->incomplete_until_ms, affected_until_ms(stage, stage->now_ms));
+    int64_t until_ms = affected_until_ms(stage, stage->now_ms);
+    if (stage->class == &latest_class) until_ms = clock_earlier(until_ms, stage->now_ms + LIMIT_LATEST_MARK_MS);
+    cell->incomplete_until_ms = clock_later(cell->incomplete_until_ms, until_ms);
     stage->is_incomplete = true;
 }
 

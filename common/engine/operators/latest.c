@@ -172,7 +172,8 @@ static void emit_total(struct pipeline *p, struct stage *stage, struct cell *tot
     if (p->event_time != NULL) p->vm.now_ms = p->scheduler.clock_ms;
     stage_check_interrupt(p, stage);
     stage_select(p, stage, total);
-    stage->is_incomplete |= gap_follows(&p->gap, p->vm.now_ms - stage->op->window->keep);
+    stage->is_incomplete |=
+        gap_follows(&p->gap, p->vm.now_ms - clock_earlier(stage->op->window->keep, LIMIT_LATEST_MARK_MS));
     if (build_result(p, stage, total, &result)) {
         if (UNLIKELY(p->vm.work.is_interrupted)) (void)stage_mark_event(p, stage, partition_of(stage, total));
         stage_emit(p, stage, partition_of(stage, total), &result);

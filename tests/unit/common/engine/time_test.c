@@ -793,6 +793,19 @@ TEST(a_gap_marks_the_results_that_span_it_and_no_later_ones)
     }
 }
 
+TEST(a_gap_does_not_keep_an_alarm_on_latest_values_active_for_a_long_keep)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream V = In.emit(k, before: prev(k))\n" /* Its first result after the gap is marked. */
+                           "stream S = V.window(latest_by: k > 0).aggregate(r: sum(k))\n"
+                           "stream A = S.alarm(when: r > 5).emit(transition)");
+    EXPECT("A@100" RAISED, SEND, 100, 0, 0, 9);
+    EXPECT("", RESTORE, 500);
+    EXPECT("", SEND, 510, 0, 0, 1);
+    EXPECT("", SEND, 1405, 0, 0, 1);
+    EXPECT("A@1415" CLEARED, SEND, 1415, 0, 0, 1);
+}
+
 TEST(a_gap_marks_the_results_of_the_events_that_wait_for_the_watermark)
 {
     OWNED(text_builder) out = {0};
