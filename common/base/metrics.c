@@ -103,7 +103,8 @@ struct metric *metrics_histogram(struct metrics *metrics, const char *name, cons
                                  enum metric_buckets buckets)
 {
     struct metric *metric = series_get(metrics, name, help, labels, METRIC_HISTOGRAM);
-    metric->buckets = (uint8_t)buckets;
+    /* Other threads may be observing an existing series. */
+    if (metric->buckets != buckets) metric->buckets = (uint8_t)buckets;
     return metric;
 }
 
