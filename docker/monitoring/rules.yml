@@ -102,7 +102,7 @@ groups:
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline cannot connect to a broker or server."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline cannot reach or use a broker or server."
           runbook: docs/operations/runbooks.md#perunbrokerunreachable
       - alert: PerunPositionLost
         expr: max by (group, pipeline) (perun_cluster_condition{type="position_lost"}) > 0
