@@ -745,6 +745,22 @@ def test_rules_share_eight_connections_despite_locks_slow_queries_and_edits(alon
         assert scene.logged("too many connections") == 0
 
 
+def test_rules_that_upsert_the_same_row_take_turns(alone, db):
+    upserts = {f"u{n}": '.emit(id: 0, seq).to(db, table: "latest", upsert: "id")' for n in range(10)}
+    with Rules(alone, db, limit=8) as scene:
+        db.sql(
+            """CREATE TABLE latest (id int UNIQUE, seq int); CREATE TABLE commits (id bigint UNIQUE);
+               CREATE FUNCTION delay_commit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+                   INSERT INTO commits VALUES (txid_current()) ON CONFLICT DO NOTHING;
+                   IF FOUND THEN PERFORM pg_sleep(0.05); END IF; RETURN NULL; END $$;
+               CREATE TRIGGER slow AFTER INSERT ON latest EXECUTE FUNCTION delay_commit()"""
+        )
+        scene.put_all(**upserts)
+        scene.wait_running()
+        wait_until(lambda: scene.send([0]) or len(db.sql("TABLE commits")) >= 60, 60, "60 commits", every=0.1)
+        assert scene.logged("lock timeout") < len(db.sql("TABLE commits"))
+
+
 def test_rows_wait_for_a_free_connection_and_then_share_it(alone, db):
     writers = {f"w{n}": f'.emit(rule: {n}, seq).to(db, table: "t")' for n in range(10)}
     query = (

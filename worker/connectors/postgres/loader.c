@@ -4,8 +4,6 @@
 #include "worker/connectors/postgres/postgres.h"
 #include "worker/connectors/postgres/table.h"
 
-#define LOCK_WAIT_MS 1000u
-
 struct pg_loader {
     struct loader base;
     struct pg_job job;
@@ -69,6 +67,6 @@ struct loader *pg_load(const struct load_request *request, struct text_builder *
     loader->topic = mem_strndup(request->filters[0].data, request->filters[0].length);
     pg_session_init(&loader->job.session, options->params, options->targets, options->session_id);
     pg_job_open(&loader->job, &options->thread->loop, options->stored_name, &ops);
-    pg_job_run(&loader->job, PG_JOB_QUERY, LOCK_WAIT_MS);
+    pg_job_run(&loader->job, PG_JOB_QUERY);
     return &loader->base;
 }

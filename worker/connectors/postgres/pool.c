@@ -1,8 +1,9 @@
 /* A pool has a fixed number of slots, and a slot is a thread with at most one connection. Every change ends with
  * `dispatch`, which gives free slots to the oldest jobs that may use them. A pool exists while it has open jobs.
  *
- * A job does not wait for a lock on its connection. It fails after a few milliseconds and is queued again after a
- * pause.
+ * A job normally waits only a few milliseconds for a lock. After a conflict it becomes a waiter, which waits longer.
+ * Waiters with the same targets run one at a time and in order. They therefore do not compete for the same rows, and a
+ * long lock occupies few connections and causes few errors in the server's log.
  *
  * One mutex protects all pools. Only the slot's thread uses its link, and never waits while it holds the mutex. */
 #include "worker/connectors/postgres/pool.h"
@@ -23,14 +24,19 @@
 #define CLOSE_MS 1000u /* An idle backend exits within this time. */
 #define RESPONSIVE_MS 1000u
 #define LOCK_TIMEOUT_MS 20u
-/* A lock that is in constant demand is granted only to a job that stays in the server's queue. Therefore, one retry in
- * each interval waits longer. A row lock can take two such waits. */
-#define LONG_LOCK_TIMEOUT_MS 400u
-#define LONG_LOCK_INTERVAL_MS 1000u
+#define WAITER_LOCK_TIMEOUT_MS 400u /* A row lock can take two such waits. */
+#define WAITER_MS 10000u /* A job remains a waiter for this time after a conflict. */
 #define RETRY_MS_MAX 2000u
 
-static const uint32_t slots_max[] = {
-    [PG_JOB_WRITE] = LIMIT_DATABASE_CONNECTIONS_MAX, [PG_JOB_CHECK] = 1, [PG_JOB_QUERY] = 3, [PG_JOB_PROBE] = 3};
+static const struct {
+    uint32_t slots, waiters;
+    uint32_t blocked_ms; /* A job fails if its lock conflicts last for this time. */
+} limits[] = {
+    [PG_JOB_WRITE] = {.slots = LIMIT_DATABASE_CONNECTIONS_MAX, .waiters = 3, .blocked_ms = 3000},
+    [PG_JOB_CHECK] = {.slots = 1},
+    [PG_JOB_QUERY] = {.slots = 3, .waiters = 2, .blocked_ms = 1000},
+    [PG_JOB_PROBE] = {.slots = 3, .blocked_ms = 1000},
+};
 
 struct pg_slot {
     struct pg_pool *pool;
@@ -50,9 +56,10 @@ struct pg_pool {
     char *name;
     uint32_t jobs_count;
     struct list queue;
+    struct list deferred, admitted; /* The waiters that have not entered the queue yet, and those that have. */
     struct pg_slot slots[LIMIT_DATABASE_CONNECTIONS_MAX];
     uint32_t host; /* See pg_session.host. */
-    uint64_t refused_until_ms, long_lock_at_ms, responded_ms;
+    uint64_t refused_until_ms, responded_ms;
     bool is_server_full; /* The cause of the latest refusal. */
 };
 
@@ -120,7 +127,7 @@ static struct pg_slot *reserve_slot(const struct pg_job *job)
     struct usage usage = count_slots(job);
     bool is_probe = job->kind == PG_JOB_PROBE;
     /* One slot remains for probes and new settings while the server of the old settings does not respond. */
-    if (usage.same_kind >= slots_max[job->kind] || (!is_probe && usage.busy + 1 >= LIMIT_DATABASE_CONNECTIONS_MAX))
+    if (usage.same_kind >= limits[job->kind].slots || (!is_probe && usage.busy + 1 >= LIMIT_DATABASE_CONNECTIONS_MAX))
         return NULL;
     /* Queries leave one connection to the sinks, because the server may not grant another. */
     bool is_last_spare = job->kind == PG_JOB_QUERY && usage.same_kind > 0 && usage.spare == 1;
@@ -164,6 +171,7 @@ static bool await_wake_up(const struct pg_slot *slot, int timeout_ms)
 static void finish(struct pg_job *job, enum pg_job_phase phase)
 {
     list_remove(&job->node);
+    list_remove(&job->waiter_node);
     job->slot = NULL;
     job->phase = phase;
     (void)uv_async_send(&job->response);
@@ -177,8 +185,26 @@ static bool start_thread(struct pg_slot *slot)
     return slot->has_thread;
 }
 
+static bool may_admit(const struct pg_job *job)
+{
+    uint32_t count = 0;
+    LIST_EACH (node, &job->pool->admitted) {
+        const struct pg_job *other = container_of(node, struct pg_job, waiter_node);
+        if (other->targets_hash == job->targets_hash) return false;
+        count += other->kind == job->kind;
+    }
+    return count < limits[job->kind].waiters;
+}
+
 static void dispatch(struct pg_pool *pool)
 {
+    LIST_EACH (node, &pool->deferred) {
+        struct pg_job *job = container_of(node, struct pg_job, node);
+        if (!may_admit(job)) continue;
+        list_remove(node);
+        list_append(&pool->queue, node);
+        list_append(&pool->admitted, &job->waiter_node);
+    }
     LIST_EACH (node, &pool->queue) {
         struct pg_job *job = container_of(node, struct pg_job, node);
         struct pg_slot *slot = reserve_slot(job);
@@ -253,17 +279,15 @@ static enum pg_job_phase handle_refusal(const struct pg_job *job)
 
 static enum pg_job_phase work(struct pg_job *job)
 {
-    struct pg_pool *pool = job->pool;
-    bool waits_long = job->blocked_since_ms != 0 && clock_monotonic_ms() >= pool->long_lock_at_ms;
-    if (waits_long) pool->long_lock_at_ms = clock_monotonic_ms() + LONG_LOCK_INTERVAL_MS;
+    bool is_waiter = !list_is_empty(&job->waiter_node);
     (void)pthread_mutex_unlock(&mutex);
-    pg_session_begin(&job->session, waits_long ? LONG_LOCK_TIMEOUT_MS : LOCK_TIMEOUT_MS);
+    pg_session_begin(&job->session, is_waiter ? WAITER_LOCK_TIMEOUT_MS : LOCK_TIMEOUT_MS);
     enum pg_job_phase outcome = job->ops->work(job)                            ? PG_SUCCEEDED
                                 : pg_failed_with(&job->session, PG_CONTENTION) ? PG_BLOCKED
                                                                                : PG_FAILED;
     pg_session_end(&job->session);
     (void)pthread_mutex_lock(&mutex);
-    if (job->session.was_reached) pool->responded_ms = clock_monotonic_ms();
+    if (job->session.was_reached) job->pool->responded_ms = clock_monotonic_ms();
     return outcome;
 }
 
@@ -359,6 +383,8 @@ static struct pg_pool *acquire_pool(const char *name)
         pool = mem_zalloc(sizeof *pool);
         pool->name = mem_strdup(name);
         list_init(&pool->queue);
+        list_init(&pool->deferred);
+        list_init(&pool->admitted);
         list_append(&pools, &pool->node);
         for (uint32_t i = 0; i < LIMIT_DATABASE_CONNECTIONS_MAX; i++)
             pool->slots[i] = (struct pg_slot){.pool = pool, .link = {.cancel_fd = -1, .closing_fd = -1}};
@@ -392,10 +418,11 @@ static void release_pool(struct pg_pool *pool)
 
 static void enqueue(struct pg_job *job)
 {
+    bool is_waiter = limits[job->kind].waiters > 0 && clock_monotonic_ms() < job->waiter_until_ms;
     (void)pthread_mutex_lock(&mutex);
     job->phase = PG_QUEUED;
     job->has_yielded = false;
-    list_append(&job->pool->queue, &job->node);
+    list_append(is_waiter ? &job->pool->deferred : &job->pool->queue, &job->node);
     dispatch(job->pool);
     (void)pthread_mutex_unlock(&mutex);
 }
@@ -411,7 +438,8 @@ static bool retry_later(struct pg_job *job)
     uint64_t now_ms = clock_monotonic_ms();
     if (job->blocked_since_ms == 0) job->blocked_since_ms = now_ms;
     uint64_t blocked_ms = now_ms - job->blocked_since_ms, pause_ms = blocked_ms + LOCK_TIMEOUT_MS;
-    if (job->has_yielded || blocked_ms >= job->lock_wait_ms)
+    job->waiter_until_ms = now_ms + WAITER_MS;
+    if (job->has_yielded || blocked_ms >= limits[job->kind].blocked_ms)
         return pg_explain(&job->session, "another transaction holds a lock; find it in pg_locks and end it");
     (void)uv_timer_start(&job->retry_timer, on_retry_timer, pause_ms < RETRY_MS_MAX ? pause_ms : RETRY_MS_MAX, 0);
     return true;
@@ -454,6 +482,13 @@ static void on_response(uv_async_t *async)
     }
 }
 
+static uint64_t hash_targets(const struct targets *targets)
+{
+    uint64_t hash = text_hash(BYTES_HASH_SEED, text_of(targets->query == NULL ? "" : targets->query));
+    for (uint32_t i = 0; i < targets->tables_count; i++) hash = text_hash(hash, text_of(targets->tables[i].topic));
+    return hash;
+}
+
 void pg_job_open(struct pg_job *job, uv_loop_t *loop, const char *stored_name, const struct pg_job_ops *ops)
 {
     OWNED(text_builder) account = {0}, login = {0};
@@ -465,23 +500,25 @@ void pg_job_open(struct pg_job *job, uv_loop_t *loop, const char *stored_name, c
     job->ops = ops;
     job->login = text_builder_take(&login);
     job->pool = acquire_pool(stored_name != NULL ? stored_name : text_builder_cstr(&account));
+    job->targets_hash = hash_targets(&job->session.targets);
     list_init(&job->node);
+    list_init(&job->waiter_node);
     (void)uv_async_init(loop, &job->response, on_response);
     (void)uv_timer_init(loop, &job->retry_timer);
 }
 
-void pg_job_run(struct pg_job *job, enum pg_job_kind kind, uint32_t lock_wait_ms)
+void pg_job_run(struct pg_job *job, enum pg_job_kind kind)
 {
     INVARIANT(!job->is_busy);
     job->is_busy = true;
     job->kind = kind;
-    job->lock_wait_ms = lock_wait_ms;
     job->blocked_since_ms = 0;
     enqueue(job);
 }
 
-void pg_job_withdraw(struct pg_job *job)
+void pg_job_withdraw_check(struct pg_job *job)
 {
+    if (job->kind != PG_JOB_CHECK) return;
     (void)pthread_mutex_lock(&mutex);
     if (job->phase == PG_QUEUED) {
         list_remove(&job->node);
@@ -516,5 +553,6 @@ void pg_job_close(struct pg_job *job)
         wake(job->slot);
     else
         finish(job, PG_FAILED);
+    dispatch(job->pool);
     (void)pthread_mutex_unlock(&mutex);
 }

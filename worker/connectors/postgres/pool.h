@@ -39,21 +39,23 @@ struct pg_job { /* Must be zeroed, except for the session. */
     const struct pg_job_ops *ops;
     struct pg_pool *pool;
     char *login; /* Jobs with equal logins can use the same connection. */
-    uint32_t lock_wait_ms;
+    uint64_t targets_hash; /* Jobs with equal targets probably wait for the same locks. */
+    uint64_t waiter_until_ms;
     uv_async_t response;
     uv_timer_t retry_timer;
     /* The mutex of the pools protects these. */
     enum pg_job_phase phase;
-    struct list node; /* In the pool's queue while the job is queued. */
+    struct list node; /* In the pool's `deferred` or `queue` while the job is queued. */
+    struct list waiter_node; /* In the pool's `admitted` while the job is in `queue` or runs as a waiter. */
     struct pg_slot *slot; /* Set while the job runs or yields. */
     bool has_yielded, is_closing;
 };
 
 /* `stored_name` selects the pool. If it is NULL, the address and the user do. See connection_options.stored_name. */
 void pg_job_open(struct pg_job *job, uv_loop_t *loop, const char *stored_name, const struct pg_job_ops *ops);
-/* Queues the job, which must not be busy. It fails if lock conflicts last for more than `lock_wait_ms`. */
-void pg_job_run(struct pg_job *job, enum pg_job_kind kind, uint32_t lock_wait_ms);
-void pg_job_withdraw(struct pg_job *job); /* Clears is_busy without on_done if the job is still queued. */
+/* Queues the job, which must not be busy. It fails if lock conflicts persist. */
+void pg_job_run(struct pg_job *job, enum pg_job_kind kind);
+void pg_job_withdraw_check(struct pg_job *job); /* Clears is_busy without on_done if a check is still queued. */
 /* Waits until on_yield has run, during which the loop owns the session. Returns false if the job is closing. Only
  * `work` may call it. */
 bool pg_job_yield(struct pg_job *job);

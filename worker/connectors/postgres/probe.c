@@ -11,7 +11,6 @@
  * only plans its queries. After the second, its remaining items pass. */
 #define QUERIES_MS 2000u
 #define ITEMS_MS 3000u
-#define LOCK_WAIT_MS 1000u
 /* The SQLSTATE classes of errors that do not depend on the statement, such as a shutdown, a lock or a failover. */
 #define TEMPORARY_ERRORS "08 40 53 55P03 57 58"
 
@@ -104,7 +103,7 @@ static struct probe *open_probe(const struct probe_request *request)
     }
     if (request->timeout_ms > 0) probe->job.session.connect_timeout_ms = request->timeout_ms;
     pg_job_open(&probe->job, request->loop, request->stored_name, &ops);
-    pg_job_run(&probe->job, PG_JOB_PROBE, LOCK_WAIT_MS);
+    pg_job_run(&probe->job, PG_JOB_PROBE);
     return &probe->base;
 }
 

@@ -10,7 +10,6 @@
 #include "worker/connectors/postgres/writer.h"
 
 #define BATCH_BYTES_MAX (1u << 20)
-#define LOCK_REPORT_MS 3000u /* A shorter wait for a lock is not reported. */
 
 struct writer_job { /* Outlives its sink until the job has closed. */
     struct pg_job base;
@@ -25,7 +24,6 @@ struct sink {
     uint32_t reported; /* The outputs of the batch that are settled in the queue. */
     /* Inputs stay at their source while the targets may be wrong, so that a corrected program still receives them. */
     bool awaits_verification;
-    bool has_reported_lock; /* The last attempt failed because of a lock. */
     uv_timer_t timer; /* Fires for the next check, or for the next tick of a close. */
     uint32_t close_ticks;
 };
@@ -65,13 +63,12 @@ static void on_wake(struct sink_queue *queue)
     struct pg_job *job = &sink->job->base;
     struct pg_writer *writer = &sink->job->writer;
     if (sink->phase == SINK_DOWN || sink->phase == SINK_CLOSED) return;
-    if (job->is_busy && job->kind == PG_JOB_CHECK) pg_job_withdraw(job);
+    pg_job_withdraw_check(job);
     if (job->is_busy) return;
     writer->has_wrong_targets = false;
     if (writer->settled == writer->count) fill_batch(sink);
     if (writer->count > 0 || sink->phase == SINK_CONNECTING)
-        /* Long attempts notice the end of a lock sooner than the backoff between attempts would. */
-        pg_job_run(job, PG_JOB_WRITE, sink->has_reported_lock ? job->session.timeout_ms : LOCK_REPORT_MS);
+        pg_job_run(job, PG_JOB_WRITE);
     else if (sink->phase == SINK_CLOSING)
         finish_close(sink);
 }
@@ -85,7 +82,7 @@ static void on_check_timer(uv_timer_t *timer)
     (void)uv_timer_start(timer, on_check_timer, timer_aligned_ms(interval_ms, uv_now(timer->loop)), 0);
     if (sink->phase != SINK_UP || sink->job->base.is_busy) return;
     if (writer->count > 0 || writer->progress.confirmed.count == 0) return;
-    pg_job_run(&sink->job->base, PG_JOB_CHECK, 0);
+    pg_job_run(&sink->job->base, PG_JOB_CHECK);
 }
 
 static bool write_batch(struct pg_job *job)
@@ -144,7 +141,6 @@ static void on_failure(struct sink *sink, const char *error)
 static void end_write(struct sink *sink, const char *error)
 {
     const struct connection_options *options = &sink->queue.base.options;
-    sink->has_reported_lock = error != NULL && sink->job->base.blocked_since_ms != 0;
     if (error != NULL && sink->phase == SINK_CLOSING) {
         finish_close(sink);
     } else if (error != NULL && sink->phase != SINK_DOWN) {
