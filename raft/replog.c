@@ -20,8 +20,8 @@
 #define ELECTION_MS_MAX 10000u
 #define PING_MS_MIN 50u
 #define PING_MS_MAX 500u
-#define ALONE_TICK_MS \
-    1000u /* The only member of a cluster has no peer to time out. Its ticks only retry failed steps. */
+/* The only member of a cluster has no peer to time out. Its ticks only retry failed steps. */
+#define ALONE_TICK_MS 1000u
 /* Size of the libuv thread pool. Log writes must not queue behind DNS lookups, snapshots or preallocation. */
 #define POOL_THREADS "8"
 

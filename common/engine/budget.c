@@ -454,6 +454,7 @@ void pipeline_mark_open_windows(struct pipeline *p, int64_t until_ms)
 
 /* ---- Marks of single cells ----
  * These marks always end, and they do not mark other operators in advance. */
+
 /* Returns the number of calls of stage_renew() after which the results no longer use the cell's current contents.
  * Returns 0 if the contents expire by time, or never. `has_event` adds an event that is about to be processed. */
 static uint32_t pending_renewals(const struct program_operator *op, bool has_event)

@@ -543,7 +543,8 @@ static enum scan_status split_array(struct text source, struct bytes_buffer *ele
     return SCAN_OK;
 }
 
-/* Like split_array(). Each pipeline gets a copy of the elements, because it may sort them. */
+/* Like split_array(), but splits the text once for all pipelines. Each gets a copy of the elements, because it may sort
+ * them. */
 static enum scan_status split_shared_array(struct shared_input *shared, struct text source,
                                            struct bytes_buffer *elements)
 {

@@ -1,5 +1,6 @@
 /* Scans each text of a message once for several readers. The scan extracts the union of their fields, and each reader
- * copies its own. The results are those of scan.h, except that other paths may be SCAN_UNREAD. Not thread-safe. */
+ * copies its own. The results are those of scan.h, but the paths that are left as SCAN_UNREAD can differ. Not
+ * thread-safe. */
 #pragma once
 
 #include "common/json/scan.h"
@@ -13,7 +14,7 @@ void shared_scan_forget_readers(struct shared_scan *scan);
 
 /* Starts a message. Texts are identified by their address, so they must stay unchanged until the next call. */
 void shared_scan_begin(struct shared_scan *scan);
-/* Like scan_event and scan_fields. They allocate only for a new reader, or until the buffers have grown. */
+/* Like scan_event and scan_fields. After warm-up, they allocate only for a new reader. */
 MUST_CHECK enum scan_status shared_scan_event(struct shared_scan *scan, struct scan_keys *keys, struct text payload,
                                               struct scan_event *event, struct scan_value *values);
 MUST_CHECK enum scan_status shared_scan_fields(struct shared_scan *scan, struct scan_keys *keys, struct text source,

@@ -286,7 +286,7 @@ static bool check_admission(struct ws_session *s, const struct wire_identity *id
     return false;
 }
 
-/* Covers the fields of IdentifyAck that are sent again when they change. */
+/* Hashes the fields whose change requires another IdentifyAck. */
 static uint64_t welcome_hash(const struct ws_hub *hub)
 {
     const struct control *control = backend_control(hub->backend);

@@ -34,5 +34,6 @@ bool memory_limit_path(const char *groups, bool is_v1, struct text_builder *out)
 uint64_t memory_limit_of(const char *content);
 
 #define MEMORY_WATCH_MS_MIN 20u
-/* Returns the time until the next check, which is the time in which the remaining memory could run out. */
+/* Returns the pause before the next check. It is the shortest time in which the free memory could run out, within
+ * limits. */
 uint64_t memory_watch_pause_ms(struct memory_use use);

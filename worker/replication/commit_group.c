@@ -35,8 +35,8 @@ void commit_group_on_timeout(struct commit_group *group, uint64_t now_ms)
     group->limited_until_ms = now_ms + group->limited_ms;
 }
 
-/* A source that keeps up sends a different number of inputs per sync, and seldom reaches its peak. A peak of up to
- * COMMIT_GROUP_INPUTS can come from the size of the groups. */
+/* A window counts as full at its peak, which a source without a backlog seldom reaches. A peak of up to
+ * COMMIT_GROUP_INPUTS is ignored, because it can result from the size of the groups. */
 void source_window_on_synced(struct source_window *window, uint64_t duration_ms)
 {
     if (window->unacked == window->peak && window->peak > COMMIT_GROUP_INPUTS) window->full_ms += duration_ms;

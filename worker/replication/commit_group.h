@@ -17,7 +17,7 @@
 #include <stdint.h>
 
 #define COMMIT_GROUP_INPUTS 16u /* Below Mosquitto's default window of 20. */
-/* An input that needs no acknowledgement fills no window, so it counts only towards this limit in sync mode. */
+/* In sync mode, inputs that need no acknowledgement have this higher limit, because they fill no broker's window. */
 #define COMMIT_GROUP_SYNCED_INPUTS 4096u
 #define COMMIT_GROUP_BYTES (256u << 10) /* Bounds the memory of large inputs and of table loads. */
 #define COMMIT_GROUP_MS 50u
@@ -46,8 +46,8 @@ void commit_group_add_input(struct commit_group *group, struct source_window *wi
 /* True if the group must end now. Otherwise it ends COMMIT_GROUP_MS after its start, with commit_group_on_timeout. */
 bool commit_group_is_due(const struct commit_group *group, bool is_synced);
 void commit_group_on_timeout(struct commit_group *group, uint64_t now_ms); /* Call before commit_group_end. */
-/* Call after a sync, before its acknowledgements are released. */
-void source_window_on_synced(struct source_window *window, uint64_t duration_ms);
 void commit_group_end(struct commit_group *group);
+/* Updates full_ms. Call after a sync, before its acknowledgements are released. */
+void source_window_on_synced(struct source_window *window, uint64_t duration_ms);
 /* Ends the limited period, because the window of the new connection may differ. */
 void commit_group_on_connected(struct commit_group *group, struct source_window *window);

@@ -47,7 +47,7 @@ void replication_flush(struct replication *replication)
 {
     if (!replication_is_logging(replication)) return;
     bool is_open = replication->records > replication->written || replication->group.inputs > 0;
-    bool is_synced = replication->is_state_synced && replication->journal != NULL;
+    bool is_synced = replication_has_synced_journal(replication);
     if (replication->grouping != GROUPING_ON || commit_group_is_due(&replication->group, is_synced))
         write_group(replication);
     else if (is_open && !uv_is_active((uv_handle_t *)&replication->group_timer))

@@ -75,7 +75,7 @@ struct replication {
     struct primary *primary; /* NULL until a standby is first assigned. */
     struct primary *target; /* The link to the target of a move. NULL until a target is first assigned. */
     uint64_t records; /* The number of records so far. Each link numbers them from its own snapshot. */
-    uint64_t written; /* The value of `records` at the end of the last group. */
+    uint64_t written; /* The number of records whose group has ended, and whose sync has ended if they need one. */
     struct commit_group group; /* The records after `written`. */
     enum grouping grouping;
     uv_timer_t group_timer; /* Active while a group is open. */
@@ -118,6 +118,11 @@ static inline bool replication_is_logging(const struct replication *replication)
 static inline bool replication_is_deferring(const struct replication *replication)
 {
     return replication->grouping != GROUPING_CLOSED && replication_is_logging(replication);
+}
+
+static inline bool replication_has_synced_journal(const struct replication *replication)
+{
+    return replication->is_state_synced && replication->journal != NULL;
 }
 
 /* Makes the next flush end the current group. */

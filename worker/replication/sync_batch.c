@@ -5,7 +5,7 @@
 
 #include "common/base/clock.h"
 
-#define OVERLAP_MS 1u /* A faster sync costs little more than the start of a thread. */
+#define OVERLAP_MS 1u /* Faster syncs run in sequence, because each costs little more than starting a thread. */
 #define THREADS_MAX 128u
 #define GATHER_MS_MAX 100u
 #define GATHER_BYTES_MAX (8u << 20)
@@ -42,7 +42,8 @@ static void run_overlapped(struct run *run)
     while (count > 0) (void)uv_thread_join(&threads[--count]);
 }
 
-/* Runs the tasks in sequence as long as each is fast. Returns the duration of the last step. */
+/* Runs one task per step until a step is slow, and then all remaining tasks in one step. `step_ms` is the duration of
+ * the previous step. Returns the duration of the last step. */
 static uint64_t run_tasks(struct list *tasks, uint64_t step_ms)
 {
     struct run run = {tasks, tasks->next};

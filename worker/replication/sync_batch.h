@@ -8,7 +8,7 @@
 
 struct sync_task {
     struct list node; /* The owner calls list_init. It cancels the task with list_remove. */
-    size_t bytes; /* The memory that waits for the task. The owner updates it. */
+    size_t bytes; /* The size of the records that the task will write. The owner updates it. */
     void (*run)(struct sync_task *task); /* May run on another thread, beside other tasks. */
     void (*done)(struct sync_task *task); /* Runs on the data thread after the batch. May add the task again. */
 };

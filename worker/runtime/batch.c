@@ -8,7 +8,7 @@
 #define DUE_RETRY_MS 10u /* Retry interval for time-driven work under backpressure. */
 #define OVERLOAD_YIELDS 10u /* Consecutive yields after which the inputs no longer wait at the broker. */
 /* Publishing counters costs about as much as evaluating an event. If a batch has inputs for more members than this,
- * those without outputs publish their counters after the delay. */
+ * those without outputs publish their counters after COUNTS_DELAY_MS. */
 #define PROMPT_MEMBERS_MAX 8u
 #define COUNTS_DELAY_MS 100u
 
@@ -256,10 +256,10 @@ static void report_has_state(struct instance *instance)
     instance_report_kind(instance, REPORT_HAS_STATE);
 }
 
-/* `is_brief` requires that the batch has produced no outputs, and leaves the counters to the carrier's timer. */
-static void finish_batch(struct instance *instance, bool is_brief)
+/* `delays_counts` leaves the counters to the carrier's timer. The batch must then have produced no outputs. */
+static void finish_batch(struct instance *instance, bool delays_counts)
 {
-    if (!is_brief) {
+    if (!delays_counts) {
         instance_flush(instance);
         instance_publish_counts(instance);
         instance_log_counts(instance);
@@ -275,7 +275,7 @@ static void on_counts_timer(uv_timer_t *timer)
     feed_publish_counts(carrier->feed);
 }
 
-/* Finishes the batch for the members that it has changed, of which `readers` have received messages. */
+/* Finishes the batch for the members that it has changed. `readers` counts the members that have received messages. */
 static void finish_members(struct feed *feed, uint32_t readers)
 {
     struct instance *carrier = feed->instance;

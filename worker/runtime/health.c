@@ -154,8 +154,9 @@ static void check_sink(const struct channel *channel, struct flow *flow)
     if (!instance_has_queues(channel->instance)) check_direct_sink(channel, settled, flow);
 }
 
-/* True if inputs wait at the source. A sync holds up the acknowledgements, so a check before it finds a window that
- * looks full, and a check after it finds an empty one. The time with a full window is conclusive. */
+/* True if inputs wait at the source. The source's window looks full before each sync and empty after it. This function
+ * therefore ignores the window while a sync is pending, and uses the time for which it was full since the last check.
+ */
 static bool check_source_backlog(struct channel *channel)
 {
     const struct source_ops *source = channel->class->source;
@@ -219,9 +220,9 @@ static struct flow check_channels(struct instance *instance)
 
 static bool is_limited_by_disk(const struct instance *instance)
 {
-    const struct replication *replication = instance->replication;
-    return replication->is_state_synced && replication->journal != NULL &&
-           instance->thread->syncs.duration_ms >= LIMITING_SYNC_MS && primary_phase(replication) != REPLICATION_LOST;
+    return replication_has_synced_journal(instance->replication) &&
+           instance->thread->syncs.duration_ms >= LIMITING_SYNC_MS &&
+           primary_phase(instance->replication) != REPLICATION_LOST;
 }
 
 static void observe_bottleneck(struct instance *instance, enum condition_type type, const struct flow *flow)

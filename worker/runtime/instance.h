@@ -50,7 +50,7 @@ struct channel {
     bool is_retired; /* The channel drains a broker session or the queue of an earlier version, and then closes. */
     bool is_fed; /* The channel belongs to a member, has no connection, and has the status of the carrier's source. */
     char *name; /* Name of the first connector that uses the channel. */
-    bool is_inline; /* The program declares that connector. */
+    bool is_inline; /* The program declares the connector `name`. Otherwise the cluster stores it. */
     const struct connection_class *class;
     struct connector_params params;
     struct targets targets; /* Empty unless the peer is a database. */
@@ -238,8 +238,8 @@ bool instance_is_editable(const struct instance *instance);
 const struct source_session *channel_session(const struct channel *channel);
 /* Returns the client id with which the channel connects, or NULL if it has none. It is constant. */
 const char *channel_client_id(const struct channel *channel);
-/* Starts a probe of the channel's peer. Fills in the parameters and the session id. Requires class->probe. */
 const char *channel_stored_name(const struct channel *channel); /* See connection_options.stored_name. */
+/* Starts a probe of the channel's peer. Fills in the parameters, names and targets. Requires class->probe. */
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request);
 /* Returns the number of times that a broker session was missing on connect. Thread-safe. */
 uint64_t instance_sessions_lost(const struct instance *instance);

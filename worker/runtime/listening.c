@@ -20,7 +20,7 @@ static void record_idle_time(struct instance *instance, uint64_t now_ms)
         listening->progress = progress;
         listening->progress_ms = now_ms;
     }
-    /* All idle pipelines log the time at the start of the same period, so the members of a feed share the sync. */
+    /* Idle pipelines record the time at the start of the same period, so the members of a feed share one sync. */
     uint64_t period_ms = IDLE_RECORD_MS - PING_MS;
     if (now_ms / period_ms == listening->progress_ms / period_ms) return;
     if (instance_is_behind(instance) && !instance->data->is_frozen) {

@@ -111,9 +111,9 @@ struct member {
     struct cursor cursor;
     struct discard_totals discards; /* Of its output queues and of the input backlog. */
     bool is_converting; /* The thread pool has the state, and the instance's engine is empty. See edit.c. */
-    bool is_touched; /* The current batch has changed the instance in a way that `batch_inputs` does not imply. */
+    bool is_touched; /* The current batch has changed the instance by more than a message without outputs. */
     uint32_t batch_inputs; /* The messages of the current batch that match a member of a shared feed. */
-    struct channel *source; /* Caches instance_source() for such a member. */
+    struct channel *source; /* Caches instance_source() for a member of a shared feed. */
     uint64_t filters_hash; /* Equal for members whose sources match the same messages in the same way. */
     uint64_t uncounted_inputs; /* The matching messages that have arrived since instance_publish_counts. */
     uint64_t last_message_wall_ms; /* Arrival time of the last of those messages. */
@@ -409,7 +409,7 @@ struct instance_data {
     uv_timer_t timer; /* Fires for connection retries, or for the timeout of a close. */
     uv_timer_t due; /* Fires when the pipeline has time-driven work. */
     uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
-    uv_timer_t counts_timer; /* For a carrier, publishes the counters that its members' batches have left out. */
+    uv_timer_t counts_timer; /* A carrier's timer for feed_publish_counts. */
     struct output_queues queues;
     void (*on_caught_up)(struct instance *instance); /* Called when the input backlog becomes empty. */
     void (*on_fetched)(struct instance *instance); /* Called after the first batch of retained messages. */
@@ -648,7 +648,7 @@ void fetch_close(struct fetch **owner); /* Cancels and frees *owner, which may b
 
 void instance_publish_counts(struct instance *instance);
 void instance_log_counts(struct instance *instance); /* Logs the counters that indicate a problem. Rate-limited. */
-void feed_publish_counts(const struct feed *feed); /* Publishes and logs those of the members with uncounted inputs. */
+void feed_publish_counts(const struct feed *feed); /* Publishes and logs the counters that members have delayed. */
 uint64_t instance_inputs_dropped(const struct instance *instance); /* Summed over all channels. Thread-safe. */
 
 /* ---- drops.c ---- */
@@ -757,7 +757,7 @@ void defer_outputs(struct channel *channel, uint64_t count); /* Applies to the n
 void defer_commit(struct channel *channel, uint64_t number);
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
 void defer_unmute(struct channel *channel);
-void defer_queued_outputs(struct instance *instance); /* Unsent outputs wait for the records so far. */
+void defer_queued_outputs(struct instance *instance); /* Delays unsent outputs until the current records commit. */
 void defer_start(struct channel *source); /* Sets is_start_committed of a member. */
 bool deferred_has_capacity(struct deferred_queue *queue);
 /* Runs the actions that depend only on the first `count` records. Returns true if there may have been any. */

@@ -6,7 +6,7 @@
 #include "common/engine/operators/capture.h"
 #include "common/engine/diagnose/cell_view.h"
 
-/* ---- Clock steps ---- */
+/* ---- Gaps and clock steps ---- */
 void match_mark_runs(const struct stage *stage, const struct cell *cell)
 {
     for (uint32_t i = 0; i < cell->rows_count; i++) run_at(stage, cell, i)->is_incomplete = true;

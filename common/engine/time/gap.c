@@ -11,7 +11,7 @@ static bool tests_absence(const struct program_operator *op)
            (op->kind == OPERATOR_JOIN && program_measures_silence(op));
 }
 
-/* Marks the pending results that have no start time from which to tell that they overlap the gap. */
+/* Marks the pending results that have no start time to compare with the gap, and defers the timers of alarms. */
 static void interrupt(struct pipeline *p)
 {
     for (struct stage **at = p->stages.stateful; at < p->stages.stateful + p->stages.stateful_count; at++)

@@ -28,7 +28,7 @@ static inline bool gap_includes(const struct gap *gap, int64_t time_ms)
 {
     return UNLIKELY(gap->phase != GAP_NONE) && time_ms <= gap->until_ms;
 }
-/* True if inputs after `time_ms` may be missing. */
+/* True if inputs after `time_ms` may be missing, because the gap and its margin end later. */
 static inline bool gap_follows(const struct gap *gap, int64_t time_ms)
 {
     return UNLIKELY(gap->phase != GAP_NONE) && time_ms < gap->until_ms + gap->margin_ms;

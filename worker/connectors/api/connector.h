@@ -150,8 +150,8 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     uint64_t pending_outputs; /* The queued outputs, which the peer may have stored beyond those positions. */
     const struct connector_params *params;
     const char *name; /* The name of the connector. */
-    /* The same name if the cluster stores the connector. NULL if the program declares it, because other programs may
-     * then use that name for other servers. */
+    /* The connector's name if the cluster stores the connector. NULL if the program declares it, because other programs
+     * may then use that name for other servers. */
     const char *stored_name;
     const char *label; /* "group/pipeline". Valid only in `open`. */
     const struct targets *targets;
@@ -208,8 +208,8 @@ struct connection_class {
     int (*open)(struct connection **out, const struct connection_options *options, struct text_builder *why);
     /* Starts one attempt, which completes with on_connected or on_ended. */
     void (*connect)(struct connection *connection);
-    /* NULL unless connections share a pool, which limits their attempts by itself. Returns true if the peer serves
-     * the pool, so that a long attempt is only waiting for its turn. */
+    /* Returns true if the peer has recently responded to the connection's pool, so a long attempt is only queued. NULL
+     * without a pool. A pool limits its own attempts, so they need no connect_permit. */
     bool (*is_pool_responsive)(const struct connection *connection);
     /* Disconnects without calling on_ended. The owner may connect again. */
     void (*disconnect)(struct connection *connection);

@@ -21,7 +21,7 @@ void thread_task_run(void *self, struct mailbox_item *item);
 
 #define DATA_THREAD_CONNECTS_MAX 16u /* Keeps several workers together below a typical listen backlog of 100. */
 
-#define SYNC_SLOW_MS 1000u
+#define SYNC_SLOW_MS 1000u /* Health reports a batch of syncs that takes this long. */
 #define SYNC_SLOW_HOLD_MS 10000u
 
 struct sync_batch { /* See worker/replication/sync_batch.h. All times are loop times. */

@@ -1,7 +1,7 @@
 /* A log client together with its thread. A job connects the client if necessary, and a failure disconnects it. */
 #pragma once
 
-#include "worker/connectors/api/job_thread.h"
+#include "worker/connectors/log/job_thread.h"
 #include "worker/connectors/log/log_driver.h"
 
 struct log_job { /* The owner sets the callbacks, `self` and the client's role. */

@@ -13,7 +13,7 @@
 enum pg_job_kind {
     PG_JOB_WRITE,
     PG_JOB_CHECK, /* A periodic job of an idle sink. All of them share one connection. */
-    PG_JOB_QUERY, /* May run for long. */
+    PG_JOB_QUERY, /* The query of a lookup table, which may run for a long time. */
     PG_JOB_PROBE, /* Tests the login with a new connection, unless the server has none free. */
 };
 
@@ -61,6 +61,6 @@ void pg_job_withdraw_check(struct pg_job *job); /* Clears is_busy without on_don
 bool pg_job_yield(struct pg_job *job);
 /* Returns how often an idle sink checks whether the database has lost rows. It grows with the jobs of the pool. */
 uint32_t pg_job_check_interval_ms(const struct pg_job *job);
-bool pg_job_is_server_responsive(const struct pg_job *job); /* The server has answered some job in the last second. */
+bool pg_job_is_server_responsive(const struct pg_job *job); /* True if any job had a response in the last second. */
 /* Cancels the job without calling on_done. on_closed follows promptly, unless a name lookup is in progress. */
 void pg_job_close(struct pg_job *job);

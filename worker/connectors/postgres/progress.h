@@ -24,7 +24,7 @@ bool pg_progress_clean_up(const struct pg_progress *progress, struct pg_session 
 /* Ends the backends of frozen predecessors, which hold their locks until the client sends the rest of a batch. */
 bool pg_progress_evict(struct pg_session *session);
 
-bool pg_progress_identify(struct pg_progress *progress, struct pg_session *session); /* Call before reading. */
+bool pg_progress_identify(struct pg_progress *progress, struct pg_session *session); /* Precedes pg_progress_read. */
 /* Reads the position of `series`, which may be 0, and counts the lost rows of all series. */
 bool pg_progress_read(struct pg_progress *progress, struct pg_session *session, uint64_t series);
 /* Yields the count and the reason of each rejected output from `first` on, in order. */

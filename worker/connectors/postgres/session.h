@@ -1,6 +1,6 @@
-/* The statements and errors of one client of PostgreSQL. The functions wait for the server, so they run only in the
- * jobs of a pool, which lends the session a link. Every wait has a timeout and ends when `cancel_fd` becomes readable.
- */
+/* The statements and errors of one sink, query or probe. The functions wait for the server, so they run only in the
+ * jobs of a pool, which lends the session a link. Every wait has a timeout, and ends when the link's `cancel_fd`
+ * becomes readable. */
 #pragma once
 
 #include <libpq-fe.h>

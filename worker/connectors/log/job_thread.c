@@ -1,5 +1,5 @@
 /* Passes jobs between an event loop and a thread, which starts with the first job. */
-#include "worker/connectors/api/job_thread.h"
+#include "worker/connectors/log/job_thread.h"
 
 #include <stdatomic.h>
 
