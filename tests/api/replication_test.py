@@ -16,6 +16,7 @@ from tests.harness.certificates import create_ca
 from tests.harness.cluster import RELAXED_PINGS, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink
+from tests.harness.preload import failing_sync
 from tests.harness.process import ROOT, Process, free_port, on_small_disk, wait_until
 from tests.upgrade.stopped_cluster import crc32c
 
@@ -181,6 +182,20 @@ def test_outputs_are_deferred_until_a_coordinator_confirms_the_standby_loss(rig,
     assert max(traffic.seen("out")) == BATCH  # Outputs are deferred because the standby might have been promoted.
     one.assign(pipeline, 1, broker)
     traffic.check()
+
+
+def test_synced_standby_acknowledges_no_record_before_its_sync(rig, tmp_path):
+    broker, workers, traffic = rig
+    prefix = ["env", *(f"{name}={value}" for name, value in failing_sync(tmp_path).items())]
+    workers.append(standby := ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "w3", "--state-sync"], prefix))
+    pipeline = running_pair(broker, (workers[0], standby))
+    traffic.publish(4)
+    wait_until(lambda: b'"seq": 4' in (tmp_path / "w3" / f"{pipeline}.journal").read_bytes(), what="the records")
+    (tmp_path / "fdatasync").touch()
+    traffic.publish(1)
+    workers[0].coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
+    traffic.wait_quiet()
+    assert traffic.results == []
 
 
 def test_redelivered_inputs_do_not_wait_for_a_standby_ack(rig):

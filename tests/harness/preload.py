@@ -19,8 +19,8 @@ def _build_library(name):
 
 
 def slow_disk(sync_ms, log=None):
-    """Returns an environment that delays every fsync by `sync_ms` milliseconds. With `log`, that applies only while
-    this file exists, and each sync appends a line with the number of syncs in progress."""
+    """Returns an environment that delays every fsync by `sync_ms` milliseconds. With `log`, syncs are slow only
+    while that file exists, and each sync appends a line with the number of syncs in progress."""
     env = {"LD_PRELOAD": _build_library("slow_disk.c"), "SLOW_SYNC_MS": str(sync_ms)}
     return env if log is None else env | {"SLOW_SYNC_LOG": str(log)}
 

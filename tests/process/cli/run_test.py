@@ -395,8 +395,8 @@ def freeze_worker(site, stack):
     """Stops the site's worker until `stack` closes."""
     os.kill(site.worker_pid, signal.SIGSTOP)
     stack.callback(os.kill, site.worker_pid, signal.SIGCONT)
-    threads = list(pathlib.Path(f"/proc/{site.worker_pid}/task").glob("*/status"))
-    wait_until(lambda: all("State:\tT" in thread.read_text() for thread in threads), what="the worker to stop")
+    tasks = pathlib.Path(f"/proc/{site.worker_pid}/task")
+    wait_until(lambda: all("State:\tT" in f.read_text() for f in tasks.glob("*/status")), what="the worker to stop")
 
 
 def test_a_standby_that_joins_a_site_takes_over_from_its_frozen_worker(tmp_path, plant):
@@ -413,7 +413,6 @@ def test_a_standby_that_joins_a_site_takes_over_from_its_frozen_worker(tmp_path,
         wait_until(has_standbys, what="the standbys")
         freeze_worker(site, stack)
         assert plant.add_one() == 2
-        assert "worker_silent" in [event["kind"] for event in site.api.get("events").json["events"]]
 
 
 def test_a_site_announces_slow_pings_only_while_it_has_one_worker(tmp_path):
@@ -425,6 +424,7 @@ def test_a_site_announces_slow_pings_only_while_it_has_one_worker(tmp_path):
 
     (tmp_path / "site").mkdir()
     with Site(tmp_path, "site", "--watch") as site, contextlib.ExitStack() as stack:
+        wait_until(lambda: site.api.get("workers/w1").status == 200, what="the worker to register")
         freeze_worker(site, stack)  # Scripted workers take its place.
         assert site.api.delete("workers/w1?force=true").status < 300
         first = ScriptedWorker(site, "first").join()

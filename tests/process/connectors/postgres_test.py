@@ -785,16 +785,23 @@ def test_eviction_spares_the_transaction_of_another_rule(alone, db):
         db.sql("CREATE TABLE t (seq int, total bigint); CREATE TABLE locked (rule int, seq int)")
         scene.put_all(p=TOTALS, w='.emit(rule: 0, seq).to(db, table: "locked")')
         scene.wait_running()
-        may_commit = threading.Event()
+        is_paused, may_commit = threading.Event(), threading.Event()
         scene.callback(may_commit.set)
 
-        # Pausing in the responses of a search for bad rows leaves the backend waiting for its client.
-        scene.bridge.from_target = lambda data: b"RELEASE" in data and may_commit.wait() and data or data
+        def pause(data):
+            """Withholds a response during the search for a bad row, so that the backend waits for its client."""
+            if b"RELEASE" in data:
+                is_paused.set()
+                may_commit.wait()
+            return data
+
+        scene.bridge.from_target = pause
         db.sql("ALTER TABLE t ADD CHECK (seq < 1)")
         unlock = scene.lock("LOCK locked")
         scene.send([0, 1])
         waiting = "SELECT pid FROM pg_stat_activity WHERE state = 'idle in transaction' AND usename = 'perun'"
-        backend = db.wait_rows(f"{waiting} AND xact_start < now() - interval '0.2 s'", 1)
+        assert is_paused.wait(60)
+        backend = db.wait_rows(waiting, 1)
         timeouts = scene.logged("lock timeout")
         wait_until(lambda: scene.logged("lock timeout") > timeouts + 1, 30, "two retries, which evict")
         assert db.sql(waiting) == backend

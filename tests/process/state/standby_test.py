@@ -419,7 +419,12 @@ def test_state_created_during_a_coordinator_outage_survives(tmp_path, first):
 def test_power_failure_after_an_edit_reports_no_loss(tmp_path):
     power, state = PowerCut(tmp_path / "power"), tmp_path / "state"
     flags = ["--state-dir", state, "--state-sync"]
-    with Cluster(coordinators=1, workers=1, worker_flags=flags, env=power.env) as cluster:
+    cluster = Cluster(coordinators=1, workers=1, worker_flags=flags)
+    worker = cluster.workers.pop()
+    with cluster:
+        cluster.env = {**power.env, "SLOW_SYNC_MS": "200"}  # A report must not overtake the sync of its epoch.
+        cluster.workers.append(worker.start())
+        cluster.wait_workers_ready()
         deploy(cluster)
         edited = {"name": "g", "pipelines": [{"name": "p", "source": PROGRAM.replace('"out', '"other')}]}
         assert cluster.api().put("pipeline-groups/g?wait=9", edited).json["status"] == "running"

@@ -164,6 +164,24 @@ def test_journal_is_synced_at_the_configured_interval(tmp_path):
         assert (synced - started).total_seconds() >= 3.9
 
 
+def test_small_synced_journal_is_compacted_at_most_every_10_s(tmp_path):
+    with Single(tmp_path, flags=["--state-sync", "--state-sync-interval-ms", 1]) as single:
+        results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"]).publish(5)
+        assert results.wait_distinct(1)
+        journal, started = next((tmp_path / "state").glob("*.journal")), time.monotonic()
+        inodes = [journal.stat().st_ino]
+        for number in range(2, 12):
+            # No stream reads this event, whose size alone makes a compaction worthwhile.
+            source.client.publish("in/0", json.dumps({"event_type": "Unused", "text": "x" * 300000}))
+            source.publish(5)
+            assert results.wait_distinct(number)
+            inodes.append(journal.stat().st_ino)
+        compactions = sum(old != new for old, new in zip(inodes, inodes[1:]))
+        assert compactions <= 1 + (time.monotonic() - started) / 10
+        source.client.disconnect()
+        results.close()
+
+
 def corrupt(journal):
     """Flips a bit in a journal record after the snapshot."""
     content = bytearray(journal.read_bytes())

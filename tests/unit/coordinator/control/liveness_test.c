@@ -82,6 +82,22 @@ TEST(only_a_site_that_cannot_fail_over_has_the_longer_timeout)
     liveness_free(&s.l);
 }
 
+TEST(only_a_restarted_site_gives_its_previous_worker_no_grace_period)
+{
+    for (int is_site = 0; is_site < 2; is_site++) {
+        struct fixture s;
+        struct control c = {0};
+        fixture_init(&s, 1, TRANSPORT_WS);
+        s.l.options.is_site = is_site;
+        s.worker.session = 8; /* This process has never seen the session. */
+        map_put_cstr(&c.workers, "w1", &s.worker);
+        liveness_sync(&s.l, &c, 1000);
+        CHECK_STR(loss_cause(&s, 1000), is_site ? "coordinator_gone" : "");
+        map_free(&c.workers);
+        liveness_free(&s.l);
+    }
+}
+
 TEST(rest_worker_is_lost_only_on_heartbeat_timeout)
 {
     struct fixture s;
