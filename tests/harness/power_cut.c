@@ -1,9 +1,7 @@
 /* LD_PRELOAD library for simulating a power failure.
  *
  * After each sync, the library appends the end of the written data and the file size to $SYNCED/<inode>, so that a test
- * can discard the unsynced data. Reads of the kernel's boot id are redirected to the file named by BOOT_ID.
- *
- * If SLOW_SYNC_MS is set, each sync takes that much longer, so that a power failure can interrupt it. */
+ * can discard the unsynced data. Reads of the kernel's boot id are redirected to the file named by BOOT_ID. */
 #include <dlfcn.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -23,10 +21,7 @@ static int sync_and_record(int fd, long call)
     struct stat info;
     char path[4096];
     off_t end = lseek(fd, 0, SEEK_CUR); /* 0 if the descriptor has only overwritten the header. */
-    int stat_rc = fstat(fd, &info);
-    const char *delay_ms = getenv("SLOW_SYNC_MS");
-    if (delay_ms != NULL) (void)usleep((useconds_t)strtol(delay_ms, NULL, 10) * 1000);
-    int rc = (int)syscall(call, fd);
+    int stat_rc = fstat(fd, &info), rc = (int)syscall(call, fd);
     if (rc != 0 || stat_rc != 0 || !S_ISREG(info.st_mode)) return rc;
     record_path(&info, path);
     FILE *file = fopen(path, "ae");

@@ -16,7 +16,7 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, new_client
-from tests.harness.preload import PowerCut
+from tests.harness.preload import PowerCut, slow_disk
 from tests.harness.process import free_port, wait_until
 from tests.harness.stateful import (
     LONG,
@@ -422,7 +422,8 @@ def test_power_failure_after_an_edit_reports_no_loss(tmp_path):
     cluster = Cluster(coordinators=1, workers=1, worker_flags=flags)
     worker = cluster.workers.pop()
     with cluster:
-        cluster.env = {**power.env, "SLOW_SYNC_MS": "200"}  # A report must not overtake the sync of its epoch.
+        slow = slow_disk(200)  # A report must not overtake the sync of its epoch.
+        cluster.env = power.env | slow | {"LD_PRELOAD": f"{slow['LD_PRELOAD']}:{power.env['LD_PRELOAD']}"}
         cluster.workers.append(worker.start())
         cluster.wait_workers_ready()
         deploy(cluster)
