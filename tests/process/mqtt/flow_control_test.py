@@ -1,10 +1,12 @@
 """Tests the send quota, and the retries of outputs that the broker refuses temporarily."""
+import contextlib
 import itertools
 import json
 
+import paho.mqtt.publish
 import pytest
 
-from tests.harness.broker import Broker
+from tests.harness.broker import Bridge, Broker
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink
 from tests.harness.process import wait_until
@@ -167,3 +169,20 @@ def test_update_to_qos_1_releases_the_last_qos_2_outputs(scene):
     scene.api.put(f"pipeline-groups/{scene.name}?wait=9", scene.spec()).require_success()
     scene.levels = [2]
     assert scene.wait_all() == {2: 0}
+
+
+def test_backpressure_ends_when_large_outputs_are_written_without_an_acknowledgement():
+    inputs, pads = 16, ", ".join(["pad"] * 300)  # Each output has 600 KB.
+    program = f'stream S = E.from(mq, topic: "in").emit(seq, pads: [{pads}]).to(far, topic: "out")'
+    with Cluster(coordinators=1, workers=1) as cluster, contextlib.ExitStack() as stack:
+        port = cluster.broker.port
+        bridge, sink = Bridge(port).open(), Sink(port, ["out"])
+        stack.callback(bridge.cut)
+        stack.callback(sink.close)
+        cluster.add_mqtt_connector()
+        cluster.add_mqtt_connector("far", port=str(bridge.port), response_timeout_ms="600000")
+        cluster.deploy("g", {"p": {"source": program, "feed": "none"}})
+        bridge.from_target = lambda _: b""
+        messages = [("in", json.dumps({"seq": seq, "pad": "x" * 2000}), 1) for seq in range(inputs)]
+        paho.mqtt.publish.multiple(messages, hostname="127.0.0.1", port=port)
+        assert sink.wait_distinct(inputs), sink.distinct()

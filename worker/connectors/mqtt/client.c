@@ -377,7 +377,9 @@ static void client_flush(struct connection *connection)
     net_stream_flush(c->link);
     c->acks.unsent = 0;
     client_update_deadline(c);
-    if (c->batch.settled + c->batch.failed > 0 && !c->batch.is_ending) client_wake(c);
+    /* A write that completes at once is not followed by on_link_drained. */
+    bool has_regained_capacity = c->outputs.was_full && !client_is_full(connection);
+    if ((c->batch.settled + c->batch.failed > 0 || has_regained_capacity) && !c->batch.is_ending) client_wake(c);
 }
 
 /* ---- Disconnects and timeouts ---- */
