@@ -120,10 +120,11 @@ static void on_tick(void *arg);
 
 static void start_ticks(struct node *node, uint64_t tick_ms)
 {
-    if (node->tick_ms == tick_ms || node->is_stopping) return;
+    if (node->is_stopping) return;
+    ws_hub_fit_ticks(node->hub, tick_ms);
+    if (node->tick_ms == tick_ms) return;
     node->tick_ms = tick_ms;
     node->api->tick_due_ms = clock_monotonic_ms() + tick_ms;
-    ws_hub_start_ticks(node->hub, tick_ms == IDLE_TICK_MS ? tick_ms : node->config.options->ping_interval_ms / 10 + 1);
     net_timer_stop(&node->tick);
     node->tick = net_timer_start(node->loop, tick_ms, tick_ms, on_tick, node);
 }

@@ -69,6 +69,7 @@ struct ws_hub {
     struct map by_worker; /* Maps worker ids to their newest identified session on this node. */
     struct map rest; /* Maps worker ids to struct rest_session. */
     struct net_timer *tick;
+    uint64_t tick_ms; /* The interval of `tick`, or 0 before its start. */
     uint32_t connections;
     bool is_stopping;
 };
@@ -790,8 +791,11 @@ struct ws_hub *ws_hub_new(const struct ws_hub_options *options)
     return hub;
 }
 
-void ws_hub_start_ticks(struct ws_hub *hub, uint64_t interval_ms)
+void ws_hub_fit_ticks(struct ws_hub *hub, uint64_t alone_ms)
 {
+    uint64_t interval_ms = liveness_of(hub)->ping_factor > 1 ? alone_ms : hub->ping_interval_ms / 10 + 1;
+    if (interval_ms == hub->tick_ms) return;
+    hub->tick_ms = interval_ms;
     net_timer_stop(&hub->tick);
     hub->tick = net_timer_start(hub->backend->loop, interval_ms, interval_ms, on_tick, hub);
 }

@@ -25,8 +25,9 @@ struct ws_hub_options {
 };
 
 struct ws_hub *ws_hub_new(const struct ws_hub_options *options);
-/* Starts checking the timeouts and sending the pings that are due, or changes the interval of these checks. */
-void ws_hub_start_ticks(struct ws_hub *hub, uint64_t interval_ms);
+/* Starts checking the timeouts and sending the pings that are due, or updates the interval of these checks. It is
+ * `alone_ms` while the site cannot fail over, and otherwise a tenth of the ping interval. */
+void ws_hub_fit_ticks(struct ws_hub *hub, uint64_t alone_ms);
 /* Returns true if this node had contact with a leader within one election timeout. Assignments may be sent only then,
  * because a leader on the other side of a network partition could have changed them. */
 bool ws_hub_can_confirm(const struct ws_hub *hub);
