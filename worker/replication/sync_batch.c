@@ -43,10 +43,11 @@ static void run_overlapped(struct run *run)
 }
 
 /* Runs one task per step until a step is slow, and then all remaining tasks in one step. `step_ms` is the duration of
- * the previous step. Returns the duration of the last step. */
+ * the previous step. Returns the duration of the longest step. */
 static uint64_t run_tasks(struct list *tasks, uint64_t step_ms)
 {
     struct run run = {tasks, tasks->next};
+    uint64_t longest_ms = 0;
     while (run.next != tasks) {
         uint64_t started_ns = clock_monotonic_ns();
         if (step_ms < OVERLAP_MS)
@@ -54,8 +55,9 @@ static uint64_t run_tasks(struct list *tasks, uint64_t step_ms)
         else
             run_overlapped(&run);
         step_ms = (clock_monotonic_ns() - started_ns) / 1000000;
+        if (step_ms > longest_ms) longest_ms = step_ms;
     }
-    return step_ms;
+    return longest_ms;
 }
 
 /* A loop iteration reads only a part of a source's backlog. While further iterations find records, a batch waits for
