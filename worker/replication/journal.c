@@ -464,12 +464,14 @@ static struct journal *attach(struct replication *replication)
     (void)uv_timer_init(&replication->thread->loop, &j->timer);
     return j;
 }
-/* A large snapshot is written at once, so that only one at a time is in memory. */
+/* A large snapshot is written at once. Only one at a time is then in memory, and the watchdog sees the progress, which
+ * includes a sync for each new segment file. */
 void journal_open(struct replication *replication)
 {
     if (replication->journal != NULL || !needs_journal(replication)) return;
     struct journal *j = attach(replication);
-    if (replication_is_converting(replication) || replication_state_bytes(replication) >= SNAPSHOT_INLINE_BYTES) {
+    uint64_t bytes = replication_state_bytes(replication) + replication->buffer.disk_bytes;
+    if (replication_is_converting(replication) || bytes >= SNAPSHOT_INLINE_BYTES) {
         rewrite(j);
         return;
     }
