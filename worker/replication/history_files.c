@@ -52,11 +52,11 @@ struct history_file *history_files_list(const char *directory, uint32_t *count)
     return (struct history_file *)(void *)files.data;
 }
 
-void history_files_add(const char *directory, const char *path, uint64_t copied_bytes)
+void history_files_add(const char *directory, const char *path, struct history_file file)
 {
     OWNED(text_builder) name = {0};
     uint32_t count;
-    struct history_file *files = history_files_list(directory, &count), file = {clock_wall_ms(), copied_bytes};
+    struct history_file *files = history_files_list(directory, &count);
     if (count > 0 && file.start_ms <= files[count - 1].start_ms) file.start_ms = files[count - 1].start_ms + 1;
     /* On a nearly full disk, the history must not grow until the next trim. */
     if (count > 0 && segment_files_available_bytes(directory) == 0)
@@ -77,7 +77,8 @@ void history_files_enable(const char *state_dir, const char *pipeline_id)
     OWNED(text_builder) directory = {0}, journal = {0};
     if (mkdir(history_directory(&directory, state_dir, pipeline_id), 0700) == 0 &&
         !history_has_journal(state_dir, pipeline_id))
-        history_files_add(directory.data, journal_path(&journal, state_dir, pipeline_id), 0);
+        history_files_add(directory.data, journal_path(&journal, state_dir, pipeline_id),
+                          (struct history_file){.start_ms = clock_wall_ms()});
 }
 
 void history_files_remove(const char *state_dir, const char *pipeline_id)

@@ -9,7 +9,7 @@
 #define HISTORY_DIRECTORY_SUFFIX ".history"
 
 struct history_file { /* The name of the file consists of these two numbers. */
-    uint64_t start_ms; /* The wall-clock time at which it became the journal. Increases strictly. */
+    uint64_t start_ms; /* The wall-clock time from which its records are new. Increases strictly. */
     uint64_t copied_bytes; /* The blocks up to this offset are also in the previous file. 0 unless it was compacted. */
 };
 
@@ -21,7 +21,7 @@ struct history_limits {
 /* Creates the directory, and adds the current journal if it has none. */
 void history_files_enable(const char *state_dir, const char *pipeline_id);
 /* Adds the file at `path`, which is about to become the journal. Does nothing unless the history is enabled. */
-void history_files_add(const char *directory, const char *path, uint64_t copied_bytes);
+void history_files_add(const char *directory, const char *path, struct history_file file);
 /* Enables or removes the history, and deletes its oldest files until it meets the limits and the disk has space. */
 void history_files_trim(const char *state_dir, const char *pipeline_id, struct history_limits limits, uint64_t now_ms);
 void history_files_remove(const char *state_dir, const char *pipeline_id);

@@ -9,6 +9,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "common/base/clock.h"
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
@@ -146,7 +147,7 @@ struct journal_file *journal_file_new(const char *state_dir, const char *pipelin
                                       const struct journal_status *status, struct bytes program)
 {
     struct journal_file *file = mem_zalloc(sizeof *file);
-    *file = (struct journal_file){.status = *status, .fd = -1};
+    *file = (struct journal_file){.status = *status, .fd = -1, .start_ms = clock_wall_ms()};
     (void)journal_path(&file->path, state_dir, pipeline_id);
     (void)segment_directory(&file->segments, state_dir, pipeline_id);
     (void)history_directory(&file->history, state_dir, pipeline_id);
@@ -199,6 +200,7 @@ bool journal_file_copy_tail(struct journal_file *file, const struct journal_file
     file->status.held_epoch = from->status.held_epoch;
     file->status.committed_bytes += from->status.committed_bytes - offset;
     file->copied_bytes = file->status.committed_bytes;
+    file->start_ms = clock_wall_ms();
     if (!pad(file->fd, file->status.committed_bytes)) return false;
     allocate_padding(file, file->status.committed_bytes);
     return file->status.is_synced ? journal_file_sync(file) : write_header(file->fd, &file->status);
@@ -206,7 +208,8 @@ bool journal_file_copy_tail(struct journal_file *file, const struct journal_file
 bool journal_file_install(struct journal_file *file, bool should_sync_directory)
 {
     const char *path = text_builder_cstr(&file->path);
-    if (file->error == 0) history_files_add(file->history.data, file->temp_path.data, file->copied_bytes);
+    struct history_file name = {file->start_ms, file->copied_bytes};
+    if (file->error == 0) history_files_add(file->history.data, file->temp_path.data, name);
     errno = file->error;
     if (file->error != 0 || rename(text_builder_cstr(&file->temp_path), path) != 0) return false;
     text_builder_clear(&file->temp_path);

@@ -101,6 +101,7 @@ struct journal_file {
     int error; /* The errno of a failed journal_file_store, or 0. */
     uint64_t snapshot_bytes; /* The end of the snapshot. */
     uint64_t copied_bytes; /* The end of the blocks from journal_file_copy_tail, or 0. */
+    uint64_t start_ms; /* The wall-clock time of the snapshot, or of journal_file_copy_tail. */
     uint64_t allocated_bytes; /* The size of the file when zeros were last written to its padding, or 0. */
     uint32_t salt; /* For the checksums of the trailers. */
     struct bytes_buffer program;

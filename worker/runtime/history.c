@@ -534,6 +534,7 @@ static void follow_cursor(struct history_reader *r, const struct input_record *r
         at->member = record->member;
         at->sources = NULL;
         r->has_earlier_inputs = false;
+        r->last_ms = record->number; /* The file's start time comes from another clock reading, and can be later. */
         start_run(r, record->number);
         (void)begin_if_due(r);
     }
