@@ -18,6 +18,7 @@ from tests.harness.load import new_client
 from tests.harness.logs import PARTITIONS, LogScene
 from tests.harness.nats import JetStream
 from tests.harness.postgres import Postgres
+from tests.harness.preload import slow_disk
 from tests.harness.process import wait_until
 from tests.harness.stateful import pair, placement_of, wait_in_sync, with_state_dirs
 
@@ -126,7 +127,10 @@ def now():
 @pytest.fixture
 def plant(request, tmp_path):
     cluster = Cluster(
-        coordinators=1, workers=getattr(request, "param", 1), worker_flags=["--state-sync-interval-ms", "100"]
+        coordinators=1,
+        workers=getattr(request, "param", 1),
+        worker_flags=["--state-sync-interval-ms", "100"],
+        env=slow_disk(2),  # Separates the time of a snapshot from the time at which it is stored.
     )
     with with_state_dirs(cluster, tmp_path):
         made = Plant(cluster, tmp_path)
