@@ -71,8 +71,11 @@ class PowerCut:
         lines = record.read_text().splitlines() if record.exists() else []
         return max((tuple(map(int, line.split())) for line in lines), default=(0, 0))
 
+    def synced_bytes(self, state_dir):
+        return sum(self._synced_sizes(path)[0] for path in state_dir.glob("*.journal"))
+
     def has_synced(self, state_dir):
-        return any(self._synced_sizes(path)[0] > 0 for path in state_dir.glob("*.journal"))
+        return self.synced_bytes(state_dir) > 0
 
     def cut(self, state_dir, kept=0.5):
         """Changes the boot id, and keeps each unsynced sector and file size of the journals with the probability

@@ -34,6 +34,7 @@
 struct write_result {
     int error; /* An errno, or 0. */
     bool has_block, has_replaced; /* A block was appended. The file was replaced with journal.compacted. */
+    bool has_unsynced_epoch; /* The block has a new epoch, and was not synced. */
 };
 struct journal {
     struct replication *replication;
@@ -63,7 +64,7 @@ struct compaction { /* Freed by its fork_snapshot. */
 struct sync_job {
     uv_work_t work;
     struct journal *journal; /* NULL once the result is irrelevant. */
-    int fd; /* A duplicate descriptor, because compaction may close the original. */
+    int fd; /* A second descriptor, because compaction may close the original. */
     struct journal_status status;
     char *renamed_path; /* If not NULL, its directory is synced too. */
     char *segments; /* The directory of `obsolete`. */
@@ -300,10 +301,19 @@ static void on_synced(uv_work_t *work, int status UNUSED)
     bytes_buffer_free(&job->obsolete);
     free(job);
 }
+/* Linux reports a write error once per open file, so a sync through a duplicate could hide it from a commit. A
+ * duplicate serves only if /proc is not mounted. */
+static int reopen(int fd)
+{
+    OWNED(text_builder) path = {0};
+    text_append_format(&path, "/proc/self/fd/%d", fd);
+    int other = open(text_builder_cstr(&path), O_WRONLY | O_CLOEXEC);
+    return other >= 0 ? other : fcntl(fd, F_DUPFD_CLOEXEC, 0);
+}
 /* In sync mode, only the last trailer and the synced length remain to be synced. */
 static void start_sync(struct journal *j)
 {
-    int fd = j->sync != NULL ? -1 : fcntl(j->file->fd, F_DUPFD_CLOEXEC, 0);
+    int fd = j->sync != NULL ? -1 : reopen(j->file->fd);
     if (fd < 0) {
         schedule_tick(j);
         return;
@@ -360,20 +370,23 @@ static bool sync_rename(struct journal *j)
     j->is_rename_unsynced = false;
     return file_sync_parent_directory(j->file->path.data);
 }
-/* True if the status must reach the disk with this block, because it has a new epoch. The coordinators accept an older
- * epoch only as an outdated copy, which has a gap. A lazy journal from a standby is exempt, so that a takeover does not
- * wait for the disk. */
-static bool must_sync_status(const struct journal *j)
+static bool has_new_epoch(const struct journal *j)
 {
     const struct journal_status *status = &j->file->status;
-    bool has_new_epoch =
-        status->held_epoch != j->replication->epoch || status->version.epoch != j->replication->copy.version.epoch;
-    return has_new_epoch && (status->is_synced || !j->is_from_standby);
+    return status->held_epoch != j->replication->epoch || status->version.epoch != j->replication->copy.version.epoch;
+}
+/* True if the status must reach the disk with this block, because it has a new epoch. The coordinators accept an older
+ * epoch only as an outdated copy, which has a gap. A lazy journal from a standby starts its periodic sync at once
+ * instead, so that a takeover does not wait for the disk. */
+static bool must_sync_status(const struct journal *j)
+{
+    return has_new_epoch(j) && (j->file->status.is_synced || !j->is_from_standby);
 }
 static bool write_block(struct journal *j)
 {
     const struct replication *replication = j->replication;
     bool must_sync = must_sync_status(j);
+    j->written.has_unsynced_epoch = has_new_epoch(j) && !must_sync;
     j->file->status.generation = replication->copy.generation;
     j->file->status.held_epoch = replication->epoch;
     j->file->status.version = replication->copy.version;
@@ -417,6 +430,7 @@ static void finish_write(struct journal *j)
     } else if (compacted != NULL && !j->written.has_replaced) {
         rewrite(j);
     } else if (j->written.has_block || j->written.has_replaced) {
+        if (j->written.has_unsynced_epoch) start_sync(j);
         schedule_tick(j);
         compact_if_larger(j);
     }

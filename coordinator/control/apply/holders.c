@@ -168,6 +168,14 @@ void holders_note_unreadable(struct instance *instance, const struct worker *wor
 
 /* ---- Resets ---- */
 
+/* True if the last primary wrote this copy. A promoted standby that never ran is the last primary too, and its role
+ * still has the epoch at which it received the copy. */
+static bool is_last_copy(const struct copies *copies, const struct holder *holder)
+{
+    bool has_run_since = holder->held_epoch == holder->epoch && holder->epoch > copies->primary.epoch;
+    return holder->held_epoch == copies->primary.epoch || has_run_since;
+}
+
 const struct holder *holders_reset(struct change *change, struct instance *instance)
 {
     struct copies *copies = &instance->copies;
@@ -181,7 +189,7 @@ const struct holder *holders_reset(struct change *change, struct instance *insta
         bool is_newer = best == NULL || holder->epoch > best->epoch ||
                         (holder->epoch == best->epoch && holder->index > best->index);
         if (holder->is_listed && is_newer) best = holder;
-        has_last_copy |= holder->epoch >= copies->primary.epoch && holder->held_epoch == holder->epoch;
+        has_last_copy |= is_last_copy(copies, holder);
     }
     copies->backup.is_chosen = copies_backup_is_newest(instance);
     if (copies->backup.is_chosen) best = NULL;

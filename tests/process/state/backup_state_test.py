@@ -3,6 +3,7 @@ import base64
 import json
 import re
 import shutil
+import signal
 import time
 
 import pytest
@@ -15,8 +16,9 @@ from tests.harness.load import Source, new_client
 from tests.harness.logs import LogScene
 from tests.harness.nats import JetStream
 from tests.harness.postgres import Postgres
+from tests.harness.preload import PowerCut
 from tests.harness.process import wait_until
-from tests.harness.stateful import deploy, pair, placement_field, placement_of
+from tests.harness.stateful import deploy, pair, placement_field, placement_of, with_state_dirs
 from tests.harness.webhook import Webhook
 from tests.process.cluster.backup_test import PASSPHRASE, SECRET, inspect_backup, perun
 from tests.process.scaling import rescale_state_test as rescaling
@@ -321,6 +323,40 @@ def test_an_outdated_spare_copy_has_a_gap():
         result = next_result()
         source.close()
         assert (result["n"], result["_incomplete"]) == (2, True)
+
+
+@pytest.mark.parametrize("has_failed_over", [False, True], ids=["at once", "one after the other"])
+def test_a_power_failure_of_both_workers_leaves_no_gap(tmp_path, has_failed_over):
+    power = PowerCut(tmp_path / "power")
+    flags = ["--state-sync-interval-ms", "60000"]  # No periodic sync records the takeover.
+    cluster = with_state_dirs(Cluster(coordinators=1, workers=2, worker_flags=flags, env=power.env), tmp_path)
+    with cluster, Webhook() as web:
+        cluster.add_connector("web", "http", {"url": web.url, "batch": 1000})
+        window = ".window(last: 1h).aggregate(seq: last(seq), n: count()).to(web)"
+        deploy(cluster, 'stream S = SensorReading.from(mq, topic: "in/0")' + window)
+        source, (primary, standby) = Source(cluster.broker.port, ["in/0"]), pair(cluster)
+
+        def next_result():
+            source.publish(1)
+            return wait_until(lambda: [e for e in web.events() if e["seq"] == source.sent - 1], 60, "a result")[0]
+
+        next_result()
+        synced = power.synced_bytes(tmp_path / standby.id)
+        if not has_failed_over:
+            standby.process.signal(signal.SIGSTOP)
+        primary.process.kill()
+        if has_failed_over:
+            next_result()
+            wait_until(lambda: power.synced_bytes(tmp_path / standby.id) > synced, 30, "the takeover to be synced")
+        standby.process.kill()
+        for worker in cluster.workers:
+            power.cut(tmp_path / worker.id, kept=0)
+        for worker in cluster.workers:
+            worker.start()
+        cluster.wait_events("state_lost", 1)
+        result = next_result()
+        source.close()
+        assert "_incomplete" not in result
 
 
 # ---- Older disks ----
