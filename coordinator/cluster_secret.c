@@ -35,8 +35,14 @@ static void make_secret(char out[2 * RANDOM_BYTES + 1])
 
 static void from_api_keys(struct cluster_secret *out, const struct auth_keys *keys)
 {
-    for (size_t i = 0; i < keys->count; i++)
-        if (keys->items[i].role == API_ROLE_ADMIN) add_secret(out, text_of(keys->items[i].key));
+    for (size_t i = 0; i < keys->count - keys->internal_count; i++) {
+        const struct api_key *key = &keys->items[i];
+        if (key->role != API_ROLE_ADMIN) continue;
+        if (key->key != NULL && key->expires_ms == 0)
+            add_secret(out, text_of(key->key));
+        else
+            out->omits_admin_key = true;
+    }
     out->is_public = keys->count == 0;
     out->is_random = !out->is_public && out->raft.count == 0;
     if (out->is_public) add_secret(out, TEXT("no secret was set"));

@@ -18,8 +18,9 @@ struct cluster_secret { /* Owns no heap memory. Erase it with cluster_secret_wip
     struct tls_keys raft, http; /* Each has one key per secret. */
     bool is_public; /* No secret is configured, so anyone can derive these keys. */
     bool is_new; /* The secret file was just created. */
-    /* API keys exist, but none is an admin key. The secret is then random, and no other coordinator has it. */
+    /* API keys exist, but no plain admin key. The secret is then random, and no other coordinator has it. */
     bool is_random;
+    bool omits_admin_key; /* An admin key is hashed or expires, so it is not part of the derived secret. */
 };
 
 /* Loads the secret from `path`, or derives it from the admin keys if `path` is NULL. May block on file I/O. On

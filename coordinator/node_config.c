@@ -122,10 +122,12 @@ int node_config_keys(const struct coordinator_options *options, struct auth_keys
 {
     int rc = read_api_keys(options, keys, why);
     if (rc == 0) rc = cluster_secret_read(secret, options->cluster_secret_file, keys, why);
-    if (rc == 0 && secret->is_random &&
+    if (rc == 0 && (secret->is_random || secret->omits_admin_key) &&
         (options->raft_peers.count > 1 || options->raft_join || options->join.count > 0)) {
-        text_append_cstr(why,
-                         "the key file has no admin key to derive the cluster secret from. Set --cluster-secret-file");
+        text_append_cstr(
+            why, secret->is_random && !secret->omits_admin_key
+                     ? "the key file has no admin key to derive the cluster secret from. Set --cluster-secret-file"
+                     : "hashed or expiring admin keys require --cluster-secret-file");
         rc = ERR_INVALID;
     }
     if (rc != 0) auth_keys_free(keys);

@@ -2,8 +2,10 @@
 #include "common/net/api.h"
 
 #include <inttypes.h>
+#include <openssl/evp.h>
 #include <stdio.h>
 
+#include "common/base/bytes.h"
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/nearest.h"
@@ -108,20 +110,53 @@ int api_query_check(const struct http_request *request, const struct api_route *
 }
 
 /* ---- Keys ---- */
+void api_key_hash(struct text key, char out[API_KEY_HASH_BYTES])
+{
+    uint8_t hash[API_KEY_HASH_BYTES / 2];
+    INVARIANT(EVP_Digest(key.data, key.length, hash, NULL, EVP_sha256(), NULL) == 1);
+    bytes_hex(out, hash, sizeof hash);
+}
+
+bool api_key_is_expired(const struct api_key *key)
+{
+    return key->expires_ms != 0 && clock_wall_ms() >= key->expires_ms;
+}
+
 const struct api_key *api_key_find(const struct api_key *keys, size_t keys_count, struct text presented)
 {
     const struct api_key *found = NULL;
-    for (size_t i = 0; i < keys_count; i++) /* Do not exit early, so that timing reveals nothing about the keys. */
-        if (text_equal_constant_time(text_of(keys[i].key), presented)) found = &keys[i];
+    char hash[API_KEY_HASH_BYTES] = "";
+    for (size_t i = 0; i < keys_count; i++) { /* Do not exit early, so that timing reveals nothing about the keys. */
+        bool is_hashed = keys[i].key == NULL;
+        if (is_hashed && hash[0] == '\0') api_key_hash(presented, hash);
+        if (is_hashed ? text_equal_constant_time(text_of(keys[i].hash), text_of(hash))
+                      : text_equal_constant_time(text_of(keys[i].key), presented))
+            found = &keys[i];
+    }
     return found;
 }
+
 enum api_role api_role_of(const struct api_key *keys, size_t keys_count, struct text presented, const char **actor)
 {
     const struct api_key *key = api_key_find(keys, keys_count, presented);
     *actor = key == NULL ? "anonymous" : key->name;
     if (keys_count == 0) return API_ROLE_ADMIN;
-    return key == NULL ? API_ROLE_NONE : key->role;
+    return key == NULL || api_key_is_expired(key) ? API_ROLE_NONE : key->role;
 }
+
+void api_key_append_refusal(const struct api_key *keys, size_t keys_count, struct text presented,
+                            struct text_builder *why)
+{
+    const struct api_key *key = api_key_find(keys, keys_count, presented);
+    char at[CLOCK_RFC3339_BYTES];
+    if (key == NULL) {
+        text_append_cstr(why, presented.length == 0 ? "An API key is required" : "Invalid API key");
+        return;
+    }
+    clock_format_rfc3339((int64_t)key->expires_ms, at);
+    text_append_format(why, "The API key '%s' expired at %s", key->name, at);
+}
+
 void api_add_worker_key(struct tls_keys *keys, const char *api_key, const char *worker_id)
 {
     OWNED(text_builder) purpose = {0};

@@ -48,19 +48,28 @@ MUST_CHECK int api_query_check(const struct http_request *request, const struct 
                                const char *extra_names, struct text_builder *why);
 
 /* ---- Keys ---- */
+#define API_KEY_HASH_BYTES 65u /* SHA-256 in lowercase hexadecimal, plus the terminator. */
 struct api_key {
-    const char *key;
+    const char *key; /* NULL if only the hash is known. */
+    char hash[API_KEY_HASH_BYTES]; /* Required if `key` is NULL. */
+    uint64_t expires_ms; /* The wall-clock time from which the key is refused, or 0 if it does not expire. */
     const char *name; /* Recorded as the actor of requests that use this key. */
     enum api_role role;
     /* For API_ROLE_WORKER, the worker id that may use this key, or a prefix pattern such as "press-*". NULL for other
      * roles. */
     const char *workers;
 };
-/* Returns the key that equals `presented`, or NULL. All keys are compared, each in constant time. */
+void api_key_hash(struct text key, char out[API_KEY_HASH_BYTES]);
+bool api_key_is_expired(const struct api_key *key); /* Reads the clock, so a corrected clock restores the key. */
+/* Returns the key that equals `presented`, even if expired, or NULL. All keys are compared, each in constant time. */
 const struct api_key *api_key_find(const struct api_key *keys, size_t keys_count, struct text presented);
-/* Returns the role of the presented key, or API_ROLE_NONE if the key is unknown. If no keys are configured, every
- * caller is an admin named "anonymous". *actor is borrowed from `keys` or is a static string. */
+/* Returns the role of the presented key, or API_ROLE_NONE if the key is unknown or expired. If no keys are
+ * configured, every caller is an admin named "anonymous". *actor is borrowed from `keys` or is a static string. An
+ * expired key still has its name. */
 enum api_role api_role_of(const struct api_key *keys, size_t keys_count, struct text presented, const char **actor);
+/* Appends the error message for a key that has no role. */
+void api_key_append_refusal(const struct api_key *keys, size_t keys_count, struct text presented,
+                            struct text_builder *why);
 /* Adds the pre-shared key for calls from coordinators to a worker. It is valid only for that worker, although workers
  * may share an API key. */
 void api_add_worker_key(struct tls_keys *keys, const char *api_key, const char *worker_id);

@@ -105,7 +105,9 @@ static bool is_key_ok(struct request *req)
         return false;
     }
     if (req->role == API_ROLE_NONE) {
-        request_fail(req, 401, "invalid_api_key", "%s", key.length == 0 ? "An API key is required" : "Invalid API key");
+        OWNED(text_builder) why = {0};
+        api_key_append_refusal(req->backend->keys.items, req->backend->keys.count, key, &why);
+        request_fail(req, 401, "invalid_api_key", "%s", text_builder_cstr(&why));
         return false;
     }
     if (req->role < req->route->role) {

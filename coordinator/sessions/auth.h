@@ -7,20 +7,24 @@
 struct auth_keys { /* Free with auth_keys_free. A zeroed struct has no keys, which gives every client admin access. */
     struct api_key *items;
     size_t count;
+    size_t internal_count; /* The last items are the keys that `perun run` generated for its own processes. */
+    char *warnings; /* One line for each unknown field in the file, or NULL. */
 };
 
 /* Parses a key file into *out, which must be zeroed. Example:
- * {"keys":[{"key":"s3","role":"operator","name":"ci"},{"key":"s4","role":"worker","workers":"press-*"}]}
- * Returns ERR_PARSE for invalid JSON. Returns ERR_INVALID for an empty list, an unknown role, or an empty or duplicate
- * key. The message appended to `why` never contains a key. */
+ * {"keys":[{"key":"s3","role":"operator","name":"ci"},{"sha256":"9f86...","role":"admin","expires":"2030-01-01"}]}
+ * Returns ERR_PARSE for invalid JSON. Returns ERR_INVALID for an empty list or an invalid entry. The message appended
+ * to `why` names the entry. Neither it nor a warning ever contains a key. */
 MUST_CHECK int auth_keys_parse(struct auth_keys *out, struct text file, struct text_builder *why);
 /* Creates a set with one admin key named "admin", or an empty set if `key` is empty. */
 void auth_keys_single(struct auth_keys *out, struct text key);
+void auth_keys_add(struct auth_keys *keys, const struct api_key *key); /* Copies `key` and sets its hash. */
 enum api_role auth_strongest_role(const struct auth_keys *keys); /* Returns API_ROLE_NONE if there are no keys. */
 bool auth_has_role(const struct auth_keys *keys, enum api_role role);
 /* Checks whether the key `presented` may act as worker `id`. Returns NULL if so. Otherwise returns a code from
  * common/net/api_errors.def and appends the reason to `why`. `registered` is the key that the worker last registered
  * with, or NULL.
+ * - An expired key is never valid.
  * - An admin key is valid for any id.
  * - A worker key is valid for the ids that match its pattern.
  * - An operator key is valid only if no worker keys exist, and only for new ids and ids that it registered. */

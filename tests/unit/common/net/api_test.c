@@ -33,7 +33,8 @@ TEST(routes_are_found_by_method_and_segments)
 }
 TEST(api_keys_map_to_roles)
 {
-    static const struct api_key keys[] = {{"k1", "ci", API_ROLE_OPERATOR, NULL}, {"k2", "boss", API_ROLE_ADMIN, NULL}};
+    static const struct api_key keys[] = {{.key = "k1", .name = "ci", .role = API_ROLE_OPERATOR},
+                                          {.key = "k2", .name = "boss", .role = API_ROLE_ADMIN}};
     const char *actor;
     CHECK_INT(api_role_of(NULL, 0, TEXT("whatever"), &actor), API_ROLE_ADMIN);
     CHECK_STR(actor, "anonymous");

@@ -28,6 +28,67 @@ TEST(key_file_defines_keys_roles_and_names)
     CHECK_INT(keys.count, 0);
 }
 
+/* From: printf %s abc | sha256sum */
+#define ABC_HASH "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"
+#define EMPTY_HASH "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
+
+static enum api_role role_of(const struct auth_keys *keys, const char *key)
+{
+    const char *actor;
+    return api_role_of(keys->items, keys->count, text_of(key), &actor);
+}
+
+TEST(hashed_key_is_valid_and_its_hash_is_not)
+{
+    struct auth_keys keys = {0};
+    char why[160];
+    CHECK_INT(parse("{\"keys\":[{\"sha256\":\"" ABC_HASH "\",\"role\":\"admin\",\"name\":\"o'neil+ci@example.com\"}]}",
+                    &keys, why),
+              0);
+    CHECK_INT(role_of(&keys, "abc"), API_ROLE_ADMIN);
+    CHECK_INT(role_of(&keys, ABC_HASH), API_ROLE_NONE);
+    CHECK_INT(role_of(&keys, ""), API_ROLE_NONE);
+    CHECK(keys.warnings == NULL);
+    auth_keys_free(&keys);
+}
+
+TEST(key_expires_at_a_date_or_a_time)
+{
+    struct auth_keys keys = {0};
+    OWNED(text_builder) refused = {0};
+    char why[160];
+    CHECK_INT(parse("{\"keys\":[{\"key\":\"a\",\"role\":\"admin\",\"expires\":\"1970-01-01\"},"
+                    "{\"key\":\"b\",\"role\":\"admin\",\"expires\":\"2001-01-01T02:00:00+02:00\"},"
+                    "{\"key\":\"c\",\"role\":\"admin\",\"expires\":\"2200-01-01\"}]}",
+                    &keys, why),
+              0);
+    CHECK_INT(role_of(&keys, "a"), API_ROLE_NONE);
+    CHECK_INT(role_of(&keys, "c"), API_ROLE_ADMIN);
+    CHECK_INT(keys.items[2].expires_ms, 7258118400000);
+    CHECK_STR(auth_worker_refusal(&keys, TEXT("b"), "w1", NULL, &refused), "invalid_api_key");
+    CHECK_STR(text_builder_cstr(&refused), "The API key 'admin' expired at 2001-01-01T00:00:00.000Z");
+    auth_keys_free(&keys);
+}
+
+TEST(unknown_fields_are_reported_without_revealing_a_key)
+{
+    struct auth_keys keys = {0};
+    char why[160];
+    CHECK_INT(
+        parse(
+            "{\"keys\":[{\"key\":\"a\",\"role\":\"admin\",\"name\":\"ann\",\"expires_at\":1,\"hidden\":1,\"x7Qp2\":1},"
+            "{\"key\":\"hidden\",\"role\":\"viewer\",\"nmae\":\"b\"}],\"note\":1}",
+            &keys, why),
+        0);
+    CHECK_STR(keys.warnings,
+              "the key file has an unknown field \"note\"\n"
+              "entry 1 (ann) of the key file has an unknown field \"expires_at\" (did you mean `expires`?)\n"
+              "entry 1 (ann) of the key file has an unknown field\n"
+              "entry 1 (ann) of the key file has an unknown field\n"
+              "entry 2 of the key file has an unknown field \"nmae\" (did you mean `name`?)\n");
+    auth_keys_free(&keys);
+}
+
 TEST(invalid_key_file_is_rejected_without_revealing_a_key)
 {
     static const char *const files[] = {
@@ -42,6 +103,14 @@ TEST(invalid_key_file_is_rejected_without_revealing_a_key)
         "{\"keys\":[{\"key\":\"hidden\",\"role\":\"admin\"},{\"key\":\"hidden\",\"role\":\"viewer\"}]}",
         "{\"keys\":[{\"key\":\"hidden\",\"role\":\"admin\",\"name\":\"a b\"}]}",
         "{\"keys\":[",
+        "{\"keys\":[{\"sha256\":\"hidden\",\"role\":\"admin\"}]}",
+        "{\"keys\":[{\"sha256\":\"" EMPTY_HASH "\",\"role\":\"admin\"}]}",
+        "{\"keys\":[{\"sha256\":\"" ABC_HASH "\",\"key\":\"hidden\",\"role\":\"admin\"}]}",
+        "{\"keys\":[{\"sha256\":\"" ABC_HASH "\",\"role\":\"admin\"},{\"key\":\"abc\",\"role\":\"viewer\"}]}",
+        "{\"keys\":[{\"key\":\"hidden\",\"role\":\"admin\",\"expires\":\"2030-02-30\"}]}",
+        "{\"keys\":[{\"key\":\"hidden\",\"role\":\"admin\",\"expires\":\"2030-02-03x\"}]}",
+        "{\"keys\":[{\"key\":\"hidden\",\"role\":\"admin\",\"expires\":1900000000}]}",
+        "{\"keys\":[{\"key\":\"hidden\",\"role\":\"admin\",\"name\":\"a\\n@b\"}]}",
         "",
         "{\"keys\":[{\"key\":\"a\",\"role\":\"admin\"},{\"key\":\"hidden\",\"role\":\"worker\"}]}",
         "{\"keys\":[{\"key\":\"a\",\"role\":\"admin\"},{\"key\":\"hidden\",\"role\":\"worker\",\"workers\":\"a b*\"}]}",
