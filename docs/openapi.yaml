@@ -562,7 +562,7 @@ coordinator:
   ws:
     summary: Open a worker's WebSocket control connection
     responses: {101: null}
-    errors: [invalid_api_key, forbidden, not_leader, upgrade_required]
+    errors: [not_leader, upgrade_required]
 
 worker:
   worker_api_health: {summary: Get worker health, responses: {200: WorkerHealth}}

@@ -32,7 +32,7 @@ struct http_server {
 
 enum http_state {
     HTTP_READING_HEAD,
-    HTTP_READING_BODY,
+    HTTP_READING_BODY, /* The handler has admitted the request. */
     HTTP_RESPONDING, /* Waiting for the handler to respond. */
     HTTP_STREAMING,
 };
@@ -67,6 +67,8 @@ struct http_request {
     struct text query; /* Undecoded, without the leading "?". */
     struct bytes_buffer body;
     uint64_t received_ns;
+    size_t body_bytes_max; /* The result of on_head. */
+    bool has_unread_body;
     bool is_upgrade;
     bool is_chunked; /* The response is streamed with chunked encoding. */
     bool is_stream_muted; /* Stream data is discarded because the method is HEAD. */
@@ -74,6 +76,9 @@ struct http_request {
     void *user;
 };
 
+/* Call before responding. Skips an unread body that has arrived completely. Returns false if the connection must be
+ * closed after the response. */
+bool http_connection_keep_alive(struct http_connection *hc);
 /* Frees the completed request. Then continues with the next request or closes the connection. */
 void http_connection_next(struct http_connection *hc, bool keep_alive);
 /* Sends output, and updates flow control and the deadline to match the current state. */

@@ -22,8 +22,15 @@ struct http_request *http_request_take(struct http_request *request)
     *taken = *request;
     taken->connection = NULL;
     request->arena = (struct arena){0};
-    request->body = (struct bytes_buffer){0};
+    taken->body = (struct bytes_buffer){0};
     return taken;
+}
+
+void http_request_take_body(struct http_request *taken, struct http_request *request)
+{
+    taken->body = request->body;
+    taken->received_ns = request->received_ns;
+    request->body = (struct bytes_buffer){0};
 }
 
 bool http_request_split_target(struct http_request *request, struct http_problem *why)
@@ -156,11 +163,6 @@ static void append_head(struct text_builder *out, struct http_connection *hc, un
     append_header(out, "date", loop_http_date(hc->server->loop));
 }
 
-static bool should_keep_alive(const struct http_request *request)
-{
-    return request->head.keep_alive && !request->connection->server->is_draining;
-}
-
 static bool has_no_body(unsigned status)
 {
     return status < 200 || status == 204 || status == 304;
@@ -171,7 +173,7 @@ void http_respond(struct http_request *request, unsigned status, const struct ht
 {
     struct http_connection *hc = request->connection;
     INVARIANT(hc->state == HTTP_RESPONDING && hc->request == request);
-    bool keep_alive = should_keep_alive(request);
+    bool keep_alive = http_connection_keep_alive(hc);
     OWNED(text_builder) out = {0};
     append_head(&out, hc, status, headers, headers_count, content_type);
     if (!has_no_body(status)) text_append_format(&out, "content-length: %zu\r\n", body.length);
@@ -217,6 +219,7 @@ void http_refuse(struct http_connection *hc, const struct http_problem *problem,
     http_connection_write(hc, text_builder_view(&out));
     http_connection_finish(hc);
     arena_free(&empty.arena);
+    if (hc->state == HTTP_READING_BODY && handler->on_gone != NULL) handler->on_gone(handler->self, request);
     http_request_free(hc->request);
     hc->request = NULL;
 }
@@ -234,7 +237,7 @@ void http_stream_begin(struct http_request *request, const struct http_header *h
     append_head(&out, hc, 200, headers, headers_count, content_type);
     append_header(&out, "x-accel-buffering", "no"); /* nginx would otherwise wait until a buffer is full. */
     if (request->is_chunked) append_header(&out, "transfer-encoding", "chunked");
-    append_header(&out, "connection", request->is_chunked && should_keep_alive(request) ? "keep-alive" : "close");
+    append_header(&out, "connection", request->is_chunked && http_connection_keep_alive(hc) ? "keep-alive" : "close");
     text_append_cstr(&out, "\r\n");
     http_connection_write(hc, text_builder_view(&out));
     /* A HEAD response ends after the headers. Closing the connection triggers on_gone for the stream. */
@@ -262,7 +265,7 @@ void http_stream_close(struct http_request *request)
     struct http_connection *hc = request->connection;
     INVARIANT(hc->state == HTTP_STREAMING && hc->request == request);
     if (request->is_chunked && !request->is_stream_muted) http_connection_write(hc, TEXT("0\r\n\r\n"));
-    http_connection_next(hc, request->is_chunked && !request->is_stream_muted && should_keep_alive(request));
+    http_connection_next(hc, request->is_chunked && !request->is_stream_muted && http_connection_keep_alive(hc));
 }
 
 struct websocket *http_upgrade(struct http_request *request, const struct websocket_handler *handler)

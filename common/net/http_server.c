@@ -89,29 +89,17 @@ static bool refuse(struct http_connection *hc, unsigned status, const char *code
     return false;
 }
 
-/* Checks the size of the body as far as it is known. A large body requires an API key or a peer's key. Returns false if
- * the request was refused. */
+/* Checks the size of the body as far as it is known. Returns false if the request was refused. */
 static bool check_body_size(struct http_connection *hc)
 {
     static const struct http_problem too_large = {
         .status = 413, .code = "body_too_large", .text = "the request body exceeds the size limit"};
-    const struct http_handler *handler = hc->server->handler;
-    const struct http_request *request = hc->request;
-    uint64_t size = request->body.length + hc->body.left, limit = LIMIT_BODY_BYTES_MAX;
-    if (size <= limit) return true;
-    if (handler->body_bytes_max != NULL)
-        limit = handler->body_bytes_max(handler->self, request->head.method, request->path);
-    if (size > limit) {
-        http_refuse(hc, &too_large, limit);
-        return false;
-    }
-    struct text key;
-    (void)http_request_header(request, "x-api-key", &key);
-    return request->is_from_peer || handler->has_valid_key == NULL || handler->has_valid_key(handler->self, key) ||
-           refuse(hc, 401, "invalid_api_key", "a valid API key is required");
+    if (hc->request->body.length + hc->body.left <= hc->request->body_bytes_max) return true;
+    http_refuse(hc, &too_large, hc->request->body_bytes_max);
+    return false;
 }
 
-/* Checks a parsed head against shutdown, overload and the body size limit. Returns false if the request was refused. */
+/* Checks a parsed head against shutdown and overload. Returns false if the request was refused. */
 static bool check_head(struct http_connection *hc)
 {
     struct http_request *request = hc->request;
@@ -123,8 +111,36 @@ static bool check_head(struct http_connection *hc)
     request->is_upgrade = websocket_is_handshake(request);
     if (hc->is_reserve && !request->is_upgrade && !request->is_from_peer)
         return refuse(hc, 503, "overloaded", "too many connections");
+    return true;
+}
+
+static void dispatch(struct http_connection *hc)
+{
+    hc->request->received_ns = clock_monotonic_ns();
+    hc->state = HTTP_RESPONDING;
+    hc->server->handler->on_request(hc->server->handler->self, hc->request);
+}
+
+/* Lets the handler decide whether the body is read. */
+static void admit(struct http_connection *hc)
+{
+    const struct http_handler *handler = hc->server->handler;
+    struct http_request *request = hc->request;
+    request->has_unread_body = request->head.is_chunked || request->head.length > 0;
+    hc->state = HTTP_RESPONDING;
+    size_t bytes_max = handler->on_head == NULL ? LIMIT_BODY_BYTES_MAX : handler->on_head(handler->self, request);
+    if (hc->request == NULL) return; /* The handler has responded. */
+    if (bytes_max == 0) {
+        dispatch(hc);
+        return;
+    }
+    request->body_bytes_max = bytes_max;
     hc->body = http_body_of(&request->head);
-    return check_body_size(hc);
+    hc->body_since_ms = net_loop_now_ms(hc->server->loop);
+    hc->state = HTTP_READING_BODY;
+    bool is_incomplete = request->head.is_chunked ? hc->in.length == 0 : hc->in.length < request->head.length;
+    if (check_body_size(hc) && is_incomplete && http_head_has_token(&request->head, "expect", "100-continue"))
+        http_connection_write(hc, TEXT(RESPONSE_CONTINUE));
 }
 
 /* Moves the first `length` bytes of the input into the head of the request. Returns false if it was refused. */
@@ -167,12 +183,8 @@ static bool read_head(struct http_connection *hc)
     hc->request = request;
     hc->scanned = 0;
     if (!parse_head(hc, length)) return false;
-    hc->body_since_ms = net_loop_now_ms(hc->server->loop);
     hc->head_since_ms = 0;
-    hc->state = HTTP_READING_BODY;
-    bool is_incomplete = request->head.is_chunked ? hc->in.length == 0 : hc->in.length < request->head.length;
-    if (is_incomplete && http_head_has_token(&request->head, "expect", "100-continue"))
-        http_connection_write(hc, TEXT(RESPONSE_CONTINUE));
+    admit(hc);
     return true;
 }
 
@@ -184,9 +196,8 @@ static bool read_body(struct http_connection *hc)
     if (result == HTTP_BODY_INVALID) return refuse(hc, 400, "invalid_request", "the chunked encoding is invalid");
     if (request->head.is_chunked && !check_body_size(hc)) return false;
     if (result == HTTP_BODY_INCOMPLETE) return false;
-    request->received_ns = clock_monotonic_ns();
-    hc->state = HTTP_RESPONDING;
-    hc->server->handler->on_request(hc->server->handler->self, request);
+    request->has_unread_body = false;
+    dispatch(hc);
     return true;
 }
 
@@ -281,6 +292,16 @@ static void process(void *self)
         update(hc);
 }
 
+bool http_connection_keep_alive(struct http_connection *hc)
+{
+    struct http_request *request = hc->request;
+    if (request->has_unread_body && !request->head.is_chunked && request->head.length <= hc->in.length) {
+        bytes_buffer_consume(&hc->in, (size_t)request->head.length);
+        request->has_unread_body = false;
+    }
+    return request->head.keep_alive && !request->has_unread_body && !hc->server->is_draining;
+}
+
 void http_connection_next(struct http_connection *hc, bool keep_alive)
 {
     http_request_free(hc->request);
@@ -334,7 +355,7 @@ static void on_end(void *self, const char *reason UNUSED)
     if (hc->is_keyed && !tls_is_open(net_stream_tls(hc->stream)))
         log_event(EVENT_HTTP_REFUSED, "peer=%s text=%s", hc->peer, log_quote("TLS without a valid shared key"));
     if (hc->request != NULL) {
-        if (hc->state >= HTTP_RESPONDING && handler->on_gone != NULL) handler->on_gone(handler->self, hc->request);
+        if (handler->on_gone != NULL) handler->on_gone(handler->self, hc->request);
         http_request_free(hc->request);
     }
     net_stream_drop(hc->stream);

@@ -13,7 +13,7 @@
 #define HTTP_KEYED_PROTOCOL "perun-peer-api/1" /* The protocol name of TLS with a pre-shared key (tls.h). */
 
 struct http_server;
-struct http_request; /* Valid from on_request until http_respond, http_stream_close or on_gone. */
+struct http_request; /* Valid from on_head until http_respond, http_stream_close or on_gone. */
 
 enum http_method { HTTP_GET, HTTP_HEAD, HTTP_POST, HTTP_PUT, HTTP_DELETE, HTTP_OPTIONS, HTTP_PATCH, HTTP_OTHER };
 
@@ -24,20 +24,19 @@ struct http_header {
 
 struct http_handler { /* Borrowed until the server is closed. */
     void *self;
-    /* Receives a complete request. The handler must respond exactly once, now or later, with http_respond,
-     * http_stream_begin or http_upgrade. */
+    /* Admits or refuses a request before its body is read. To refuse, the handler calls http_respond, and the result is
+     * ignored. Otherwise it returns the size limit of the body in bytes, or 0 if it does not need the body. A body that
+     * is not read closes the connection after the response. NULL admits every request with LIMIT_BODY_BYTES_MAX. */
+    size_t (*on_head)(void *self, struct http_request *request);
+    /* Receives an admitted request with its body. The handler must respond exactly once, now or later, with
+     * http_respond, http_stream_begin or http_upgrade. */
     void (*on_request)(void *self, struct http_request *request);
-    /* Called if the client disconnects or the server closes while a request or stream is still open. The request is
-     * freed afterwards. Never called after http_respond or http_stream_close. May be NULL. */
+    /* Called if an admitted request ends before the handler has finished its response: the client disconnects, the
+     * server rejects the body, or the server closes. The request is freed afterwards. May be NULL. */
     void (*on_gone)(void *self, struct http_request *request);
-    /* Returns the body size limit for a route, in bytes. Called only if the body exceeds the default limit,
-     * LIMIT_BODY_BYTES_MAX. May be NULL. */
-    size_t (*body_bytes_max)(void *self, enum http_method method, struct text path);
-    /* Checks the x-api-key header before a body larger than LIMIT_BODY_BYTES_MAX is buffered. May be NULL. */
-    bool (*has_valid_key)(void *self, struct text key);
     /* The path that accepts WebSocket upgrades, or NULL. A plain GET for this path is also passed to on_request. */
     const char *websocket_path;
-    /* Called instead of on_request when the server rejects a request. The callback may append `name: value\r\n` lines
+    /* Called when the server rejects an invalid or oversized request. The callback may append `name: value\r\n` lines
      * to the response. The value of an x-request-id line is also copied into the error body. If the head was
      * incomplete, the path is empty and the method is HTTP_OTHER. The request is freed afterwards. May be NULL. */
     void (*on_refuse)(void *self, struct http_request *request, struct text_builder *extra_headers);
@@ -99,10 +98,11 @@ bool http_request_wants_protocol(const struct http_request *request, const char 
 bool http_request_is_from_peer(const struct http_request *request);
 void *http_request_user(const struct http_request *request);
 void http_request_set_user(struct http_request *request, void *user);
-/* Moves the method, target, headers and body to a new object that the caller owns, so that they outlive the client's
- * connection. Afterwards `request` may be used only to respond. To upgrade, call http_upgrade before freeing the
- * returned object. */
+/* Moves the method, target and headers to a new object that the caller owns, so that they outlive the client's
+ * connection. `request` keeps referring to them, so free the result only after http_respond, http_upgrade or
+ * on_gone. */
 struct http_request *http_request_take(struct http_request *request);
+void http_request_take_body(struct http_request *taken, struct http_request *request); /* Call in on_request. */
 void http_request_free(struct http_request *taken); /* Frees the result of http_request_take. Accepts NULL. */
 
 /* ---- Responses ---- */

@@ -12,7 +12,7 @@ struct wire_capacity {
 
 struct wire_identity {
     const char *worker_id;
-    const char *api_key; /* Empty if the key was sent in a handshake header. */
+    const char *api_key; /* The key of the worker's API, which never authenticates the message. May be NULL. */
     const char *address; /* URL of the worker's API. Optional over WebSocket. */
     const char *version; /* May be NULL. */
     uint32_t format; /* The worker's CONTROL_FORMAT, or 0 if not provided. */
@@ -36,7 +36,7 @@ struct wire_welcome {
     const char *cluster_id; /* Empty until the Raft cluster has elected its first leader. */
 };
 
-/* Decodes a REST registration request. worker_id, address, api_key and capacity are required. */
+/* Decodes a REST registration request. worker_id, address and capacity are required. */
 MUST_CHECK int wire_register_read(struct wire_identity *out, struct arena *arena, const struct json *object,
                                   struct text_builder *why);
 /* Decodes an IdentifyAck message or a REST registration response. heartbeat_interval_ms is optional if

@@ -1,4 +1,4 @@
-/* Routes incoming HTTP requests and checks their origin, rate, API key, query and body. */
+/* Admits HTTP requests by their origin, route, rate, API key and query. Only then is the body read and parsed. */
 #include "coordinator/api/api.h"
 
 #include <inttypes.h>
@@ -89,6 +89,13 @@ static bool is_rate_ok(struct request *req)
     return false;
 }
 
+/* Roles are ordered, but a higher role does not imply the right to act as a worker. See auth_worker_refusal. */
+static bool may_act_as_worker(const struct request *req)
+{
+    return req->role == API_ROLE_WORKER || req->role == API_ROLE_ADMIN ||
+           (req->role == API_ROLE_OPERATOR && !auth_has_role(&req->backend->keys, API_ROLE_WORKER));
+}
+
 static bool is_key_ok(struct request *req)
 {
     struct text key = {0};
@@ -110,7 +117,7 @@ static bool is_key_ok(struct request *req)
         request_fail(req, 401, "invalid_api_key", "%s", text_builder_cstr(&why));
         return false;
     }
-    if (req->role < req->route->role) {
+    if (req->route->role == API_ROLE_WORKER ? !may_act_as_worker(req) : req->role < req->route->role) {
         static const char *const role_names[] = {[API_ROLE_WORKER] = "a worker",
                                                  [API_ROLE_VIEWER] = "a viewer",
                                                  [API_ROLE_OPERATOR] = "an operator",
@@ -175,18 +182,34 @@ bool api_read_body(struct request *req)
     return false;
 }
 
-static void on_request(void *self, struct http_request *http)
+static size_t body_bytes_max(unsigned flags)
+{
+    if ((flags & (ROUTE_BODY | ROUTE_BODY_OPTIONAL)) == 0) return 0;
+    return (flags & (ROUTE_BATCH | ROUTE_PEER)) != 0 ? LIMIT_BODY_BATCH_BYTES_MAX : LIMIT_BODY_BYTES_MAX;
+}
+
+static size_t on_head(void *self, struct http_request *http)
 {
     struct request *req = request_new(self, http);
-    if (!is_site_ok(req)) return;
+    if (!is_site_ok(req)) return 0;
     if (req->method == HTTP_OPTIONS) {
         request_add_common_headers(req);
-        http_request_set_user(http, NULL);
         api_respond_preflight(http, &req->headers, req->cors_origin);
         request_free(req);
-        return;
+        return 0;
     }
-    if (!find_route(req) || !is_rate_ok(req) || !is_key_ok(req) || !is_query_ok(req)) return;
+    if (!find_route(req) || !is_rate_ok(req) || !is_key_ok(req) || !is_query_ok(req)) return 0;
+    req->on_gone = request_free; /* Nothing runs until the body is complete. */
+    return body_bytes_max(req->handler->flags);
+}
+
+static void on_request(void *self UNUSED, struct http_request *http)
+{
+    struct request *req = http_request_user(http);
+    req->on_gone = NULL;
+    request_take_body(req);
+    /* The key may have been revoked while the body arrived. */
+    if (body_bytes_max(req->handler->flags) > 0 && !is_key_ok(req)) return;
     if ((request_is_throttled(req) || api_read_body(req)) && request_read_idempotency_key(req)) request_start(req);
 }
 
@@ -199,24 +222,7 @@ static void on_gone(void *self, struct http_request *http)
     if (req->on_gone != NULL) req->on_gone(req);
 }
 
-static bool has_valid_key(void *self, struct text key)
-{
-    const struct api *api = self;
-    const char *actor;
-    return api_role_of(api->backend->keys.items, api->backend->keys.count, key, &actor) != API_ROLE_NONE;
-}
-
-static size_t body_bytes_max(void *self, enum http_method method, struct text path)
-{
-    struct api_match match;
-    (void)self;
-    if (api_route_find(api_routes, ARRAY_COUNT(api_routes), method, path, &match) != API_FOUND)
-        return LIMIT_BODY_BYTES_MAX;
-    unsigned flags = route_handlers[match.route->id].flags;
-    return (flags & (ROUTE_BATCH | ROUTE_PEER)) != 0 ? LIMIT_BODY_BATCH_BYTES_MAX : LIMIT_BODY_BYTES_MAX;
-}
-
-/* Adds the common headers to errors that the HTTP server sends on its own, before a struct request exists. */
+/* Adds the common headers to errors that the HTTP server sends on its own. */
 static void on_refuse(void *self, struct http_request *http, struct text_builder *extra_headers)
 {
     struct api *api = self;
@@ -245,10 +251,9 @@ struct api *api_new(const struct api_options *options)
     list_init(&api->waiting);
     list_init(&api->streams);
     api->http_handler = (struct http_handler){.self = api,
+                                              .on_head = on_head,
                                               .on_request = on_request,
                                               .on_gone = on_gone,
-                                              .body_bytes_max = body_bytes_max,
-                                              .has_valid_key = has_valid_key,
                                               .websocket_path = WS_PATH,
                                               .on_refuse = on_refuse,
                                               .peer_keys = &api->backend->peer_keys};

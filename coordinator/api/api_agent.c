@@ -11,6 +11,13 @@
 
 #define JOIN_RETRY_MS 50u
 
+/* Returns the API key, borrowed from the request, or "" if there is none. */
+static struct text key_of(const struct request *req)
+{
+    struct text key;
+    return http_request_header(req->received, "x-api-key", &key) ? key : TEXT("");
+}
+
 static void fail_leaderless(struct request *req)
 {
     request_fail(req, 421, "not_leader", "This coordinator has no leader. Try another coordinator");
@@ -18,25 +25,19 @@ static void fail_leaderless(struct request *req)
 
 void api_ws(struct request *req)
 {
-    struct text key = {0}, origin;
-    bool has_key = http_request_header(req->received, "x-api-key", &key) && key.length > 0;
-    bool is_open = req->backend->keys.count == 0;
+    struct text origin;
     if (!http_request_is_upgrade(req->received)) {
         request_header(req, "upgrade", "websocket");
         request_fail(req, 426, "upgrade_required", "This path accepts only WebSocket handshakes");
     } else if (http_request_header(req->received, "origin", &origin)) {
         request_fail(req, 403, "forbidden", "Web pages may not open this connection");
-    } else if (!is_open && has_key && req->role == API_ROLE_NONE) {
-        request_fail(req, 401, "invalid_api_key", "Invalid API key");
-    } else if (!is_open && has_key && req->role == API_ROLE_VIEWER) {
-        request_fail(req, 403, "forbidden", "This request requires a worker key");
     } else if (ws_hub_is_leaderless(req->api->hub)) {
         fail_leaderless(req);
     } else {
         struct http_request *http = req->http;
         req->http = NULL;
         http_request_set_user(http, NULL);
-        ws_hub_accept(req->api->hub, http, key);
+        ws_hub_accept(req->api->hub, http, key_of(req));
         request_free(req);
     }
 }
@@ -49,14 +50,6 @@ static void fail_worker(struct request *req, const char *code, const struct text
                       : strcmp(code, "forbidden") == 0       ? 403
                                                              : 409;
     request_fail(req, status, code, "%s", text_builder_cstr(why));
-}
-
-/* Returns the API key, borrowed from the request, or "" if there is none. */
-static struct text key_of(const struct request *req)
-{
-    struct text key = TEXT("");
-    (void)http_request_header(req->received, "x-api-key", &key);
-    return key;
 }
 
 /* ---- Registration ---- */
@@ -140,7 +133,7 @@ void api_worker_register(struct request *req)
         fail_worker(req, "invalid_request", &why);
         return;
     }
-    if (identity->api_key[0] == '\0') identity->api_key = key_of(req).data;
+    join_set_key(identity, key_of(req).data);
     if (identity->incarnation == 0) identity->incarnation = clock_wall_ms();
     const char *code = ws_hub_refusal(req->api->hub, identity, &why);
     if (code != NULL) {

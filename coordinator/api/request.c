@@ -43,22 +43,6 @@ static bool is_read(const struct request *req)
 }
 
 /* ---- Accepting a request ---- */
-/* Recognizes a request that another coordinator forwarded, and adopts its deadline. That coordinator has already
- * applied the rate limit. */
-static void read_peer_headers(struct request *req)
-{
-    struct text value;
-    uint64_t left_ms;
-    if (!http_request_header(req->received, "x-perun-forwarded", &value)) return;
-    if (!http_request_is_from_peer(req->received)) return;
-    req->is_forwarded = true;
-    if (!http_request_header(req->received, "x-perun-deadline-ms", &value) ||
-        text_parse_u64(value, LIMIT_REQUEST_DEADLINE_MS, &left_ms) != 0)
-        return;
-    if (left_ms < FORWARDED_DEADLINE_MS_MIN) left_ms = FORWARDED_DEADLINE_MS_MIN;
-    req->deadline_ms = req->started_us / 1000 + left_ms;
-}
-
 struct request *request_new(struct api *api, struct http_request *http)
 {
     struct request *req = mem_zalloc(sizeof *req);
@@ -68,15 +52,33 @@ struct request *request_new(struct api *api, struct http_request *http)
     req->received = http_request_take(http);
     req->method = http_request_method(req->received);
     req->path = arena_text(&req->arena, http_request_path(req->received)).data;
-    req->started_us = clock_monotonic_ns() / 1000 - http_request_age_us(req->received);
-    req->deadline_ms = req->started_us / 1000 + LIMIT_REQUEST_DEADLINE_MS;
+    req->started_us = clock_monotonic_ns() / 1000;
     list_init(&req->wait_node);
     list_append(&api->requests, &req->node);
     api_request_id(req->received, &api->rng, req->request_id);
     (void)snprintf(req->actor, sizeof req->actor, "anonymous");
     http_request_set_user(http, req);
-    read_peer_headers(req);
+    struct text node;
+    req->is_forwarded = http_request_is_from_peer(http) && http_request_header(http, "x-perun-forwarded", &node);
     return req;
+}
+
+/* A forwarded request has the deadline of the coordinator that forwarded it. */
+static uint64_t time_allowed_ms(const struct request *req)
+{
+    struct text value;
+    uint64_t left_ms;
+    if (!req->is_forwarded || !http_request_header(req->received, "x-perun-deadline-ms", &value) ||
+        text_parse_u64(value, LIMIT_REQUEST_DEADLINE_MS, &left_ms) != 0)
+        return LIMIT_REQUEST_DEADLINE_MS;
+    return left_ms < FORWARDED_DEADLINE_MS_MIN ? FORWARDED_DEADLINE_MS_MIN : left_ms;
+}
+
+void request_take_body(struct request *req)
+{
+    http_request_take_body(req->received, req->http);
+    req->started_us = clock_monotonic_ns() / 1000 - http_request_age_us(req->received);
+    req->deadline_ms = req->started_us / 1000 + time_allowed_ms(req);
 }
 
 bool request_read_idempotency_key(struct request *req)

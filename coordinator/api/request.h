@@ -124,7 +124,8 @@ struct request {
 };
 
 /* ---- Accepting a request ---- */
-struct request *request_new(struct api *api, struct http_request *http);
+struct request *request_new(struct api *api, struct http_request *http); /* Call when the head has arrived. */
+void request_take_body(struct request *req); /* Call when the body has arrived. The deadline starts here. */
 /* Reads the idempotency-key header. If it is malformed, responds with 400 and returns false. */
 bool request_read_idempotency_key(struct request *req);
 /* Returns true if the request is subject to reader throttling, which applies to GET requests and to clients

@@ -337,7 +337,7 @@ static void session_start(struct ws_session *s, const struct wire_identity *iden
 static void session_identify(struct ws_session *s, struct wire_identity *identity)
 {
     struct ws_hub *hub = s->hub;
-    if (identity->api_key[0] == '\0') identity->api_key = s->key;
+    join_set_key(identity, s->key);
     if (!check_admission(s, identity)) return;
     if (s->phase != WS_NEW && strcmp(s->worker_id, identity->worker_id) != 0) {
         session_error(s, "invalid_request", "Invalid message: this connection belongs to worker %s", s->worker_id);

@@ -34,8 +34,7 @@ bool ws_hub_can_confirm(const struct ws_hub *hub);
 /* Returns true if no leader has been known for several election timeouts. Workers are then disconnected and refused, so
  * that they move to a coordinator that has a leader. */
 bool ws_hub_is_leaderless(const struct ws_hub *hub);
-/* Completes the WebSocket handshake. `key` is the API key from the request header, used if the Identify message has
- * none. */
+/* Completes the WebSocket handshake. `key` is the API key of the admitted request, or empty. */
 void ws_hub_accept(struct ws_hub *hub, struct http_request *http, struct text key);
 /* Registers pending sessions, sends assignments, closes superseded sessions and requests probes. Call it after applies,
  * after leader changes and on each tick. */

@@ -33,6 +33,11 @@ static bool is_in_use(const struct wire_identity *identity, const struct join_co
     return liveness_loss_cause(context->liveness, worker, context->now_ms) == WORKER_REASON_NONE;
 }
 
+void join_set_key(struct wire_identity *identity, const char *presented)
+{
+    if (presented[0] != '\0' || identity->api_key == NULL) identity->api_key = presented;
+}
+
 const char *join_refusal(const struct wire_identity *identity, const struct join_context *context,
                          struct text_builder *why)
 {

@@ -6,6 +6,10 @@
 #include "coordinator/control/plan/liveness.h"
 #include "coordinator/sessions/auth.h"
 
+/* Makes `presented`, the key of the request header, the worker's key. The header can be empty only on a coordinator
+ * without keys, which then records the key in the message. `presented` is borrowed. */
+void join_set_key(struct wire_identity *identity, const char *presented);
+
 struct join_context { /* Inputs to the admission check. All pointers are borrowed. */
     const struct auth_keys *keys;
     const struct control *control;

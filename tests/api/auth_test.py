@@ -90,16 +90,15 @@ def test_invalid_key_file_prevents_startup(tmp_path, content):
         cluster.stop()
 
 
-def test_worker_key_is_accepted_in_the_header_or_in_identify(keyed_cluster):
+def test_a_key_in_identify_does_not_replace_the_key_of_the_handshake(keyed_cluster):
     coordinator = keyed_cluster.coordinators[0]
-    ScriptedWorker(coordinator, "w-body", key="k-op").join().close()
-    ScriptedWorker(coordinator, "w-head", header_key="k-op").join().close()
-    for key, code in (("wrong", "invalid_api_key"), ("", "invalid_api_key"), ("k-view", "forbidden")):
-        worker = ScriptedWorker(coordinator, "w-bad", key=key)
-        worker.send(worker.identify)
-        assert worker.wait("Error")["code"] == code
-        assert worker.wait("Bye")["code"] == 1008
-        worker.wait_closed()
+    first = ScriptedWorker(coordinator, "w-admin", key="k-admin").join()
+    second = ScriptedWorker(coordinator, "w-admin", key="k-op")
+    second.send({**second.identify, "api_key": "k-admin"})
+    assert second.wait("Error")["code"] == "forbidden"
+    assert second.wait("Bye")["code"] == 1008
+    second.wait_closed()
+    first.close()
 
 
 def test_a_wrong_key_in_the_handshake_is_refused_before_the_upgrade(keyed_cluster):
@@ -109,7 +108,11 @@ def test_a_wrong_key_in_the_handshake_is_refused_before_the_upgrade(keyed_cluste
         "sec-websocket-version": "13",
         "sec-websocket-key": "AAAAAAAAAAAAAAAAAAAAAA==",
     }
-    for key, status, code in (("wrong", 401, "invalid_api_key"), ("k-view", 403, "forbidden")):
+    for key, status, code in (
+        (None, 401, "invalid_api_key"),
+        ("wrong", 401, "invalid_api_key"),
+        ("k-view", 403, "forbidden"),
+    ):
         assert_error(Api(keyed_cluster.coordinators[0].url, key).get("ws", headers=headers), status, code)
 
 

@@ -82,13 +82,12 @@ def target(port):
             400,
             "invalid_request",
         ),
-        (b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: 99999999999\r\n\r\n", 413, "body_too_large"),
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 400, "invalid_request"),
         (b"GET /%00 HTTP/1.1\r\n" + HOST + b"\r\n", 400, "invalid_request"),
         (b"GET / HTTP/1.1\r\n\r\n", 400, "invalid_request"),
         (b"\x17\x03\x03\x02\x00\x01\x00\x01\xfc\x03\x03" + b"\x0a" * 100, 400, "invalid_request"),
     ],
-    ids=range(11),
+    ids=range(10),
 )
 def test_invalid_request_head_gets_a_json_error_and_a_close(port, data, status, code):
     response, is_closed = send_request(port, data)

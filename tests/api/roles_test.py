@@ -165,10 +165,6 @@ def test_worker_id_cannot_be_hijacked(guarded):
     before = guarded.api().get("workers/w1").json
     later = before["incarnation"] + 1000
     assert refused(guarded, "forbidden", worker_id="b-1", key="k-workers") == "The key is for worker w*, not for b-1"
-    for caller in ("operator", "viewer"):
-        assert "Use a key with the worker role" in refused(
-            guarded, "forbidden", worker_id="w1", key=f"k-{caller}", incarnation=later, address=before["address"]
-        )
     for key in ("k-workers", "k-admin"):
         assert before["address"] in refused(guarded, "worker_in_use", worker_id="w1", key=key, incarnation=later)
     assert "Synchronize the clocks" in refused(

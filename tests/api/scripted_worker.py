@@ -24,7 +24,6 @@ class ScriptedWorker(ScriptedPeer):
         address=None,
         incarnation=None,
         capacity=True,
-        header_key=None,
         auto=True,
         labels=None,
         max_pipelines=100,
@@ -41,7 +40,6 @@ class ScriptedWorker(ScriptedPeer):
         self.identify = {
             "type": "Identify",
             "worker_id": worker_id,
-            "api_key": key,
             "address": address or self.port.url,
         }
         if capacity:
@@ -50,7 +48,7 @@ class ScriptedWorker(ScriptedPeer):
             self.identify["incarnation"] = incarnation
         if labels is not None:
             self.identify["labels"] = labels
-        header = [f"x-api-key: {header_key}"] if header_key is not None else []
+        header = [f"x-api-key: {key}"] if key else []
         url = coordinator.url.replace("http", "ws") + "/api/v1/cluster/ws"
         self.socket = websocket.create_connection(url, timeout=TIMEOUT_S_MIN, header=header, suppress_origin=True)
         threading.Thread(target=self._read, daemon=True).start()

@@ -61,7 +61,7 @@ def test_register_returns_the_worker_settings(fresh_cluster):
     assert coordinator.api.post("workers/register", registration("w-7", incarnation=5)).status == 201
 
 
-@pytest.mark.parametrize("field", ["worker_id", "address", "api_key", "capacity"])
+@pytest.mark.parametrize("field", ["worker_id", "address", "capacity"])
 def test_register_validates_required_fields(api, field):
     body = registration("w-req")
     del body[field]

@@ -110,6 +110,7 @@ struct session {
     bool is_registered;
     char *last_url; /* The most recently used coordinator. Needed to count switches. */
     char *refusal; /* The last logged reason for a rejection. NULL once a coordinator accepts the worker. */
+    unsigned refused_status; /* 401 or 403 after such a handshake, so that REST does not log it again. Otherwise 0. */
     uint64_t switches;
     struct rest rest;
 

@@ -75,7 +75,7 @@ static void end_round(struct session *s)
         session_rest_schedule_dial(s);
         return;
     }
-    if (s->rounds_failed == 1)
+    if (s->rounds_failed == 1 && s->refused_status == 0)
         session_emit(s, SESSION_EFFECT_LOG_UNREACHABLE)->text =
             s->has_upgrade_refused ? "no coordinator accepts a WebSocket connection"
             : s->is_leader_missing ? "no reachable coordinator has a leader"
@@ -176,6 +176,7 @@ void session_links_welcome(struct session *s, const struct wire_welcome *welcome
     update_discovered_urls(s, welcome);
     session_work_cluster(s, welcome->cluster_id);
     mem_free_at(&s->refusal);
+    s->refused_status = 0;
     s->has_identified = true;
     s->rounds_failed = 0;
     s->backoff_ms = BACKOFF_FIRST_MS;
@@ -266,9 +267,12 @@ static void on_upgrade_refused(struct session *s, struct link *link, unsigned ht
     bool is_auth_error = http_status == 401 || http_status == 403;
     if (link == &s->current && !is_temporary && !is_auth_error) s->has_upgrade_refused = true;
     if (link == &s->current && http_status == 421) s->is_leader_missing = true;
-    if (http_status == 401) session_links_log_refused(s, link->url, "the coordinator does not accept the API key");
+    if (link == &s->current && is_auth_error) s->refused_status = http_status;
+    if (http_status == 401)
+        session_links_log_refused(s, link->url, "the coordinator does not accept the API key; set a valid --api-key");
     if (http_status == 403)
-        session_links_log_refused(s, link->url, "the coordinator does not accept the API key, or needs --allow-host");
+        session_links_log_refused(s, link->url,
+                                  "the coordinator does not accept the API key as a worker key, or needs --allow-host");
 }
 
 static void on_worker_deleted(struct session *s)

@@ -83,7 +83,7 @@ void session_rest_registered(struct session *s, const struct session_event *even
         if (!s->is_stopping) post_register(s);
     } else {
         bool is_refused = event->http_status >= 400 && event->http_status < 500 && event->http_status != 421 &&
-                          event->http_status != 429;
+                          event->http_status != 429 && event->http_status != s->refused_status;
         if (is_refused && event->reason != NULL) session_links_log_refused(s, s->rest.url, event->reason);
         on_rest_failed(s, "registration failed");
     }

@@ -177,7 +177,8 @@ static void call_fail_no_route(struct call *call, enum api_found found, const st
     api_headers_add(&call->headers, "allow", match->allow);
     call_fail(call, 405, "method_not_allowed", "method not allowed; allowed: %s", match->allow);
 }
-static void call_dispatch(struct call *call, const struct api_match *match)
+/* Returns the size limit of the body, or 0 if the call was refused or its route takes no body. */
+static size_t call_admit(struct call *call, const struct api_match *match)
 {
     const struct route *handler = &handlers[match->route - routes];
     struct worker_api *api = call->api;
@@ -186,10 +187,10 @@ static void call_dispatch(struct call *call, const struct api_match *match)
     if ((handler->flags & ROUTE_LIMITED) != 0 &&
         !rate_limit_admit(&api->rate_limit, http_request_peer(call->http), net_loop_now_ms(api->loop))) {
         call_fail_extra(call, 429, "rate_limited", ",\"retry_after_seconds\":" RATE_LIMIT_RETRY_S, "too many requests");
-        return;
+        return 0;
     }
-    if (!call_check_key(call) || !call_check_query(call)) return;
-    if (call_read_body(call, handler->flags)) handler->handle(call);
+    if (!call_check_key(call) || !call_check_query(call) || (handler->flags & ROUTE_BODY) == 0) return 0;
+    return (handler->flags & ROUTE_BATCH) != 0 ? LIMIT_BODY_BATCH_BYTES_MAX : LIMIT_BODY_BYTES_MAX;
 }
 static struct call *call_new(struct worker_api *api, struct http_request *request)
 {
@@ -197,7 +198,7 @@ static struct call *call_new(struct worker_api *api, struct http_request *reques
     call->api = api;
     call->http = request;
     call->method = http_request_method(request);
-    call->started_us = clock_monotonic_ns() / 1000 - http_request_age_us(request);
+    call->started_us = clock_monotonic_ns() / 1000;
     api_request_id(request, &api->rng, call->request_id);
     api_headers_add(&call->headers, "x-request-id", call->request_id);
     api_headers_add(&call->headers, "x-perun-node", api->worker_id);
@@ -205,7 +206,7 @@ static struct call *call_new(struct worker_api *api, struct http_request *reques
     http_request_set_user(request, call);
     return call;
 }
-static void on_request(void *self, struct http_request *request)
+static size_t on_head(void *self, struct http_request *request)
 {
     struct worker_api *api = self;
     struct api_match match;
@@ -215,48 +216,42 @@ static void on_request(void *self, struct http_request *request)
     api_headers_add_cors(&call->headers, cors_origin);
     if (!site_policy_admits(&api->sites, request, &why)) {
         call_fail(call, 403, "forbidden", "%s", text_builder_cstr(&why));
-        return;
+        return 0;
     }
     if (call->method == HTTP_OPTIONS) {
         api_respond_preflight(request, &call->headers, cors_origin);
         call_end(call, 204);
-        return;
+        return 0;
     }
     enum api_found found =
         api_route_find(routes, ARRAY_COUNT(routes), call->method, http_request_path(request), &match);
-    if (found == API_FOUND)
-        call_dispatch(call, &match);
-    else
-        call_fail_no_route(call, found, &match);
+    if (found == API_FOUND) return call_admit(call, &match);
+    call_fail_no_route(call, found, &match);
+    return 0;
 }
-static void on_metrics_request(void *self, struct http_request *request)
+static size_t on_metrics_head(void *self, struct http_request *request)
 {
-    if (text_is(http_request_path(request), "/metrics"))
-        on_request(self, request);
-    else
-        call_fail(call_new(self, request), 404, "not_found", "this port serves only /metrics");
+    if (text_is(http_request_path(request), "/metrics")) return on_head(self, request);
+    call_fail(call_new(self, request), 404, "not_found", "this port serves only /metrics");
+    return 0;
 }
-static void on_gone(void *self, struct http_request *request)
+static void on_request(void *self UNUSED, struct http_request *request)
 {
-    (void)self;
+    struct call *call = http_request_user(request);
+    const struct route *handler = &handlers[call->route - routes];
+    call->is_started = true;
+    call->started_us = clock_monotonic_ns() / 1000 - http_request_age_us(request);
+    if (call_read_body(call, handler->flags)) handler->handle(call);
+}
+static void on_gone(void *self UNUSED, struct http_request *request)
+{
     struct call *call = http_request_user(request);
     if (call == NULL) return;
     call->http = NULL;
-    if (call->reader != NULL) call_free_stream(call);
-}
-static bool has_valid_key(void *self, struct text key)
-{
-    const struct worker_api *api = self;
-    const char *actor;
-    return api_role_of(&api->key, api->keys_count, key, &actor) != API_ROLE_NONE;
-}
-static size_t body_bytes_max(void *self, enum http_method method, struct text path)
-{
-    struct api_match match;
-    (void)self;
-    if (api_route_find(routes, ARRAY_COUNT(routes), method, path, &match) != API_FOUND) return LIMIT_BODY_BYTES_MAX;
-    return (handlers[match.route - routes].flags & ROUTE_BATCH) != 0 ? LIMIT_BODY_BATCH_BYTES_MAX
-                                                                     : LIMIT_BODY_BYTES_MAX;
+    if (!call->is_started)
+        call_free(call);
+    else if (call->reader != NULL)
+        call_free_stream(call);
 }
 /* Adds the common headers to error responses that the HTTP server generates itself. */
 static void on_refuse(void *self, struct http_request *request, struct text_builder *extra_headers)
@@ -281,14 +276,13 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
     struct worker_api *api = mem_zalloc(sizeof *api);
     api->loop = loop;
     api->handler = (struct http_handler){.self = api,
+                                         .on_head = on_head,
                                          .on_request = on_request,
                                          .on_gone = on_gone,
-                                         .body_bytes_max = body_bytes_max,
-                                         .has_valid_key = has_valid_key,
                                          .on_refuse = on_refuse,
                                          .peer_keys = &api->peer_keys};
     api->metrics_handler = (struct http_handler){
-        .self = api, .on_request = on_metrics_request, .on_gone = on_gone, .on_refuse = on_refuse};
+        .self = api, .on_head = on_metrics_head, .on_request = on_request, .on_gone = on_gone, .on_refuse = on_refuse};
     api->backend = *options->backend;
     api->metrics = options->metrics;
     api->worker_id = mem_strdup(options->worker_id);

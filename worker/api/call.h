@@ -53,6 +53,7 @@ struct call {
     struct text_builder response; /* The response body, written through call_json. */
     struct json_writer writer;
     struct net_timer *timer;
+    bool is_started; /* The body has arrived. */
     bool has_pending_callback; /* A backend callback is pending, so the call must not be freed yet. */
     char *reader; /* For a live output stream, its owned id in the pipeline's tail. Otherwise NULL. */
     uint64_t polls, skipped; /* The stream's polls so far, and its skipped outputs that are not reported yet. */

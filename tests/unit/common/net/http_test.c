@@ -120,6 +120,7 @@ TEST(detached_request_stays_readable_after_the_client_disconnects)
     struct http_client_request *request = fixture_start(&f, &reply, HTTP_POST, "/hold?force=a%20b", TEXT("body"));
     CHECK(fixture_wait(&f, &f.has_pending));
     struct http_request *detached = http_request_take(f.pending);
+    http_request_take_body(detached, f.pending);
     http_client_cancel(request);
     CHECK(fixture_wait(&f, &f.is_disconnected));
     CHECK(http_request_method(detached) == HTTP_POST && text_is(http_request_path(detached), "/hold") &&

@@ -119,7 +119,6 @@ TEST(errors_name_the_invalid_field_or_position)
     CHECK_REFUSED("{\"type\":\"Identify\",\"worker_id\":\"a b\",\"api_key\":\"\"}",
                   "worker_id must start with a letter or digit, contain only letters, digits, '_', '.' or '-', "
                   "and have at most 128 characters");
-    CHECK_REFUSED("{\"type\":\"Identify\",\"worker_id\":\"w\"}", "api_key is missing");
     CHECK_REFUSED("{\"type\":\"Identify\",\"worker_id\":\"w\",\"api_key\":\"\",\"address\":\"10.0.0.7\"}",
                   "address must be a URL such as http://10.0.0.7:9000, without a path");
     CHECK_REFUSED("{\"type\":\"Identify\",\"worker_id\":\"w\",\"api_key\":\"\",\"capacity\":{\"cpu_cores\":1,"

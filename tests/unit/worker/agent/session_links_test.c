@@ -301,8 +301,8 @@ TEST(rejected_api_key_is_logged_and_retried)
     struct run *run = run_new("http://c1");
     run_clear(run);
     run_closed(run, 1, 1006, 401);
-    CHECK_TRACE(run, "[0] log-refused http://c1 (the coordinator does not accept the API key)\n"
-                     "[0] log-unreachable (no coordinator responds)\n");
+    CHECK_TRACE(run,
+                "[0] log-refused http://c1 (the coordinator does not accept the API key; set a valid --api-key)\n");
     run_until_ms(run, 200);
     CHECK(strstr(text_builder_cstr(&run->trace), "dial 2 http://c1") != NULL);
     run_free(run);
