@@ -11,6 +11,7 @@ struct coordinator_options {
 #undef X
     bool is_local; /* Set by `perun run` only. Programs may use console and file sinks. */
     const char *file_record; /* Set by `perun run` only. The path for api/file_conditions.h. */
+    const char *files_token; /* Set by `perun run` only. The value of API_FILES_HEADER. */
 };
 
 #define COORDINATOR_FILE_RECORD "files.json" /* The name of `file_record` in the data directory. */

@@ -53,8 +53,8 @@ WIRE_TYPES = {
     "WIRE_PARAMS": {"additionalProperties": ["string", "number", "boolean"]},
 }
 ROUTE_COLUMNS = {
-    "coordinator": ["method", "path", "role", "flags", "handler", "query"],
-    "worker": ["handler", "method", "path", "role", "flags", "query"],
+    "coordinator": ["method", "path", "role", "flags", "handler", "query", "audit"],
+    "worker": ["handler", "method", "path", "role", "flags", "query", "audit"],
 }
 
 

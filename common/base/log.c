@@ -169,7 +169,8 @@ void log_event(enum event event, const char *format, ...)
 
 void log_event_at(enum log_level level, enum event event, const char *format, ...)
 {
-    if (!log_is_on(level)) return;
+    /* Reducing the log to warnings must not turn off the audit log. */
+    if (!log_is_on(event == EVENT_AUDIT ? LOG_WARN : level)) return;
     char fields[LOG_LINE_BYTES - 512];
     va_list args;
     va_start(args, format);

@@ -37,6 +37,7 @@ struct net_loop {
     bool has_signals;
     void (*on_signal)(void *arg, int signal_number);
     void *on_signal_arg;
+    struct audit *audit; /* NULL unless audit.c is counting repeated events. */
     struct list tasks;
     struct list members;
     struct list timers;

@@ -10,20 +10,21 @@
 #include "common/wire/ws_frame.h"
 
 enum route_id {
-#define X(method, pattern, role, flags, name, query) ROUTE_ID_##name,
+#define X(method, pattern, role, flags, name, query, audit) ROUTE_ID_##name,
 #include "coordinator/api/routes.def"
 #undef X
     ROUTES_COUNT
 };
 
 static const struct api_route api_routes[] = {
-#define X(method, pattern, role, flags, name, query) {HTTP_##method, pattern, API_ROLE_##role, ROUTE_ID_##name, query},
+#define X(method, pattern, role, flags, name, query, audit) \
+    {HTTP_##method, pattern, API_ROLE_##role, ROUTE_ID_##name, query},
 #include "coordinator/api/routes.def"
 #undef X
 };
 
 static const struct route route_handlers[] = {
-#define X(method, pattern, role, flags, name, query) {flags, api_##name},
+#define X(method, pattern, role, flags, name, query, audit) {flags, api_##name, #name, AUDIT_##audit},
 #include "coordinator/api/routes.def"
 #undef X
 };
@@ -64,6 +65,7 @@ static bool find_route(struct request *req)
     if (found == API_FOUND) {
         req->route = match.route;
         req->handler = &route_handlers[req->route->id];
+        req->audit_class = req->handler->audit_class;
         for (size_t i = 0; i < match.params_count; i++) req->args[i] = arena_text(&req->arena, match.params[i]).data;
         return true;
     }
@@ -244,6 +246,7 @@ struct api *api_new(const struct api_options *options)
     api->metrics = options->metrics;
     api->data_dir = options->data_dir;
     api->file_record = options->file_record;
+    api->files_token = options->files_token;
     api->sites = options->sites;
     rate_limit_init(&api->rate_limit, options->rate_limit);
     rng_init(&api->rng, options->seed);
@@ -268,7 +271,11 @@ int api_listen(struct api *api, const struct http_server_options *options, struc
 void api_free(struct api *api)
 {
     if (api == NULL) return;
-    LIST_EACH (node, &api->requests) request_free(container_of(node, struct request, node));
+    LIST_EACH (node, &api->requests) {
+        struct request *req = container_of(node, struct request, node);
+        request_audit(req, 0, TEXT(""));
+        request_free(req);
+    }
     rate_limit_free(&api->rate_limit);
     free(api);
 }

@@ -21,6 +21,7 @@ struct api_options {
     struct metrics *metrics; /* Borrowed. */
     const char *data_dir; /* Borrowed. NULL if the Raft log is stored in memory only. */
     const char *file_record; /* Borrowed. The path for file_conditions.h, or NULL. */
+    const char *files_token; /* Borrowed. The value of API_FILES_HEADER, or NULL. */
     uint64_t rate_limit; /* Writes per second and client address, or 0 for no limit. */
     struct site_policy sites; /* The allowed hosts and origins from the configuration. */
     uint64_t seed;
@@ -30,7 +31,7 @@ struct api {
     const struct backend *backend;
     struct metrics *metrics;
     struct ws_hub *hub; /* Borrowed. Set by the node after it creates the hub. */
-    const char *data_dir, *file_record;
+    const char *data_dir, *file_record, *files_token;
     struct rate_limit rate_limit;
     struct site_policy sites;
     struct rng rng;
@@ -92,6 +93,6 @@ void api_members_for_streams(const struct request *req);
 /* Sends the JSON member list to every stream that is waiting for it. */
 void api_events_stream_members(struct api *api, struct text members);
 
-#define X(method, pattern, role, flags, name, query) void api_##name(struct request *req);
+#define X(method, pattern, role, flags, name, query, audit) void api_##name(struct request *req);
 #include "coordinator/api/routes.def"
 #undef X

@@ -187,6 +187,7 @@ bool api_stream_begin_as(struct request *req, const char *content_type)
     if (!reserve_stream_slot(req)) return false;
     request_header(req, "cache-control", "no-store");
     request_add_common_headers(req);
+    request_audit(req, 200, TEXT(""));
     http_stream_begin(req->http, req->headers.items, req->headers.count, content_type);
     return true;
 }

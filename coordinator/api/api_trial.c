@@ -29,7 +29,9 @@ static bool read_against(struct request *req, struct against *out)
     if (against == NULL || json_is(against, JSON_NULL)) return true;
     if (!api_body_text(req, "against", &path)) return false;
     (void)text_cut(path, '/', &name, &pipeline);
-    out->group = control_group(backend_control(req->backend), arena_text(&req->arena, name).data);
+    req->args[0] = arena_text(&req->arena, name).data; /* The arguments are the object in the audit log. */
+    req->args[1] = arena_text(&req->arena, pipeline).data;
+    out->group = control_group(backend_control(req->backend), req->args[0]);
     out->pipeline = out->group == NULL ? NULL : spec_pipeline_find(out->group->spec, pipeline);
     if (out->pipeline == NULL)
         request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%.*s'", TEXT_ARGS(path));
@@ -276,11 +278,12 @@ void api_trial(struct request *req)
 {
     struct against against;
     struct trial_state *t = request_state(req, sizeof *t);
+    bool is_live = strcmp(json_text_or(req->body, "events", ""), "live") == 0;
+    if (!is_live) req->audit_class = AUDIT_NONE;
     if (!api_body_fields(req, "source files against events") || !read_against(req, &against) ||
         !api_read_programs(req, against.pipeline, &t->trial.programs))
         return;
     t->trial.messages = t->messages;
-    bool is_live = strcmp(json_text_or(req->body, "events", ""), "live") == 0;
     if (!is_live && !read_messages(req, json_get(req->body, "events"))) return;
     json_free(req->body); /* Free the parsed body before waiting. It can be ten times the size of the JSON text. */
     req->body = NULL;

@@ -25,6 +25,7 @@
 /* Maximum time charged for one read. A longer duration means that the machine stalled. */
 #define READ_COUNTED_US_MAX 300000u
 
+#define CLIENT_HEADER "x-perun-client" /* The address of the client of a forwarded request. */
 #define FORWARDED_DEADLINE_MS_MIN 100u
 #define ATTEMPTS_MAX 50u /* Limit on attempts when concurrent writes invalidate the plan. */
 #define REFUSED_RETRY_MS 20u
@@ -43,6 +44,15 @@ static bool is_read(const struct request *req)
 }
 
 /* ---- Accepting a request ---- */
+/* Only another coordinator can state the address of a client. */
+static const char *client_address(const struct request *req)
+{
+    struct text address;
+    bool is_stated =
+        http_request_is_from_peer(req->received) && http_request_header(req->received, CLIENT_HEADER, &address);
+    return is_stated ? address.data : http_request_peer(req->http);
+}
+
 struct request *request_new(struct api *api, struct http_request *http)
 {
     struct request *req = mem_zalloc(sizeof *req);
@@ -57,6 +67,7 @@ struct request *request_new(struct api *api, struct http_request *http)
     list_append(&api->requests, &req->node);
     api_request_id(req->received, &api->rng, req->request_id);
     (void)snprintf(req->actor, sizeof req->actor, "anonymous");
+    req->address = request_copy(req, client_address(req));
     http_request_set_user(http, req);
     struct text node;
     req->is_forwarded = http_request_is_from_peer(http) && http_request_header(http, "x-perun-forwarded", &node);
@@ -196,14 +207,13 @@ static bool gzip_compress(struct text body, struct bytes_buffer *out)
     return is_done;
 }
 
-static void log_request(const struct request *req, unsigned status)
+static void log_request(struct request *req, unsigned status, struct text body)
 {
-    bool is_quiet = is_read(req) || req->method == HTTP_OPTIONS || req->handler == NULL ||
-                    (req->handler->flags & ROUTE_UNLIMITED) != 0;
-    log_event(is_quiet ? EVENT_HTTP_READ : EVENT_HTTP_WRITE,
-              "method=%s path=%s status=%u ms=%" PRIu64 " actor=%s request_id=%s", http_method_name(req->method),
-              log_quote(req->path), status, (clock_monotonic_ns() / 1000 - req->started_us) / 1000,
-              log_quote(req->actor), req->request_id);
+    request_audit(req, status, body);
+    if (req->audit_class != AUDIT_NONE) return;
+    log_event(EVENT_HTTP_READ, "method=%s path=%s status=%u ms=%" PRIu64 " actor=%s request_id=%s",
+              http_method_name(req->method), log_quote(req->path), status,
+              (clock_monotonic_ns() / 1000 - req->started_us) / 1000, log_quote(req->actor), req->request_id);
 }
 
 static struct text visible_part(const struct request *req, struct text json, struct text_builder *buffer)
@@ -221,6 +231,7 @@ static void send_response(struct request *req, unsigned status, const char *cont
 {
     OWNED(bytes_buffer) compressed = {0};
     OWNED(text_builder) visible = {0};
+    log_request(req, status, body);
     body = visible_part(req, body, &visible);
     request_add_common_headers(req);
     if (body.length >= GZIP_BYTES_MIN && !has_header(req, "content-encoding") && request_accepts_gzip(req) &&
@@ -234,7 +245,6 @@ static void send_response(struct request *req, unsigned status, const char *cont
     }
     api_count_response(req->api->metrics, req->method, req->route == NULL ? "other" : req->route->pattern, status,
                        req->started_us);
-    log_request(req, status);
     request_free(req);
 }
 
@@ -550,6 +560,7 @@ static void relay(struct request *req, const struct http_response *response)
         if (value != NULL) request_header(req, names[i], value);
     }
     if (index == NULL || text_parse_u64(text_of(index), UINT64_MAX, &req->relayed_index) != 0) req->relayed_index = 0;
+    req->is_audited = true;
     defer_response(req, response->status, type == NULL ? API_JSON : type, response->body);
     request_wait(req, req->deadline_ms, poll_applied_locally);
 }
@@ -604,9 +615,11 @@ static void forward_request(struct request *req, const struct replog_status *sta
              budget_ms = left_ms > 2 * RELAY_RESERVE_MS ? left_ms - RELAY_RESERVE_MS : RELAY_RESERVE_MS;
     (void)snprintf(node, sizeof node, "%u", req->backend->node_id);
     (void)snprintf(left, sizeof left, "%" PRIu64, budget_ms);
-    struct http_header headers[3 + ARRAY_COUNT(names)] = {
-        {"x-request-id", req->request_id}, {"x-perun-forwarded", node}, {"x-perun-deadline-ms", left}};
-    size_t count = 3;
+    struct http_header headers[4 + ARRAY_COUNT(names)] = {{"x-request-id", req->request_id},
+                                                          {"x-perun-forwarded", node},
+                                                          {"x-perun-deadline-ms", left},
+                                                          {CLIENT_HEADER, req->address}};
+    size_t count = 4;
     for (size_t i = 0; i < ARRAY_COUNT(names); i++)
         if (http_request_header(req->received, names[i], &value))
             headers[count++] = (struct http_header){names[i], value.data};
@@ -808,7 +821,10 @@ void request_start(struct request *req)
     bool has_level =
         is_read(req) && (flags & ROUTE_LOCAL) == 0 && http_request_query(req->received, "consistency", &consistency);
     if ((flags & ROUTE_WRITE) != 0 && !api_query_bool(req, "dry_run", &req->is_dry_run)) return;
-    if (req->is_dry_run) flags &= ~(unsigned)ROUTE_WRITE; /* A dry run does not need the leader. */
+    if (req->is_dry_run) {
+        flags &= ~(unsigned)ROUTE_WRITE; /* A dry run does not need the leader. */
+        req->audit_class = AUDIT_NONE;
+    }
     if (has_level && !text_is(consistency, "strong"))
         request_fail(req, 400, "invalid_parameter", "consistency can only be \"strong\"");
     else if (has_level || (flags & (ROUTE_WRITE | ROUTE_STRONG)) != 0)

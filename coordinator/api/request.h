@@ -19,6 +19,7 @@
 #include "common/base/list.h"
 #include "common/json/value.h"
 #include "common/net/api.h"
+#include "common/net/audit_record.h"
 #include "common/net/loop.h"
 #include "coordinator/sessions/backend.h"
 
@@ -44,6 +45,8 @@ struct request;
 struct route {
     unsigned flags;
     void (*handle)(struct request *req);
+    const char *name;
+    enum audit_class audit_class;
 };
 
 /* Checks the condition that req is waiting for. Returns false to keep waiting. Returns true after responding or
@@ -89,6 +92,10 @@ struct request {
     const char *cors_origin; /* NULL if the response gets no CORS headers. */
     enum api_role role;
     char actor[LIMIT_NAME_BYTES_MAX + 16];
+    const char *address; /* The client's IP address, also if the request was forwarded. */
+    enum audit_class
+        audit_class; /* The class of the route, or AUDIT_NONE if this request changes and reveals nothing. */
+    bool is_audited; /* This node or the leader has passed the request to the audit log. */
     struct json *body; /* Owned. NULL if the request has no body. */
     struct request_key key;
     uint64_t started_us; /* Monotonic time at which the last byte of the request arrived. */
@@ -157,6 +164,10 @@ void request_fail_refused(struct request *req, int result);
 /* Adds the request id, node, leader, index and CORS headers. Streams must call this, while request_respond does so
  * automatically. */
 void request_add_common_headers(struct request *req);
+
+/* Passes the request to the audit log, unless that has been done. Streams must call this when they start. `body` is
+ * the response. Status 0 means that the process ends without a response. */
+void request_audit(struct request *req, unsigned status, struct text body);
 
 /* ---- Waiting ---- */
 /* Allocates zeroed handler state and stores it in req->state. The memory is freed with the request. */

@@ -231,7 +231,7 @@ PURE = [
     "coordinator/control",
     "common/engine",
 ]
-PURE_FILES = {"worker/agent/session.c", "worker/agent/session.h"}
+PURE_FILES = {"common/net/audit_summary.c", "worker/agent/session.c", "worker/agent/session.h"}
 PURE_BANNED_INCLUDES = {
     "time.h",
     "pthread.h",

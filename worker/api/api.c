@@ -9,6 +9,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/version.h"
+#include "common/net/audit.h"
 #include "worker/api/call.h"
 
 #define LAG_TICK_MS 500u
@@ -16,32 +17,53 @@
 struct route {
     unsigned flags;
     void (*handle)(struct call *call);
+    const char *name;
+    enum audit_class audit_class;
 };
 static const struct api_route routes[] = {
-#define X(handler, method, pattern, role, flags, query) {HTTP_##method, pattern, API_ROLE_##role, 0, query},
+#define X(handler, method, pattern, role, flags, query, audit) {HTTP_##method, pattern, API_ROLE_##role, 0, query},
 #include "worker/api/routes.def"
 #undef X
 };
 static const struct route handlers[] = {
-#define X(handler, method, pattern, role, flags, query) {flags, handler},
+#define X(handler, method, pattern, role, flags, query, audit) \
+    {flags, handler, &#handler[sizeof "worker_api_" - 1], AUDIT_##audit},
 #include "worker/api/routes.def"
 #undef X
 };
 
 /* ---- Responses ---- */
-void call_count(const struct call *call, unsigned status)
+/* Status 0 means that the call ends without a response. */
+static void call_audit(struct call *call, unsigned status, const char *result)
+{
+    OWNED(text_builder) object = {0};
+    const struct route *handler = call->route == NULL ? &(struct route){0} : &handlers[call->route - routes];
+    if (call->is_audited) return;
+    call->is_audited = true;
+    audit_append_name(&object, text_of(call->id));
+    audit_log(call->api->loop,
+              &(struct audit_record){.class = audit_is_refusal(status) ? AUDIT_REFUSAL : handler->audit_class,
+                                     .action = handler->name,
+                                     .object = text_builder_cstr(&object),
+                                     .actor = call->actor,
+                                     .address = call->address,
+                                     .result = result,
+                                     .status = status,
+                                     .request_id = call->request_id});
+}
+void call_count(struct call *call, unsigned status)
 {
     const char *route = call->route == NULL ? "none" : call->route->pattern;
+    call_audit(call, status, status < 400 ? AUDIT_OK : "failed");
     if (call->api->metrics == NULL) return;
     api_count_response(call->api->metrics, call->method, route, status, call->started_us);
-    bool is_write = call->method != HTTP_GET && call->method != HTTP_HEAD && call->method != HTTP_OPTIONS;
-    /* A tail polls with POST several times per second. */
-    if (call->route != NULL && handlers[call->route - routes].handle == worker_api_pipeline_tail) is_write = false;
-    log_event(is_write ? EVENT_HTTP_WRITE : EVENT_HTTP_READ, "method=%s route=%s status=%u request_id=%s",
-              http_method_name(call->method), route, status, call->request_id);
+    if (call->route == NULL || handlers[call->route - routes].audit_class == AUDIT_NONE)
+        log_event(EVENT_HTTP_READ, "method=%s route=%s status=%u request_id=%s", http_method_name(call->method), route,
+                  status, call->request_id);
 }
 void call_free(struct call *call)
 {
+    if (call->is_started) call_audit(call, 0, "outcome_unknown");
     list_remove(&call->node);
     net_timer_stop(&call->timer);
     json_free(call->body);
@@ -77,6 +99,7 @@ void call_respond_json(struct call *call, unsigned status)
 }
 void call_fail_extra(struct call *call, unsigned status, const char *code, const char *extra, const char *message)
 {
+    call_audit(call, status, code);
     if (status == 503 || status == 429) api_headers_add(&call->headers, "retry-after", "1");
     if (call->http != NULL)
         api_respond_error(call->http, &call->headers, status, message, code, call->request_id, extra);
@@ -131,10 +154,11 @@ static bool call_check_key(struct call *call)
 {
     struct worker_api *api = call->api;
     struct text key = TEXT("");
-    const char *actor;
     if (call->route->role == API_ROLE_NONE) return true;
     (void)http_request_header(call->http, "x-api-key", &key);
-    if (api_role_of(&api->key, api->keys_count, key, &actor) >= call->route->role) return true;
+    enum api_role role = api_role_of(&api->key, api->keys_count, key, &call->actor);
+    if (http_request_is_from_peer(call->http)) call->actor = "coordinator";
+    if (role >= call->route->role) return true;
     call_fail(call, 401, "invalid_api_key", "Invalid API key");
     return false;
 }
@@ -199,6 +223,8 @@ static struct call *call_new(struct worker_api *api, struct http_request *reques
     call->http = request;
     call->method = http_request_method(request);
     call->started_us = clock_monotonic_ns() / 1000;
+    call->actor = AUDIT_ANONYMOUS;
+    (void)snprintf(call->address, sizeof call->address, "%s", http_request_peer(request));
     api_request_id(request, &api->rng, call->request_id);
     api_headers_add(&call->headers, "x-request-id", call->request_id);
     api_headers_add(&call->headers, "x-perun-node", api->worker_id);
@@ -287,7 +313,7 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
     api->metrics = options->metrics;
     api->worker_id = mem_strdup(options->worker_id);
     if (options->api_key != NULL && options->api_key[0] != '\0') {
-        api->key = (struct api_key){.key = mem_strdup(options->api_key), .name = "admin", .role = API_ROLE_ADMIN};
+        api->key = (struct api_key){.key = mem_strdup(options->api_key), .name = "worker", .role = API_ROLE_ADMIN};
         api->keys_count = 1;
         api_add_worker_key(&api->peer_keys, options->api_key, api->worker_id);
     }

@@ -46,6 +46,9 @@ struct call {
     const struct api_route *route; /* NULL if no route matched. */
     char *id; /* Owned copy of the {id} path parameter, or NULL. */
     char request_id[API_REQUEST_ID_BYTES];
+    const char *actor; /* Borrowed. */
+    char address[NET_ADDRESS_BYTES];
+    bool is_audited;
     struct json *body; /* The parsed body, owned by the call. NULL without ROUTE_BODY. */
     uint64_t started_us;
     struct api_headers headers;
@@ -80,8 +83,8 @@ void call_wait(struct call *call, const struct host_view *pipeline, int rc);
  * returns false. */
 bool call_resume(struct call *call);
 /* Records the response in the request metrics and the log. */
-void call_count(const struct call *call, unsigned status);
+void call_count(struct call *call, unsigned status);
 
-#define X(handler, method, pattern, role, flags, query) void handler(struct call *call);
+#define X(handler, method, pattern, role, flags, query, audit) void handler(struct call *call);
 #include "worker/api/routes.def"
 #undef X
