@@ -34,11 +34,16 @@ static const struct command_row rows[] = {
 };
 
 static struct map config; /* Maps flag names to owned strings. Loaded before the command runs. */
-static bool has_config;
+static const char *config_path;
 
 const struct map *command_config(void)
 {
-    return has_config ? &config : NULL;
+    return config_path != NULL ? &config : NULL;
+}
+
+const char *command_config_path(void)
+{
+    return config_path;
 }
 
 void command_flush(void)
@@ -212,7 +217,7 @@ static int read_config(const char *path)
                 why.message == NULL
                     ? "expected a JSON object or YAML mapping whose keys are flag names without the leading dashes"
                     : why.message);
-    has_config = rc == 0;
+    config_path = rc == 0 ? path : NULL;
     return rc == 0 ? EXIT_OK : EXIT_USAGE;
 }
 

@@ -610,7 +610,7 @@ int coordinator_main(const struct coordinator_options *options)
     configure_log(&node.config);
     raise_priority();
     (void)mallopt(M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX);
-    if (options->is_local) compile_allow_local_sinks();
+    if (options->is_local) compile_allow_local_sinks(options->sink_files);
     log_event(EVENT_STARTED, "role=coordinator version=%s commit=%s", version_text(), version_commit());
     int rc = options->join.count > 0 ? join_cluster(&node.config, &why) : 0;
     if (rc != 0) {

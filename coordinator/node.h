@@ -10,6 +10,7 @@ struct coordinator_options {
 #include "coordinator/options.def"
 #undef X
     bool is_local; /* Set by `perun run` only. Programs may use console and file sinks. */
+    const struct workdir *sink_files; /* Set by `perun run` only. The files that file sinks may write. */
     const char *file_record; /* Set by `perun run` only. The path for api/file_conditions.h. */
     const char *files_token; /* Set by `perun run` only. The value of API_FILES_HEADER. */
 };

@@ -387,7 +387,7 @@ static int open_host(struct node *node)
 {
     struct host_options options = {.threads = (uint32_t)node->options->threads,
                                    .worker_id = node->worker_id,
-                                   .workdir = node->options->workdir,
+                                   .workdir = node->options->sink_files,
                                    .secrets_dir = node->options->secrets_dir,
                                    .state_dir = node->state_dir,
                                    .watches_drops = !node->options->no_broker_stats,

@@ -5,6 +5,7 @@
 
 #include "cli/core/input.h"
 #include "common/base/mem.h"
+#include "common/catalog/connector_params.h"
 #include "common/json/value.h"
 #include "common/vpl/syntax/lexer.h"
 
@@ -87,22 +88,40 @@ int imports_read(const char *path, struct text_builder *out, struct source_map *
     return append_file(&(struct combiner){path, out, map}, path, "");
 }
 
-void imports_collect(const char *path, struct map *set)
+bool imports_each_reference(struct text source, const char *path,
+                            void (*visit)(void *arg, enum reference kind, const char *path), void *arg)
 {
-    OWNED(text_builder) source = {0}, ignored = {0};
-    if (file_load(path, INPUT_BYTES_MAX, &source, &ignored) != 0) return;
-    struct front front = {.source = text_slice(text_builder_cstr(&source), source.length),
-                          .options = &(struct vpl_options){0}};
+    struct front front = {.source = source, .options = &(struct vpl_options){0}};
     struct tokens tokens = lexer_run(&front);
+    bool has_computed_paths = false;
     for (uint32_t i = 1; i < tokens.count; i++) {
         const struct token *t = &tokens.items[i];
-        bool is_import = is_word(t - 1, "import");
-        if (t->kind != TOKEN_STRING || !(is_import || (i >= 2 && is_data_file(t)))) continue;
-        char *target = input_resolve_path(path, arena_strndup(&front.arena, t->text.data, t->text.length));
-        if (!input_is_same_file(path, target) && input_set_add(set, target) && is_import) imports_collect(target, set);
+        bool is_import = is_word(t - 1, "import"), is_file = is_import || (i >= 2 && is_data_file(t));
+        bool is_credential = i >= 2 && t[-1].kind == TOKEN_COLON && connector_param_is_file(t[-2].text);
+        if (!is_file && !is_credential) continue;
+        const char *name = t->kind == TOKEN_STRING ? arena_strndup(&front.arena, t->text.data, t->text.length) : NULL;
+        has_computed_paths |= name == NULL || strchr(name, '{') != NULL || t[1].kind == TOKEN_PLUS;
+        if (name == NULL) continue;
+        char *target = input_resolve_path(is_file ? path : "", name);
+        if (!input_is_same_file(path, target))
+            visit(arg, is_import ? REFERENCE_IMPORT : is_file ? REFERENCE_DATA : REFERENCE_CREDENTIAL, target);
         free(target);
     }
     arena_free(&front.arena);
+    return has_computed_paths;
+}
+
+static void collect(void *set, enum reference kind, const char *path)
+{
+    if (kind != REFERENCE_CREDENTIAL && input_set_add(set, path) && kind == REFERENCE_IMPORT)
+        imports_collect(path, set);
+}
+
+void imports_collect(const char *path, struct map *set)
+{
+    OWNED(text_builder) source = {0}, ignored = {0};
+    if (file_load(path, INPUT_BYTES_MAX, &source, &ignored) == 0)
+        (void)imports_each_reference(text_slice(text_builder_cstr(&source), source.length), path, collect, set);
 }
 
 const char *source_map_locate(const struct source_map *map, unsigned *line)

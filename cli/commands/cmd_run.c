@@ -15,6 +15,7 @@
 #include "cli/commands/reconcile.h"
 #include "cli/core/input.h"
 #include "cli/local/program_file.h"
+#include "cli/local/site_guard.h"
 #include "cli/local/supervisor.h"
 #include "cli/local/watch.h"
 #include "common/base/clock.h"
@@ -60,12 +61,14 @@ struct site {
     bool is_folder, is_program, is_new;
     unsigned port;
     uint64_t started_wall_ms;
+    struct site_guard guard;
     struct supervisor supervisor;
     struct child coordinator, worker, apply;
 };
 
 static void site_free(struct site *site)
 {
+    site_guard_free(&site->guard);
     text_builder_free(&site->text);
     text_builder_free(&site->state_dir);
     text_builder_free(&site->file_record);
@@ -122,6 +125,7 @@ static int run_coordinator(void *arg)
     struct coordinator_options options = {.is_local = true, .file_record = site->file_record.data};
     OWNED(arguments) arguments = {0};
     char port[8];
+    options.sink_files = &site->guard.workdir;
     snprintf(port, sizeof port, "%u", site->port);
     text_append_cstr(&site->state_dir, "/coordinator");
     add(&arguments, "--data-dir=", text_builder_cstr(&site->state_dir));
@@ -140,6 +144,7 @@ static int run_worker(void *arg)
     struct site *site = arg;
     struct worker_options options = {.is_local = true, .keeps_client_ids = site->is_program};
     OWNED(arguments) arguments = {0};
+    options.sink_files = &site->guard.workdir;
     text_append_cstr(&site->state_dir, "/worker");
     add(&arguments, "--state-dir=", text_builder_cstr(&site->state_dir));
     add(&arguments, "--state-sync=", site->options->is_state_synced ? "true" : "false");
@@ -148,7 +153,6 @@ static int run_worker(void *arg)
     add(&arguments, "--worker-id=", WORKER_ID);
     add(&arguments, "--bind=", "127.0.0.1");
     add(&arguments, "--port=", "0");
-    add(&arguments, "--workdir=", site->options->workdir);
     add(&arguments, "--secrets-dir=", site->options->secrets_dir);
     if (!parse_daemon_options(site, &arguments, worker_option_table, worker_option_count, &options)) return EXIT_USAGE;
     int exit_code = worker_main(&options);
@@ -476,6 +480,23 @@ static bool claim(struct site *site)
     return check_port(site) && create_state_dir(state_dir) && lock_state_dir(state_dir);
 }
 
+/* The daemons also take the paths of their keys from the environment. */
+static void guard_files(struct site *site)
+{
+    static const char *const variables[] = {
+        "PERUN_API_KEYS",    "PERUN_CLUSTER_SECRET_FILE", "PERUN_TLS_CERT",       "PERUN_TLS_KEY",
+        "PERUN_TLS_CA_CERT", "PERUN_TLS_CLIENT_CERT",     "PERUN_TLS_CLIENT_KEY", "SSL_CERT_FILE"};
+    const struct run_options *o = site->options;
+    const char *paths[] = {command_config_path(), o->secrets_dir};
+    site->guard = (struct site_guard){.path = site->path,
+                                      .text = text_builder_view(&site->text),
+                                      .state_dir = text_builder_cstr(&site->state_dir),
+                                      .workdir.path = o->workdir};
+    site_guard_init(&site->guard);
+    for (size_t i = 0; i < ARRAY_COUNT(paths); i++) site_guard_add(&site->guard, paths[i]);
+    for (size_t i = 0; i < ARRAY_COUNT(variables); i++) site_guard_add(&site->guard, getenv(variables[i]));
+}
+
 /* ---- Checking the arguments ---- */
 
 static bool has_source(const struct program *program)
@@ -547,6 +568,7 @@ static int run(const struct run_options *options, const char *path)
     if (options->state_budget != NULL && !site.is_program)
         return command_usage("run", "--state-budget applies to a single program; set state.budget in a spec file");
     find_state_dir(&site);
+    guard_files(&site);
     /* A file with an error must not keep its previous version from running. */
     bool must_compile = site.is_program && !options->watches && (site.is_new || site.path == NULL);
     if (must_compile && !check_program(&site, &exit_code)) return exit_code;

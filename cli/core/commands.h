@@ -34,3 +34,4 @@ int command_usage(const char *command, const char *format, ...) PRINTF_LIKE(2, 3
 void command_flush(void);
 /* Returns the settings from the config file, or NULL if no file was given. */
 const struct map *command_config(void);
+const char *command_config_path(void); /* NULL if no config file was given. */

@@ -26,6 +26,7 @@ static const struct vpl_file *open_import(void *self, uint32_t from, struct text
     char *name = mem_strndup(path.data, path.length), *resolved = input_resolve_path(file->files[from].name, name);
     for (*number = 0; *number < file->files_count && !input_is_same_file(file->files[*number].name, resolved);)
         ++*number;
+    map_put_cstr(&file->requested, resolved, file);
     text_builder_clear(&file->import_error);
     *why = "standard input cannot be imported";
     bool is_loaded = *number < file->files_count, is_stdin = strcmp(resolved, "-") == 0;
@@ -92,6 +93,7 @@ void program_file_free(struct program_file *file)
         free((void *)(uintptr_t)file->files[i].source.data);
     }
     map_free(&file->opened);
+    map_free(&file->requested);
     arena_free(&file->arena);
     free(file->files);
     *file = (struct program_file){0};

@@ -9,6 +9,7 @@ struct program_file { /* Must not move in memory until program_file_free(). */
     struct vpl_file *files; /* The main file, followed by its imports. The names and sources are owned. */
     uint32_t files_count;
     struct map opened; /* Maps each path, as the program spells it, to its content in a file bundle. */
+    struct map requested; /* The keys are the paths that the compiler tried to read. */
     struct arena arena; /* Owns the base64 form of binary files. */
     struct vpl_files imports; /* Import resolver. It can be reused to compile the program again. */
     struct program *program; /* Owned. NULL if compilation failed. */

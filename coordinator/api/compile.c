@@ -11,6 +11,7 @@
 #include "common/vpl/syntax/secrets.h"
 #include "coordinator/api/outline.h"
 #include "common/base/tzdata.h"
+#include "common/base/workdir.h"
 #include "coordinator/api/zone_rules.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/control/state/instance_index.h"
@@ -476,9 +477,11 @@ static enum shard_change put_state_losses(const struct loss_report *report, cons
 
 /* ---- Compiler options ---- */
 static enum vpl_mode compile_mode = VPL_DEPLOY;
+static const struct workdir *sink_files;
 
-void compile_allow_local_sinks(void)
+void compile_allow_local_sinks(const struct workdir *workdir)
 {
+    sink_files = workdir;
     compile_mode = VPL_RUN;
 }
 
@@ -688,6 +691,43 @@ static bool is_stored(const struct group *group, const struct spec_pipeline *pip
     return is_found;
 }
 
+/* Returns an empty string unless the connector is a file sink. */
+static struct text sink_path(const struct program_connector *connector)
+{
+    return text_is(connector->kind, "file") ? program_connector_param(connector, TEXT("path")) : TEXT("");
+}
+
+static bool had_sink_path(const struct group *group, const struct spec_pipeline *pipeline, struct text path,
+                          const struct vpl_options *options)
+{
+    if (is_stored(group, pipeline)) return true;
+    const struct spec_pipeline *before =
+        group == NULL ? NULL : spec_pipeline_find(group->spec, text_of(pipeline->name));
+    struct program *old = before == NULL ? NULL : compile_deployed(before, *options);
+    bool is_found = false;
+    for (uint32_t i = 0; old != NULL && i < old->connectors_count; i++)
+        is_found |= text_equal(sink_path(&old->connectors[i]), path);
+    program_free(old);
+    return is_found;
+}
+
+/* Refuses a new file sink that could not write. A path that the pipeline already has blocks no edit. The sink
+ * itself enforces the restrictions, and queues its results meanwhile. */
+static int check_file_sinks(const struct group *group, const struct spec_pipeline *pipeline,
+                            const struct program *program, const struct vpl_options *options, struct text_builder *why)
+{
+    for (uint32_t i = 0; i < program->connectors_count; i++) {
+        OWNED(text_builder) path = {0}, reason = {0};
+        text_append(&path, sink_path(&program->connectors[i]));
+        if (path.length == 0 || workdir_check(sink_files, text_builder_cstr(&path), &reason) == 0 ||
+            had_sink_path(group, pipeline, text_builder_view(&path), options))
+            continue;
+        text_append_format(why, "%s: %s", path.data, reason.data);
+        return ERR_FORBIDDEN;
+    }
+    return 0;
+}
+
 static int compile_pipeline(struct compiled *out, uint32_t at, struct spec *spec, const struct group *group,
                             const struct vpl_options *options, struct json_writer *warnings,
                             struct compile_failure *why, struct program **out_program)
@@ -695,6 +735,7 @@ static int compile_pipeline(struct compiled *out, uint32_t at, struct spec *spec
     struct spec_pipeline *pipeline = &spec->pipelines.items[at];
     struct program *program = NULL;
     OWNED(diag_list) list = {0};
+    OWNED(text_builder) file = {0};
     struct vpl_options own = options_for(pipeline, options, &out->arena);
     int rc = compile_program(&program, text_of(pipeline->source), &own, &list);
     if (rc != 0 && is_stored(group, pipeline)) {
@@ -713,6 +754,9 @@ static int compile_pipeline(struct compiled *out, uint32_t at, struct spec *spec
         text_append_format(&why->message, "Pipeline '%s' does not compile: %s", pipeline->name, first_error(&list));
     } else if (consumes_dead_letters(program, spec)) {
         rc = fail_spec(why, "The dead letter topic is a source of pipeline '%s'", pipeline->name);
+    } else if (check_file_sinks(group, pipeline, program, options, &file) != 0) {
+        rc = fail_spec(why, "Pipeline '%s' cannot write the file ", pipeline->name);
+        text_append(&why->message, text_builder_view(&file));
     } else if (conflict != NULL) {
         rc = fail_spec(why, "Pipeline '%s' needs a feed, because ", pipeline->name);
         text_append_format(&why->message, "%s. Remove `feed: none`", conflict);

@@ -55,8 +55,10 @@ bool compile_changes_feed(const struct group *group, const struct spec_pipeline 
 bool compile_has_state(const struct group *group, uint32_t pipeline);
 /* Returns compiler options that declare the cluster's connectors. The result points into `control` and `arena`. */
 struct vpl_options compile_options(const struct control *control, struct arena *arena);
-/* Accepts console and file sinks in all programs that this process compiles. Call it before serving requests. */
-void compile_allow_local_sinks(void);
+/* Accepts console and file sinks in all programs that this process compiles. Call it before serving requests.
+ * `workdir` decides the paths of new file sinks, and is borrowed until the process exits. */
+struct workdir;
+void compile_allow_local_sinks(const struct workdir *workdir);
 /* Compiles one program against the cluster's connectors and appends {"valid":..,"diagnostics":[..]} to `out`. */
 void compile_validate(struct text_builder *out, const struct control *control, struct text source,
                       struct file_bundle files);

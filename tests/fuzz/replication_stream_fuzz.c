@@ -40,7 +40,7 @@ static void write_program(struct bytes_buffer *out, const char *id, struct run_f
                                         .source = source,
                                         .connectors = connectors,
                                         .connectors_count = 2};
-    struct instance_spec spec = {.spec = &assignment, .worker_id = "w", .workdir = ".", .is_replay = true};
+    struct instance_spec spec = {.spec = &assignment, .worker_id = "w", .is_replay = true};
     struct instance *instance;
     OWNED(text_builder) why = {0};
     INVARIANT(instance_create_inheriting(&instance, &spec, &why) == 0);
@@ -53,7 +53,7 @@ static void write_program(struct bytes_buffer *out, const char *id, struct run_f
 
 static struct feed *create_standby(void)
 {
-    struct instance_spec environment = {.worker_id = "w", .workdir = "."};
+    struct instance_spec environment = {.worker_id = "w"};
     struct feed *feed = NULL;
     OWNED(text_builder) why = {0};
     OWNED(bytes_buffer) program = {0};

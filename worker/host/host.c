@@ -54,7 +54,6 @@ static void host_free(struct host *host)
     free(host->views);
     free((void *)host->client_ids);
     free(host->worker_id);
-    free(host->workdir);
     free(host->secrets_dir);
     free(host->state_dir);
     free(host);
@@ -119,7 +118,7 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     host->control_loop = control_loop;
     host->callbacks = &callbacks;
     host->worker_id = mem_strdup(options->worker_id == NULL ? "-" : options->worker_id);
-    host->workdir = mem_strdup(options->workdir == NULL ? "." : options->workdir);
+    host->workdir = options->workdir;
     host->secrets_dir = mem_strdup(options->secrets_dir == NULL ? "" : options->secrets_dir);
     host->state_dir = options->state_dir == NULL ? NULL : mem_strdup(options->state_dir);
     host->is_state_synced = options->is_state_synced;

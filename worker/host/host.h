@@ -50,7 +50,7 @@ struct host_events { /* Callbacks run on the control loop, never inside a call t
 struct host_options {
     uint32_t threads; /* Number of data threads. 0 means 1. */
     const char *worker_id; /* Included in dead letters. Copied. */
-    const char *workdir; /* Base directory of file connectors, or NULL for ".". Copied. */
+    const struct workdir *workdir; /* For file sinks. May be NULL. Borrowed until host_close completes. */
     const char *secrets_dir; /* Directory for "file:NAME" parameters. NULL or "" disables them. Copied. */
     const char *state_dir; /* Directory for journals. NULL disables them. Copied. */
     bool is_state_synced; /* Sync the journal before sending outputs, so that a power failure loses no state. */

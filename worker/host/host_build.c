@@ -224,9 +224,8 @@ static void on_warm_up(uv_work_t *work)
     OWNED(text_builder) why = {0};
     struct instance *built;
     (void)work;
-    INVARIANT(instance_create(
-                  &built, &(struct instance_spec){.spec = &filter, .worker_id = "-", .workdir = ".", .secrets_dir = ""},
-                  &why) == 0);
+    INVARIANT(instance_create(&built, &(struct instance_spec){.spec = &filter, .worker_id = "-", .secrets_dir = ""},
+                              &why) == 0);
     instance_free(built);
 }
 static void on_warm(uv_work_t *work, int status)

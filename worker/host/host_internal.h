@@ -52,7 +52,8 @@ struct host {
     struct send_windows *send_windows;
     uint32_t *loads; /* Number of pipelines pinned to each thread. */
     uint32_t threads_count;
-    char *worker_id, *workdir, *secrets_dir, *state_dir;
+    char *worker_id, *secrets_dir, *state_dir;
+    const struct workdir *workdir;
     struct map conditions; /* See host_conditions.c. */
     struct list conditions_queue;
     uint64_t conditions_seq;

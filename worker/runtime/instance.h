@@ -164,7 +164,8 @@ struct instance {
     _Atomic uint32_t references; /* A member has one for its pipeline slot, and one for its feed. */
     char *pipeline_id, *group, *name;
     char *label; /* "group/pipeline", for log lines and dead letters. */
-    const char *worker_id, *workdir; /* Borrowed. */
+    const char *worker_id; /* Borrowed. */
+    const struct workdir *workdir; /* Borrowed. May be NULL. */
     uint32_t replica, replicas;
     char *partition_key; /* May be NULL. */
     uint32_t partition_replicas; /* Number of replicas to partition messages among, or 0 without a partition key. */
@@ -214,7 +215,8 @@ struct instance {
 struct instance_spec { /* The pointers after `spec` are borrowed for the lifetime of the instance's feed. */
     const struct run_assignment *spec;
     const char *worker_id;
-    const char *workdir, *secrets_dir;
+    const struct workdir *workdir;
+    const char *secrets_dir;
     bool is_state_synced;
     const char *state_dir;
     const struct tls_files *peers;

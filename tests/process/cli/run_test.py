@@ -506,10 +506,5 @@ def test_a_site_without_a_rule_exits(tmp_path):
     assert result.returncode == 1 and "contains no .vpl" in result.stderr
 
 
-def test_file_sinks_cannot_write_hidden_files(tmp_path):
-    result = perun(tmp_path, "run", "--port=0", "-c", 'connector f = file(path: "./.rc")\nstream S = timer(1ms).to(f)')
-    assert result.returncode == 1 and "hidden file" in result.stderr and not (tmp_path / ".rc").exists()
-
-
 def test_a_worker_without_a_coordinator_suggests_perun_run(tmp_path):
     assert "use 'perun run'" in perun(tmp_path, "server").stderr

@@ -10,7 +10,6 @@ import pytest
 from tests.harness.certificates import create_ca
 from tests.harness.cluster import Cluster, binary
 from tests.harness.process import ROOT, free_port, wait_until
-from tests.harness.site import start_program
 
 FILE_PARAMS = re.findall(
     r'^X\("(\w+)", "(\w+)", FILE,', (ROOT / "common/catalog/connector_params.def").read_text(), re.M
@@ -134,12 +133,3 @@ def test_endless_input_is_refused(folder, files):
     for path in "/dev/zero", folder / "sparse":
         assert f"{path}: a line is longer than 64 MiB" in perun(folder, "simulate", "p.vpl", path)
     assert "not a perun backup" in perun(folder, "backup", "inspect", "/dev/zero")
-
-
-def test_file_sink_reports_a_pipe_without_a_reader(folder, files):
-    source = 'connector f = file(path: "fifo")\nstream S = timer(10ms).emit(v: 1).to(f)\n'
-    process = start_program(folder, "-c", source)
-    try:
-        process.wait_line("path is a socket or a pipe without a reader")
-    finally:
-        process.stop()

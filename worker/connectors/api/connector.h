@@ -65,6 +65,7 @@ void connector_params_free(struct connector_params *params);
 /* ---- Connection events ---- */
 struct connection;
 struct connection_problem;
+struct workdir;
 
 enum connection_end {
     CONNECTION_UNREACHABLE, /* The attempt failed because the peer did not respond. */
@@ -156,7 +157,7 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     const char *label; /* "group/pipeline". Valid only in `open`. */
     const struct targets *targets;
     const char *session_id;
-    const char *workdir;
+    const struct workdir *workdir; /* NULL outside `perun run`. */
     bool needs_headers; /* A source must fill connection_message.headers. */
     const char *readers; /* See source_session.readers. */
     bool awaits_predecessors; /* See RUN_RESHARD_WAITING. */

@@ -3,16 +3,19 @@
  * terminal or a pipe on standard output is written by the console's thread, and the outputs stay queued until it has
  * done so. */
 #include <errno.h>
-#include <fcntl.h>
 #include <unistd.h>
 
 #include "common/base/console.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/base/workdir.h"
 #include "worker/connectors/api/sink_queue.h"
 #include "worker/connectors/file/file_sink.h"
 
 #define CONSOLE_POLL_MS 10
+/* A file is checked and opened again before a write, unless that was done within this time. The file may have been
+ * rotated, or the site may load it now. */
+#define REOPEN_MS 200u
 
 enum file_phase {
     FILE_IDLE,
@@ -28,7 +31,8 @@ struct sink {
     enum file_phase phase;
     const char *path; /* NULL for the console. */
     int fd; /* -1 if not open. */
-    int error; /* The errno of the last failure. */
+    uint64_t reopen_at_ms;
+    struct text_builder error; /* The last failure. */
     struct bytes_buffer lines; /* The payloads in the outbox, each followed by a line break. */
     size_t written; /* Bytes of `lines` that are already in the file. */
     uint64_t ticket; /* Of the text that the console is printing, or 0. */
@@ -43,7 +47,7 @@ static struct sink *sink_of(struct connection *connection)
 }
 static void sink_fail(struct sink *sink, int error)
 {
-    sink->error = error;
+    text_append_cstr(&sink->error, strerror(error));
     sink->phase = FILE_FAILED;
 }
 
@@ -103,8 +107,18 @@ static void write_to_console(struct sink *sink)
     }
     if (!uv_is_active((uv_handle_t *)&sink->timer)) (void)uv_timer_start(&sink->timer, on_timer, CONSOLE_POLL_MS, 0);
 }
+static void open_file(struct sink *sink)
+{
+    if (sink->fd >= 0) (void)close(sink->fd);
+    sink->fd = -1;
+    if (workdir_open(sink->queue.base.options.workdir, sink->path, &sink->fd, &sink->error) != 0)
+        sink->phase = FILE_FAILED;
+    sink->reopen_at_ms = uv_now(sink->timer.loop) + REOPEN_MS;
+}
 static void write_to_file(struct sink *sink)
 {
+    bool is_due = sink->written < sink->lines.length && uv_now(sink->timer.loop) >= sink->reopen_at_ms;
+    if (sink->path != NULL && (is_due || sink->phase == FILE_CONNECTING)) open_file(sink);
     while (sink->written < sink->lines.length && sink->phase != FILE_FAILED) {
         ssize_t count = write(sink->fd, sink->lines.data + sink->written, sink->lines.length - sink->written);
         if (count > 0)
@@ -139,19 +153,9 @@ static void sink_flush(struct connection *connection)
 }
 
 /* ---- Lifecycle ---- */
-static void sink_open_file(struct sink *sink)
-{
-    OWNED(text_builder) full = {0};
-    if (sink->path[0] != '/') text_append_format(&full, "%s/", sink->queue.base.options.workdir);
-    text_append_cstr(&full, sink->path);
-    /* Without O_NONBLOCK, a named pipe would block the data thread until a reader opens or drains it. */
-    sink->fd = open(text_builder_cstr(&full), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC | O_NONBLOCK, 0644);
-    if (sink->fd < 0) sink_fail(sink, errno);
-}
 static void sink_try_connect(struct sink *sink)
 {
     const struct connection_options *options = &sink->queue.base.options;
-    if (sink->fd < 0) sink_open_file(sink);
     sink_write(sink);
     if (sink->phase == FILE_FAILED) return;
     sink->phase = FILE_UP;
@@ -161,7 +165,7 @@ static void sink_report_failure(struct sink *sink)
 {
     OWNED(text_builder) reason = {0};
     text_append_format(&reason, "file %s: %s", sink->path == NULL ? "stdout" : sink->path,
-                       sink->error == ENXIO ? "path is a socket or a pipe without a reader" : strerror(sink->error));
+                       text_builder_cstr(&sink->error));
     sink->phase = FILE_IDLE;
     sink_queue_retry(&sink->queue, sink->fd < 0 ? CONNECTION_REFUSED : CONNECTION_BUSY, text_builder_cstr(&reason));
 }
@@ -170,6 +174,7 @@ static void on_timer_closed(uv_handle_t *timer)
     struct sink *sink = container_of((uv_timer_t *)timer, struct sink, timer);
     if (sink->path != NULL && sink->fd >= 0) (void)close(sink->fd);
     bytes_buffer_free(&sink->lines);
+    text_builder_free(&sink->error);
     sink_queue_free(&sink->queue, sink);
 }
 static void on_close(struct sink_queue *queue)
@@ -212,22 +217,11 @@ static int console_open(struct connection **out, const struct connection_options
     *out = sink_new(options, NULL);
     return 0;
 }
-/* Programs arrive through the API, and must not append to the state directory or to files such as .bashrc. */
-static bool is_hidden(const char *path)
-{
-    for (const char *at = path; *at != '\0'; at++)
-        if (at[0] == '.' && at[1] != '/' && (at == path || at[-1] == '/')) return true;
-    return false;
-}
 static int file_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
 {
     const char *path = connector_param(options->params, "path", "");
     if (path[0] == '\0') {
         text_append_cstr(why, "parameter path is missing");
-        return ERR_INVALID;
-    }
-    if (is_hidden(path)) {
-        text_append_format(why, "path %s leads to a hidden file; use names that do not begin with a dot", path);
         return ERR_INVALID;
     }
     *out = sink_new(options, path);
@@ -236,6 +230,7 @@ static int file_open(struct connection **out, const struct connection_options *o
 static void sink_connect(struct connection *connection)
 {
     sink_of(connection)->phase = FILE_CONNECTING;
+    text_builder_clear(&sink_of(connection)->error);
     sink_queue_wake(&sink_of(connection)->queue);
 }
 static void sink_disconnect(struct connection *connection)

@@ -40,7 +40,6 @@ struct mqtt_loader {
     bool is_background; /* See load_request. */
     struct connector_params params;
     struct source_session session;
-    char *workdir;
     struct connection_stats stats;
     struct connection *connection;
     uv_timer_t timer;
@@ -81,7 +80,6 @@ static void loader_free(struct mqtt_loader *loader)
 {
     connector_params_free(&loader->params);
     source_session_free(&loader->session);
-    free(loader->workdir);
     free(loader->error);
     free(loader);
 }
@@ -327,14 +325,12 @@ static struct mqtt_loader *open_loader(const struct load_request *request, const
     *loader = (struct mqtt_loader){.live_ms = request->live_ms,
                                    .params = connector_params_copy(like->options.params),
                                    .session.id = mem_strdup(id)};
-    mem_replace(&loader->workdir, like->options.workdir);
     set_param(&loader->params, "clean", "true");
     set_param(&loader->params, "session_expiry", "1");
     set_param(&loader->params, "response_timeout_ms", "120000"); /* check_progress enforces the timeouts. */
     struct connection_options options = {.thread = like->options.thread,
                                          .params = &loader->params,
                                          .session_id = loader->session.id,
-                                         .workdir = loader->workdir,
                                          .needs_headers = like->options.needs_headers,
                                          .stats = &loader->stats,
                                          .events = &events,

@@ -7,6 +7,7 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
+#include "common/base/workdir.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
@@ -282,7 +283,9 @@ static void publish(struct scene *s, unsigned count)
 
 static void open_sink(struct scene *s, const char *param, const char *value)
 {
+    static const struct workdir workdir = {.path = "/tmp"};
     struct connection_options options = {.thread = &s->thread,
+                                         .workdir = &workdir,
                                          .params = &s->params,
                                          .session_id = "contract",
                                          .stats = &s->stats,

@@ -18,7 +18,7 @@ static struct instance *create_instance(const char *source)
                                         .source = source,
                                         .connectors = &mq,
                                         .connectors_count = 1};
-    struct instance_spec spec = {.spec = &assignment, .worker_id = "w", .workdir = "."};
+    struct instance_spec spec = {.spec = &assignment, .worker_id = "w"};
     struct instance *instance = NULL;
     OWNED(text_builder) why = {0};
     INVARIANT(instance_create(&instance, &spec, &why) == 0);

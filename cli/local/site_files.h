@@ -1,0 +1,17 @@
+/* Finds the files that `perun run` loads for a folder, a program or a spec file. Errors are ignored, so that a broken
+ * file hides no others. Prints nothing. */
+#pragma once
+
+#include "common/base/map.h"
+
+struct site_files { /* Starts zeroed. */
+    struct map existing; /* The file set (input.h) of the programs, spec files, imports and data files. */
+    bool lists_paths; /* Set by the caller. Requests `paths`, which takes longer. */
+    struct map paths; /* The keys are the paths of these files and of the connectors' certificates, even if missing. */
+    struct map visited; /* Private. */
+};
+
+void site_files_add(struct site_files *files, const char *path);
+/* Adds the files that a program refers to. Its paths are relative to the folder of `path`. */
+void site_files_add_source(struct site_files *files, struct text source, const char *path);
+void site_files_free(struct site_files *files);

@@ -1,0 +1,152 @@
+/* A path is resolved and checked first. The result is then opened one component at a time, without following any link.
+ * A link that appears after the check therefore fails the attempt instead of redirecting it. */
+#include "common/base/workdir.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "common/base/mem.h"
+
+#define LINKS_MAX 40u /* The limit of Linux. */
+
+/* ---- Resolving ---- */
+
+/* Moves the first component of *rest to the end of *done. Returns true if it was a link, whose target then precedes the
+ * other components in *rest. */
+static bool resolve_component(struct text_builder *done, struct text_builder *rest)
+{
+    OWNED(text_builder) before = *rest;
+    struct text name, tail;
+    char target[PATH_MAX];
+    ssize_t length = -1;
+    size_t parent_length = done->length;
+    *rest = (struct text_builder){0};
+    (void)text_cut(text_builder_view(&before), '/', &name, &tail);
+    if (text_is(name, "..")) {
+        while (done->length > 0 && done->data[--done->length] != '/') continue;
+    } else if (name.length > 0 && !text_is(name, ".")) {
+        text_append_format(done, "/%.*s", TEXT_ARGS(name));
+        length = readlink(text_builder_cstr(done), target, sizeof target);
+    }
+    if (length > 0) {
+        done->length = target[0] == '/' ? 0 : parent_length;
+        text_append_format(rest, "%.*s/", (int)length, target);
+    }
+    text_append(rest, tail);
+    return length > 0;
+}
+
+char *workdir_resolve(const char *path)
+{
+    OWNED(text_builder) done = {0}, rest = {0};
+    char *current = path[0] == '/' ? mem_strdup("") : getcwd(NULL, 0);
+    if (current == NULL) return NULL;
+    if (strcmp(current, "/") != 0) text_append_cstr(&done, current);
+    free(current);
+    text_append_cstr(&rest, path);
+    for (unsigned links = 0; rest.length > 0;) {
+        links += resolve_component(&done, &rest);
+        if (links <= LINKS_MAX) continue;
+        errno = ELOOP;
+        return NULL;
+    }
+    return done.length == 0 ? mem_strdup("/") : mem_strndup(done.data, done.length);
+}
+
+/* ---- Checking ---- */
+
+struct target {
+    char *root, *file; /* The resolved paths of the directory and the file. */
+    const char *inside; /* The end of `file`, from the slash that follows the directory. */
+};
+
+static void target_free(struct target *target)
+{
+    free(target->root);
+    free(target->file);
+}
+
+static int fail(struct text_builder *why, int rc, const char *reason)
+{
+    text_append_cstr(why, reason);
+    return rc;
+}
+
+/* Another name of a file can be anywhere, and a pipe or a device passes the results to something else. */
+static int check_status(const struct stat *status, struct text_builder *why)
+{
+    if (!S_ISREG(status->st_mode)) return fail(why, ERR_FORBIDDEN, "it is not a regular file; choose another path");
+    if (status->st_nlink <= 1) return 0;
+    return fail(why, ERR_FORBIDDEN, "it has several hard links; replace it with a copy, or choose another path");
+}
+
+static int find_target(struct target *out, const struct workdir *workdir, const char *path, struct text_builder *why)
+{
+    OWNED(text_builder) joined = {0};
+    struct stat status;
+    if (workdir == NULL || workdir->path == NULL || workdir->path[0] == '\0')
+        return fail(why, ERR_FORBIDDEN, "file sinks require --workdir; restart perun run with --workdir DIR");
+    if (path[0] != '/') text_append_format(&joined, "%s/", workdir->path);
+    text_append_cstr(&joined, path);
+    if ((out->root = workdir_resolve(workdir->path)) == NULL ||
+        (out->file = workdir_resolve(text_builder_cstr(&joined))) == NULL)
+        return fail(why, ERR_IO, strerror(errno));
+    size_t length = strcmp(out->root, "/") == 0 ? 0 : strlen(out->root);
+    if (strncmp(out->file, out->root, length) != 0 || out->file[length] != '/')
+        return fail(why, ERR_FORBIDDEN, "it leads out of --workdir; choose another path, or change --workdir");
+    out->inside = out->file + length;
+    if (strstr(out->inside, "/.") != NULL)
+        return fail(why, ERR_FORBIDDEN, "it leads to a hidden file; use names that do not begin with a dot");
+    const char *reason = workdir->protection == NULL ? NULL : workdir->protection(workdir->self, out->file);
+    if (reason != NULL) return fail(why, ERR_FORBIDDEN, reason);
+    return lstat(out->file, &status) == 0 ? check_status(&status, why) : 0;
+}
+
+int workdir_check(const struct workdir *workdir, const char *path, struct text_builder *why)
+{
+    OWNED(target) target = {0};
+    OWNED(text_builder) reason = {0};
+    if (find_target(&target, workdir, path, &reason) != ERR_FORBIDDEN) return 0;
+    return fail(why, ERR_FORBIDDEN, text_builder_cstr(&reason));
+}
+
+/* ---- Opening ---- */
+
+/* Opens a resolved path. O_NONBLOCK keeps a pipe that has just replaced the file from blocking the thread. */
+static int open_without_links(const char *path)
+{
+    const int directory_flags = O_PATH | O_DIRECTORY,
+              file_flags = O_WRONLY | O_CREAT | O_APPEND | O_NONBLOCK | O_NOCTTY;
+    struct text name, rest = text_of(path + 1);
+    int fd = open("/", directory_flags | O_CLOEXEC);
+    for (bool is_directory = true; is_directory && fd >= 0;) {
+        is_directory = text_cut(rest, '/', &name, &rest);
+        char *component = mem_strndup(name.data, name.length);
+        int next = openat(fd, component, (is_directory ? directory_flags : file_flags) | O_NOFOLLOW | O_CLOEXEC, 0644);
+        int error = errno;
+        free(component);
+        (void)close(fd);
+        fd = next;
+        errno = error;
+    }
+    return fd;
+}
+
+int workdir_open(const struct workdir *workdir, const char *path, int *fd, struct text_builder *why)
+{
+    OWNED(target) target = {0};
+    struct stat status;
+    int rc = find_target(&target, workdir, path, why);
+    if (rc != 0) return rc;
+    int opened = open_without_links(target.file);
+    rc = opened < 0 || fstat(opened, &status) != 0 ? fail(why, ERR_IO, strerror(errno)) : check_status(&status, why);
+    if (rc == 0)
+        *fd = opened;
+    else if (opened >= 0)
+        (void)close(opened);
+    return rc;
+}

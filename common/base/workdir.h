@@ -1,0 +1,24 @@
+/* Decides which files the file sinks of `perun run` may append to, and opens them. Every client of the API can choose
+ * such a path. These functions block, and may be used on any thread. */
+#pragma once
+
+#include "common/base/err.h"
+#include "common/base/text.h"
+
+struct workdir {
+    const char *path; /* The value of --workdir. If it is NULL, no file may be written. */
+    /* Returns why the file at the resolved `path` must not be written, as a static string, or NULL. Thread-safe. The
+     * function may be NULL. */
+    const char *(*protection)(void *self, const char *path);
+    void *self;
+};
+
+/* Returns the absolute path without symbolic links, which the caller frees. Unlike realpath(3), this also follows a
+ * link to a missing file, and keeps the missing components. Returns NULL and sets errno on failure. */
+char *workdir_resolve(const char *path);
+/* Returns ERR_FORBIDDEN, with the reason and the fix in *why, if a sink may not write `path`. A problem that could be
+ * temporary, such as a missing directory, passes. A NULL `workdir` allows no file. */
+MUST_CHECK int workdir_check(const struct workdir *workdir, const char *path, struct text_builder *why);
+/* Checks `path`, creates the file if it is missing, and opens it for appending. The caller closes *fd. Returns
+ * ERR_FORBIDDEN or ERR_IO with a description in *why. */
+MUST_CHECK int workdir_open(const struct workdir *workdir, const char *path, int *fd, struct text_builder *why);
