@@ -1,5 +1,5 @@
 perun_library(coordinator_control control RECURSE common_catalog common_json)
-perun_library(coordinator_sessions sessions coordinator_control common_wire common_net)
+perun_library(coordinator_sessions sessions coordinator_control common_vpl common_wire common_net)
 perun_library(coordinator_api api coordinator_sessions common_history common_vpl PkgConfig::ZLIB)
 perun_library(coordinator_root . coordinator_api raft_log common_engine)
 perun_embed_openapi()

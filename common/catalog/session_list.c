@@ -1,4 +1,4 @@
-/* Reads and changes session lists. Only masking parses the descriptions. */
+/* Reads and changes session lists. Only checking and masking parse the descriptions. */
 #include "common/catalog/session_list.h"
 
 #include "common/base/limits.h"
@@ -107,6 +107,48 @@ void session_record_put_connector(struct json_writer *w, const struct connector_
         json_field_cstr(w, connector->params[i].name, connector->params[i].value);
     json_end_object(w);
     json_end_object(w);
+}
+
+static bool has_known_fields(struct text description)
+{
+    static const char *const keys[] = {"connectors", "sessions", "inputs", "sinks"};
+    struct json *parsed;
+    if (json_parse_bounded(&parsed, description, LIMIT_JSON_NODES_BATCH_MAX, NULL) != 0) return false;
+    bool is_known = json_count(parsed) == ARRAY_COUNT(keys);
+    const struct json *field = json_first(parsed);
+    for (size_t i = 0; is_known && i < ARRAY_COUNT(keys); i++, field = json_next(field))
+        is_known = strcmp(json_key(field), keys[i]) == 0;
+    json_free(parsed);
+    return is_known;
+}
+
+static bool consume_prefix(struct text *rest, const char *prefix)
+{
+    if (!text_starts_with(*rest, prefix)) return false;
+    *rest = text_slice(rest->data + strlen(prefix), rest->length - strlen(prefix));
+    return true;
+}
+
+static bool consume_connector(struct text *rest, const struct connector_def *connector)
+{
+    OWNED(text_builder) expected = {0};
+    struct json_writer w = json_writer_of(&expected);
+    session_record_put_connector(&w, connector);
+    return consume_prefix(rest, text_builder_cstr(&expected));
+}
+
+/* Compares bytes, so that repeated keys and unusual escapes cannot hide a setting. */
+bool session_record_uses_only(const char *line, const struct connector_def *connectors, uint32_t count)
+{
+    struct text description = session_list_first(line).description, rest = description;
+    if (!consume_prefix(&rest, "{\"connectors\":[")) return false;
+    for (uint32_t listed = 0; !text_consume(&rest, ']'); listed++) {
+        uint32_t at = 0;
+        if (listed == count || (listed > 0 && !text_consume(&rest, ','))) return false;
+        while (at < count && !consume_connector(&rest, &connectors[at])) at++;
+        if (at == count) return false;
+    }
+    return has_known_fields(description);
 }
 
 /* A worker refuses a parameter with CONNECTOR_MASK, but needs the rest of a URL to recognize its session. */

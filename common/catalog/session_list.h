@@ -2,7 +2,7 @@
  *
  * A worker describes the sessions of each version in a session record, and the coordinators store it before that
  * version subscribes. A later version uses the records to unsubscribe, and to drain obsolete sessions and the queues
- * of removed sinks.
+ * of removed sinks. A coordinator accepts a record only if its connectors are those of the stored version.
  *
  * A session list is a string with one record per line. The first record belongs to the last version that ran, if any
  * has. A line consists of:
@@ -46,6 +46,10 @@ void session_list_set_running(char **list, const char *line, enum session_list_o
 
 /* Writes an element of a description's "connectors" array, whose parameters are not resolved. */
 void session_record_put_connector(struct json_writer *w, const struct connector_def *connector);
+
+/* True if the description of the record `line` has only the known fields, and each of its connectors is exactly one
+ * of `connectors`. A worker that reads such a record connects to no other address, and uses no other secret. */
+bool session_record_uses_only(const char *line, const struct connector_def *connectors, uint32_t count);
 
 /* Appends the list with CONNECTOR_DUMMY in place of each secret. `mask_source` masks a description that is a program
  * (worker/runtime/release_0_3_sessions.c). */

@@ -2,6 +2,7 @@
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
 #include "common/vpl/check/check.h"
+#include "common/vpl/connectors.h"
 #include "common/vpl/emit/emit.h"
 #include "common/vpl/syntax/expand.h"
 #include "common/vpl/program/feedback.h"
@@ -204,4 +205,29 @@ int vpl_compile(struct program **out, struct text source, const struct vpl_optio
     if (program == NULL) return ERR_INVALID;
     *out = program;
     return 0;
+}
+
+static struct connector_def copy_connector(const struct connector_use *use, struct arena *arena)
+{
+    struct named_text *params = arena_zalloc(arena, (use->params.count + 1) * sizeof *params);
+    for (uint32_t i = 0; i < use->params.count; i++)
+        params[i] = (struct named_text){arena_text(arena, use->params.items[i].name).data,
+                                        arena_text(arena, use->params.items[i].value).data};
+    return (struct connector_def){arena_text(arena, use->name).data, arena_text(arena, use->kind).data, params,
+                                  use->params.count};
+}
+
+const struct connector_def *vpl_declared_connectors(struct text source, struct arena *arena, uint32_t *count)
+{
+    static const struct vpl_options options = {.mode = VPL_DEPLOY, .was_accepted = true};
+    OWNED(diag_list) ignored = {0};
+    struct front front = {.arena = {.block_bytes = FRONT_BLOCK_BYTES}, .source = source, .options = &options};
+    struct ast *ast = expand_source(&front) ? parser_run(&front, lexer_run(&front)) : NULL;
+    if (ast != NULL) check_run_connectors(&front, ast);
+    *count = ast == NULL ? 0 : ast->uses.count;
+    struct connector_def *connectors = arena_zalloc(arena, (*count + 1) * sizeof *connectors);
+    for (uint32_t i = 0; i < *count; i++) connectors[i] = copy_connector(&ast->uses.items[i], arena);
+    report_finish(&front, source, &ignored);
+    arena_free(&front.arena);
+    return connectors;
 }

@@ -4,8 +4,10 @@
 #include <inttypes.h>
 
 #include "common/base/clock.h"
+#include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/catalog/session_list.h"
+#include "common/vpl/connectors.h"
 #include "coordinator/control/state/copies.h"
 
 #define REPORTS_PER_COMMAND_MAX 1000u
@@ -30,6 +32,7 @@ struct pending {
     char *error;
     char *connector;
     char *sessions;
+    bool is_record_checked; /* `sessions` has passed check_record. */
     char *brokers;
     uint64_t seq;
     uint64_t sessions_lost;
@@ -157,6 +160,7 @@ void reports_add(struct reports *reports, const char *worker_id, uint64_t sessio
     mem_replace(&pending->error, report->error);
     mem_replace(&pending->connector, report->connector);
     mem_replace(&pending->sessions, report->sessions);
+    pending->is_record_checked = false;
     mem_replace(&pending->brokers, report->brokers);
     pending->session = session;
     pending->since_ms = now_ms;
@@ -176,6 +180,37 @@ void reports_discard_worker(struct reports *reports, const char *worker_id)
 {
     discard_worker(reports, &reports->fresh, worker_id);
     discard_worker(reports, &reports->waiting, worker_id);
+}
+
+/* ---- Checking session records ---- */
+static bool is_record_of(const struct control *control, struct program_view program, const char *record)
+{
+    OWNED(arena) arena = {0};
+    uint32_t stored_count, declared_count;
+    const struct connector_def *stored = program_connector_defs(control, program, &arena, &stored_count);
+    if (session_record_uses_only(record, stored, stored_count)) return true;
+    const struct connector_def *declared =
+        vpl_declared_connectors(text_of(program.pipeline->source), &arena, &declared_count);
+    struct connector_def *all = arena_alloc(&arena, (stored_count + declared_count + 1) * sizeof *all);
+    memcpy(all, stored, stored_count * sizeof *all);
+    memcpy(all + stored_count, declared, declared_count * sizeof *all);
+    return session_record_uses_only(record, all, stored_count + declared_count);
+}
+
+/* Other workers connect with the settings in a stored record. Removes the report's record unless those settings are
+ * the ones that the coordinators have stored. The record of a superseded epoch may differ without being forged. */
+static void check_record(const struct control *control, const struct instance *instance, const struct worker *worker,
+                         struct pending *pending)
+{
+    if (pending->sessions == NULL || pending->is_record_checked) return;
+    pending->is_record_checked =
+        session_list_contains(instance->sessions, pending->sessions) ||
+        is_record_of(control, instance_program_at(instance, pending->epoch), pending->sessions);
+    if (pending->is_record_checked) return;
+    if (instance_session_record_is_new(instance, worker, pending->epoch, pending->sessions))
+        log_event(EVENT_SESSION_RECORD_REFUSED, "worker=%s group=%s pipeline=%s epoch=%" PRIu64, log_quote(worker->id),
+                  log_quote(instance->group->name), log_quote(instance->name), pending->epoch);
+    mem_free_at(&pending->sessions);
 }
 
 /* ---- Evaluating reports ---- */
@@ -238,7 +273,7 @@ static bool is_due(const struct instance *instance, const struct pending *pendin
 
 enum verdict { VERDICT_SEND, VERDICT_WAIT, VERDICT_EARLY, VERDICT_DROP };
 
-static enum verdict evaluate(const struct control *control, const struct pending *pending, uint64_t now_ms)
+static enum verdict evaluate(const struct control *control, struct pending *pending, uint64_t now_ms)
 {
     const struct instance *instance = control_instance(control, pending->pipeline_id);
     const struct worker *worker = control_worker(control, pending->worker_id);
@@ -246,6 +281,7 @@ static enum verdict evaluate(const struct control *control, const struct pending
     if (instance == NULL && pending->state == RUN_STOPPED) return VERDICT_DROP; /* The pipeline was deleted. */
     if (instance == NULL || worker == NULL || instance->last_epoch < pending->epoch)
         return is_recent ? VERDICT_EARLY : VERDICT_DROP;
+    check_record(control, instance, worker, pending);
     if (pending->state == RUN_CRASHED) {
         if (!instance_crash_is_new(instance, pending->epoch)) return VERDICT_DROP;
         return now_ms >= pending->send_at_ms ? VERDICT_SEND : VERDICT_WAIT;

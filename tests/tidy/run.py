@@ -34,6 +34,7 @@ LAYERS = {
         "coordinator/control",
         "raft",
         "common/catalog",
+        "common/vpl",
         "common/wire",
         "common/net",
         "common/json",

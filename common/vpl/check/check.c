@@ -350,3 +350,13 @@ void check_run(struct front *front, struct ast *ast)
     check_unknown_connectors(&c);
     free_maps(&c);
 }
+
+void check_run_connectors(struct front *front, struct ast *ast)
+{
+    struct checker c = {.front = front, .ast = ast};
+    check_declare(&c);
+    check_connectors(&c);
+    for (uint32_t i = 0; i < ast->connectors.count; i++)
+        if (!ast->connectors.items[i]->has_syntax_error) (void)check_use_declared(&c, ast->connectors.items[i]);
+    free_maps(&c);
+}

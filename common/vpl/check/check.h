@@ -6,6 +6,8 @@
 #include "common/vpl/syntax/ast.h"
 
 void check_run(struct front *front, struct ast *ast);
+/* Checks only the connector declarations, and adds all of them to ast.uses. */
+void check_run_connectors(struct front *front, struct ast *ast);
 
 /* ---- Internal to the checker ---- */
 
@@ -269,6 +271,8 @@ void check_regex_call(struct checker *c, struct expr *call); /* Ignores calls of
 /* ---- Connectors (check_connector.c) ---- */
 const struct arg *check_find_arg(const struct arg_list *args, const char *name); /* NULL if there is none. */
 void check_connectors(struct checker *c);
+/* Returns the index of the new element of ast.uses. */
+uint32_t check_use_declared(struct checker *c, const struct connector_decl *connector);
 void check_unknown_connectors(struct checker *c); /* Reports one W033 that lists the undeclared connectors. */
 
 /* Reports that the operator or connector type `of` has no parameter `name` (E037). */

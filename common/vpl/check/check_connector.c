@@ -350,7 +350,7 @@ static uint32_t find_use(const struct checker *c, struct text name)
     return PROGRAM_NONE;
 }
 
-static uint32_t add_declared(struct checker *c, const struct connector_decl *connector)
+uint32_t check_use_declared(struct checker *c, const struct connector_decl *connector)
 {
     struct connector_use use = {.name = connector->name.text, .kind = connector->kind.text};
     for (uint32_t i = 0; i < connector->params.count; i++) {
@@ -452,7 +452,7 @@ static uint32_t check_connector_use(struct checker *c, const struct expr *name, 
     const struct connector_decl *declared = map_get(&c->connectors, name->name);
     if (declared != NULL && declared->has_syntax_error) return PROGRAM_NONE;
     uint32_t use = find_use(c, name->name);
-    if (use == PROGRAM_NONE) use = declared != NULL ? add_declared(c, declared) : add_external(c, name->name);
+    if (use == PROGRAM_NONE) use = declared != NULL ? check_use_declared(c, declared) : add_external(c, name->name);
     if (use == PROGRAM_NONE) return unknown_connector(c, name);
     return c->ast->uses.items[use].kind.length == 0 ? use : check_kind(c, name, use, is_source, has_topics);
 }
