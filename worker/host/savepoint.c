@@ -185,6 +185,11 @@ static void read_stored(struct reading *r)
 static void replay(struct reading *r, struct instance_spec environment, struct bytes program)
 {
     struct feed *feed;
+    /* The id selects the files to read, and a standby has received it from another worker. */
+    if (strcmp(r->assignment.pipeline_id, r->name) != 0) {
+        text_append_cstr(&r->refusal, "the program belongs to another pipeline");
+        return;
+    }
     if (feed_create_replay(&feed, environment, program, &r->refusal) != 0) return;
     int rc = journal_read(feed_replication(feed), r->state_dir, &r->verdict, &r->refusal);
     r->error = errno;

@@ -4,6 +4,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
+#include "common/catalog/connector_params.h"
 #include "common/catalog/connector_type.h"
 #include "common/catalog/session_layout.h"
 #include "common/catalog/shard.h"
@@ -153,10 +154,20 @@ uint32_t channel_find(const struct instance *instance, const struct connection_c
             return i;
     return PROGRAM_NONE;
 }
-static int add_param(const struct build_context *build, struct connector_params *params,
+/* The program of a log comes from another worker, and has not passed a deployment. A reference in a parameter such as
+ * client_id would copy this worker's secret into the state, which other workers receive. */
+static bool may_resolve(const struct build_context *build, struct text type, const struct program_param *param)
+{
+    if (!build->spec->is_replay || !connector_param_is_reference(param->value)) return true;
+    const struct connector_rule *rule = connector_rule_find(type, param->name);
+    return rule != NULL && connector_reference_problem(rule, param->value) == NULL;
+}
+static int add_param(const struct build_context *build, struct text type, struct connector_params *params,
                      const struct program_param *param)
 {
-    int rc = connector_params_add(params, param->name, param->value, build->spec->secrets_dir, build->why);
+    int rc = may_resolve(build, type, param)
+                 ? connector_params_add(params, param->name, param->value, build->spec->secrets_dir, build->why)
+                 : ERR_FORBIDDEN;
     if (rc == 0 || !build->spec->is_replay) return rc;
     build->instance->has_placeholders = true;
     text_builder_clear(build->why);
@@ -179,7 +190,7 @@ static int make_channel(struct build_context *build, struct text name, struct te
     struct connector_params resolved = {0};
     int rc = 0;
     text_append_format(build->why, "connector %.*s: ", TEXT_ARGS(name));
-    for (uint32_t i = 0; i < params_count && rc == 0; i++) rc = add_param(build, &resolved, &params[i]);
+    for (uint32_t i = 0; i < params_count && rc == 0; i++) rc = add_param(build, type, &resolved, &params[i]);
     const struct connection_class *class = find_class(build, type, &resolved);
     if (rc == 0 && class == NULL && connector_class_find(type, NULL) != NULL) {
         text_append_cstr(build->why,

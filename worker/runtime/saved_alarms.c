@@ -31,7 +31,9 @@ struct instance *saved_alarms_remove(struct instance *next, struct bytes snapsho
         (use != SAVED_STATE_RESET && fingerprint == program_fingerprint(next->program)) ||
         !snapshot_engine_state(snapshot, &state))
         return NULL;
-    if (copy_program_build(&before, next->feed->environment, program, &why) != 0) {
+    struct instance_spec environment = next->feed->environment;
+    environment.state_dir = NULL; /* The program may come from another worker, so its pipeline id must name no file. */
+    if (copy_program_build(&before, environment, program, &why) != 0) {
         log_failure(next, text_builder_cstr(&why));
         return NULL;
     }
