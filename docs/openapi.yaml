@@ -662,6 +662,7 @@ worker:
       properties: {connector: object, scratch_topic: string, topic: string, seconds: Count, limit: Count}
       optional: [connector, scratch_topic, topic, seconds, limit]
     responses: {200: [ConnectorTest, ConnectorSample]}
+    errors: [forbidden]
   worker_api_check:
     summary: Check edits of pipelines before they are stored
     request:

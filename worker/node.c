@@ -462,6 +462,7 @@ static void open_agent(struct node *node)
                     .ping_misses = (uint32_t)o->ping_misses,
                     .seed = rng_next(&node->rng)},
         .api_key = o->api_key,
+        .token = worker_api_token(node->api),
         .advertise_address = o->advertise_address,
         .bind = o->bind,
         .port = http_server_port(node->server),

@@ -83,6 +83,8 @@ static void on_done(void *arg, const struct http_response *response)
         fetch_end(fetch, ERR_BUSY, "the previous worker did not respond in time");
     else if (response->error != 0)
         fetch_end(fetch, ERR_BUSY, "the previous worker could not be reached");
+    else if (response->status == 401) /* A restart has changed its token. The next assignment has a new ticket. */
+        fetch_end(fetch, ERR_BUSY, "the previous worker did not accept the ticket");
     else if (response->status == 503)
         retry(fetch);
     else if (response->status == 200)

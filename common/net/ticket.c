@@ -7,8 +7,16 @@
 #include <openssl/crypto.h>
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
+#include <openssl/rand.h>
 
 #include "common/base/bytes.h"
+
+void ticket_new_token(char out[TICKET_BYTES])
+{
+    unsigned char random[TICKET_BYTES / 2];
+    INVARIANT(RAND_bytes(random, sizeof random) == 1);
+    bytes_hex(out, random, sizeof random);
+}
 
 void ticket_for_state(char out[TICKET_BYTES], const char *key, const char *pipeline_id, uint64_t epoch,
                       uint64_t for_epoch)

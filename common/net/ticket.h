@@ -1,5 +1,8 @@
-/* Tickets authorize a specific state transfer between workers. A ticket is an HMAC made with the key of the worker that
- * verifies it. A coordinator can therefore grant another worker access without revealing that key. Thread-safe. */
+/* Tickets authorize a specific state transfer between workers. A ticket is an HMAC made with the token of the worker
+ * that verifies it. A coordinator can therefore grant another worker access without revealing that token.
+ *
+ * A token is a random secret of one worker process, which only the coordinators receive. The worker's API key cannot
+ * serve this purpose, because workers may share it. Thread-safe. */
 #pragma once
 
 #include <stdbool.h>
@@ -9,8 +12,11 @@
 
 #define TICKET_BYTES 65 /* HMAC-SHA256 in hexadecimal, plus the terminator. */
 
+#define TOKEN_HEADER "x-perun-token" /* Shows a worker that a request comes from a coordinator. */
+
+void ticket_new_token(char out[TICKET_BYTES]);
 /* Creates the ticket to pass the state of `pipeline_id` from `epoch` to `for_epoch`. A NULL key is
  * treated as "". */
 void ticket_for_state(char out[TICKET_BYTES], const char *key, const char *pipeline_id, uint64_t epoch,
                       uint64_t for_epoch);
-bool ticket_matches(const char *ticket, struct text presented); /* Compares in constant time. */
+bool ticket_matches(const char *ticket, struct text presented); /* Takes constant time. Also for tokens. */

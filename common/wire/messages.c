@@ -244,6 +244,7 @@ static void check_address(const struct wire_reader *r, void *object)
 static const struct wire_field identity_rows[] = {
     {.key = "worker_id", WIRE_NAME, AT(wire_identity, worker_id), WIRE_REQUIRED},
     {.key = "api_key", WIRE_STRING, AT(wire_identity, api_key), .max = LIMIT_HEADER_BYTES_MAX},
+    {.key = "token", WIRE_NAME, AT(wire_identity, token)},
     {.key = "incarnation", WIRE_U64, AT(wire_identity, incarnation)},
     {.key = "address", WIRE_STRING, AT(wire_identity, address), .max = LIMIT_URL_BYTES_MAX, .check = check_address},
     {.key = "labels", WIRE_LABELS, ENTRIES(wire_identity, labels), .present_offset = AT(wire_identity, has_labels)},

@@ -13,6 +13,7 @@ struct wire_capacity {
 struct wire_identity {
     const char *worker_id;
     const char *api_key; /* The key of the worker's API, which never authenticates the message. May be NULL. */
+    const char *token; /* See common/net/ticket.h. NULL if the worker has no API key. */
     const char *address; /* URL of the worker's API. Optional over WebSocket. */
     const char *version; /* May be NULL. */
     uint32_t format; /* The worker's CONTROL_FORMAT, or 0 if not provided. */

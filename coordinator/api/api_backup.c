@@ -83,7 +83,11 @@ static void hide_url(char **url)
 void backup_hide_secrets(struct control *c)
 {
     hide_url(&c->scaling.webhook_url);
-    MAP_EACH (entry, &c->workers) mem_free_at(&((struct worker *)entry->value)->api_key);
+    MAP_EACH (entry, &c->workers) {
+        struct worker *worker = entry->value;
+        mem_free_at(&worker->api_key);
+        mem_free_at(&worker->token);
+    }
     MAP_EACH (entry, &c->connectors) hide_params(&((struct connector *)entry->value)->spec);
     MAP_EACH (entry, &c->groups) {
         struct group *group = entry->value;

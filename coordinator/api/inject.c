@@ -6,6 +6,7 @@
 
 #include "common/base/mem.h"
 #include "common/base/partition.h"
+#include "common/net/ticket.h"
 #include "coordinator/api/api.h"
 #include "coordinator/control/state/instance_index.h"
 
@@ -141,9 +142,10 @@ static struct http_client_request *start_call(struct request *req, const struct 
     *call_context = (struct call_context){.worker_id = mem_strdup(worker->id), .done = done, .arg = arg};
     struct tls_keys keys = {0};
     if (text_of(worker->api_key).length > 0) api_add_worker_key(&keys, worker->api_key, worker->id);
-    struct http_header headers[4] = {{"x-request-id", req->request_id}};
+    struct http_header headers[5] = {{"x-request-id", req->request_id}};
     size_t count = 1;
     if (worker->api_key != NULL) headers[count++] = (struct http_header){"x-api-key", worker->api_key};
+    if (worker->token != NULL) headers[count++] = (struct http_header){TOKEN_HEADER, worker->token};
     if (injection != NULL) {
         headers[count++] = (struct http_header){"idempotency-key", req->key.text};
         headers[count++] = (struct http_header){API_INJECTION_HEADER, injection};

@@ -122,7 +122,7 @@ static void append_url(const struct instance *instance, const struct worker *wor
     char ticket[TICKET_BYTES];
     struct text address = text_of(worker->address);
     while (address.length > 0 && address.data[address.length - 1] == '/') address.length--;
-    ticket_for_state(ticket, worker->api_key, instance->pipeline_id, from, to);
+    ticket_for_state(ticket, worker->token, instance->pipeline_id, from, to);
     text_append_format(out, "%.*s/api/v1/pipelines/%s/%s?epoch=%" PRIu64 "&for=%" PRIu64 "&ticket=%s",
                        TEXT_ARGS(address), instance->pipeline_id, endpoint, from, to, ticket);
 }

@@ -94,6 +94,7 @@ struct command *join_command(const struct wire_identity *identity, const struct 
     joined->id = command_text(command, text_of(identity->worker_id));
     joined->address = command_text(command, text_of(identity->address));
     joined->api_key = command_text(command, text_of(identity->api_key));
+    joined->token = command_text(command, text_of(identity->token));
     joined->version = command_text(command, text_of(identity->version));
     put_labels(command, identity);
     if (identity->has_capacity) {

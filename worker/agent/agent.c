@@ -297,6 +297,7 @@ void agent_complete_frame(struct agent *agent, struct ws_frame *frame)
     } else if (frame->kind == WS_FRAME_IDENTIFY) {
         agent->work.fill_heartbeat(agent->work.self, &agent->out, &counters);
         frame->identify.address = address_of(agent);
+        frame->identify.token = agent->token;
         frame->identify.version = agent->version;
         frame->identify.format = CONTROL_FORMAT;
         frame->identify.has_labels = true;
@@ -359,6 +360,7 @@ struct agent *agent_open(const struct agent_options *options)
                             .metrics = options->metrics,
                             .worker_id = mem_strdup(options->session.worker_id),
                             .api_key = copy_optional(options->api_key),
+                            .token = copy_optional(options->token),
                             .advertise_address = copy_optional(options->advertise_address),
                             .bind = mem_strdup(options->bind),
                             .version = mem_strdup(options->version),
@@ -437,6 +439,7 @@ static void agent_free(void *arg)
     text_builder_free(&agent->text);
     free(agent->worker_id);
     free(agent->api_key);
+    free(agent->token);
     free(agent->advertise_address);
     free(agent->bind);
     free(agent->version);

@@ -38,6 +38,7 @@ struct agent_options { /* Copied by agent_open, except that loop, metrics and wo
     struct net_loop *loop;
     struct session_options session;
     const char *api_key; /* Empty or NULL if no key is used. */
+    const char *token; /* See common/net/ticket.h. Empty or NULL if no key is used. */
     const char *advertise_address; /* If empty or NULL, the address is built from bind, port and is_tls. */
     const char *bind; /* 0.0.0.0 and :: are replaced by the local address of the coordinator connection. */
     uint16_t port;

@@ -37,6 +37,7 @@ struct agent {
     struct metrics *metrics;
     char *worker_id;
     char *api_key;
+    char *token;
     char *advertise_address;
     char *bind;
     char *version;

@@ -162,6 +162,15 @@ static bool call_check_key(struct call *call)
     call_fail(call, 401, "invalid_api_key", "Invalid API key");
     return false;
 }
+/* Workers may share an API key, so only the token identifies a coordinator. On failure, responds with 403. */
+static bool call_check_token(struct call *call)
+{
+    struct text token = TEXT("");
+    (void)http_request_header(call->http, TOKEN_HEADER, &token);
+    if (call->api->keys_count == 0 || ticket_matches(call->api->token, token)) return true;
+    call_fail(call, 403, "forbidden", "only a coordinator may send this request; use the coordinators' API");
+    return false;
+}
 bool call_query_u64(const struct call *call, const char *name, uint64_t *out)
 {
     struct text value;
@@ -213,7 +222,8 @@ static size_t call_admit(struct call *call, const struct api_match *match)
         call_fail_extra(call, 429, "rate_limited", ",\"retry_after_seconds\":" RATE_LIMIT_RETRY_S, "too many requests");
         return 0;
     }
-    if (!call_check_key(call) || !call_check_query(call) || (handler->flags & ROUTE_BODY) == 0) return 0;
+    if (!call_check_key(call) || ((handler->flags & ROUTE_TOKEN) != 0 && !call_check_token(call))) return 0;
+    if (!call_check_query(call) || (handler->flags & ROUTE_BODY) == 0) return 0;
     return (handler->flags & ROUTE_BATCH) != 0 ? LIMIT_BODY_BATCH_BYTES_MAX : LIMIT_BODY_BYTES_MAX;
 }
 static struct call *call_new(struct worker_api *api, struct http_request *request)
@@ -315,6 +325,7 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
     if (options->api_key != NULL && options->api_key[0] != '\0') {
         api->key = (struct api_key){.key = mem_strdup(options->api_key), .name = "worker", .role = API_ROLE_ADMIN};
         api->keys_count = 1;
+        ticket_new_token(api->token);
         api_add_worker_key(&api->peer_keys, options->api_key, api->worker_id);
     }
     api->sites = options->sites;
@@ -342,6 +353,10 @@ const struct http_handler *worker_api_handler(struct worker_api *api)
 const struct http_handler *worker_api_metrics_handler(struct worker_api *api)
 {
     return &api->metrics_handler;
+}
+const char *worker_api_token(const struct worker_api *api)
+{
+    return api->token;
 }
 void worker_api_set_server(struct worker_api *api, const struct http_server *server)
 {

@@ -28,6 +28,8 @@ MUST_CHECK int worker_api_open(struct worker_api **out, struct net_loop *loop,
 const struct http_handler *worker_api_handler(struct worker_api *api);
 /* Like worker_api_handler, but serves only /metrics. */
 const struct http_handler *worker_api_metrics_handler(struct worker_api *api);
+/* Returns the token for the coordinators (common/net/ticket.h), or "" without an API key. It lives as long as `api`. */
+const char *worker_api_token(const struct worker_api *api);
 /* Selects the server whose connection and certificate metrics are exported. */
 void worker_api_set_server(struct worker_api *api, const struct http_server *server);
 void worker_api_on_stopping(struct worker_api *api); /* Makes /readyz fail because the worker is shutting down. */

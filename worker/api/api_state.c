@@ -12,7 +12,7 @@ static bool has_ticket(const struct call *call, const struct host_share_request 
     char ticket[TICKET_BYTES];
     struct text presented = TEXT("");
     if (call->api->keys_count == 0) return true;
-    ticket_for_state(ticket, call->api->key.key, call->id, request->epoch, request->for_epoch);
+    ticket_for_state(ticket, call->api->token, call->id, request->epoch, request->for_epoch);
     return http_request_query(call->http, "ticket", &presented) && ticket_matches(ticket, presented);
 }
 static void respond_chunk(struct call *call, const struct host_share_chunk *chunk)

@@ -8,6 +8,7 @@
 #include "common/json/value.h"
 #include "common/net/api.h"
 #include "common/net/rate_limit.h"
+#include "common/net/ticket.h"
 #include "worker/api/api.h"
 
 enum route_flag {
@@ -15,6 +16,7 @@ enum route_flag {
     ROUTE_BATCH = 2, /* The body may be up to 16 MiB. */
     ROUTE_LIMITED = 4, /* Requests count against the rate limit. */
     ROUTE_IDEMPOTENT = 8, /* The handler accepts an idempotency-key header. */
+    ROUTE_TOKEN = 16, /* The body has connection settings, so a worker with a key accepts it only from a coordinator. */
 };
 
 struct call;
@@ -28,6 +30,7 @@ struct worker_api {
     struct api_key key;
     size_t keys_count; /* 0 or 1 */
     struct tls_keys peer_keys; /* The pre-shared key for calls from coordinators. Empty without an API key. */
+    char token[TICKET_BYTES]; /* Empty without an API key. */
     struct site_policy sites;
     bool is_stopping;
     uint64_t opened_ms;

@@ -83,6 +83,7 @@ static void copy_labels(struct worker *worker, const struct command_worker_joine
 static void copy_registration(struct worker *worker, const struct command_worker_joined *cmd)
 {
     if (cmd->address != NULL) mem_replace(&worker->address, cmd->address);
+    if (cmd->address != NULL) mem_replace(&worker->token, cmd->token); /* No other address may receive a token. */
     if (cmd->api_key != NULL) mem_replace(&worker->api_key, cmd->api_key);
     if (cmd->version != NULL) mem_replace(&worker->version, cmd->version);
     if (cmd->has_labels) copy_labels(worker, cmd);

@@ -97,6 +97,7 @@ const struct fields *worker_fields(void)
         TEXT_FIELD(id),
         TEXT_FIELD(address),
         TEXT_FIELD(api_key),
+        TEXT_FIELD(token),
         TEXT_FIELD(version),
         LIST_FIELD(label_fields, labels),
         U32_FIELD(cpu_cores),

@@ -62,6 +62,7 @@ struct worker {
     char *id;
     char *address; /* NULL while registering */
     char *api_key; /* Secret, never displayed. May be NULL. */
+    char *token; /* Secret, never displayed (common/net/ticket.h). May be NULL. */
     char *version; /* NULL if not reported. */
     struct label_list labels;
     uint32_t cpu_cores; /* at least 1 */
