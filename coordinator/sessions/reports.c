@@ -282,8 +282,10 @@ static enum verdict evaluate(const struct control *control, struct pending *pend
     if (instance == NULL || worker == NULL || instance->last_epoch < pending->epoch)
         return is_recent ? VERDICT_EARLY : VERDICT_DROP;
     check_record(control, instance, worker, pending);
+    bool is_foreign = !instance_was_assigned_to(instance, worker);
+    if (is_foreign) pending->sessions_lost = 0;
     if (pending->state == RUN_CRASHED) {
-        if (!instance_crash_is_new(instance, pending->epoch)) return VERDICT_DROP;
+        if (is_foreign || !instance_crash_is_new(instance, pending->epoch)) return VERDICT_DROP;
         return now_ms >= pending->send_at_ms ? VERDICT_SEND : VERDICT_WAIT;
     }
     /* A worker reports its pipelines as soon as it connects. Wait until its new session is registered, because until

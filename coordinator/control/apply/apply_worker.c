@@ -202,12 +202,14 @@ static void rejoin(struct change *change, struct worker *worker, const struct co
     worker_check_empty(change, worker);
 }
 
-/* A lost worker has exited if another process listens at its address. */
+/* A lost worker has exited if another process listens at its address. Any worker can claim an address, so that
+ * process must have the same key. */
 static void note_reused_address(struct change *change, const struct command_worker_joined *cmd)
 {
     MAP_EACH (entry, &change->c->workers) {
         const struct worker *other = entry->value;
-        bool is_reused = cmd->address != NULL && text_is(text_of(other->address), cmd->address);
+        bool is_reused = cmd->address != NULL && text_is(text_of(other->address), cmd->address) &&
+                         text_equal(text_of(other->api_key), text_of(cmd->api_key));
         if (is_reused && worker_is_lost(other) && strcmp(other->id, cmd->id) != 0)
             holders_lose_worker(change, other, true);
     }

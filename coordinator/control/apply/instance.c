@@ -8,6 +8,7 @@
 
 #define BACKOFF_MS_MIN 1000u
 #define BACKOFF_MS_MAX 30000u
+#define WORKERS_LISTED_MAX 16u /* The length of instance.workers. */
 
 void instance_touch(struct change *change, const struct instance *instance)
 {
@@ -107,12 +108,28 @@ void group_mark_desired_changed(struct change *change, const struct group *group
     }
 }
 
+void instance_note_worker(struct instance *instance, const struct worker *worker)
+{
+    struct text_list *list = &instance->workers;
+    if (worker == NULL) return;
+    uint32_t kept = 0;
+    bool is_full = list->count >= WORKERS_LISTED_MAX && !text_list_has(list, worker->id);
+    for (uint32_t i = 0; i < list->count; i++)
+        if ((is_full && i == 0) || strcmp(list->items[i], worker->id) == 0)
+            free(list->items[i]);
+        else
+            list->items[kept++] = list->items[i];
+    list->count = kept;
+    text_list_add(list, worker->id);
+}
+
 void instance_place(struct change *change, struct instance *instance, struct worker *worker)
 {
     struct worker *old = instance->current.worker;
     if (worker != NULL) worker_mark_desired_changed(change, worker);
     instance_touch(change, instance);
     if (old == worker) return;
+    instance_note_worker(instance, worker);
     if (instance_is_member(instance)) {
         if (old != NULL) worker_mark_desired_changed(change, old);
         instance->current.worker = worker;
@@ -152,6 +169,7 @@ void instance_set_target(struct change *change, struct instance *instance, struc
     waiting_end(&instance->target.waiting);
     if (target != NULL) worker_mark_desired_changed(change, target);
     if (old == target) return;
+    instance_note_worker(instance, target);
     if (old != NULL) {
         list_remove(&instance->target.node);
         old->incoming_count--;

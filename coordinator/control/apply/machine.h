@@ -51,6 +51,7 @@ void instance_set_status(struct change *change, struct instance *instance, enum 
                          const char *error);
 /* Sets the current worker. NULL unassigns the instance. */
 void instance_place(struct change *change, struct instance *instance, struct worker *worker);
+void instance_note_worker(struct instance *instance, const struct worker *worker); /* Accepts NULL. */
 /* Sets the target of a move. Pass NULL and 0 to clear it. */
 void instance_set_target(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch);
 void instance_assign(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,

@@ -33,6 +33,7 @@ static bool may_get_standby(const struct instance *instance)
 static void standby_place(struct change *change, struct instance *instance, struct worker *worker)
 {
     instance->standby.worker = worker;
+    instance_note_worker(instance, worker);
     list_append(&worker->standbys, &instance->standby.node);
     worker->standbys_count++;
     instance_touch(change, instance);

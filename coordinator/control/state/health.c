@@ -42,7 +42,8 @@ bool health_report_is_due(const struct control *c, const struct worker *worker, 
     const struct instance *instance = control_instance(c, report->pipeline_id);
     enum condition_type type = condition_find(report->type);
     if (instance == NULL || type == CONDITION_TYPES) return false;
-    bool is_past_loss = condition_def(type).kind == CONDITION_KIND_LOSS && report->epoch < instance->current.epoch;
+    bool is_past_loss = condition_def(type).kind == CONDITION_KIND_LOSS && report->epoch < instance->current.epoch &&
+                        instance_was_assigned_to(instance, worker);
     if (!is_past_loss && instance_seq(instance, worker, report->epoch) == NULL) return false;
     const struct condition_record *record = health_record(instance, type);
     if (!health_is_newer(record, report->epoch, report->seq)) return false;

@@ -314,6 +314,7 @@ const struct fields *instance_fields(void)
         TEXT_FIELD(sessions),
         BROKER_FIELDS,
         TEXT_FIELD(last_worker),
+        NAMED_FIELD("workers", FIELD_TEXTS, workers),
         COPIES_FIELDS,
         BOOL_FIELD(is_stateful),
         TARGET_FIELDS,

@@ -436,6 +436,12 @@ bool instance_report_changes_state(const struct instance *instance, const struct
     return report.state != RUN_PREPARED && source_report_changes_state(instance, report);
 }
 
+bool instance_was_assigned_to(const struct instance *instance, const struct worker *worker)
+{
+    return worker == instance->current.worker || worker == instance->target.worker ||
+           worker == instance->standby.worker || text_list_has(&instance->workers, worker->id);
+}
+
 bool instance_session_loss_is_new(const struct instance *instance, uint64_t epoch, uint64_t sessions_lost)
 {
     uint64_t known = epoch == instance->sessions_lost_epoch ? instance->sessions_lost : 0;

@@ -292,6 +292,7 @@ struct instance {
     char *brokers; /* The last run_report.brokers, or NULL. */
     uint64_t brokers_epoch; /* The epoch that `brokers` refers to. */
     char *last_worker; /* The latest current worker, or NULL. It attributes an unplaced instance to a worker's loss. */
+    struct text_list workers; /* The ids of the latest workers that had an assignment, oldest first. */
     struct copies copies;
     /* The pipeline has stateful operators. This is reported up front because no coordinator may be reachable when the
      * first input arrives. */
@@ -671,6 +672,9 @@ bool instance_session_record_is_new(const struct instance *instance, const struc
 /* Returns a pointer to the latest report sequence number for this worker and epoch. Returns NULL unless they match the
  * current, target or standby assignment, or the prepared assignment of a member. */
 const uint64_t *instance_seq(const struct instance *instance, const struct worker *worker, uint64_t epoch);
+/* True if the worker has or recently had an assignment of the instance. Only such a worker may report a crash or a loss
+ * of a past epoch. */
+bool instance_was_assigned_to(const struct instance *instance, const struct worker *worker);
 /* Returns the reason why the instance has failed or is waiting, or NULL if none is known. */
 const char *instance_error(const struct instance *instance);
 /* True if the current worker no longer runs the instance, which is then omitted from that worker's desired set. */
