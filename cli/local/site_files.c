@@ -43,12 +43,22 @@ static bool add_file(struct site_files *files, const char *path)
     return has_folder && map_put(&files->visited, text_builder_view(&key), files) == NULL;
 }
 
+/* Returns false if the file was visited before or cannot be read. */
+static bool read_new_file(struct site_files *files, const char *path, struct text_builder *out)
+{
+    OWNED(text_builder) ignored = {0};
+    if (!add_file(files, path)) return false;
+    int rc = file_load(path, INPUT_BYTES_MAX, out, &ignored);
+    files->is_incomplete |= rc == ERR_IO;
+    return rc == 0;
+}
+
 /* ---- Programs ---- */
 
 static void add_program(struct site_files *files, const char *path)
 {
-    OWNED(text_builder) source = {0}, ignored = {0};
-    if (add_file(files, path) && file_load(path, INPUT_BYTES_MAX, &source, &ignored) == 0)
+    OWNED(text_builder) source = {0};
+    if (read_new_file(files, path, &source))
         site_files_add_source(files, text_slice(text_builder_cstr(&source), source.length), path);
 }
 
@@ -96,11 +106,11 @@ static int add_fields(void *arg, const struct json *parent)
 
 static void add_spec(struct site_files *files, const char *path)
 {
-    OWNED(text_builder) source = {0}, ignored = {0};
-    if (add_file(files, path) && file_load(path, INPUT_BYTES_MAX, &source, &ignored) == 0 &&
+    OWNED(text_builder) source = {0};
+    if (read_new_file(files, path, &source) &&
         (files->lists_paths || strstr(text_builder_cstr(&source), "source_file") != NULL))
-        (void)!documents_each(text_builder_view(&source), add_fields, &(struct origin){files, path},
-                              &(struct json_error){0});
+        files->is_incomplete |= documents_each(text_builder_view(&source), add_fields, &(struct origin){files, path},
+                                               &(struct json_error){0}) != 0;
 }
 
 /* ---- Folders ---- */
@@ -108,11 +118,14 @@ static void add_spec(struct site_files *files, const char *path)
 void site_files_add(struct site_files *files, const char *path)
 {
     FTS *tree = fts_open((char *[]){(char *)(uintptr_t)path, NULL}, FTS_PHYSICAL | FTS_COMFOLLOW | FTS_NOCHDIR, NULL);
+    files->is_incomplete |= tree == NULL;
     if (tree == NULL) return;
     for (FTSENT *entry; (entry = fts_read(tree)) != NULL;) {
         bool is_root = entry->fts_level == FTS_ROOTLEVEL;
         if (!is_root && entry->fts_name[0] == '.')
             (void)fts_set(tree, entry, FTS_SKIP);
+        else if (entry->fts_info == FTS_DNR || entry->fts_info == FTS_ERR)
+            files->is_incomplete = true;
         else if (entry->fts_info == FTS_D || entry->fts_info == FTS_DP)
             continue;
         else if (spec_file_has_suffix(entry->fts_path))

@@ -1,5 +1,5 @@
-/* Finds the files that `perun run` loads for a folder, a program or a spec file. Errors are ignored, so that a broken
- * file hides no others. Prints nothing. */
+/* Finds the files that `perun run` loads for a folder, a program or a spec file. It continues after an error, and
+ * prints nothing. */
 #pragma once
 
 #include "common/base/map.h"
@@ -8,6 +8,7 @@ struct site_files { /* Starts zeroed. */
     struct map existing; /* The file set (input.h) of the programs, spec files, imports and data files. */
     bool lists_paths; /* Set by the caller. Requests `paths`, which takes longer. */
     struct map paths; /* The keys are the paths of these files and of the connectors' certificates, even if missing. */
+    bool is_incomplete; /* A file or a folder could not be read or parsed. */
     struct map visited; /* Private. */
 };
 

@@ -66,11 +66,12 @@ static void scan(struct site_guard *guard)
 {
     OWNED(site_files) files = {.lists_paths = true};
     uint64_t started_ms = clock_monotonic_ms();
-    map_free(&guard->reasons);
     if (guard->path != NULL)
         site_files_add(&files, guard->path);
     else
         site_files_add_source(&files, guard->text, "-");
+    /* A broken file, or a lack of file descriptors, must not lift a protection. */
+    if (!files.is_incomplete) map_free(&guard->reasons);
     if (guard->path != NULL && is_directory(guard->path)) protect(guard, guard->path, spec_reason);
     MAP_EACH (entry, &files.paths)
         if (!is_directory(entry->key)) protect(guard, entry->key, loaded_reason);
@@ -147,11 +148,13 @@ void site_guard_init(struct site_guard *guard)
     add_state(guard);
     text_append_format(&log, "/proc/%d/fd/%d", (int)getpid(), STDERR_FILENO);
     site_guard_add(guard, log.data);
+    if (guard->workdir.path != NULL) scan(guard);
 }
 
 void site_guard_add(struct site_guard *guard, const char *path)
 {
     if (path != NULL && path[0] != '\0') option_list_add(&guard->settings, text_of(path));
+    guard->expires_ms = 0;
 }
 
 void site_guard_free(struct site_guard *guard)

@@ -113,6 +113,8 @@ def test_a_sink_writes_only_ordinary_files_in_the_workdir(tmp_path):
             "keys, secrets": ["secrets/password", "secrets/new", "cluster", "config"],
         }
         assert_refused(site, refusals)
+        write(work, {"site/group.yaml": "{"})
+        assert_refused(site, {"loads this file": ["lib/listed"]})
         for path in "results.json", "site/results.csv", "site/results.out", "current/results":
             Writer(site, path).send(path)
             wait_until(lambda: lines(work / path) == [path], what=path)
@@ -187,7 +189,7 @@ def test_results_wait_for_the_workdir(tmp_path):
             add_one()
             wait_until(lambda: counts() == [1, 1], what="the first results")
             site.terminate()
-        with Site(tmp_path, "site", "--watch") as site:
+        with Site(tmp_path, "site", "--watch", env={"PERUN_WAIT": 1}) as site:
             add_one()
             wait_until(lambda: waiting_groups() == {"site", "letters"}, 60, "the conditions")
             since = len(site.lines)
