@@ -406,6 +406,7 @@ static int open_log(struct node *node, struct text_builder *why)
                            .on_change = on_log_change,
                            .on_applied = on_log_change,
                            .on_peer_gone = on_peer_gone,
+                           .audit_loop = node->loop,
                            .on_fatal = on_fatal},
                        why);
 }

@@ -397,6 +397,7 @@ static void open_transport(struct replog *log, const struct replog_options *o)
         .on_link = replog_peers_on_link,
         .on_gone = replog_peers_on_gone,
         .on_refused = on_refused,
+        .audit_loop = o->audit_loop,
     };
     log->transport = transport_open(&options);
     explicit_bzero(&options.keys, sizeof options.keys);

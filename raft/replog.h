@@ -81,6 +81,7 @@ struct replog_options {
     /* Called when another member's process appears to have exited because its port refuses connections. Repeats while
      * the member is down. May be NULL. */
     void (*on_peer_gone)(void *self, uint32_t id);
+    struct net_loop *audit_loop; /* The argument of audit_log for refused clients. */
     /* Called with an error message after a disk error or corruption. The process must exit without calling
      * replog_close, which might never complete. If NULL, the process aborts. */
     void (*on_fatal)(void *self, const char *reason);

@@ -8,6 +8,7 @@
 #include "common/base/err.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
+#include "common/net/audit.h"
 #include "common/net/stream.h"
 #include "raft/message_codec.h"
 #include "raft/snapshot_files.h"
@@ -54,6 +55,7 @@ struct connection {
     struct connection *next, *next_dropped;
     enum stage stage;
     bool is_inbound;
+    char address[NET_ADDRESS_BYTES]; /* The source of an incoming connection. */
     bool uses_certificates; /* Certificates authenticate this connection instead of the pre-shared key. */
     uint64_t since_ms, received_ms, sent_ms;
     struct bytes_buffer in; /* Input that has not been processed yet. */
@@ -491,6 +493,9 @@ static void on_end(void *self, const char *reason UNUSED)
     bool is_gone = c->stage == STAGE_CONNECTING && error == ERR_REFUSED;
     raft_id id = is_gone ? c->peer->id : 0;
     if (!c->is_inbound) report_failure(c, error);
+    if (c->is_inbound && net_stream_has_failed_handshake(c->stream))
+        audit_log_handshake(t->options.audit_loop, "raft_handshake", c->address,
+                            "the client has no valid cluster secret or certificate");
     drop(c);
     if (is_gone) t->options.on_gone(t->options.self, id);
 }
@@ -566,6 +571,7 @@ static void on_accept(void *self, struct net_stream *stream)
     struct connection *c = new_connection(t, true), *oldest = NULL;
     unsigned unauthenticated = 0;
     c->stream = stream;
+    net_stream_peer_address(stream, c->address);
     for (struct connection *other = t->connections; other != NULL; other = other->next) {
         if (other->peer != NULL) continue;
         unauthenticated++;

@@ -65,6 +65,7 @@ struct transport_options {
     /* Called when a peer rejects this node. `why` describes the problem and the fix. The same reason is reported only
      * once until a connection succeeds. */
     void (*on_refused)(void *self, raft_id peer, const char *why);
+    struct net_loop *audit_loop; /* The argument of audit_log for refused clients. */
 };
 
 struct transport *transport_open(const struct transport_options *options);

@@ -80,6 +80,16 @@ void audit_log(struct net_loop *loop, const struct audit_record *record)
     if (record->class != AUDIT_NONE && !is_counted(loop, record)) print(record);
 }
 
+void audit_log_handshake(struct net_loop *loop, const char *action, const char *address, const char *detail)
+{
+    audit_log(loop, &(struct audit_record){.class = AUDIT_REFUSAL,
+                                           .action = action,
+                                           .actor = AUDIT_ANONYMOUS,
+                                           .address = address,
+                                           .result = "handshake_failed",
+                                           .detail = detail});
+}
+
 bool audit_is_refusal(unsigned http_status)
 {
     return http_status == 401 || http_status == 403 || http_status == 429;

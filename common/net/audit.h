@@ -8,6 +8,8 @@
 /* Logs the record, or counts it as a repeat (audit_summary.h). The loop logs the counts once per period and when it
  * stops. Call it on the loop's thread. With a NULL loop, the record is always logged. Ignores AUDIT_NONE. */
 void audit_log(struct net_loop *loop, const struct audit_record *record);
+/* Logs a connection that was refused before it sent a request. `detail` may be NULL. */
+void audit_log_handshake(struct net_loop *loop, const char *action, const char *address, const char *detail);
 bool audit_is_refusal(unsigned http_status);
 /* Logs an event of the key file. `action` is "keys_reload" with the file as `object`, or names a change of the key
  * `object`, such as "key_added". `detail` may be NULL, and must not contain a key. */

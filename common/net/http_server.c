@@ -6,6 +6,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/net/audit.h"
 #include "common/net/http_internal.h"
 
 #define FLUSH_MS 10000u /* Time allowed to flush the last response of a connection. */
@@ -106,8 +107,11 @@ static bool check_head(struct http_connection *hc)
     const struct http_handler *handler = hc->server->handler;
     if (hc->server->is_draining) return refuse(hc, 503, "shutting_down", "this process is shutting down");
     request->is_from_peer = hc->is_keyed && tls_uses_key_of(net_stream_tls(hc->stream), handler->peer_keys);
-    if (hc->is_keyed && !request->is_from_peer)
-        return refuse(hc, 401, "invalid_api_key", "the key of this connection has been removed");
+    if (hc->is_keyed && !request->is_from_peer) {
+        static const char removed[] = "the key of this connection has been removed";
+        audit_log_handshake(hc->server->loop, "tls_handshake", hc->peer, removed);
+        return refuse(hc, 401, "invalid_api_key", removed);
+    }
     request->is_upgrade = websocket_is_handshake(request);
     if (hc->is_reserve && !request->is_upgrade && !request->is_from_peer)
         return refuse(hc, 503, "overloaded", "too many connections");
@@ -352,8 +356,10 @@ static void on_end(void *self, const char *reason UNUSED)
     struct http_connection *hc = self;
     const struct http_handler *handler = hc->server->handler;
     hc->is_closing = true;
-    if (hc->is_keyed && !tls_is_open(net_stream_tls(hc->stream)))
-        log_event(EVENT_HTTP_REFUSED, "peer=%s text=%s", hc->peer, log_quote("TLS without a valid shared key"));
+    if (net_stream_has_failed_handshake(hc->stream))
+        audit_log_handshake(hc->server->loop, "tls_handshake", hc->peer,
+                            hc->is_keyed ? "the client has no valid shared key"
+                                         : tls_auth_error(net_stream_tls(hc->stream)));
     if (hc->request != NULL) {
         if (handler->on_gone != NULL) handler->on_gone(handler->self, hc->request);
         http_request_free(hc->request);

@@ -252,6 +252,11 @@ void net_stream_start_tls(struct net_stream *s, struct tls *tls, struct bytes re
     s->tls = tls;
     decrypt(s, bytes_of("", 0));
 }
+bool net_stream_has_failed_handshake(const struct net_stream *s)
+{
+    int error = net_stream_error(s);
+    return s->tls != NULL && !tls_is_open(s->tls) && (error == ERR_AUTH || error == ERR_PROTOCOL);
+}
 const struct tls *net_stream_tls(const struct net_stream *s)
 {
     return s->tls;

@@ -121,3 +121,5 @@ void net_stream_drop(struct net_stream *stream);
  * - ERR_AUTH, ERR_PROTOCOL: TLS or WebSocket failed. See tls_receive.
  * - ERR_IO: any other cause. */
 int net_stream_error(const struct net_stream *stream);
+/* True if either side has rejected the TLS handshake. False if the peer has merely closed the connection. */
+bool net_stream_has_failed_handshake(const struct net_stream *stream);

@@ -148,11 +148,8 @@ static int classify(struct tls *tls, int result)
     long verified = SSL_get_verify_result(tls->ssl);
     tls->auth_error = verified != X509_V_OK ? describe_verify_error(verified) : describe_peer_alert();
     const char *message = tls->auth_error == NULL ? "TLS" : tls->auth_error;
-    /* Logged at debug level, because any client can trigger this error. */
-    if (SSL_is_server(tls->ssl))
-        log_event(EVENT_HTTP_REFUSED, "text=%s", log_quote(message));
-    else if (should_log(message))
-        tls_log_error(message);
+    /* The owner of a server session writes the failure to the audit log. */
+    if (!SSL_is_server(tls->ssl) && should_log(message)) tls_log_error(message);
     return tls->auth_error == NULL ? ERR_PROTOCOL : ERR_AUTH;
 }
 

@@ -58,22 +58,25 @@ static bool is_site_ok(struct request *req)
     return false;
 }
 
-static bool find_route(struct request *req)
+static enum api_found find_route(struct request *req, struct api_match *match)
 {
-    struct api_match match;
-    enum api_found found = api_route_find(api_routes, ARRAY_COUNT(api_routes), req->method, text_of(req->path), &match);
-    if (found == API_FOUND) {
-        req->route = match.route;
-        req->handler = &route_handlers[req->route->id];
-        req->audit_class = req->handler->audit_class;
-        for (size_t i = 0; i < match.params_count; i++) req->args[i] = arena_text(&req->arena, match.params[i]).data;
-        return true;
-    }
+    enum api_found found = api_route_find(api_routes, ARRAY_COUNT(api_routes), req->method, text_of(req->path), match);
+    if (found != API_FOUND) return found;
+    req->route = match->route;
+    req->handler = &route_handlers[req->route->id];
+    req->audit_class = req->handler->audit_class;
+    for (size_t i = 0; i < match->params_count; i++) req->args[i] = arena_text(&req->arena, match->params[i]).data;
+    return found;
+}
+
+static bool is_route_ok(struct request *req, enum api_found found, const char *allow)
+{
+    if (found == API_FOUND) return true;
     if (found == API_FOUND_NOTHING) {
         request_fail(req, 404, "not_found", "There is no such path");
         return false;
     }
-    request_header(req, "allow", match.allow);
+    request_header(req, "allow", allow);
     request_fail(req, 405, "method_not_allowed", "Method %s is not allowed for this path",
                  http_method_name(req->method));
     return false;
@@ -98,18 +101,28 @@ static bool may_act_as_worker(const struct request *req)
            (req->role == API_ROLE_OPERATOR && !auth_has_role(&req->backend->keys, API_ROLE_WORKER));
 }
 
+/* The cluster secret opens peer routes only. A forwarded request is authorized by its client's key. */
+static bool is_peer(const struct request *req)
+{
+    return req->handler != NULL && (req->handler->flags & ROUTE_PEER) != 0 && http_request_is_from_peer(req->received);
+}
+
+static void find_actor(struct request *req)
+{
+    const struct auth_keys *keys = &req->backend->keys;
+    struct text key = {0};
+    const char *actor = "coordinator";
+    (void)http_request_header(req->received, "x-api-key", &key);
+    req->role = is_peer(req) ? API_ROLE_ADMIN : api_role_of(keys->items, keys->count, key, &actor);
+    (void)snprintf(req->actor, sizeof req->actor, "%s", actor);
+}
+
 static bool is_key_ok(struct request *req)
 {
     struct text key = {0};
-    const char *actor = "anonymous";
     (void)http_request_header(req->received, "x-api-key", &key);
-    /* The cluster secret opens peer routes only. A forwarded request is authorized by its client's key. */
-    bool is_peer = (req->handler->flags & ROUTE_PEER) != 0 && http_request_is_from_peer(req->received);
-    req->role = is_peer ? API_ROLE_ADMIN : api_role_of(req->backend->keys.items, req->backend->keys.count, key, &actor);
-    if (is_peer) actor = "coordinator";
-    if (req->role != API_ROLE_NONE) (void)snprintf(req->actor, sizeof req->actor, "%s", actor);
     if (req->route->role == API_ROLE_NONE) return true;
-    if ((req->handler->flags & ROUTE_PEER) != 0 && !is_peer) {
+    if ((req->handler->flags & ROUTE_PEER) != 0 && !is_peer(req)) {
         request_fail(req, 403, "forbidden", "This path is for coordinators of this cluster only");
         return false;
     }
@@ -193,6 +206,9 @@ static size_t body_bytes_max(unsigned flags)
 static size_t on_head(void *self, struct http_request *http)
 {
     struct request *req = request_new(self, http);
+    struct api_match match;
+    enum api_found found = find_route(req, &match);
+    find_actor(req); /* Before any check, so that the audit log names the action and the actor of each refusal. */
     if (!is_site_ok(req)) return 0;
     if (req->method == HTTP_OPTIONS) {
         request_add_common_headers(req);
@@ -200,7 +216,7 @@ static size_t on_head(void *self, struct http_request *http)
         request_free(req);
         return 0;
     }
-    if (!find_route(req) || !is_rate_ok(req) || !is_key_ok(req) || !is_query_ok(req)) return 0;
+    if (!is_route_ok(req, found, match.allow) || !is_rate_ok(req) || !is_key_ok(req) || !is_query_ok(req)) return 0;
     req->on_gone = request_free; /* Nothing runs until the body is complete. */
     return body_bytes_max(req->handler->flags);
 }
@@ -211,7 +227,10 @@ static void on_request(void *self UNUSED, struct http_request *http)
     req->on_gone = NULL;
     request_take_body(req);
     /* The key may have been revoked while the body arrived. */
-    if (body_bytes_max(req->handler->flags) > 0 && !is_key_ok(req)) return;
+    if (body_bytes_max(req->handler->flags) > 0) {
+        find_actor(req);
+        if (!is_key_ok(req)) return;
+    }
     if ((request_is_throttled(req) || api_read_body(req)) && request_read_idempotency_key(req)) request_start(req);
 }
 

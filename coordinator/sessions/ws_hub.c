@@ -4,6 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/net/audit.h"
 #include "coordinator/control/plan/liveness.h"
 #include "coordinator/control/state/copies.h"
 #include "coordinator/sessions/listings.h"
@@ -236,6 +237,25 @@ static void on_close(void *self, struct websocket *socket, unsigned code, unsign
 }
 
 /* ---- Identify ---- */
+static const char *actor_of(const struct ws_session *s)
+{
+    const char *actor;
+    (void)api_role_of(s->hub->backend->keys.items, s->hub->backend->keys.count, text_of(s->key), &actor);
+    return actor;
+}
+
+static void audit_refusal(const struct ws_session *s, const char *worker_id, const char *code)
+{
+    OWNED(text_builder) object = {0};
+    audit_append_name(&object, text_of(worker_id));
+    audit_log(s->hub->backend->loop, &(struct audit_record){.class = AUDIT_REFUSAL,
+                                                            .action = "worker_identify",
+                                                            .object = text_builder_cstr(&object),
+                                                            .actor = actor_of(s),
+                                                            .address = websocket_peer(s->socket),
+                                                            .result = code});
+}
+
 static void send_stale(struct ws_session *s, uint64_t incarnation)
 {
     session_send(s, &(struct ws_frame){.kind = WS_FRAME_ERROR,
@@ -277,6 +297,7 @@ static bool check_admission(struct ws_session *s, const struct wire_identity *id
     OWNED(text_builder) why = {0};
     const char *code = ws_hub_refusal(s->hub, identity, &why);
     if (code == NULL) return true;
+    audit_refusal(s, identity->worker_id, code);
     if (strcmp(code, "invalid_request") == 0) {
         session_error(s, code, "Invalid message: %s", text_builder_cstr(&why));
     } else {
@@ -318,6 +339,7 @@ static bool is_newest_process(struct ws_session *s, const struct wire_identity *
     uint64_t known = worker == NULL ? 0 : worker->incarnation;
     if (local != NULL && local->incarnation > known) known = local->incarnation;
     if (identity->incarnation == 0 || identity->incarnation >= known) return true;
+    audit_refusal(s, identity->worker_id, "stale_incarnation");
     send_stale(s, known);
     return false;
 }
@@ -331,7 +353,7 @@ static void session_start(struct ws_session *s, const struct wire_identity *iden
     hub->connections++;
     struct ws_session *previous = map_put_cstr(&hub->by_worker, s->worker_id, s);
     if (previous != NULL) s->previous_session = previous->session;
-    log_event(EVENT_WORKER_IDENTIFIED, "worker=%s peer=%s", s->worker_id, websocket_peer(s->socket));
+    log_event(EVENT_WORKER_IDENTIFIED, "worker=%s peer=%s actor=%s", s->worker_id, websocket_peer(s->socket), log_quote(actor_of(s)));
 }
 
 static void session_identify(struct ws_session *s, struct wire_identity *identity)
@@ -340,6 +362,7 @@ static void session_identify(struct ws_session *s, struct wire_identity *identit
     join_set_key(identity, s->key);
     if (!check_admission(s, identity)) return;
     if (s->phase != WS_NEW && strcmp(s->worker_id, identity->worker_id) != 0) {
+        audit_refusal(s, identity->worker_id, "invalid_request");
         session_error(s, "invalid_request", "Invalid message: this connection belongs to worker %s", s->worker_id);
         return;
     }
@@ -374,7 +397,10 @@ static void on_joined(void *arg, int status, int result)
     s->join = NULL;
     switch (result) {
     case 0: return;
-    case ERR_REFUSED: send_deleted(s); return;
+    case ERR_REFUSED:
+        audit_refusal(s, s->worker_id, "worker_deleted");
+        send_deleted(s);
+        return;
     case ERR_STALE:
         if (worker != NULL && worker->incarnation > s->incarnation)
             send_stale(s, worker->incarnation);

@@ -7,13 +7,15 @@
 #include "worker/api/call.h"
 
 /* ---- Requests from other workers, authorized by a ticket from a coordinator ---- */
-static bool has_ticket(const struct call *call, const struct host_share_request *request)
+static bool has_ticket(struct call *call, const struct host_share_request *request)
 {
     char ticket[TICKET_BYTES];
     struct text presented = TEXT("");
     if (call->api->keys_count == 0) return true;
     ticket_for_state(ticket, call->api->token, call->id, request->epoch, request->for_epoch);
-    return http_request_query(call->http, "ticket", &presented) && ticket_matches(ticket, presented);
+    bool is_valid = http_request_query(call->http, "ticket", &presented) && ticket_matches(ticket, presented);
+    if (is_valid) call->actor = "ticket";
+    return is_valid;
 }
 static void respond_chunk(struct call *call, const struct host_share_chunk *chunk)
 {
