@@ -138,20 +138,29 @@ static void report_entry(const struct entry *entry, void (*report)(const struct 
 }
 
 /* Addresses without a line come first, and among those the quietest, which are the least likely part of a flood. */
-static int compare_priority(const void *left, const void *right)
+static int compare_quietest(const void *left, const void *right)
 {
     const struct entry *a = *(struct entry *const *)left, *b = *(struct entry *const *)right;
     if ((a->lines_count == 0) != (b->lines_count == 0)) return a->lines_count == 0 ? -1 : 1;
     return (a->count > b->count) - (a->count < b->count);
 }
 
+static int compare_loudest(const void *left, const void *right)
+{
+    const struct entry *a = *(struct entry *const *)left, *b = *(struct entry *const *)right;
+    return (a->count < b->count) - (a->count > b->count);
+}
+
+/* Half of the addresses with their own summary are the quietest, and half are the loudest. */
 static void report_keyless(struct audit_summary *summary, void (*report)(const struct audit_record *record))
 {
     struct entry **sorted = mem_zalloc((summary->keyless.count + 1) * sizeof(struct entry *));
     size_t count = 0;
     MAP_EACH (item, &summary->keyless)
         if (((struct entry *)item->value)->count > 0) sorted[count++] = item->value;
-    qsort(sorted, count, sizeof(struct entry *), compare_priority);
+    qsort(sorted, count, sizeof(struct entry *), compare_quietest);
+    size_t half = AUDIT_KEYLESS_SUMMARIES / 2;
+    if (count > half) qsort(sorted + half, count - half, sizeof(struct entry *), compare_loudest);
     for (size_t i = 0; i < count; i++) {
         if (i < AUDIT_KEYLESS_SUMMARIES)
             report_entry(sorted[i], report);

@@ -14,10 +14,10 @@
 #define AUDIT_PERIOD_MS 60000u
 #define AUDIT_ENTRIES_MAX 4096u /* For each of the two maps. */
 #define AUDIT_READ_LINES 5u /* Lines for equal events of AUDIT_READ before they are counted. */
-#define AUDIT_CLIENT_LINES 10u /* Lines for the different refusals of one client in a period. */
-#define AUDIT_KEYLESS_BURST 24u /* The shared allowance, of which half is reserved. */
-#define AUDIT_KEYLESS_LINE_MS 5000u /* The allowance grows by one line in this time. */
-#define AUDIT_KEYLESS_SUMMARIES 8u /* Addresses with their own summary in a period. The others share one. */
+#define AUDIT_CLIENT_LINES 8u /* Lines for the different refusals of one client in a period. */
+#define AUDIT_KEYLESS_BURST 16u /* The shared allowance, of which half is reserved. */
+#define AUDIT_KEYLESS_LINE_MS 6000u /* The allowance grows by one line in this time. */
+#define AUDIT_KEYLESS_SUMMARIES 6u /* Addresses with their own summary in a period. The others share one. */
 
 struct audit_summary { /* A zeroed struct is empty. */
     struct map keyless; /* The entries of addresses without a key. */

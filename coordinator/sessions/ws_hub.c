@@ -353,7 +353,8 @@ static void session_start(struct ws_session *s, const struct wire_identity *iden
     hub->connections++;
     struct ws_session *previous = map_put_cstr(&hub->by_worker, s->worker_id, s);
     if (previous != NULL) s->previous_session = previous->session;
-    log_event(EVENT_WORKER_IDENTIFIED, "worker=%s peer=%s actor=%s", s->worker_id, websocket_peer(s->socket), log_quote(actor_of(s)));
+    log_event(EVENT_WORKER_IDENTIFIED, "worker=%s peer=%s actor=%s", s->worker_id, websocket_peer(s->socket),
+              log_quote(actor_of(s)));
 }
 
 static void session_identify(struct ws_session *s, struct wire_identity *identity)

@@ -71,7 +71,7 @@ TEST(the_refusals_of_one_client_do_not_hide_another_client)
     }
     CHECK(add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, 2, 1, 0));
     CHECK(add(&summary, AUDIT_REFUSAL, "ann", 1, 1, 0));
-    CHECK_STR(flush(&summary), "get * anonymous h1 990\nget o1 eve * 990\n");
+    CHECK_STR(flush(&summary), "get * anonymous h1 992\nget o1 eve * 992\n");
     finish(&summary);
 }
 
@@ -83,7 +83,10 @@ TEST(a_new_address_is_logged_during_a_flood_from_many_addresses)
     for (unsigned i = 0; i < 3000; i++)
         CHECK(!add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, i % 1000, i, AUDIT_KEYLESS_LINE_MS));
     CHECK(add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, 5001, 1, AUDIT_KEYLESS_LINE_MS));
-    CHECK(text_starts_with(text_of(flush(&summary)), "get o1 anonymous h5000 1\n"));
+    for (unsigned i = 0; i < 94; i++)
+        CHECK(!add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, 777, 1, AUDIT_KEYLESS_LINE_MS));
+    const char *lines = flush(&summary);
+    CHECK(strstr(lines, "get o1 anonymous h5000 1\n") != NULL && strstr(lines, "get * anonymous h777 100\n") != NULL);
     CHECK_INT(reported_lines, AUDIT_KEYLESS_SUMMARIES + 1);
     finish(&summary);
 }
@@ -110,7 +113,7 @@ TEST(an_endless_flood_has_bounded_memory_and_lines_and_exact_counts)
     for (unsigned start = 0; start + 60 < SECONDS; start++) {
         uint64_t sum = 0;
         for (unsigned i = start; i <= start + 60; i++) sum += lines[i];
-        CHECK(sum <= 70);
+        CHECK(sum <= 50);
     }
     finish(&summary);
 }
