@@ -149,6 +149,13 @@ bool call_resume(struct call *call)
 }
 
 /* ---- Validation and dispatch ---- */
+/* Workers may share an API key, so only the token identifies a coordinator. */
+static bool has_token(const struct call *call)
+{
+    struct text token = TEXT("");
+    (void)http_request_header(call->http, TOKEN_HEADER, &token);
+    return call->api->keys_count > 0 && ticket_matches(call->api->token, token);
+}
 /* Checks the API key. On failure, responds with 401 and returns false. */
 static bool call_check_key(struct call *call)
 {
@@ -157,17 +164,15 @@ static bool call_check_key(struct call *call)
     if (call->route->role == API_ROLE_NONE) return true;
     (void)http_request_header(call->http, "x-api-key", &key);
     enum api_role role = api_role_of(&api->key, api->keys_count, key, &call->actor);
-    if (http_request_is_from_peer(call->http)) call->actor = "coordinator";
+    if (has_token(call)) call->actor = "coordinator";
     if (role >= call->route->role) return true;
     call_fail(call, 401, "invalid_api_key", "Invalid API key");
     return false;
 }
-/* Workers may share an API key, so only the token identifies a coordinator. On failure, responds with 403. */
+/* On failure, responds with 403. */
 static bool call_check_token(struct call *call)
 {
-    struct text token = TEXT("");
-    (void)http_request_header(call->http, TOKEN_HEADER, &token);
-    if (call->api->keys_count == 0 || ticket_matches(call->api->token, token)) return true;
+    if (call->api->keys_count == 0 || has_token(call)) return true;
     call_fail(call, 403, "forbidden", "only a coordinator may send this request; use the coordinators' API");
     return false;
 }
