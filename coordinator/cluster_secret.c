@@ -33,8 +33,9 @@ static void make_secret(char out[2 * RANDOM_BYTES + 1])
     explicit_bzero(random, sizeof random);
 }
 
-static void from_api_keys(struct cluster_secret *out, const struct auth_keys *keys)
+void cluster_secret_derive(struct cluster_secret *out, const struct auth_keys *keys)
 {
+    *out = (struct cluster_secret){0};
     for (size_t i = 0; i < keys->count - keys->internal_count; i++) {
         const struct api_key *key = &keys->items[i];
         if (key->role != API_ROLE_ADMIN) continue;
@@ -51,6 +52,31 @@ static void from_api_keys(struct cluster_secret *out, const struct auth_keys *ke
     make_secret(random_secret);
     add_secret(out, text_of(random_secret));
     explicit_bzero(random_secret, sizeof random_secret);
+}
+
+int cluster_secret_check_shared(const struct cluster_secret *secret, struct text_builder *why)
+{
+    if (!secret->is_random && !secret->omits_admin_key) return 0;
+    text_append_cstr(
+        why, secret->omits_admin_key
+                 ? "with several coordinators, hashed or expiring admin keys require --cluster-secret-file"
+                 : "the key file has no admin key to derive the cluster secret from. Set --cluster-secret-file");
+    text_append_cstr(why,
+                     ". Give all coordinators the same file, with a line from 'openssl rand -hex 32'. If others are "
+                     "running without that flag, add an admin key that they started with as a second line, and "
+                     "remove it after restarting them one at a time");
+    return ERR_INVALID;
+}
+
+bool cluster_secret_includes(const struct cluster_secret *all, const struct cluster_secret *part)
+{
+    for (unsigned i = 0; i < part->raft.count; i++) {
+        bool is_found = false;
+        for (unsigned j = 0; j < all->raft.count; j++)
+            is_found |= memcmp(&part->raft.items[i], &all->raft.items[j], sizeof(struct tls_key)) == 0;
+        if (!is_found) return false;
+    }
+    return true;
 }
 
 /* ---- The secret file ---- */
@@ -82,10 +108,11 @@ static int parse(struct cluster_secret *out, struct text content, const char *pa
         has_more = text_cut(content, '\n', &line, &content);
         line = text_trim(line);
         if (line.length == 0) continue;
-        if (line.length < CLUSTER_SECRET_BYTES_MIN || out->raft.count == 2) {
+        /* The previous secret may be an admin key of any length. */
+        if ((out->raft.count == 0 && line.length < CLUSTER_SECRET_BYTES_MIN) || out->raft.count == 2) {
             text_append_format(why,
-                               "%s must contain one secret of at least %u characters, or two such secrets on separate "
-                               "lines during a rotation",
+                               "%s must contain one secret of at least %u characters. During a rotation, a second line "
+                               "holds the previous secret",
                                path, CLUSTER_SECRET_BYTES_MIN);
             return ERR_INVALID;
         }
@@ -96,31 +123,28 @@ static int parse(struct cluster_secret *out, struct text content, const char *pa
     return ERR_INVALID;
 }
 
-static int read_file(struct cluster_secret *out, const char *path, struct text_builder *why)
+int cluster_secret_read(struct cluster_secret *out, const char *path, struct text_builder *why)
 {
+    struct cluster_secret secret = {0};
     OWNED(text_builder) content = {0}, cause = {0};
     int rc = file_load(path, FILE_BYTES_MAX, &content, &cause);
     if (rc != 0)
         text_append_format(why, "--cluster-secret-file: cannot read the cluster secret from %s: %s", path,
                            text_builder_cstr(&cause));
     else
-        rc = parse(out, text_builder_view(&content), path, why);
+        rc = parse(&secret, text_builder_view(&content), path, why);
+    if (rc == 0) *out = secret;
     if (content.data != NULL) explicit_bzero(content.data, content.length);
+    cluster_secret_wipe(&secret);
     return rc;
 }
 
-int cluster_secret_read(struct cluster_secret *out, const char *path, const struct auth_keys *keys,
-                        struct text_builder *why)
+int cluster_secret_read_or_create(struct cluster_secret *out, const char *path, struct text_builder *why)
 {
-    struct cluster_secret secret = {.is_new = path != NULL && access(path, F_OK) != 0};
-    int rc = 0;
-    if (path == NULL)
-        from_api_keys(&secret, keys);
-    else if (secret.is_new)
-        rc = make_file(path, why);
-    if (rc == 0 && path != NULL) rc = read_file(&secret, path, why);
-    if (rc == 0) *out = secret;
-    cluster_secret_wipe(&secret);
+    bool is_new = access(path, F_OK) != 0;
+    int rc = is_new ? make_file(path, why) : 0;
+    if (rc == 0) rc = cluster_secret_read(out, path, why);
+    if (rc == 0) out->is_new = is_new;
     return rc;
 }
 

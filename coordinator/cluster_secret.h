@@ -3,7 +3,7 @@
  * that applies:
  * - The file named by --cluster-secret-file, which is created if missing. It holds one secret, or two on separate lines
  *   during a rotation.
- * - The admin API keys, which all coordinators already share.
+ * - The plain admin API keys that do not expire, which all coordinators already share.
  * - A public constant, if no API keys are configured. Any process that reaches the Raft port can then act as a
  *   member. */
 #pragma once
@@ -23,8 +23,11 @@ struct cluster_secret { /* Owns no heap memory. Erase it with cluster_secret_wip
     bool omits_admin_key; /* An admin key is hashed or expires, so it is not part of the derived secret. */
 };
 
-/* Loads the secret from `path`, or derives it from the admin keys if `path` is NULL. May block on file I/O. On
- * ERR_INVALID or ERR_IO, appends a message to `why` that contains no secret. */
-MUST_CHECK int cluster_secret_read(struct cluster_secret *out, const char *path, const struct auth_keys *keys,
-                                   struct text_builder *why);
+void cluster_secret_derive(struct cluster_secret *out, const struct auth_keys *keys);
+/* Both functions block on file I/O. On error, they append a message to `why` that contains no secret. */
+MUST_CHECK int cluster_secret_read(struct cluster_secret *out, const char *path, struct text_builder *why);
+MUST_CHECK int cluster_secret_read_or_create(struct cluster_secret *out, const char *path, struct text_builder *why);
+/* Returns ERR_INVALID with a message in `why` if the secret is unsuitable for several coordinators. */
+MUST_CHECK int cluster_secret_check_shared(const struct cluster_secret *secret, struct text_builder *why);
+bool cluster_secret_includes(const struct cluster_secret *all, const struct cluster_secret *part);
 void cluster_secret_wipe(struct cluster_secret *secret);

@@ -80,7 +80,7 @@ static int handle_join_response(struct node_config *config, const char *member,
     if (join_response->is_key_refused) {
         text_append_format(why,
                            "%s uses a different cluster secret. Give this coordinator the same --cluster-secret-file "
-                           "or the same admin key",
+                           "or the same plain admin keys that it started with",
                            member);
         rc = ERR_REFUSED;
     } else if (is_refused) {

@@ -223,6 +223,7 @@ static void on_tick(void *arg)
         api_check_storage(node->api);
         api_scaling_tick(node->api, now);
         log_missing_leader(node);
+        node_keys_poll(node);
     }
     bool is_idle = node->liveness.ping_factor > 1 && now - node->last_event_ms >= IDLE_AFTER_MS;
     start_ticks(node, is_idle ? IDLE_TICK_MS : TICK_MS);
@@ -296,7 +297,7 @@ static void stop(struct node *node)
     plan_loop_stop(node->planner);
     gossip_stop(node->gossip);
     pod_watch_stop(node->pod_watch);
-    api_events_stream_stop(node->api);
+    api_end_streams(node->api, API_STREAMS_ALL);
     ws_hub_stop(node->hub);
     if (can_transfer_leadership(node))
         replog_transfer(node->log, 0, HANDOVER_MS, begin_drain, node);
@@ -304,27 +305,11 @@ static void stop(struct node *node)
         begin_drain(node, 0, 0, 0);
 }
 
-static void reload_keys(struct node *node)
-{
-    struct auth_keys keys = {0};
-    OWNED(text_builder) why = {0};
-    if (node_config_keys(node->config.options, &keys, &node->config.secret, &why) == 0) {
-        auth_keys_free(&node->backend.keys);
-        node->backend.keys = keys;
-        /* Disconnect all streams, so that revoked keys lose access. Clients with valid keys reconnect. */
-        api_events_stream_stop(node->api);
-        node->backend.peer_keys = node->config.secret.http;
-        if (node->log != NULL) replog_set_keys(node->log, &node->config.secret.raft);
-    } else {
-        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&why)));
-    }
-}
-
 static void on_signal(void *arg, int signal_number)
 {
     struct node *node = arg;
     if (signal_number == SIGHUP)
-        reload_keys(node);
+        node_keys_reload(node);
     else if (node->is_stopping)
         _exit(1);
     else
@@ -505,6 +490,7 @@ static void start_serving(struct node *node)
     node->backend.leaderless_since_ms = clock_wall_ms();
     start_ticks(node, TICK_MS);
     warn_about_config(node);
+    node_keys_poll(node);
     log_event(EVENT_LISTENING, "url=%s node=%u", node->backend.own_url, node->config.id);
     if (node->config.secret.is_new && !node->config.is_joining) log_join_command(node);
     service_notify_ready();
@@ -531,6 +517,7 @@ int node_open(struct node *node, uint64_t seed, struct text_builder *why)
         o->raft_peers.count > 0 && o->join.count == 0 && !o->ephemeral && replog_stored_id(o->data_dir) != 0;
     rc = open_raft_tls(node, why);
     if (rc == 0) rc = open_log(node, why);
+    if (rc == 0) rc = node_keys_open(node, why);
     if (rc == 0) rc = open_api(node, why);
     if (rc == 0 && o->kubernetes_account != NULL)
         rc = pod_watch_open(&node->pod_watch, node->loop, o->kubernetes_account, on_pod_gone, node, why);
@@ -566,7 +553,7 @@ void node_free(struct node *node)
     tls_context_close(node->raft_client_tls);
     api_free(node->api);
     leader_rpc_free(node->leader_rpc);
-    auth_keys_free(&node->backend.keys);
+    node_keys_free(node);
     free(node->backend.own_url);
     liveness_free(&node->liveness);
     telemetry_free(&node->telemetry);

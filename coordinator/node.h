@@ -13,6 +13,9 @@ struct coordinator_options {
     const struct workdir *sink_files; /* Set by `perun run` only. The files that file sinks may write. */
     const char *file_record; /* Set by `perun run` only. The path for api/file_conditions.h. */
     const char *files_token; /* Set by `perun run` only. The value of API_FILES_HEADER. */
+    /* Set by `perun run` only. These keys are valid in addition to the configured ones, if there are any. */
+    const struct api_key *internal_keys;
+    size_t internal_keys_count;
 };
 
 #define COORDINATOR_FILE_RECORD "files.json" /* The name of `file_record` in the data directory. */
@@ -23,6 +26,8 @@ extern const size_t coordinator_option_count;
 /* Returns false if a version with another format wrote the data directory. It then prints an error, with the upgrade
  * steps for a cluster or for the site of `perun run`. Changes nothing. */
 MUST_CHECK bool coordinator_check_data_dir(const char *data_dir, bool is_site);
+/* Checks the key file and the TLS files in `options`. On error, appends the reason to `why`. */
+MUST_CHECK int coordinator_check_credentials(const struct coordinator_options *options, struct text_builder *why);
 /* Runs a coordinator until a signal stops it. Returns the exit status, which is 0 after a graceful shutdown, 1 if
  * startup or the Raft log failed, and 2 for invalid options. */
 int coordinator_main(const struct coordinator_options *options);

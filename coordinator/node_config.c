@@ -100,38 +100,42 @@ static void make_raft_address(struct node_config *config)
 }
 
 /* ---- API keys ---- */
-static int read_api_keys(const struct coordinator_options *options, struct auth_keys *out, struct text_builder *why)
+static int read_key_file(const char *path, uint64_t *file_hash, struct auth_keys *keys, struct text_builder *why)
 {
     OWNED(text_builder) file = {0}, cause = {0};
-    if (options->api_keys == NULL) {
-        auth_keys_single(out, text_of(options->api_key));
-        return 0;
-    }
-    int rc = file_load(options->api_keys, KEY_FILE_BYTES_MAX, &file, &cause);
+    int rc = file_load(path, KEY_FILE_BYTES_MAX, &file, &cause);
+    uint64_t hash = text_hash(BYTES_HASH_SEED, text_builder_view(rc == 0 ? &file : &cause));
     if (rc != 0)
-        text_append_format(why, "--api-keys: the key file '%s' cannot be read: %s", options->api_keys,
-                           text_builder_cstr(&cause));
-    else
-        rc = auth_keys_parse(out, text_builder_view(&file), why);
+        text_append_format(why, "--api-keys: the key file '%s' cannot be read: %s", path, text_builder_cstr(&cause));
+    else if (hash != *file_hash)
+        rc = auth_keys_parse(keys, text_builder_view(&file), why);
+    *file_hash = hash;
     if (file.data != NULL) explicit_bzero(file.data, file.length);
     return rc;
 }
 
-int node_config_keys(const struct coordinator_options *options, struct auth_keys *keys, struct cluster_secret *secret,
-                     struct text_builder *why)
+int node_config_read_keys(const struct coordinator_options *options, uint64_t *file_hash, struct auth_keys *keys,
+                          struct text_builder *why)
 {
-    int rc = read_api_keys(options, keys, why);
-    if (rc == 0) rc = cluster_secret_read(secret, options->cluster_secret_file, keys, why);
-    if (rc == 0 && (secret->is_random || secret->omits_admin_key) &&
-        (options->raft_peers.count > 1 || options->raft_join || options->join.count > 0)) {
-        text_append_cstr(
-            why, secret->is_random && !secret->omits_admin_key
-                     ? "the key file has no admin key to derive the cluster secret from. Set --cluster-secret-file"
-                     : "hashed or expiring admin keys require --cluster-secret-file");
-        rc = ERR_INVALID;
-    }
-    if (rc != 0) auth_keys_free(keys);
-    return rc;
+    if (options->api_keys == NULL) auth_keys_single(keys, text_of(options->api_key));
+    int rc = options->api_keys == NULL ? 0 : read_key_file(options->api_keys, file_hash, keys, why);
+    if (keys->count == 0) return rc;
+    for (; keys->internal_count < options->internal_keys_count; keys->internal_count++)
+        auth_keys_add(keys, &options->internal_keys[keys->internal_count]);
+    return 0;
+}
+
+bool node_config_has_peers(const struct coordinator_options *options)
+{
+    return options->raft_peers.count > 1 || options->raft_join || options->join.count > 0;
+}
+
+static int read_secret(struct node_config *config, struct text_builder *why)
+{
+    const char *path = config->options->cluster_secret_file;
+    if (path != NULL) return cluster_secret_read_or_create(&config->secret, path, why);
+    cluster_secret_derive(&config->secret, &config->keys);
+    return node_config_has_peers(config->options) ? cluster_secret_check_shared(&config->secret, why) : 0;
 }
 
 /* ---- Option validation ---- */
@@ -212,6 +216,19 @@ static int read_tls(struct node_config *config, struct text_builder *why)
     return tls_options_resolve(&config->tls, &tls, why);
 }
 
+int coordinator_check_credentials(const struct coordinator_options *options, struct text_builder *why)
+{
+    OWNED(node_config) config = {.options = options};
+    struct tls_context *context = NULL;
+    int rc = read_tls(&config, why);
+    if (rc == 0) rc = node_config_read_keys(options, &config.key_file_hash, &config.keys, why);
+    if (rc != 0 || options->tls_cert == NULL) return rc;
+    rc = tls_context_open(&context, TLS_SERVER, &config.tls.server);
+    if (rc != 0) text_append_format(why, "cannot use certificate %s, its key or its CA", options->tls_cert);
+    tls_context_close(context);
+    return rc;
+}
+
 char *node_config_url(const struct coordinator_options *options, unsigned port)
 {
     struct text_builder url = {0};
@@ -229,7 +246,8 @@ int node_config_read(struct node_config *out, const struct coordinator_options *
     if (rc == 0) rc = site_policy_validate(options->allow_host, options->allow_origin, why);
     if (rc == 0) rc = read_peers(&config, why);
     if (rc == 0) rc = read_own_id(&config, why);
-    if (rc == 0) rc = node_config_keys(options, &config.keys, &config.secret, why);
+    if (rc == 0) rc = node_config_read_keys(options, &config.key_file_hash, &config.keys, why);
+    if (rc == 0) rc = read_secret(&config, why);
     if (rc != 0) {
         node_config_free(&config);
         return rc;

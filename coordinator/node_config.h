@@ -32,15 +32,18 @@ struct node_config { /* Free with node_config_free. */
     struct tls_setup tls;
     double grace_s; /* --reconnect-grace or its default. */
     struct auth_keys keys;
+    uint64_t key_file_hash; /* See node_config_read_keys. */
     struct cluster_secret secret;
 };
 
 /* Builds the configuration. On failure, returns an error code and appends the reason to `why`. */
 MUST_CHECK int node_config_read(struct node_config *out, const struct coordinator_options *options,
                                 struct text_builder *why);
-/* Loads the API keys and the cluster secret. On failure, returns an error code and appends the reason to `why`. */
-MUST_CHECK int node_config_keys(const struct coordinator_options *options, struct auth_keys *keys,
-                                struct cluster_secret *secret, struct text_builder *why);
+/* Loads the API keys into *keys, which must be zeroed. *file_hash identifies the content of the key file, or the error
+ * of reading it. If the call leaves it unchanged, *keys is not set. On failure, appends the reason to `why`. */
+MUST_CHECK int node_config_read_keys(const struct coordinator_options *options, uint64_t *file_hash,
+                                     struct auth_keys *keys, struct text_builder *why);
+bool node_config_has_peers(const struct coordinator_options *options); /* The options imply other coordinators. */
 /* Returns the default advertised URL, built from --bind and `port`. The caller frees the string. */
 char *node_config_url(const struct coordinator_options *options, unsigned port);
 void node_config_free(struct node_config *config);

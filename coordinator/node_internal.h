@@ -1,4 +1,4 @@
-/* The components of a running coordinator. Private to node.c, node_backend.c, node_duties.c and node_state_check.c. */
+/* The components of a running coordinator. Private to node.c and node_*.c. */
 #pragma once
 
 #include "common/base/metrics.h"
@@ -24,12 +24,20 @@ struct node_hash { /* Hash of this node's replicated state at a marker entry in 
     struct bytes_buffer written;
 };
 
+struct node_keys { /* The state of node_keys.c. The keys themselves are in the backend. */
+    struct text_builder error; /* The reason why the key file is not in effect, or empty. */
+    struct cluster_secret derived; /* The secret that the current keys would give. */
+    size_t expired_count; /* At the last check of the sessions. */
+    uint64_t error_since_ms, expiring_since_ms, changed_since_ms; /* The start of each condition, or 0. */
+};
+
 struct node {
     struct node_config config;
     struct net_loop *loop;
     struct metrics *metrics;
     struct control *control;
     struct node_hash hash;
+    struct node_keys keys;
     struct liveness liveness;
     struct telemetry telemetry;
     struct replog *log; /* NULL once closing has started. */
@@ -73,6 +81,11 @@ void node_free(struct node *node); /* Call after the event loop has exited. */
 void node_backend_fill(struct node *node); /* Call after the event loop has been opened. */
 void node_wake(struct node *node); /* Makes all components re-evaluate the state in the next loop iteration. */
 void node_duties(struct node *node);
+/* Call after opening the Raft log. Fails if the keys cannot give a secret that the other members share. */
+MUST_CHECK int node_keys_open(struct node *node, struct text_builder *why);
+void node_keys_poll(struct node *node); /* Applies changes of the key file and expiries. Call about once a second. */
+void node_keys_reload(struct node *node); /* Handles SIGHUP. Also reloads the cluster secret and ends all streams. */
+void node_keys_free(struct node *node);
 void node_state_check_applied(struct node *node, uint64_t index); /* Call after applying each log entry. */
 /* Returns the next state check command for the leader to propose, or NULL if none is due. */
 struct command *node_state_check_next(const struct node *node);

@@ -22,6 +22,7 @@ DRILLS = {
     "standby_missing": "`D-M01`, `D-M02`",
     "standby_blocked": "`tests/process/state/standby_dependencies_test.py`",
     "file_not_applied": "`tests/process/cli/run_test.py`",
+    "keys_need_attention": "`tests/process/cluster/keys_test.py`",
     "state_lost": "`D-M02`",
     "inputs_lost": "`D-B04`, `D-B02`",
 }
@@ -50,7 +51,7 @@ def alert_rule(c):
         subject = "{{ if $labels.connector }}connector {{ $labels.connector }}{{ else }}" + subject + "{{ end }}"
     if c.name == "update_blocked":  # Ordinary updates raise it briefly.
         is_counted = False
-    if c.name == "file_not_applied":
+    if c.name in ("file_not_applied", "keys_need_attention"):
         labels, subject = "file", "{{ $labels.file }}"
     summary = c.problem if len(causes_of(c)) == 1 else f"{c.name}; `perun doctor` shows the cause"
     return f"""\

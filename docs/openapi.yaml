@@ -342,6 +342,8 @@ coordinator:
           conditions: {items: Condition}
           health: PipelineHealth
           pipelines: {properties: {healthy: integer, degraded: integer, failing: integer}}
+          short_keys: {items: [string, "null"]}
+        optional: [short_keys]
   alarms_list:
     summary: List the active alarms (newest first)
     responses: {200: AlarmPage}

@@ -54,6 +54,7 @@ struct finding {
 struct doctor {
     struct client_options options;
     bool has_run;
+    bool is_exposed; /* The API is reachable from other hosts. */
     struct client *client;
     struct map findings; /* Maps problem and cause to an owned struct finding. */
     struct client_response conditions;
@@ -312,7 +313,8 @@ static void check_authentication(struct doctor *d, const struct json *members)
     for (const struct json *m = json_first(json_get(members, "members")); m != NULL && address == NULL;
          m = json_next(m))
         if (!is_loopback(json_text_or(m, "address", ""))) address = json_text_or(m, "address", "");
-    if (address == NULL && is_loopback(d->coordinator_url)) return;
+    d->is_exposed = address != NULL || !is_loopback(d->coordinator_url);
+    if (!d->is_exposed) return;
     OWNED(client_response) response = {0};
     char *key = d->options.api_key;
     d->options.api_key = NULL;
@@ -456,6 +458,18 @@ static void check_pipelines(struct doctor *d)
         d->pipelines += json_u64_or(counts, json_key(count), 0);
     for (const struct json *c = json_first(json_get(d->conditions.json, "conditions")); c != NULL; c = json_next(c))
         add_condition(d, c);
+}
+
+static void check_keys(struct doctor *d)
+{
+    for (const struct json *key = json_first(json_get(d->conditions.json, "short_keys")); key != NULL;
+         key = json_next(key)) {
+        struct text name = TEXT("(name requires an admin key)");
+        if (json_is(key, JSON_STRING)) INVARIANT(json_as_text(key, &name) == 0);
+        struct finding *finding = add_finding(d, FOUND_SHORT_KEY, name.data, NULL);
+        finding->count++;
+        if (!d->is_exposed) finding->text.level = INFO;
+    }
 }
 
 static void check_alarms(struct doctor *d)
@@ -729,6 +743,7 @@ static int execute(struct client *client, char *const *arguments)
     check_authentication(d, members.json);
     check_workers(d, members.json);
     check_pipelines(d);
+    check_keys(d);
     check_alarms(d);
     check_sources(d);
     probe_nodes(d);

@@ -3,6 +3,7 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <openssl/rand.h>
 #include <poll.h>
 #include <stdio.h>
 #include <sys/file.h>
@@ -18,6 +19,7 @@
 #include "cli/local/site_guard.h"
 #include "cli/local/supervisor.h"
 #include "cli/local/watch.h"
+#include "common/base/bytes.h"
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
@@ -25,12 +27,14 @@
 #include "common/base/service.h"
 #include "common/base/state_budget.h"
 #include "common/base/url.h"
+#include "common/net/api.h"
 #include "coordinator/node.h"
 #include "worker/node.h"
 
 #define DEFAULT_URL "http://127.0.0.1:9100"
 #define WORKER_ID "w1"
 #define WORKER_CAPACITY "10000" /* The worker's --max-pipelines. A site has no other worker to use. */
+#define KEY_BYTES 32u
 #define TICK_MS 300
 #define RETRY_MS 20u
 #define LOCK_WAIT_MS 1000u /* The children of a killed run hold the lock until they have exited. */
@@ -57,7 +61,10 @@ static const struct option option_rows[] = {
 struct site {
     const struct run_options *options;
     const char *path; /* The folder, program or spec file. NULL if the program is `text`. */
-    struct text_builder text, state_dir, file_record, url;
+    struct text_builder text, state_dir, file_record;
+    struct text_builder url, public_url; /* For the children, and for users. */
+    /* The children's keys. They exist only for this run, so they are independent of the key file. */
+    char worker_key[2 * KEY_BYTES + 1], apply_key[2 * KEY_BYTES + 1];
     bool is_folder, is_program, is_new;
     unsigned port;
     uint64_t started_wall_ms;
@@ -73,13 +80,14 @@ static void site_free(struct site *site)
     text_builder_free(&site->state_dir);
     text_builder_free(&site->file_record);
     text_builder_free(&site->url);
+    text_builder_free(&site->public_url);
     text_builder_free(&site->supervisor.log);
 }
 
 /* ---- The arguments of the children ---- */
 
-struct arguments {
-    char *items[16];
+struct arguments { /* The children are forked without exec, so these never appear on a command line. */
+    char *items[24];
     int count;
 };
 
@@ -108,7 +116,6 @@ static bool parse_daemon_options(struct site *site, struct arguments *arguments,
 {
     OWNED(option_rest) rest = {0};
     OWNED(text_builder) why = {0};
-    add(arguments, "--api-key=", site->options->api_key);
     add(arguments, "--log-level=", site->options->log_level);
     add(arguments, "--log-format=", site->options->log_format);
     struct option_sources sources = {.argc = arguments->count, .argv = arguments->items, .variable = get_env};
@@ -117,12 +124,33 @@ static bool parse_daemon_options(struct site *site, struct arguments *arguments,
     return false;
 }
 
+static bool has_keys(const struct run_options *o)
+{
+    return o->api_keys != NULL || text_of(o->api_key).length > 0;
+}
+
+/* A child and the coordinator recognize each other by the site's certificate. See tls_trust_own_certificate. */
+static void add_credentials(const struct site *site, struct arguments *arguments, const char *key)
+{
+    const struct run_options *o = site->options;
+    add(arguments, "--api-key=", has_keys(o) || o->tls_cert != NULL ? key : NULL);
+    add(arguments, "--tls-client-cert=", o->tls_cert);
+    add(arguments, "--tls-client-key=", o->tls_key);
+}
+
 /* ---- The daemons ---- */
 
 static int run_coordinator(void *arg)
 {
     struct site *site = arg;
-    struct coordinator_options options = {.is_local = true, .file_record = site->file_record.data};
+    const struct run_options *o = site->options;
+    const struct api_key keys[] = {
+        {.key = site->worker_key, .name = WORKER_ID, .role = API_ROLE_WORKER, .workers = WORKER_ID},
+        {.key = site->apply_key, .name = "perun-run", .role = API_ROLE_ADMIN}};
+    struct coordinator_options options = {.is_local = true,
+                                          .file_record = site->file_record.data,
+                                          .internal_keys = keys,
+                                          .internal_keys_count = ARRAY_COUNT(keys)};
     OWNED(arguments) arguments = {0};
     char port[8];
     options.sink_files = &site->guard.workdir;
@@ -131,6 +159,14 @@ static int run_coordinator(void *arg)
     add(&arguments, "--data-dir=", text_builder_cstr(&site->state_dir));
     add(&arguments, "--bind=", site->options->bind);
     add(&arguments, "--port=", port);
+    add(&arguments, "--api-key=", o->api_key);
+    add(&arguments, "--api-keys=", o->api_keys);
+    add(&arguments, "--tls-cert=", o->tls_cert);
+    add(&arguments, "--tls-key=", o->tls_key);
+    add(&arguments, "--tls-ca-cert=", o->tls_ca_cert);
+    add(&arguments, "--tls-client-auth=", o->tls_client_auth);
+    if (o->tls_cert != NULL && getenv("PERUN_ADVERTISE_ADDRESS") == NULL)
+        add(&arguments, "--advertise-address=", site->public_url.data);
     if (!parse_daemon_options(site, &arguments, coordinator_option_table, coordinator_option_count, &options))
         return EXIT_USAGE;
     (void)dup2(STDERR_FILENO, STDOUT_FILENO); /* Standard output belongs to the console sinks. */
@@ -153,6 +189,11 @@ static int run_worker(void *arg)
     add(&arguments, "--worker-id=", WORKER_ID);
     add(&arguments, "--bind=", "127.0.0.1");
     add(&arguments, "--port=", "0");
+    add_credentials(site, &arguments, site->worker_key);
+    /* The coordinator's calls are encrypted with the worker's key, so the worker's port needs no certificate. */
+    add(&arguments, "--tls-cert=", "");
+    add(&arguments, "--tls-key=", "");
+    add(&arguments, "--tls-client-auth=", "none");
     add(&arguments, "--secrets-dir=", site->options->secrets_dir);
     if (!parse_daemon_options(site, &arguments, worker_option_table, worker_option_count, &options)) return EXIT_USAGE;
     int exit_code = worker_main(&options);
@@ -342,7 +383,7 @@ static int run_apply(void *arg)
                                                                    .allows_removal = true};
     }
     add(&arguments, "--server=", text_builder_cstr(&site->url));
-    add(&arguments, "--api-key=", o->api_key);
+    add_credentials(site, &arguments, site->apply_key);
     stdout = stderr;
     log_start_console();
     return client_run(&command, &applier, arguments.count, arguments.items);
@@ -352,7 +393,7 @@ static int run_apply(void *arg)
 
 static void print_banner(struct site *site)
 {
-    const char *url = text_builder_cstr(&site->url);
+    const char *url = text_builder_cstr(&site->public_url);
     fprintf(stderr, "Dashboard: %s\n", url);
     if (strcmp(url, DEFAULT_URL) != 0) fprintf(stderr, "For other commands: export PERUN_SERVER=%s\n", url);
     fprintf(stderr, "State: %s (%s)\n", text_builder_cstr(&site->state_dir), site->is_new ? "new" : "resumed");
@@ -379,8 +420,16 @@ static bool supervise(struct site *site)
         bool awaits_restart = site->coordinator.pid <= 0 || site->worker.pid <= 0 || site->apply.pid <= 0;
         supervisor_wait(supervisor, awaits_restart ? TICK_MS : -1);
         if (supervisor->is_ready && !was_ready) announce(site);
+        if (supervisor->is_ready) supervisor_forward_reload(supervisor, &site->coordinator);
     }
     return true;
+}
+
+static void make_key(char out[2 * KEY_BYTES + 1])
+{
+    uint8_t random[KEY_BYTES];
+    INVARIANT(RAND_bytes(random, sizeof random) == 1);
+    bytes_hex(out, random, sizeof random);
 }
 
 static int run_site(struct site *site)
@@ -391,6 +440,10 @@ static int run_site(struct site *site)
     site->worker = (struct child){.name = "worker", .main = run_worker, .arg = site, .is_condensed = is_condensed};
     site->apply = (struct child){.name = "apply", .main = run_apply, .arg = site};
     if (!supervisor_open(&site->supervisor)) return EXIT_FAILED;
+    site->supervisor.reloads = site->options->api_keys != NULL || site->options->tls_cert != NULL;
+    make_key(site->worker_key);
+    make_key(site->apply_key);
+    tls_trust_own_certificate(site->options->tls_cert);
     print_banner(site);
     bool is_graceful = supervise(site);
     (void)supervisor_stop(&site->supervisor, &site->apply);
@@ -402,7 +455,26 @@ static int run_site(struct site *site)
 
 /* ---- Claiming the port and the state directory ---- */
 
-/* Tests that the coordinator can listen, and sets the port and the URL. */
+static bool is_loopback(const char *address)
+{
+    return text_starts_with(text_of(address), "127.") || strcmp(address, "::1") == 0;
+}
+
+/* Users need a URL that the certificate covers. A name from it would not lead to a site that listens on loopback. */
+static void set_urls(struct site *site, const char *host)
+{
+    const struct run_options *o = site->options;
+    OWNED(text_builder) name = {0};
+    bool has_name = o->tls_cert != NULL && !tls_is_server_certificate(o->tls_cert, host) &&
+                    tls_append_certificate_name(o->tls_cert, &name) &&
+                    (!is_loopback(o->bind) || text_is(text_builder_view(&name), "localhost"));
+    text_append_cstr(&site->url, o->tls_cert == NULL ? "http://" : "https://");
+    text_append(&site->public_url, text_builder_view(&site->url));
+    url_append_address(&site->url, host, site->port);
+    url_append_address(&site->public_url, has_name ? text_builder_cstr(&name) : host, site->port);
+}
+
+/* Tests that the coordinator can listen, and sets the port and the URLs. */
 static bool check_port(struct site *site)
 {
     const struct run_options *o = site->options;
@@ -421,9 +493,7 @@ static bool check_port(struct site *site)
                                                : "check --bind and --port");
     (void)close(fd);
     site->port = ntohs(address.sin6_port); /* Both families store the port at the same offset. */
-    text_append_cstr(&site->url, "http://");
-    url_append_address(&site->url, !is_wildcard ? o->bind : is_v6 ? "::1" : "127.0.0.1", site->port);
-    (void)text_builder_cstr(&site->url);
+    set_urls(site, !is_wildcard ? o->bind : is_v6 ? "::1" : "127.0.0.1");
     return is_free;
 }
 
@@ -483,11 +553,10 @@ static bool claim(struct site *site)
 /* The daemons also take the paths of their keys from the environment. */
 static void guard_files(struct site *site)
 {
-    static const char *const variables[] = {
-        "PERUN_API_KEYS",    "PERUN_CLUSTER_SECRET_FILE", "PERUN_TLS_CERT",       "PERUN_TLS_KEY",
-        "PERUN_TLS_CA_CERT", "PERUN_TLS_CLIENT_CERT",     "PERUN_TLS_CLIENT_KEY", "SSL_CERT_FILE"};
+    static const char *const variables[] = {"PERUN_CLUSTER_SECRET_FILE", "PERUN_TLS_CLIENT_CERT",
+                                            "PERUN_TLS_CLIENT_KEY", "SSL_CERT_FILE"};
     const struct run_options *o = site->options;
-    const char *paths[] = {command_config_path(), o->secrets_dir};
+    const char *paths[] = {command_config_path(), o->secrets_dir, o->api_keys, o->tls_cert, o->tls_key, o->tls_ca_cert};
     site->guard = (struct site_guard){.path = site->path,
                                       .text = text_builder_view(&site->text),
                                       .state_dir = text_builder_cstr(&site->state_dir),
@@ -546,10 +615,10 @@ static bool find_files(struct site *site, const char *path)
 
 static const char *options_problem(const struct run_options *o)
 {
-    bool is_loopback = text_starts_with(text_of(o->bind), "127.") || strcmp(o->bind, "::1") == 0;
     if (o->port > UINT16_MAX) return "--port must be from 0 to 65535";
-    if (!is_loopback && text_of(o->api_key).length == 0)
-        return "--bind requires --api-key, because every client on the network could otherwise change the rules";
+    if (!is_loopback(o->bind) && !has_keys(o))
+        return "--bind requires --api-key or --api-keys, because every client on the network could otherwise change "
+               "the rules";
     if (state_budget_parse(o->state_budget) == 0) return "--state-budget " STATE_BUDGET_SYNTAX;
     if (o->log_format != NULL && !log_format_parse(o->log_format, &(enum log_format){0}))
         return "--log-format must be text or json";
@@ -558,10 +627,25 @@ static const char *options_problem(const struct run_options *o)
     return NULL;
 }
 
+/* Finds the errors before a child starts, so that each is reported once and nothing is created. */
+static bool check_credentials(const struct run_options *o)
+{
+    OWNED(text_builder) why = {0};
+    struct coordinator_options options = {.api_keys = o->api_keys,
+                                          .tls_cert = o->tls_cert,
+                                          .tls_key = o->tls_key,
+                                          .tls_ca_cert = o->tls_ca_cert,
+                                          .tls_client_auth = o->tls_client_auth};
+    if (coordinator_check_credentials(&options, &why) == 0) return true;
+    fprintf(stderr, "perun run: %s\n", text_builder_cstr(&why));
+    return false;
+}
+
 static int run(const struct run_options *options, const char *path)
 {
     OWNED(site) site = {.options = options, .started_wall_ms = clock_wall_ms()};
     int exit_code = EXIT_FAILED;
+    if (!check_credentials(options)) return EXIT_USAGE;
     if (!find_files(&site, path)) return EXIT_FAILED;
     if (options->watches && site.path == NULL) return command_usage("run", "--watch needs a folder or a file");
     if (options->prunes && !site.is_folder) return command_usage("run", "--prune needs a folder");

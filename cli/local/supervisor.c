@@ -89,6 +89,13 @@ static void relay_log(struct supervisor *supervisor)
 
 /* ---- Processes ---- */
 
+static bool has_terminal(void)
+{
+    int fd = open("/dev/tty", O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    if (fd >= 0) (void)close(fd);
+    return fd >= 0;
+}
+
 bool supervisor_open(struct supervisor *supervisor)
 {
     sigset_t signals;
@@ -105,7 +112,8 @@ bool supervisor_open(struct supervisor *supervisor)
     (void)signal(SIGCHLD, SIG_DFL);
     (void)signal(SIGPIPE, SIG_IGN);
     log_start_console();
-    *supervisor = (struct supervisor){.signal_fd = signalfd(-1, &signals, SFD_NONBLOCK | SFD_CLOEXEC)};
+    *supervisor = (struct supervisor){.signal_fd = signalfd(-1, &signals, SFD_NONBLOCK | SFD_CLOEXEC),
+                                      .had_terminal = has_terminal()};
     if (supervisor->signal_fd >= 0 && pipe2(supervisor->log_pipe, O_CLOEXEC) == 0 &&
         fcntl(supervisor->log_pipe[0], F_SETFL, O_NONBLOCK) == 0)
         return true;
@@ -148,7 +156,9 @@ void supervisor_wait(struct supervisor *supervisor, int timeout_ms)
     (void)poll(fds, ARRAY_COUNT(fds), timeout_ms);
     while (read(supervisor->signal_fd, &info, sizeof info) == sizeof info) {
         supervisor->is_ready |= info.ssi_signo == SIGUSR1;
-        supervisor->stop_requests += info.ssi_signo != SIGCHLD && info.ssi_signo != SIGUSR1;
+        bool is_reload = info.ssi_signo == SIGHUP && supervisor->reloads && has_terminal() == supervisor->had_terminal;
+        supervisor->is_reload_due |= is_reload;
+        supervisor->stop_requests += info.ssi_signo != SIGCHLD && info.ssi_signo != SIGUSR1 && !is_reload;
     }
     relay_log(supervisor);
 }
@@ -156,6 +166,12 @@ void supervisor_wait(struct supervisor *supervisor, int timeout_ms)
 void supervisor_report_ready(void)
 {
     (void)kill(getppid(), SIGUSR1);
+}
+
+void supervisor_forward_reload(struct supervisor *supervisor, const struct child *child)
+{
+    if (supervisor->is_reload_due && child->pid > 0) (void)kill(child->pid, SIGHUP);
+    supervisor->is_reload_due = false;
 }
 
 /* Returns true once for each exit of the child. */

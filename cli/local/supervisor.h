@@ -10,7 +10,10 @@ struct supervisor {
     int signal_fd;
     int log_pipe[2];
     struct text_builder log; /* The beginning of a line that is not complete yet. */
-    unsigned stop_requests; /* The number of SIGINT, SIGTERM and SIGHUP signals so far. */
+    unsigned stop_requests; /* The number of signals so far that request a stop. */
+    bool reloads; /* Set by the caller. SIGHUP then requests a reload instead of a stop, unless the terminal has closed.
+                   */
+    bool had_terminal, is_reload_due;
     bool is_ready; /* A child has called supervisor_report_ready. */
 };
 
@@ -31,6 +34,7 @@ MUST_CHECK bool supervisor_open(struct supervisor *supervisor);
 /* Waits for a signal or for log lines, at most for `timeout_ms`. */
 void supervisor_wait(struct supervisor *supervisor, int timeout_ms);
 void supervisor_report_ready(void); /* Call it in a child. */
+void supervisor_forward_reload(struct supervisor *supervisor, const struct child *child); /* Sends SIGHUP if due. */
 /* Starts the child, or restarts it with a growing delay. Returns false instead if its first start failed. The child
  * ignores the terminal's signals, and is killed when the caller dies. */
 bool supervisor_keep_running(struct supervisor *supervisor, struct child *child);

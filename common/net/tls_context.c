@@ -10,6 +10,7 @@
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/base/url.h"
 #include "common/net/tls_internal.h"
 
 struct file_stamp { /* File metadata, used to detect changes. */
@@ -140,6 +141,18 @@ static bool use_certificate(SSL_CTX *ssl, const char *cert, const char *key)
                             SSL_CTX_check_private_key(ssl) == 1);
 }
 
+static const char *self_trusted_path;
+
+void tls_trust_own_certificate(const char *path)
+{
+    self_trusted_path = path;
+}
+
+static int verify_or_recognize(X509_STORE_CTX *store, void *ssl)
+{
+    return X509_cmp(X509_STORE_CTX_get0_cert(store), SSL_CTX_get0_certificate(ssl)) == 0 ? 1 : X509_verify_cert(store);
+}
+
 /* Returns the expiry of the local certificate in Unix milliseconds, or 0 if there is none. */
 static uint64_t expiry_of(const SSL_CTX *ssl)
 {
@@ -172,6 +185,8 @@ static SSL_CTX *read_files(struct tls_context *context, const char **why)
     SSL_CTX_set_options(ssl, SSL_OP_NO_RENEGOTIATION);
     SSL_CTX_set_mode(ssl, SSL_MODE_RELEASE_BUFFERS);
     SSL_CTX_set_default_passwd_cb(ssl, refuse_password);
+    if (self_trusted_path != NULL && text_is(text_of(context->paths[1]), self_trusted_path))
+        SSL_CTX_set_cert_verify_callback(ssl, verify_or_recognize, ssl);
     bool is_ok =
         context->role == TLS_SERVER ? prepare_server(ssl, context->paths[0]) : prepare_client(ssl, context->paths[0]);
     if (is_ok && use_certificate(ssl, context->paths[1], context->paths[2])) return ssl;
@@ -284,14 +299,38 @@ static bool has_name(X509 *certificate, const char *host)
     return (match >= 0 ? match : X509_check_host(certificate, host, 0, 0, NULL)) == 1;
 }
 
-bool tls_is_server_certificate(const char *path, const char *host)
+static X509 *read_certificate(const char *path)
 {
     BIO *file = BIO_new_file(path, "r");
     X509 *certificate = file == NULL ? NULL : PEM_read_bio_X509(file, NULL, refuse_password, NULL);
+    BIO_free(file);
+    return certificate;
+}
+
+bool tls_append_certificate_name(const char *path, struct text_builder *out)
+{
+    X509 *certificate = read_certificate(path);
+    GENERAL_NAMES *names = certificate == NULL ? NULL : X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
+    bool is_found = false;
+    for (int i = 0; i < sk_GENERAL_NAME_num(names) && !is_found; i++) {
+        const GENERAL_NAME *name = sk_GENERAL_NAME_value(names, i);
+        if (name->type != GEN_DNS) continue;
+        struct text host = text_slice((const char *)name->d.dNSName->data, (size_t)name->d.dNSName->length);
+        is_found = text_is_name(host, URL_HOST_BYTES - 1);
+        if (is_found) text_append(out, host);
+    }
+    GENERAL_NAMES_free(names);
+    X509_free(certificate);
+    ERR_clear_error();
+    return is_found;
+}
+
+bool tls_is_server_certificate(const char *path, const char *host)
+{
+    X509 *certificate = read_certificate(path);
     bool is_valid = certificate != NULL && X509_check_purpose(certificate, X509_PURPOSE_SSL_SERVER, 0) == 1 &&
                     has_name(certificate, host);
     X509_free(certificate);
-    BIO_free(file);
     ERR_clear_error();
     return is_valid;
 }

@@ -117,10 +117,18 @@ static void find_actor(struct request *req)
     (void)snprintf(req->actor, sizeof req->actor, "%s", actor);
 }
 
+bool api_accepts_peers(struct request *req)
+{
+    const char *refusal = req->backend->peer_refusal;
+    if (refusal != NULL) request_fail(req, 403, "forbidden", "This coordinator accepts no others, because %s", refusal);
+    return refusal == NULL;
+}
+
 static bool is_key_ok(struct request *req)
 {
     struct text key = {0};
     (void)http_request_header(req->received, "x-api-key", &key);
+    if (is_peer(req) && !api_accepts_peers(req)) return false;
     if (req->route->role == API_ROLE_NONE) return true;
     if ((req->handler->flags & ROUTE_PEER) != 0 && !is_peer(req)) {
         request_fail(req, 403, "forbidden", "This path is for coordinators of this cluster only");
@@ -296,6 +304,7 @@ void api_free(struct api *api)
         request_free(req);
     }
     rate_limit_free(&api->rate_limit);
+    for (size_t i = 0; i < ARRAY_COUNT(api->peers); i++) text_builder_free(&api->peers[i].key_conditions);
     free(api);
 }
 

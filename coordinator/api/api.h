@@ -42,7 +42,10 @@ struct api {
     struct list streams; /* Open /events/stream responses. */
     bool is_fetching_members; /* A request for the leader's member list is in flight on behalf of event streams. */
     uint32_t streams_count; /* Number of requests with is_stream set. */
-    uint64_t streams_generation; /* Incremented by api_events_stream_stop. A trace ends when this value changes. */
+    struct {
+        struct text_builder key_conditions; /* See backend.key_conditions. */
+        uint64_t received_ms; /* Monotonic time. */
+    } peers[LIMIT_RAFT_NODES_MAX + 1]; /* From the gossip of the other coordinators, by node id. */
     struct reconciliation reconciled; /* Result of the latest planner run. */
     bool has_reconciled;
     struct job_slots jobs;
@@ -86,8 +89,11 @@ bool api_is_idle(const struct api *api);
 bool api_read_body(struct request *req);
 /* Sends new history events to the clients of /events/stream. */
 void api_events_stream_wake(struct api *api);
-/* Ends all event streams and traces. */
-void api_events_stream_stop(struct api *api);
+enum api_streams { API_STREAMS_ALL, API_STREAMS_REVOKED /* Those whose key has lost its role. */ };
+/* Ends event streams, traces, tails, downloads and backtests. Clients with a valid key reconnect. */
+void api_end_streams(struct api *api, enum api_streams which);
+/* Returns true unless backend.peer_refusal is set. Otherwise responds with 403. */
+bool api_accepts_peers(struct request *req);
 /* Fetches the body of GET /members and passes it to api_events_stream_members, possibly before returning. */
 void api_members_for_streams(const struct request *req);
 /* Sends the JSON member list to every stream that is waiting for it. */

@@ -24,7 +24,6 @@ struct backtest_request {
     struct input_history *history; /* Not NULL while the request has the slot. */
     struct backend_job job;
     struct net_timer *timer; /* Not NULL once the stream and the sandbox have started. */
-    uint64_t streams_generation;
     uint64_t since_ms, until_ms; /* The covered period. */
     struct position fetched, taken; /* From the workers, and by the sandbox. */
     bool has_read_all;
@@ -53,7 +52,7 @@ static void on_timer(void *arg)
 {
     struct backtest_request *b = arg;
     struct request *req = b->req;
-    if (req->http == NULL || req->api->is_stopping || req->api->streams_generation != b->streams_generation) {
+    if (req->http == NULL || req->api->is_stopping || req->must_end_stream) {
         cancel(b, "The coordinator is shutting down or has reloaded its keys. Try again");
     } else if (http_stream_unsent_bytes(req->http) == 0) {
         OWNED(text_builder) event = {0};
@@ -193,7 +192,6 @@ void api_pipeline_backtest(struct request *req)
     text_append_format(&name, "%s/%s", req->args[0], req->args[1]);
     b->backtest.pipeline = request_copy(req, text_builder_cstr(&name));
     b->req = req;
-    b->streams_generation = req->api->streams_generation;
     req->free_state = backtest_free;
     request_wait(req, clock_monotonic_ms() + SLOT_WAIT_MS, poll_slot);
 }

@@ -3,6 +3,27 @@
 #include "common/base/mem.h"
 #include "coordinator/api/api_common.h"
 
+#define KEY_BYTES_ADVISED 20u
+
+/* Lists the names of the keys that could be guessed. The name is null if the key has rights that the caller lacks. The
+ * length of a hashed key is known only if the caller presents it. */
+static void put_short_keys(struct json_writer *w, const struct request *req)
+{
+    const struct auth_keys *keys = &req->backend->keys;
+    struct text presented = {0};
+    (void)http_request_header(req->received, "x-api-key", &presented);
+    const struct api_key *own = api_key_find(keys->items, keys->count, presented);
+    json_field_array(w, "short_keys");
+    for (size_t i = 0; i < keys->count; i++) {
+        const struct api_key *key = &keys->items[i];
+        size_t length = key == own ? presented.length : text_of(key->key).length;
+        bool is_shown = req->role == API_ROLE_ADMIN || (key->role != API_ROLE_WORKER && key->role <= req->role);
+        if (length > 0 && length < KEY_BYTES_ADVISED && !api_key_is_expired(key))
+            json_put_cstr(w, is_shown ? key->name : NULL);
+    }
+    json_end_array(w);
+}
+
 void api_conditions_list(struct request *req)
 {
     const struct control *control = backend_control(req->backend);
@@ -12,8 +33,7 @@ void api_conditions_list(struct request *req)
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     json_field_array(w, "conditions");
-    enum severity worst = view_connector_conditions(w, control),
-                  of_files = view_file_conditions(w, req->api->file_record);
+    enum severity worst = view_connector_conditions(w, control), of_files = view_file_conditions(w, req->api);
     if (of_files > worst) worst = of_files;
     for (size_t g = 0; g < groups_count; g++) {
         const struct group *group = groups[g];
@@ -30,6 +50,7 @@ void api_conditions_list(struct request *req)
     json_field_object(w, "pipelines");
     for (enum severity i = 0; i < SEVERITIES; i++) json_field_u64(w, severity_health(i), counts[i]);
     json_end_object(w);
+    if (req->backend->keys.count > 0) put_short_keys(w, req);
     json_end_object(w);
     free((void *)groups);
     request_respond_json(req, 200);

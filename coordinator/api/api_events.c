@@ -237,14 +237,31 @@ void api_events_stream_wake(struct api *api)
     const struct control *control = backend_control(api->backend);
     LIST_EACH (node, &api->streams) {
         struct stream *stream = container_of(node, struct stream, node);
-        if (last_index(control) > stream->sent_index) stream_send(stream, control);
+        if (stream->req->must_end_stream) /* Its key was revoked while the request was throttled. */
+            api_stream_end(stream->req);
+        else if (last_index(control) > stream->sent_index)
+            stream_send(stream, control);
     }
 }
 
-void api_events_stream_stop(struct api *api)
+static bool has_lost_role(const struct request *req)
 {
-    api->streams_generation++;
-    LIST_EACH (node, &api->streams) api_stream_end(container_of(node, struct stream, node)->req);
+    struct text key = {0};
+    const char *actor;
+    (void)http_request_header(req->received, "x-api-key", &key);
+    return api_role_of(req->backend->keys.items, req->backend->keys.count, key, &actor) < req->role;
+}
+
+void api_end_streams(struct api *api, enum api_streams which)
+{
+    LIST_EACH (node, &api->requests) {
+        struct request *req = container_of(node, struct request, node);
+        req->must_end_stream |= which == API_STREAMS_ALL || has_lost_role(req);
+    }
+    LIST_EACH (node, &api->streams) {
+        struct request *req = container_of(node, struct stream, node)->req;
+        if (req->must_end_stream) api_stream_end(req);
+    }
 }
 
 static void on_comment(void *arg)
@@ -269,9 +286,9 @@ static void put_memory(struct json_writer *w, const struct backend *backend, uin
 }
 
 /* Some conditions appear or clear as time passes, without a new log entry. The hash lets clients detect that. */
-static uint32_t conditions_hash(const struct control *control, const char *file_record)
+static uint32_t conditions_hash(const struct control *control, const struct api *api)
 {
-    OWNED(file_conditions) files = file_conditions_read(file_record);
+    OWNED(file_conditions) files = file_conditions_read(api);
     uint64_t hash = BYTES_HASH_SEED, wall_ms = clock_wall_ms();
     for (uint32_t i = 0; i < files.count; i++) hash = text_hash(hash, text_of(files.items[i].cause));
     MAP_EACH (entry, &control->instances) {
@@ -294,7 +311,7 @@ static void on_counters(void *arg)
     text_append_cstr(&chunk, "event: counters\ndata: ");
     json_begin_object(&w);
     json_field_u64(&w, "applied_index", backend_status(backend).applied_index);
-    json_field_u64(&w, "conditions_hash", conditions_hash(backend_control(backend), stream->req->api->file_record));
+    json_field_u64(&w, "conditions_hash", conditions_hash(backend_control(backend), stream->req->api));
     api_put_metrics(&w, backend, stream->sent_revision);
     put_memory(&w, backend, stream->sent_revision);
     json_end_object(&w);

@@ -10,7 +10,6 @@ struct download {
     struct request *req;
     struct input_history *history;
     struct net_timer *timer; /* Runs while the client is behind. */
-    uint64_t streams_generation;
 };
 
 static void download_free(void *state)
@@ -45,7 +44,7 @@ static void check_client(void *arg)
     struct download *download = arg;
     struct request *req = download->req;
     net_timer_stop(&download->timer);
-    if (req->http == NULL || req->api->is_stopping || req->api->streams_generation != download->streams_generation)
+    if (req->http == NULL || req->api->is_stopping || req->must_end_stream)
         api_stream_end(req);
     else if (http_stream_unsent_bytes(req->http) > API_STREAM_UNSENT_BYTES_MAX)
         download->timer = net_timer_start(req->backend->loop, CHECK_INTERVAL_MS, 0, check_client, download);
@@ -81,7 +80,7 @@ void api_pipeline_inputs(struct request *req)
         !api_query_bool(req, "with_state", &wants_state) || !inspect_check_pipeline(req))
         return;
     struct download *download = request_state(req, sizeof *download);
-    *download = (struct download){.req = req, .streams_generation = req->api->streams_generation};
+    *download = (struct download){.req = req};
     req->free_state = download_free;
     download->history = input_history_open(req, since_ms, until_ms, wants_state,
                                            &(struct input_history_events){download, on_records, on_error});

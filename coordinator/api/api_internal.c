@@ -174,6 +174,10 @@ void api_internal_gossip(struct request *req)
     check_sender(req, (uint32_t)node);
     record_claims(req, (uint32_t)node, now);
     record_failed_probes(req, now);
+    struct json_writer conditions = json_writer_of(&req->api->peers[node].key_conditions);
+    text_builder_clear(conditions.out);
+    json_put_value(&conditions, json_get(req->body, "key_conditions"));
+    req->api->peers[node].received_ms = now;
     req->backend->wake(req->backend->self);
     request_respond(req, 200, TEXT("{}"));
 }

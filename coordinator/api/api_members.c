@@ -293,6 +293,7 @@ static void propose_member(struct request *req, uint32_t node_id, const char *ur
                            bool is_spare)
 {
     OWNED(text_builder) why = {0};
+    if (!api_accepts_peers(req)) return;
     if (req->backend->open_raft_port(req->backend->self, &why) != 0) {
         request_fail(req, 409, "no_raft_port", "Other coordinators cannot reach this coordinator: %s",
                      text_builder_cstr(&why));

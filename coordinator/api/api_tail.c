@@ -44,7 +44,6 @@ struct tail {
     } replicas[LIMIT_SHARD_NUMBERS_MAX];
     uint64_t until_ms; /* Monotonic end time. */
     uint64_t sent_ms; /* When data was last sent, or 0 before the first check. */
-    uint64_t streams_generation;
     struct text_builder failure; /* If set, the stream ends with this error. */
 };
 
@@ -236,7 +235,7 @@ static void on_timer(void *arg)
     struct tail *tail = arg;
     const struct request *req = tail->req;
     uint64_t now_ms = clock_monotonic_ms();
-    if (req->http == NULL || req->api->is_stopping || req->api->streams_generation != tail->streams_generation) {
+    if (req->http == NULL || req->api->is_stopping || req->must_end_stream) {
         end_tail(tail, NULL);
     } else if (tail->failure.length > 0 || now_ms >= tail->until_ms) {
         end_tail(tail, tail->failure.length > 0 ? "error" : "time");
@@ -259,8 +258,7 @@ void api_pipeline_tail(struct request *req)
     struct tail *tail = request_state(req, sizeof *tail);
     *tail = (struct tail){.req = req,
                           .wants_recent = wants_recent,
-                          .until_ms = seconds == 0 ? UINT64_MAX : clock_monotonic_ms() + seconds * 1000,
-                          .streams_generation = req->api->streams_generation};
+                          .until_ms = seconds == 0 ? UINT64_MAX : clock_monotonic_ms() + seconds * 1000};
     req->free_state = tail_free;
 
     struct json_writer w = {.out = &tail->body, .needs_comma = true};

@@ -10,7 +10,7 @@
 void api_topology(struct request *req)
 {
     struct json_writer *w = request_json(req);
-    view_topology(w, backend_control(req->backend), req->api->file_record);
+    view_topology(w, backend_control(req->backend), req->api);
     request_respond_json(req, 200);
 }
 

@@ -27,7 +27,6 @@ struct trace {
     uint64_t epoch, count; /* Trace cursor from the worker's last response. */
     uint64_t polled_epoch, polled_ms, responded_ms;
     uint64_t until_ms; /* Monotonic end time, or 0 to run until the client disconnects. */
-    uint64_t streams_generation; /* The value of api->streams_generation when the trace started. */
     bool has_polled_previous; /* The final poll of the previous worker was attempted after a migration. */
     bool has_gap; /* The final poll of the previous worker failed, so inputs may be missing from the trace. */
     bool is_waiting; /* A "waiting" event was sent, and the worker has not responded since. */
@@ -218,8 +217,7 @@ static void on_timer(void *arg)
     struct request *req = trace->req;
     const struct instance *instance = instance_of(trace);
     uint64_t now_ms = clock_monotonic_ms();
-    bool is_aborted = req->http == NULL || req->api->is_stopping ||
-                      req->api->streams_generation != trace->streams_generation ||
+    bool is_aborted = req->http == NULL || req->api->is_stopping || req->must_end_stream ||
                       http_stream_unsent_bytes(req->http) > API_STREAM_UNSENT_BYTES_MAX;
     bool is_late = trace->until_ms != 0 && now_ms >= trace->until_ms;
     if (!is_aborted && !is_late && instance != NULL)
@@ -259,8 +257,7 @@ void api_pipeline_trace(struct request *req)
     struct trace *trace = request_state(req, sizeof *trace);
     *trace = (struct trace){.req = req,
                             .view = {.filter = filter, .summarized_ms = now_ms},
-                            .until_ms = seconds == 0 ? 0 : now_ms + seconds * 1000,
-                            .streams_generation = req->api->streams_generation};
+                            .until_ms = seconds == 0 ? 0 : now_ms + seconds * 1000};
     req->free_state = trace_free;
     trace->timer = net_timer_start(req->backend->loop, 1, CHECK_INTERVAL_MS, on_timer, trace);
 }

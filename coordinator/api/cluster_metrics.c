@@ -157,7 +157,7 @@ static void export_connector_conditions(struct api *api)
 
 static void export_file_conditions(struct api *api)
 {
-    OWNED(file_conditions) files = file_conditions_read(api->file_record);
+    OWNED(file_conditions) files = file_conditions_read(api);
     for (uint32_t i = 0; i < files.count && i < CONDITION_SERIES_MAX; i++) {
         OWNED(text_builder) subject = {0};
         metric_labels(&subject, "file", files.items[i].file);

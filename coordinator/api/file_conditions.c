@@ -1,31 +1,52 @@
-/* Reads the conditions in the file record of `perun run`. */
+/* Collects the conditions of the files of `perun run` and of the coordinators' key files. */
 #include "coordinator/api/file_conditions.h"
 
+#include "common/base/clock.h"
 #include "common/base/file.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "coordinator/api/api.h"
+#include "coordinator/sessions/gossip.h"
 
-struct file_conditions file_conditions_read(const char *path)
+#define PEER_SILENCE_MS (5 * GOSSIP_INTERVAL_MS) /* The conditions of a silent coordinator are dropped. */
+
+static const char *copy_field(struct file_conditions *out, const struct json *object, const char *name)
 {
-    OWNED(text_builder) text = {0}, why = {0};
-    struct file_conditions out = {0};
-    if (path == NULL || file_load(path, LIMIT_FILE_RECORD_BYTES_MAX, &text, &why) != 0 ||
-        json_parse_trusted(&out.record, text_builder_view(&text)) != 0)
-        return out;
-    const struct json *objects = json_get(out.record, "objects");
-    out.items = mem_zalloc_array(json_count(objects) + 1, sizeof *out.items);
-    for (const struct json *o = json_first(objects); o != NULL; o = json_next(o)) {
+    const char *value = json_text_or(object, name, NULL);
+    return value == NULL ? NULL : arena_text(&out->arena, text_of(value)).data;
+}
+
+/* `source` is an array of conditions, or an object with such an array in the field `name`. */
+static void add_conditions(struct file_conditions *out, const struct text_builder *source, const char *name)
+{
+    struct json *root = NULL;
+    if (source->length == 0 || json_parse_trusted(&root, text_builder_view(source)) != 0) return;
+    for (const struct json *o = json_first(name == NULL ? root : json_get(root, name)); o != NULL; o = json_next(o)) {
         enum condition_type type = condition_find(json_text_or(o, "condition", NULL));
-        if (type != CONDITION_TYPES)
-            out.items[out.count++] =
-                (struct file_condition){type, json_text_or(o, "file", ""), json_text_or(o, "cause", NULL),
-                                        json_text_or(o, "fix", NULL), json_u64_or(o, "since_ms", 0)};
+        if (type == CONDITION_TYPES) continue;
+        const char *file = copy_field(out, o, "file");
+        out->items = mem_realloc_array(out->items, out->count + 1, sizeof *out->items);
+        out->items[out->count++] = (struct file_condition){type, file == NULL ? "" : file, copy_field(out, o, "cause"),
+                                                           copy_field(out, o, "fix"), json_u64_or(o, "since_ms", 0)};
     }
+    json_free(root);
+}
+
+struct file_conditions file_conditions_read(const struct api *api)
+{
+    OWNED(text_builder) record = {0}, why = {0};
+    struct file_conditions out = {0};
+    add_conditions(&out, &api->backend->key_conditions, NULL);
+    for (size_t i = 0; i < ARRAY_COUNT(api->peers); i++)
+        if (clock_monotonic_ms() - api->peers[i].received_ms < PEER_SILENCE_MS)
+            add_conditions(&out, &api->peers[i].key_conditions, NULL);
+    if (api->file_record != NULL && file_load(api->file_record, LIMIT_FILE_RECORD_BYTES_MAX, &record, &why) == 0)
+        add_conditions(&out, &record, "objects");
     return out;
 }
 
 void file_conditions_free(struct file_conditions *conditions)
 {
     free(conditions->items);
-    json_free(conditions->record);
+    arena_free(&conditions->arena);
 }

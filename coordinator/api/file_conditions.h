@@ -1,9 +1,12 @@
-/* The health conditions of the files of `perun run`. That command records them in a file (cli/local/file_record.h),
- * which its coordinator reads for each request. They are not replicated, because a site has only one coordinator. */
+/* The health conditions of files. They are not replicated.
+ * - `perun run` records those of its rules in a file (cli/local/file_record.h), which is read for each request.
+ * - Each coordinator reports those of its key file (coordinator/node_keys.c), and sends them to the others. */
 #pragma once
 
+#include "common/base/arena.h"
 #include "common/base/condition.h"
-#include "common/json/value.h"
+
+struct api;
 
 struct file_conditions {
     struct file_condition {
@@ -12,9 +15,8 @@ struct file_conditions {
         uint64_t since_ms;
     } * items;
     uint32_t count;
-    struct json *record; /* Owns the strings. */
+    struct arena arena; /* Owns the strings. */
 };
 
-/* The result is empty if `path` is NULL or has no record yet. The caller frees it. */
-struct file_conditions file_conditions_read(const char *path);
+struct file_conditions file_conditions_read(const struct api *api); /* The caller frees the result. */
 void file_conditions_free(struct file_conditions *conditions);

@@ -101,6 +101,7 @@ struct request {
     uint64_t started_us; /* Monotonic time at which the last byte of the request arrived. */
     uint64_t deadline_ms; /* Monotonic time. */
     bool is_stream; /* The request occupies a stream slot. */
+    bool must_end_stream; /* Set by api_end_streams. */
     bool has_program; /* The body is a VPL program, so `body` is NULL. */
     bool is_forwarded; /* Another coordinator forwarded the request, so it must not be forwarded again. */
     bool is_dry_run; /* A write with ?dry_run=true, which is handled locally like a read. */

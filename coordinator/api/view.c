@@ -174,10 +174,10 @@ enum severity view_connector_conditions(struct json_writer *w, const struct cont
     return worst;
 }
 
-enum severity view_file_conditions(struct json_writer *w, const char *file_record)
+enum severity view_file_conditions(struct json_writer *w, const struct api *api)
 {
     enum severity worst = SEVERITY_INFO;
-    OWNED(file_conditions) conditions = file_conditions_read(file_record);
+    OWNED(file_conditions) conditions = file_conditions_read(api);
     for (uint32_t i = 0; i < conditions.count; i++) {
         const struct file_condition *c = &conditions.items[i];
         struct condition_def def = condition_def(c->type);
@@ -462,7 +462,7 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
     json_end_object(w);
 }
 
-void view_topology(struct json_writer *w, const struct control *control, const char *file_record)
+void view_topology(struct json_writer *w, const struct control *control, const struct api *api)
 {
     size_t workers_count, groups_count;
     void **workers = view_sorted(&control->workers, &workers_count),
@@ -480,9 +480,9 @@ void view_topology(struct json_writer *w, const struct control *control, const c
     json_field_array(w, "connector_conditions");
     (void)view_connector_conditions(w, control);
     json_end_array(w);
-    if (file_record != NULL) {
+    if (api != NULL) {
         json_field_array(w, "file_conditions");
-        (void)view_file_conditions(w, file_record);
+        (void)view_file_conditions(w, api);
         json_end_array(w);
     }
     json_end_object(w);

@@ -6,6 +6,8 @@
 #include "coordinator/control/state/health.h"
 #include "coordinator/sessions/telemetry.h"
 
+struct api;
+
 void view_worker(struct json_writer *w, const struct worker *worker, const struct telemetry *telemetry);
 /* Returns the reason why the instance is not running, or NULL if it is running or the reason is unknown. */
 const char *view_reason(const struct instance *instance);
@@ -18,11 +20,12 @@ void view_placement(struct json_writer *w, const struct control *control, const 
 void view_conditions(struct json_writer *w, const struct instance *instance, const struct instance_health *health);
 /* Like view_conditions, for the conditions of all connectors. Returns the worst severity. */
 enum severity view_connector_conditions(struct json_writer *w, const struct control *control);
-/* Like view_connector_conditions, for the files of `perun run` (file_conditions.h). `file_record` may be NULL. */
-enum severity view_file_conditions(struct json_writer *w, const char *file_record);
+/* Like view_connector_conditions, for files (file_conditions.h). */
+enum severity view_file_conditions(struct json_writer *w, const struct api *api);
 void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms);
 void view_event(struct json_writer *w, const struct history_event *event);
-void view_topology(struct json_writer *w, const struct control *control, const char *file_record);
+void view_topology(struct json_writer *w, const struct control *control,
+                   const struct api *api); /* `api` may be NULL. */
 void view_scaling_policy(struct json_writer *w, const struct scaling_policy *policy);
 /* Writes {"name":"grp","current":3,"versions":[...]}, with the newest version first. */
 void view_history(struct json_writer *w, const struct group *group);

@@ -63,7 +63,9 @@ struct backend {
     char *own_url; /* The URL advertised to workers and other coordinators. */
     const char *data_dir; /* NULL for an ephemeral coordinator. */
     struct auth_keys keys; /* API keys of clients and workers. */
+    struct text_builder key_conditions; /* A JSON array for api/file_conditions.h. Empty without a key file. */
     struct tls_keys peer_keys; /* Pre-shared keys for calls between coordinators. */
+    const char *peer_refusal; /* The reason why this node accepts no other coordinators, or NULL. Static. */
     /* Makes all components re-evaluate the state in the next loop iteration. */
     void (*wake)(void *self);
     /* Proposes a command, which is borrowed only during the call. On success, `done` runs once after this call returns.

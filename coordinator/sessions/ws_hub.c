@@ -635,6 +635,36 @@ static void on_tick(void *arg)
     listings_each_awaited(backend_control(hub->backend), request_listing, hub);
 }
 
+/* ---- Revocation ---- */
+static void end_if_revoked(struct ws_session *s)
+{
+    OWNED(text_builder) why = {0};
+    if (s->phase != WS_PENDING && s->phase != WS_JOINED) return; /* Identify checks the key of a new session. */
+    const char *code = auth_worker_refusal(&s->hub->backend->keys, text_of(s->key), s->worker_id, NULL, &why);
+    if (code == NULL) return;
+    session_error(s, code, "%s", text_builder_cstr(&why));
+    session_end(s, WS_CLOSE_REFUSED, WORKER_REASON_CLOSED, "The worker's API key is no longer valid");
+}
+
+static void rest_end_if_revoked(struct ws_hub *hub, struct rest_session *rest)
+{
+    OWNED(text_builder) why = {0};
+    const struct worker *worker = control_worker(backend_control(hub->backend), rest->worker_id);
+    if (worker == NULL ||
+        auth_worker_refusal(&hub->backend->keys, text_of(worker->api_key), worker->id, NULL, &why) == NULL)
+        return;
+    reports_discard_worker(hub->reports, rest->worker_id);
+    report_closed(hub, rest->worker_id, rest->session, WORKER_REASON_CLOSED);
+    liveness_released(liveness_of(hub), rest->session, clock_monotonic_ms());
+    rest_session_free(hub, rest);
+}
+
+void ws_hub_end_revoked(struct ws_hub *hub)
+{
+    LIST_EACH (node, &hub->sessions) end_if_revoked(container_of(node, struct ws_session, node));
+    MAP_EACH (entry, &hub->rest) rest_end_if_revoked(hub, entry->value);
+}
+
 /* ---- Receiving messages ---- */
 struct wire_released ws_hub_take_listing(struct ws_hub *hub, const struct worker *worker,
                                          const struct wire_heartbeat *heartbeat, struct arena *arena)

@@ -39,6 +39,8 @@ void ws_hub_accept(struct ws_hub *hub, struct http_request *http, struct text ke
 /* Registers pending sessions, sends assignments, closes superseded sessions and requests probes. Call it after applies,
  * after leader changes and on each tick. */
 void ws_hub_wake(struct ws_hub *hub);
+/* Ends the sessions whose key is no longer valid for their worker, and reports these workers as lost. */
+void ws_hub_end_revoked(struct ws_hub *hub);
 void ws_hub_count_reports(const struct ws_hub *hub, struct reports_counts *out);
 uint32_t ws_hub_connections(const struct ws_hub *hub); /* Counts the open, identified WebSocket connections. */
 /* Closes all connections with a Bye message and code 1001. The workers are not reported as lost, because they reconnect

@@ -279,6 +279,13 @@ groups:
         annotations:
           summary: "{{ $labels.file }}: a file of 'perun run' is not in effect."
           runbook: docs/operations/runbooks.md#perunfilenotapplied
+      - alert: PerunKeysNeedAttention
+        expr: max by (file) (perun_cluster_condition{type="keys_need_attention"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.file }}: keys_need_attention; `perun doctor` shows the cause."
+          runbook: docs/operations/runbooks.md#perunkeysneedattention
       - alert: PerunStateLost
         expr: max by (group, pipeline) (perun_cluster_condition{type="state_lost"}) > 0
         for: 0s

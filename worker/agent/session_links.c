@@ -267,6 +267,7 @@ static void on_upgrade_refused(struct session *s, struct link *link, unsigned ht
     bool is_auth_error = http_status == 401 || http_status == 403;
     if (link == &s->current && !is_temporary && !is_auth_error) s->has_upgrade_refused = true;
     if (link == &s->current && http_status == 421) s->is_leader_missing = true;
+    if (is_auth_error && http_status == s->refused_status) return; /* REST may have logged a more exact reason. */
     if (link == &s->current && is_auth_error) s->refused_status = http_status;
     if (http_status == 401)
         session_links_log_refused(s, link->url, "the coordinator does not accept the API key; set a valid --api-key");

@@ -82,8 +82,9 @@ void session_rest_registered(struct session *s, const struct session_event *even
         session_links_stale(s, event->incarnation, s->rest.url);
         if (!s->is_stopping) post_register(s);
     } else {
+        bool is_expired = event->reason != NULL && strstr(event->reason, "expired") != NULL;
         bool is_refused = event->http_status >= 400 && event->http_status < 500 && event->http_status != 421 &&
-                          event->http_status != 429 && event->http_status != s->refused_status;
+                          event->http_status != 429 && (event->http_status != s->refused_status || is_expired);
         if (is_refused && event->reason != NULL) session_links_log_refused(s, s->rest.url, event->reason);
         on_rest_failed(s, "registration failed");
     }

@@ -1,6 +1,7 @@
 """Tests `perun init` and the site that `perun run` supervises: its state, its files and its processes."""
 import contextlib
 import fcntl
+import hashlib
 import itertools
 import json
 import os
@@ -9,13 +10,16 @@ import re
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import urllib.request
 
 import pytest
 
 from tests.api.scripted_worker import ScriptedWorker
+from tests.harness.certificates import NEW_KEY, client_context, create_ca, openssl
 from tests.harness.cluster import RELAXED_PINGS, Broker, binary
+from tests.harness.http import Api
 from tests.harness.load import Source, new_client
 from tests.harness.postgres import Postgres
 from tests.harness.preload import PowerCut, faulty_sin
@@ -112,6 +116,46 @@ def test_starter_folder_passes_its_test_and_raises_an_alarm(tmp_path, plant):
         assert site.wait() == 0 and site.wait_line("Stopped") == "Stopped. The state is in site/.perun."
         assert not [line for line in site.lines if "waiting" in line or "disconnected" in line]
     assert (plant.site / ".gitignore").read_text() == ".perun/\n"
+
+
+def test_site_with_a_key_file_and_mtls_needs_no_key_or_certificate_for_itself(tmp_path, plant):
+    def write_key(key, **fields):
+        entry = {"sha256": hashlib.sha256(key.encode()).hexdigest(), "role": "operator", **fields}
+        (tmp_path / "keys").write_text(json.dumps({"keys": [entry]}))
+
+    def self_sign():
+        purpose = ["-addext", "subjectAltName=DNS:plant.example", "-addext", "extendedKeyUsage=serverAuth"]
+        openssl(tmp_path, "req", "-x509", *NEW_KEY, "-keyout", "s.key", "-out", "s.crt", "-subj", "/CN=s", *purpose)
+
+    def api(key, issuer=tmp_path):
+        context = client_context(tmp_path, issuer)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        return Api(site.url, key, tls=context)
+
+    create_ca(tmp_path)
+    self_sign()
+    flags = ["--api-keys", "keys", "--tls-cert", "s.crt", "--tls-key", "s.key", "--tls-ca-cert", "ca.crt"]
+    (tmp_path / "keys").write_text('{"keys": [{"key": "a", "role": "king"}]}')
+    refused = perun(tmp_path, "run", "site", *flags)
+    assert refused.returncode == 2 and "entry 1" in refused.stderr and not (plant.site / ".perun").exists()
+    write_key("first")
+    with Site(tmp_path, "site", "--watch", "--workdir", ".", "--bind", "0.0.0.0", *flags) as site:
+        assert f"Dashboard: https://plant.example:{site.port}" in site.lines and plant.add_one() == 1
+        assert api("first").get("pipelines/site/total/state").status == 200 and api(None).get("workers").status == 401
+        with pytest.raises(ConnectionError):
+            api("first", issuer=None).get("workers")
+        sink = 'connector f = file(path: "keys")\nstream S = E.from(plant, topic: "x").to(f)'
+        refused = api("first").put("pipeline-groups/g", {"pipelines": [{"name": "p", "source": sink}]})
+        assert "belongs to the site's keys" in refused.json["error"]
+        write_key("second", expires="2001-01-01")
+        self_sign()
+        site.signal(signal.SIGHUP)
+        site.wait_line("expired at")
+        assert "expired at" in api("second").get("workers").json["error"]
+        os.kill(site.worker_pid, signal.SIGKILL)
+        assert plant.add_one() == 2
+        save(site, plant.site / "more.vpl", TOTAL.replace('"in"', '"more"'), "pipeline more: created")
+        assert plant.exchange("more", v=7)["n"] == 7
 
 
 def test_site_runs_more_than_a_hundred_rules_that_share_no_feed(tmp_path, plant):

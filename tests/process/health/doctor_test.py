@@ -225,7 +225,9 @@ def test_doctor_requires_at_least_a_viewer_key(tmp_path):
     )
     with Cluster(coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(keys)]) as cluster:
         code, found, skipped = findings(cluster.peer_urls, key="wall")
-        assert (code, set(found), skipped) == (0, {"one_coordinator", "one_worker"}, [])
+        assert (code, set(found), skipped) == (0, {"one_coordinator", "one_worker", "short_key"}, [])
+        assert set(found["short_key"]["subjects"]) == {"viewer", "(name requires an admin key)"}
+        assert set(findings(cluster.peer_urls, key="boss")[1]["short_key"]["subjects"]) == {"admin", "viewer", "worker"}
         for key, output in (
             ("guess", "set the key with --api-key or PERUN_API_KEY"),
             (None, "set the key with --api-key or PERUN_API_KEY"),
