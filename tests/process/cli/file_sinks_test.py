@@ -96,7 +96,8 @@ def test_a_sink_writes_only_ordinary_files_in_the_workdir(tmp_path):
     os.link(tmp_path / "private", work / "hard")
     os.mkfifo(work / "fifo")
     flags = ["--watch", "--workdir", "../link", "--state-dir", "state", "--secrets-dir", "secrets"]
-    site = Site(work, "site", *flags, env={"PERUN_CLUSTER_SECRET_FILE": "cluster"})
+    site = Site(work, "site", *flags, "--api-keys", "keys", env={"PERUN_CLUSTER_SECRET_FILE": "cluster"})
+    site.api.key = json.loads(files["keys"])["keys"][0]["key"]
     site.argv[1:1] = ["--config", "config"]
     loaded = "lib/outer lib/absent lib/inner.csv lib/listed lib/future lib/shared site/inline site/row1.csv site/d.desc"
     with site:
@@ -110,7 +111,7 @@ def test_a_sink_writes_only_ordinary_files_in_the_workdir(tmp_path):
             "as a spec file": ["site/new.json", "alias/hall/new.yaml", "site/new.yml"],
             "loads this file": [*loaded.split(), "site/limits.csv", "site/hall/limits.csv", "trust", "web-ca"],
             "state directory": ["state/new", "state/coordinator/files.json"],
-            "keys, secrets": ["secrets/password", "secrets/new", "cluster", "config"],
+            "keys, secrets": ["secrets/password", "secrets/new", "cluster", "config", "keys"],
         }
         assert_refused(site, refusals)
         write(work, {"site/group.yaml": "{"})
