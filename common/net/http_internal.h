@@ -11,6 +11,7 @@
 
 #define HTTP_STALL_MS 10000u /* A client that reads none of its pending output for this long is disconnected. */
 #define HTTP_INPUT_BYTES_MAX 65536u /* Read-ahead limit while a request is being handled. */
+#define HTTP_GUESTS_BYTES_MAX (32u << 20) /* Memory of all guest connections. See http_request_trust. */
 #define HTTP_OUTPUT_BYTES_MAX 65536u /* Pipelined requests wait while this much output is unsent. */
 
 struct http_server {
@@ -24,6 +25,9 @@ struct http_server {
     bool is_closing;
     struct list connections; /* List of struct http_connection. */
     struct list sockets; /* List of struct websocket, linked by server_node. */
+    struct list guests; /* Guest connections that have not been evicted, oldest first, linked by guest_node. */
+    size_t guests_bytes; /* Their memory. */
+    size_t evicted_bytes; /* The memory of evicted connections, which end in the next loop iteration. */
     uint32_t count; /* Number of HTTP connections plus WebSockets. */
     void (*done)(void *arg);
     void *done_arg;
@@ -37,8 +41,13 @@ enum http_state {
     HTTP_STREAMING,
 };
 
+enum http_standing { HTTP_GUEST, HTTP_EVICTED, HTTP_TRUSTED };
+
 struct http_connection {
     struct list node;
+    struct list guest_node;
+    enum http_standing standing;
+    size_t charged_bytes; /* This connection's part of guests_bytes or evicted_bytes. */
     struct http_server *server;
     struct net_stream *stream; /* NULL after an upgrade. */
     char peer[NET_ADDRESS_BYTES];

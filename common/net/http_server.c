@@ -10,10 +10,63 @@
 #include "common/net/http_internal.h"
 
 #define FLUSH_MS 10000u /* Time allowed to flush the last response of a connection. */
+#define UNREAD_BODY_MS 60000u /* Replaces FLUSH_MS while the client may still be sending a body that is not read. */
 #define CLOSE_FLUSH_MS 500u /* Time allowed to flush responses when the server closes. */
 #define BODY_BYTES_PER_MS_MIN 64u /* Each time this many bytes arrive, the body timeout is extended by 1 ms. */
+/* An estimate. A handshake takes 50 KiB, and up to 200 KiB if one of its messages claims to be large. */
+#define TLS_SESSION_BYTES (96u << 10)
 #define TLS_HANDSHAKE_RECORD 0x16 /* The first byte of a TLS connection. No HTTP request starts with it. */
 #define RESPONSE_CONTINUE "HTTP/1.1 100 Continue\r\n\r\n"
+
+static void finish_within(struct http_connection *hc, uint64_t timeout_ms)
+{
+    hc->is_closing = true;
+    bytes_buffer_free(&hc->in);
+    net_stream_finish(hc->stream, timeout_ms);
+}
+
+/* ---- The memory of guests ---- */
+static void stop_charging(struct http_connection *hc)
+{
+    if (hc->standing == HTTP_GUEST) hc->server->guests_bytes -= hc->charged_bytes;
+    if (hc->standing == HTTP_EVICTED) hc->server->evicted_bytes -= hc->charged_bytes;
+    list_remove(&hc->guest_node);
+    hc->standing = HTTP_TRUSTED;
+}
+
+void http_request_trust(struct http_request *request)
+{
+    stop_charging(request->connection);
+}
+
+static void evict(struct http_connection *hc)
+{
+    stop_charging(hc);
+    hc->standing = HTTP_EVICTED;
+    hc->server->evicted_bytes += hc->charged_bytes;
+    log_event(EVENT_HTTP_REFUSED, "peer=%s code=overloaded", hc->peer);
+    finish_within(hc, 0);
+}
+
+/* Evicts the oldest guests first, because a client with a key is a guest only for a few round trips. */
+static void charge(struct http_connection *hc)
+{
+    struct http_server *server = hc->server;
+    if (hc->standing != HTTP_GUEST) return;
+    size_t bytes = hc->in.capacity + net_stream_memory_bytes(hc->stream);
+    bytes += (size_t)((server->tls != NULL) + hc->is_keyed) * TLS_SESSION_BYTES;
+    if (hc->request != NULL) bytes += 2 * LIMIT_HEADERS_BYTES_MAX;
+    server->guests_bytes += bytes - hc->charged_bytes;
+    hc->charged_bytes = bytes;
+    while (server->guests_bytes > HTTP_GUESTS_BYTES_MAX && server->guests.next != &hc->guest_node)
+        evict(container_of(server->guests.next, struct http_connection, guest_node));
+}
+
+/* True if guests must not allocate more until the evicted connections have ended. */
+static bool is_flooded(const struct http_server *server)
+{
+    return server->evicted_bytes > HTTP_GUESTS_BYTES_MAX / 2;
+}
 
 /* ---- Output and deadlines ---- */
 static uint64_t remaining_ms(const struct http_connection *hc, uint64_t since_ms, uint64_t limit_ms)
@@ -25,8 +78,10 @@ static uint64_t remaining_ms(const struct http_connection *hc, uint64_t since_ms
 /* Writes the pending output, then sets flow control and the deadline. Responses to pipelined requests are batched. */
 static void update(struct http_connection *hc)
 {
-    if (hc->is_processing || hc->is_closing) return;
-    net_stream_flush(hc->stream);
+    if (hc->is_processing) return;
+    if (!hc->is_closing) net_stream_flush(hc->stream);
+    charge(hc);
+    if (hc->is_closing) return;
     bool was_blocked = hc->is_blocked;
     hc->is_blocked = net_stream_unsent_bytes(hc->stream) > 0;
     if (hc->is_blocked || (hc->state >= HTTP_RESPONDING && hc->in.length >= HTTP_INPUT_BYTES_MAX))
@@ -55,15 +110,9 @@ void http_connection_write(struct http_connection *hc, struct text data)
     update(hc);
 }
 
-static void finish_within(struct http_connection *hc, uint64_t timeout_ms)
-{
-    hc->is_closing = true;
-    net_stream_finish(hc->stream, timeout_ms);
-}
-
 void http_connection_finish(struct http_connection *hc)
 {
-    finish_within(hc, FLUSH_MS);
+    finish_within(hc, hc->request != NULL && hc->request->has_unread_body ? UNREAD_BODY_MS : FLUSH_MS);
 }
 
 static void on_deadline(void *self)
@@ -132,6 +181,7 @@ static void admit(struct http_connection *hc)
     struct http_request *request = hc->request;
     request->has_unread_body = request->head.is_chunked || request->head.length > 0;
     hc->state = HTTP_RESPONDING;
+    if (request->is_from_peer || handler->on_head == NULL) http_request_trust(request);
     size_t bytes_max = handler->on_head == NULL ? LIMIT_BODY_BYTES_MAX : handler->on_head(handler->self, request);
     if (hc->request == NULL) return; /* The handler has responded. */
     if (bytes_max == 0) {
@@ -265,6 +315,7 @@ static void free_connection(struct http_connection *hc)
     struct net_loop *loop = hc->server->loop;
     set_count_of_address(loop, hc->peer, count_of_address(loop, hc->peer) - 1);
     http_server_socket_removed(hc->server, &hc->node);
+    stop_charging(hc);
     loop_task_cancel(&hc->process_task);
     bytes_buffer_free(&hc->in);
     free(hc);
@@ -303,15 +354,16 @@ bool http_connection_keep_alive(struct http_connection *hc)
         bytes_buffer_consume(&hc->in, (size_t)request->head.length);
         request->has_unread_body = false;
     }
+    if (hc->standing != HTTP_TRUSTED && hc->in.length > 0) return false;
     return request->head.keep_alive && !request->has_unread_body && !hc->server->is_draining;
 }
 
 void http_connection_next(struct http_connection *hc, bool keep_alive)
 {
+    if (!keep_alive) http_connection_finish(hc);
     http_request_free(hc->request);
     hc->request = NULL;
     hc->state = HTTP_READING_HEAD;
-    if (!keep_alive) http_connection_finish(hc);
     update(hc);
     if (hc->in.length > 0 && !hc->is_processing) loop_task_post(hc->server->loop, &hc->process_task);
 }
@@ -319,6 +371,7 @@ void http_connection_next(struct http_connection *hc, bool keep_alive)
 struct net_stream *http_connection_release(struct http_connection *hc, struct bytes_buffer *leftover)
 {
     struct net_stream *stream = hc->stream;
+    stop_charging(hc);
     *leftover = hc->in;
     hc->in = (struct bytes_buffer){0};
     hc->stream = NULL;
@@ -335,8 +388,13 @@ static void on_bytes(void *self, struct bytes bytes)
     const struct tls_keys *keys = hc->server->handler->peer_keys;
     bool starts_tls = !hc->has_input && bytes.data[0] == TLS_HANDSHAKE_RECORD && keys != NULL;
     hc->has_input = true;
+    if (hc->standing == HTTP_GUEST && is_flooded(hc->server)) {
+        evict(hc);
+        return;
+    }
     if (starts_tls) {
         hc->is_keyed = true;
+        charge(hc); /* A failed handshake frees the connection. */
         net_stream_start_tls(hc->stream, tls_accept_with_keys(HTTP_KEYED_PROTOCOL, keys, NULL), bytes);
         return;
     }
@@ -381,10 +439,12 @@ static void serve(struct http_server *server, struct net_stream *stream, const c
     snprintf(hc->peer, sizeof hc->peer, "%s", peer);
     loop_task_init(&hc->process_task, process, hc);
     add_to(server, &server->connections, &hc->node);
+    list_append(&server->guests, &hc->guest_node);
     set_count_of_address(loop, peer, count_of_address(loop, peer) + 1);
     net_stream_set_owner(stream, &events, hc);
     net_stream_set_user_timeout(stream, NET_USER_TIMEOUT_MS);
     net_stream_set_deadline(stream, LIMIT_HEADERS_TIMEOUT_MS);
+    charge(hc);
     if (server->tls != NULL) net_stream_start_tls(stream, tls_accept(server->tls), bytes_of("", 0));
 }
 
@@ -393,7 +453,7 @@ static void on_accept(void *self, struct net_stream *stream)
     struct http_server *server = self;
     char peer[NET_ADDRESS_BYTES];
     net_stream_peer_address(stream, peer);
-    if (server->loop->accepted_count >= server->loop->accepted_max)
+    if (server->loop->accepted_count >= server->loop->accepted_max || is_flooded(server))
         refuse_connection(server, stream, peer, "too many connections");
     else if (count_of_address(server->loop, peer) >= LIMIT_CONNECTIONS_PER_IP_MAX)
         refuse_connection(server, stream, peer, "too many connections from this address");
@@ -435,6 +495,7 @@ int http_server_open(struct http_server **out, struct net_loop *loop, const stru
     server->tls = tls;
     list_init(&server->connections);
     list_init(&server->sockets);
+    list_init(&server->guests);
     loop_task_init(&server->done_task, finish_close, server);
     int rc = net_listener_open(&server->listener, &loop->uv, options->bind, options->port, on_accept, server, why_text);
     if (rc != 0) {

@@ -19,6 +19,8 @@
 #define TLS_REPLIES_BYTES_MAX (1u << 20) /* Limits the TLS messages that a peer can trigger without reading them. */
 #define SILENCE_CHECKS 4u /* Checks per silence_ms while data is in flight. */
 #define LINGER_MS 1000u
+#define LINGER_STEP_BYTES (16u << 10) /* Each time this many bytes are discarded, LINGER_MS starts again. */
+#define DISCARDED_BYTES_MAX (32u << 20) /* Twice the largest request body. Further input is not read. */
 #define WARNING_REPEAT_MS 10000u
 #define LISTEN_BACKLOG 1024
 
@@ -48,6 +50,7 @@ struct net_stream {
     uint32_t silence_ms;
     struct socket_silence silence;
     uint64_t written_ms, acknowledged_ms, finish_by_ms;
+    size_t discarded_bytes; /* Input since net_stream_finish. */
     struct tls *tls; /* NULL for plain TCP. */
     struct websocket_stream *websocket; /* May be NULL. */
     struct bytes_buffer out; /* Output for the next flush. */
@@ -303,10 +306,28 @@ static void on_alloc(uv_handle_t *handle UNUSED, size_t suggested UNUSED, uv_buf
 {
     *buffer = uv_buf_init((char *)read_buffer, READ_BYTES);
 }
+static void on_deadline(uv_timer_t *timer);
+static void linger(struct net_stream *s)
+{
+    uint64_t now_ms = uv_now(s->tcp.loop), left_ms = s->finish_by_ms > now_ms ? s->finish_by_ms - now_ms : 0;
+    (void)uv_timer_start(&s->deadline, on_deadline, left_ms < LINGER_MS ? left_ms : LINGER_MS, 0);
+}
+static void discard(struct net_stream *s, size_t bytes)
+{
+    bool has_progress = s->discarded_bytes % LINGER_STEP_BYTES + bytes >= LINGER_STEP_BYTES;
+    s->discarded_bytes += bytes;
+    if (s->discarded_bytes > DISCARDED_BYTES_MAX) {
+        s->is_reading = false;
+        (void)uv_read_stop((uv_stream_t *)&s->tcp);
+    } else if (has_progress && s->phase == PHASE_LINGERING) {
+        linger(s);
+    }
+}
 static void on_read(uv_stream_t *handle, ssize_t count, const uv_buf_t *buffer)
 {
     struct net_stream *s = handle->data;
     if (count < 0) end_with_uv_error(s, (int)count);
+    if (count > 0 && s->events != NULL && !is_active(s)) discard(s, (size_t)count);
     if (count <= 0 || !is_active(s)) return;
     s->has_written = false;
     if (s->tls != NULL)
@@ -355,7 +376,10 @@ static void finish_within(struct net_stream *s, uint64_t timeout_ms)
     uint64_t end_ms = uv_now(s->tcp.loop) + timeout_ms;
     if (s->finish_by_ms != 0 && s->finish_by_ms <= end_ms) return;
     s->finish_by_ms = end_ms;
-    (void)uv_timer_start(&s->deadline, on_deadline, timeout_ms, 0);
+    if (s->phase == PHASE_LINGERING)
+        linger(s);
+    else
+        (void)uv_timer_start(&s->deadline, on_deadline, timeout_ms, 0);
 }
 /* Detects a dead host while data is in flight. TCP_USER_TIMEOUT is unsuitable here. It starts at the first
  * retransmission and is checked only at growing intervals (RFC 6298, section 5). It would also disconnect a live host
@@ -389,6 +413,10 @@ struct bytes_buffer *net_stream_out(struct net_stream *s)
 size_t net_stream_unsent_bytes(const struct net_stream *s)
 {
     return s->out.length + s->frames.length + s->wire.length + s->writing.length;
+}
+size_t net_stream_memory_bytes(const struct net_stream *s)
+{
+    return s->out.capacity + s->frames.capacity + s->wire.capacity + s->writing.capacity;
 }
 static void record_write(struct net_stream *s)
 {
@@ -439,7 +467,7 @@ void net_stream_flush(struct net_stream *s)
     if (s->phase != PHASE_FINISHING || s->is_writing) return;
     s->phase = PHASE_LINGERING;
     socket_shut_down_output(fd_of(s));
-    finish_within(s, LINGER_MS);
+    linger(s);
 }
 void net_stream_finish(struct net_stream *s, uint64_t timeout_ms)
 {

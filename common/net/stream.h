@@ -106,10 +106,14 @@ void net_stream_peer_address(const struct net_stream *stream, char out[NET_ADDRE
 void net_stream_local_address(const struct net_stream *stream, char out[NET_ADDRESS_BYTES]);
 uint32_t net_stream_rtt_us(const struct net_stream *stream); /* The network's round-trip time, or 0 if it is unknown. */
 
+/* Returns the memory that the stream's output buffers occupy. */
+size_t net_stream_memory_bytes(const struct net_stream *stream);
+
 /* ---- Closing ---- */
-/* Closes gracefully. Sends the buffered output, shuts down the sending side, and waits up to 1 s for the peer to close.
- * The wait lets a peer that is still sending read the output. The only further callback is on_end, at the latest after
- * timeout_ms. Another call can shorten that time. Do not append more output. */
+/* Closes gracefully. Sends the buffered output, shuts down the sending side, and waits for the peer to close. The wait
+ * lets a peer that is still sending read the output. It lasts 1 s, or while the peer sends 16 KiB per second, up to a
+ * total of 32 MiB. The only further callback is on_end, at the latest after timeout_ms. Another call can shorten that
+ * time. Do not append more output. */
 void net_stream_finish(struct net_stream *stream, uint64_t timeout_ms);
 /* Like net_stream_finish, but the stream then drops itself. The owner must not use it again. */
 void net_stream_finish_and_drop(struct net_stream *stream, uint64_t timeout_ms);

@@ -115,6 +115,7 @@ static void find_actor(struct request *req)
     (void)http_request_header(req->received, "x-api-key", &key);
     req->role = is_peer(req) ? API_ROLE_ADMIN : api_role_of(keys->items, keys->count, key, &actor);
     (void)snprintf(req->actor, sizeof req->actor, "%s", actor);
+    if (req->role != API_ROLE_NONE) http_request_trust(req->http);
 }
 
 bool api_accepts_peers(struct request *req)

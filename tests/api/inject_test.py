@@ -146,7 +146,7 @@ def test_worker_key_cannot_smuggle_a_request(fresh_cluster, add_worker, port):
         coordinator,
         "w-1",
         address=other.url,
-        key="k\r\n\r\n" + '{"event_type":"A","fields":{}}' + "POST /admin HTTP/1.1\r\ncontent-length: 2\r\n\r\n{}",
+        api_key="k\r\n\r\n" + '{"event_type":"A","fields":{}}' + "POST /admin HTTP/1.1\r\ncontent-length: 2\r\n\r\n{}",
     )
     coordinator.api.post("pipeline-groups", spec("grp"))
     response = coordinator.api.post("pipeline-groups/grp/inject", {"event_type": "A"})

@@ -27,6 +27,7 @@ class ScriptedWorker(ScriptedPeer):
         auto=True,
         labels=None,
         max_pipelines=100,
+        **fields,
     ):
         super().__init__()
         self.id = worker_id
@@ -41,6 +42,7 @@ class ScriptedWorker(ScriptedPeer):
             "type": "Identify",
             "worker_id": worker_id,
             "address": address or self.port.url,
+            **fields,
         }
         if capacity:
             self.identify["capacity"] = {"cpu_cores": 4, "pipelines_running": 0, "max_pipelines": max_pipelines}

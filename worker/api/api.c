@@ -159,13 +159,7 @@ static bool has_token(const struct call *call)
 /* Checks the API key. On failure, responds with 401 and returns false. */
 static bool call_check_key(struct call *call)
 {
-    struct worker_api *api = call->api;
-    struct text key = TEXT("");
-    if (call->route->role == API_ROLE_NONE) return true;
-    (void)http_request_header(call->http, "x-api-key", &key);
-    enum api_role role = api_role_of(&api->key, api->keys_count, key, &call->actor);
-    if (has_token(call)) call->actor = "coordinator";
-    if (role >= call->route->role) return true;
+    if (call->role >= call->route->role) return true;
     call_fail(call, 401, "invalid_api_key", "Invalid API key");
     return false;
 }
@@ -245,6 +239,11 @@ static struct call *call_new(struct worker_api *api, struct http_request *reques
     api_headers_add(&call->headers, "x-perun-node", api->worker_id);
     list_append(&api->calls, &call->node);
     http_request_set_user(request, call);
+    struct text key;
+    (void)http_request_header(request, "x-api-key", &key);
+    call->role = api_role_of(&api->key, api->keys_count, key, &call->actor);
+    if (has_token(call)) call->actor = "coordinator";
+    if (call->role != API_ROLE_NONE) http_request_trust(request);
     return call;
 }
 static size_t on_head(void *self, struct http_request *request)

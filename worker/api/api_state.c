@@ -13,9 +13,10 @@ static bool has_ticket(struct call *call, const struct host_share_request *reque
     struct text presented = TEXT("");
     if (call->api->keys_count == 0) return true;
     ticket_for_state(ticket, call->api->token, call->id, request->epoch, request->for_epoch);
-    bool is_valid = http_request_query(call->http, "ticket", &presented) && ticket_matches(ticket, presented);
-    if (is_valid) call->actor = "ticket";
-    return is_valid;
+    if (!http_request_query(call->http, "ticket", &presented) || !ticket_matches(ticket, presented)) return false;
+    call->actor = "ticket";
+    http_request_trust(call->http);
+    return true;
 }
 static void respond_chunk(struct call *call, const struct host_share_chunk *chunk)
 {

@@ -47,6 +47,7 @@ struct call {
     struct http_request *http; /* NULL after the response is sent or the client disconnects. */
     enum http_method method;
     const struct api_route *route; /* NULL if no route matched. */
+    enum api_role role;
     char *id; /* Owned copy of the {id} path parameter, or NULL. */
     char request_id[API_REQUEST_ID_BYTES];
     const char *actor; /* Borrowed. */
