@@ -38,6 +38,9 @@ async function request(path, options = {}) {
         signal: options.signal || AbortSignal.timeout(options.wait || 2500),
       });
       correctClock(response.headers.get('date'), sentMs);
+      // A proxy for single sign-on adds the key, so the coordinators' own addresses are of no use without one.
+      const lacksKey = response.status === 401 && !apiKey() && !response.url.startsWith(`${location.origin}/`);
+      if (lacksKey) throw new Error('Bypassed the proxy');
       if (response.status !== 421 && response.status !== 503) return response;
       lastError = new ApiError(response.status, await response.json());
     } catch (e) {

@@ -104,14 +104,31 @@ static bool refuse(struct text_builder *why, const char *header, struct text val
     return false;
 }
 
-bool site_policy_admits(const struct site_policy *policy, const struct http_request *request, struct text_builder *why)
+static bool is_write(const struct http_request *request)
 {
-    struct text host, name, port, origin;
-    if (policy->has_keys || http_request_is_from_peer(request)) return true;
+    enum http_method method = http_request_method(request);
+    return (method != HTTP_GET && method != HTTP_HEAD && method != HTTP_OPTIONS) ||
+           http_request_wants_protocol(request, "websocket");
+}
+
+bool site_policy_admits(const struct site_policy *policy, const struct http_request *request, bool is_sensitive,
+                        struct text_builder *why)
+{
+    struct text host, name, port, origin, site;
+    bool has_effect = is_sensitive || is_write(request);
+    if (http_request_is_from_peer(request) || (policy->has_keys && !has_effect)) return true;
     (void)http_request_header(request, "host", &host);
     /* An IPv6 address has no dot before its first colon, so it passes as a single label. */
     (void)text_cut(host, ':', &name, &port);
-    if (!is_host_allowed(policy, name)) return refuse(why, "host", name);
-    if (!http_request_header(request, "origin", &origin) || is_own_page(origin, host)) return true;
+    if (!policy->has_keys && !is_host_allowed(policy, name)) return refuse(why, "host", name);
+    /* Browsers send this header to HTTPS and loopback URLs. It is correct even if a proxy replaces Host. */
+    (void)http_request_header(request, "sec-fetch-site", &site);
+    bool is_foreign = text_is(site, "cross-site") || text_is(site, "same-site");
+    if (!http_request_header(request, "origin", &origin)) { /* Links and images have no Origin. */
+        if (is_foreign && has_effect) text_append_cstr(why, "Another website may not link to this path or embed it");
+        return !(is_foreign && has_effect);
+    }
+    if (policy->has_keys && text_is(site, "same-origin")) return true;
+    if (!is_foreign && is_own_page(origin, host)) return true;
     return site_policy_cors_origin(policy, request) != NULL || refuse(why, "origin", origin);
 }

@@ -53,7 +53,8 @@ static bool is_site_ok(struct request *req)
     OWNED(text_builder) why = {0};
     struct site_policy sites = current_sites(req->api);
     req->cors_origin = site_policy_cors_origin(&sites, req->received);
-    if (is_dashboard_script(req) || site_policy_admits(&sites, req->received, &why)) return true;
+    bool is_sensitive = req->audit_class != AUDIT_NONE;
+    if (is_dashboard_script(req) || site_policy_admits(&sites, req->received, is_sensitive, &why)) return true;
     request_fail(req, 403, "forbidden", "%s", text_builder_cstr(&why));
     return false;
 }

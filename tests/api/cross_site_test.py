@@ -78,12 +78,53 @@ def test_the_dashboard_of_one_coordinator_may_call_another(keyless):
         assert cors(second.api.get("workers", headers={"origin": origin}))["access-control-allow-origin"] == origin
 
 
-def test_with_keys_any_host_and_origin_is_served_without_cors():
-    with Cluster(coordinators=1, workers=1, broker=False, key="k") as cluster:
-        for node in cluster.coordinators + cluster.workers:
-            for method, status in (("GET", 200), ("OPTIONS", 204)):
-                response = node.api.request(method, "/health", headers={"host": "perun.plant.svc", "origin": FOREIGN})
-                assert (response.status, cors(response)) == (status, {})
+@pytest.fixture(scope="module")
+def keyed():
+    allowed = ["--allow-origin", APP]
+    with Cluster(
+        coordinators=2, workers=1, broker=False, key="k", coordinator_flags=allowed, worker_flags=allowed
+    ) as cluster:
+        yield cluster
+
+
+def test_with_keys_reads_are_served_for_any_host_and_origin_without_cors(keyed):
+    for node in keyed.nodes():
+        for method, status in (("GET", 200), ("OPTIONS", 204)):
+            response = node.api.request(method, "/health", headers={"host": "perun.plant.svc", "origin": FOREIGN})
+            assert (response.status, cors(response)) == (status, {})
+
+
+def test_with_keys_other_sites_cannot_cause_effects(keyed):
+    coordinator, worker = keyed.coordinators[0].api, keyed.workers[0].api
+    form = {"content-type": "application/x-www-form-urlencoded"}
+    for api, method, path, extra in (
+        (coordinator, "POST", "rebalance", {}),
+        (coordinator, "POST", "rebalance", form),
+        (coordinator, "DELETE", "workers/w1", {}),
+        (coordinator, "GET", "ws", HANDSHAKE),
+        (coordinator, "GET", "backup", {}),
+        (coordinator, "GET", "pipelines/g/p/trace", {}),
+        (worker, "POST", "/api/v1/pipelines/p/events", form),
+        (worker, "GET", "/api/v1/pipelines/p/export", {}),
+    ):
+        other_scheme = {"origin": "http://a.example", "sec-fetch-site": "cross-site"}
+        for page in ({"origin": FOREIGN}, {"origin": "null"}, other_scheme):
+            response = api.request(method, path, headers={"host": "a.example", **page, **extra})
+            assert "--allow-origin" in assert_error(response, 403, "forbidden")["error"], (path, page)
+        assert_error(api.request(method, path, headers={"sec-fetch-site": "same-site", **extra}), 403, "forbidden")
+    assert coordinator.get("/ui/", headers={"sec-fetch-site": "cross-site"}).status == 200
+
+
+def test_with_keys_own_and_configured_pages_can_write_through_any_coordinator(keyed):
+    proxy = "https://perun.plant.example"
+    for node, other in (keyed.coordinators, keyed.coordinators[::-1]):
+        for page in (
+            {"origin": proxy, "host": "perun.plant.example"},
+            {"origin": proxy, "sec-fetch-site": "same-origin"},
+            {"origin": other.url, "sec-fetch-site": "same-site"},
+            {"origin": APP, "sec-fetch-site": "cross-site"},
+        ):
+            assert node.api.post("rebalance", headers=page).status == 200, page
 
 
 @pytest.mark.parametrize("role", ["coordinator", "server"])

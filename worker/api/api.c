@@ -232,7 +232,6 @@ static struct call *call_new(struct worker_api *api, struct http_request *reques
     call->http = request;
     call->method = http_request_method(request);
     call->started_us = clock_monotonic_ns() / 1000;
-    call->actor = AUDIT_ANONYMOUS;
     (void)snprintf(call->address, sizeof call->address, "%s", http_request_peer(request));
     api_request_id(request, &api->rng, call->request_id);
     api_headers_add(&call->headers, "x-request-id", call->request_id);
@@ -254,7 +253,10 @@ static size_t on_head(void *self, struct http_request *request)
     OWNED(text_builder) why = {0};
     const char *cors_origin = site_policy_cors_origin(&api->sites, request);
     api_headers_add_cors(&call->headers, cors_origin);
-    if (!site_policy_admits(&api->sites, request, &why)) {
+    enum api_found found =
+        api_route_find(routes, ARRAY_COUNT(routes), call->method, http_request_path(request), &match);
+    bool is_sensitive = found == API_FOUND && handlers[match.route - routes].audit_class != AUDIT_NONE;
+    if (!site_policy_admits(&api->sites, request, is_sensitive, &why)) {
         call_fail(call, 403, "forbidden", "%s", text_builder_cstr(&why));
         return 0;
     }
@@ -263,8 +265,6 @@ static size_t on_head(void *self, struct http_request *request)
         call_end(call, 204);
         return 0;
     }
-    enum api_found found =
-        api_route_find(routes, ARRAY_COUNT(routes), call->method, http_request_path(request), &match);
     if (found == API_FOUND) return call_admit(call, &match);
     call_fail_no_route(call, found, &match);
     return 0;

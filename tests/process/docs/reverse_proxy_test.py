@@ -1,20 +1,23 @@
 """Runs a cluster behind a real nginx, with default settings and with the configuration of the guide."""
 import contextlib
+import http.server
 import json
 import re
 import shutil
 import socket
 import subprocess
+import threading
 import urllib.request
 
 import pytest
 
+from tests.harness.browser import Page
 from tests.harness.certificates import client_context, create_ca
 from tests.harness.cluster import Cluster, binary
 from tests.harness.http import Api
 from tests.harness.process import ROOT, Process, free_port, wait_until
 
-GUIDE = re.search(r"```nginx\n(.*?)```", (ROOT / "docs/operations/reverse-proxy.md").read_text(), re.S)[1]
+GUIDE, SINGLE_SIGN_ON = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/operations/reverse-proxy.md").read_text(), re.S)
 NAME = "perun.example.com"
 TEMP_PATHS = "".join(f"{kind}_temp_path temp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
 RULE = 'stream Out = E.from(mq, topic: "in").emit(marker).to(mq, topic: "out")'
@@ -47,23 +50,29 @@ def cluster():
         yield started
 
 
-@pytest.fixture
-def proxy(cluster, tmp_path):
-    """A client of the guide's proxy. The second and the third coordinator of its upstream are down."""
-    create_ca(tmp_path)
-    port, config = free_port(), GUIDE
+@contextlib.contextmanager
+def documented_proxy(cluster, folder, config):
+    """Yields a client of a proxy from the guide. The second and the third coordinator of its upstream are down."""
+    create_ca(folder)
+    port = free_port()
     for documented, actual in {
         "10.0.0.1:9100": f"127.0.0.1:{cluster.coordinators[0].port}",
         "10.0.0.2:9100": f"127.0.0.1:{free_port()}",
         "10.0.0.3:9100": f"127.0.0.1:{free_port()}",
         "listen 443": f"listen 127.0.0.1:{port}",
         "rate=10r/s": "rate=1r/m",  # Leaves only the burst, so that the tests do not depend on timing.
-        "/etc/nginx/perun.": f"{tmp_path}/server.",
+        "/etc/nginx/perun.": f"{folder}/server.",
     }.items():
         assert documented in config
         config = config.replace(documented, actual)
-    with nginx(tmp_path, port, config):
-        yield Api(f"https://127.0.0.1:{port}", tls=client_context(tmp_path))
+    with nginx(folder, port, config):
+        yield Api(f"https://127.0.0.1:{port}", tls=client_context(folder))
+
+
+@pytest.fixture
+def proxy(cluster, tmp_path):
+    with documented_proxy(cluster, tmp_path, GUIDE) as client:
+        yield client
 
 
 def test_streams_pass_a_default_nginx_and_send_data_while_quiet(cluster, tmp_path):
@@ -144,3 +153,102 @@ def test_guide_carries_tls_clients_and_the_websocket_of_a_worker(cluster, proxy,
         with running(tmp_path, "worker", [binary(), "worker", *flags]):
             events.wait_line("proxied")
             wait_until(lambda: sessions() == 2, 30, "a second WebSocket")
+
+
+class IdentityProvider(http.server.BaseHTTPRequestHandler):
+    """Stands in for oauth2-proxy. The session cookie is the user's name, and the sign-in always succeeds as Ann."""
+
+    def do_GET(self):
+        user = re.search(r"session=(\w+)", self.headers.get("cookie", ""))
+        if self.path.startswith("/oauth2/start?rd="):
+            self.send_response(302)
+            self.send_header("set-cookie", "session=ann; Path=/; Secure; SameSite=None")
+            self.send_header("location", self.path.split("=")[1])
+        elif self.path == "/oauth2/auth" and user:
+            self.send_response(202)
+            self.send_header("x-auth-request-email", f"{user[1]}@example.com")
+        else:
+            self.send_response(401)
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture(scope="module")
+def sign_on(tmp_path_factory):
+    """Yields a cluster and a client of both documented hosts. The host for single sign-on is 127.0.0.1."""
+    folder = tmp_path_factory.mktemp("sign_on")
+    keys = [
+        {"key": "KEY_OF_ANN", "role": "operator", "name": "ann@example.com"},
+        {"key": "KEY_OF_BOB", "role": "viewer", "name": "bob@example.com"},
+        {"key": "root", "role": "admin"},
+    ]
+    (folder / "keys").write_text(json.dumps({"keys": keys}))
+    with contextlib.ExitStack() as stack:
+        provider = stack.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", 0), IdentityProvider))
+        threading.Thread(target=provider.serve_forever, daemon=True).start()
+        stack.callback(provider.shutdown)
+        flags = ["--api-keys", str(folder / "keys")]
+        cluster = stack.enter_context(Cluster(coordinators=1, workers=1, key="root", coordinator_flags=flags))
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", {"p": RULE})
+        config = SINGLE_SIGN_ON.replace(":4180", f":{provider.server_port}").replace(
+            "dashboard.example.com", "127.0.0.1"
+        )
+        yield cluster, stack.enter_context(documented_proxy(cluster, folder, GUIDE + config))
+
+
+def session(user):
+    return {"cookie": f"session={user}"}
+
+
+def test_single_sign_on_gives_each_user_the_role_of_the_mapped_key(sign_on):
+    _, proxy = sign_on
+    forged = {"x-auth-request-email": "ann@example.com", "x-forwarded-email": "ann@example.com", "x-api-key": "root"}
+    requests = [("GET", "/metrics"), ("GET", "workers"), ("POST", "rebalance"), ("DELETE", "connectors/none")]
+    for cookie, statuses in (
+        (session("ann"), [200, 200, 200, 403]),
+        (session("bob"), [200, 200, 403, 403]),
+        (session("eve"), [403] * 4),
+        ({}, [401] * 4),
+    ):
+        assert [proxy.request(*request, headers={**cookie, **forged}).status for request in requests] == statuses
+    assert proxy.get("/ui/", headers=session("eve")).status == 403
+    for key, status in (("root", 200), ("", 401)):
+        assert proxy.get("workers", headers={"host": NAME, "x-api-key": key, **session("ann")}).status == status
+
+
+def test_single_sign_on_passes_bodies_and_refuses_other_sites(sign_on):
+    _, proxy = sign_on
+    body = json.dumps({"events_text": "E {marker: 1}"}).encode().ljust(2 << 20)
+    for origin, status in ((proxy.url, 200), ("https://evil.example", 403), ("null", 403)):
+        headers = {"origin": origin, **session("ann")}
+        assert proxy.post("pipeline-groups/g/inject-batch", body, headers=headers).status == status
+
+
+def test_single_sign_on_in_a_browser(sign_on, tmp_path):
+    cluster, proxy = sign_on
+    log = cluster.coordinators[0].process
+
+    def is_paused():
+        return cluster.api().get("pipeline-groups/g").json["status"] == "paused"
+
+    with Page(tmp_path) as page:
+        page("Security.setIgnoreCertificateErrors", ignore=True)
+        page.open(proxy.url + "/ui/")
+        page.wait_text("healthy", "h1")
+        page.run("location.hash = '#/p/g/p'")
+        page.click("[data-operation=pause]")
+        page.wait_text("paused", ".state")
+        assert is_paused() and page.run("sessionStorage.length") == 0
+        actors = [event["actor"] for event in cluster.api().get("events").json["events"] if "pause" in event["kind"]]
+        assert actors == ["ann@example.com"]
+        assert "ann@example.com" in log.wait_line("action=group_pause")
+
+        # Another website submits a form, and the browser attaches the session cookie.
+        page.open(f"data:text/html,<form method=post action={proxy.url}/api/v1/cluster/pipeline-groups/g/resume>")
+        wait_until(lambda: page.run("document.forms.length"), 30, "the form")
+        page.run("document.forms[0].submit()")
+        page.wait_text("--allow-origin")
+        assert is_paused()
