@@ -426,7 +426,7 @@ static int open_api(struct node *node, struct text_builder *why)
                                               .metrics = node->metrics,
                                               .data_dir = o->ephemeral ? NULL : o->data_dir,
                                               .file_record = o->file_record,
-                                              .files_token = o->files_token,
+                                              .files_key = o->files_key,
                                               .rate_limit = o->rate_limit,
                                               .sites = {.hosts = o->allow_host, .origins = o->allow_origin},
                                               .seed = rng_next(&node->rng)});

@@ -421,6 +421,7 @@ static int open_api(struct node *node)
     node->backend = node_backend(node);
     struct worker_api_options options = {.worker_id = node->worker_id,
                                          .api_key = node->options->api_key,
+                                         .is_local = node->options->is_local,
                                          .sites = {.hosts = node->options->allow_host,
                                                    .origins = node->options->allow_origin,
                                                    .advertised = {node->options->advertise_address}},

@@ -133,7 +133,7 @@ static bool has_keys(const struct run_options *o)
 static void add_credentials(const struct site *site, struct arguments *arguments, const char *key)
 {
     const struct run_options *o = site->options;
-    add(arguments, "--api-key=", has_keys(o) || o->tls_cert != NULL ? key : NULL);
+    add(arguments, "--api-key=", key);
     add(arguments, "--tls-client-cert=", o->tls_cert);
     add(arguments, "--tls-client-key=", o->tls_key);
 }
@@ -149,6 +149,7 @@ static int run_coordinator(void *arg)
         {.key = site->apply_key, .name = "perun-run", .role = API_ROLE_ADMIN}};
     struct coordinator_options options = {.is_local = true,
                                           .file_record = site->file_record.data,
+                                          .files_key = site->apply_key,
                                           .internal_keys = keys,
                                           .internal_keys_count = ARRAY_COUNT(keys)};
     OWNED(arguments) arguments = {0};
@@ -189,7 +190,7 @@ static int run_worker(void *arg)
     add(&arguments, "--worker-id=", WORKER_ID);
     add(&arguments, "--bind=", "127.0.0.1");
     add(&arguments, "--port=", "0");
-    add_credentials(site, &arguments, site->worker_key);
+    add_credentials(site, &arguments, has_keys(site->options) || site->options->tls_cert != NULL ? site->worker_key : NULL);
     /* The coordinator's calls are encrypted with the worker's key, so the worker's port needs no certificate. */
     add(&arguments, "--tls-cert=", "");
     add(&arguments, "--tls-key=", "");

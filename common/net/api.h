@@ -77,10 +77,6 @@ void api_add_worker_key(struct tls_keys *keys, const char *api_key, const char *
  * false for any other name. */
 bool api_role_parse(const char *name, enum api_role *out);
 
-/* `perun run` sends a random token in this header, so that the audit log can mark the edits that come from its files.
- */
-#define API_FILES_HEADER "x-perun-files"
-
 /* ---- Request ids ---- */
 #define API_REQUEST_ID_BYTES (LIMIT_REQUEST_ID_BYTES_MAX + 1u)
 /* True if `id` matches [A-Za-z0-9._-]{1,128}. Idempotency keys use the same syntax. */

@@ -275,7 +275,7 @@ struct api *api_new(const struct api_options *options)
     api->metrics = options->metrics;
     api->data_dir = options->data_dir;
     api->file_record = options->file_record;
-    api->files_token = options->files_token;
+    api->files_key = options->files_key;
     api->sites = options->sites;
     rate_limit_init(&api->rate_limit, options->rate_limit);
     rng_init(&api->rng, options->seed);

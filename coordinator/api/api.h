@@ -21,7 +21,7 @@ struct api_options {
     struct metrics *metrics; /* Borrowed. */
     const char *data_dir; /* Borrowed. NULL if the Raft log is stored in memory only. */
     const char *file_record; /* Borrowed. The path for file_conditions.h, or NULL. */
-    const char *files_token; /* Borrowed. The value of API_FILES_HEADER, or NULL. */
+    const char *files_key; /* Borrowed. See coordinator_options. May be NULL. */
     uint64_t rate_limit; /* Writes per second and client address, or 0 for no limit. */
     struct site_policy sites; /* The allowed hosts and origins from the configuration. */
     uint64_t seed;
@@ -31,7 +31,7 @@ struct api {
     const struct backend *backend;
     struct metrics *metrics;
     struct ws_hub *hub; /* Borrowed. Set by the node after it creates the hub. */
-    const char *data_dir, *file_record, *files_token;
+    const char *data_dir, *file_record, *files_key;
     struct rate_limit rate_limit;
     struct site_policy sites;
     struct rng rng;

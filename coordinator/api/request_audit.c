@@ -50,9 +50,9 @@ static const char *result_of(struct request *req, unsigned status, struct text b
 
 static bool is_from_files(const struct request *req)
 {
-    struct text token;
-    return req->api->files_token != NULL && http_request_header(req->received, API_FILES_HEADER, &token) &&
-           text_equal_constant_time(text_of(req->api->files_token), token);
+    struct text key;
+    return req->api->files_key != NULL && http_request_header(req->received, "x-api-key", &key) &&
+           text_equal_constant_time(text_of(req->api->files_key), key);
 }
 
 void request_audit(struct request *req, unsigned status, struct text body)

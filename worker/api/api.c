@@ -154,7 +154,7 @@ static bool has_token(const struct call *call)
 {
     struct text token = TEXT("");
     (void)http_request_header(call->http, TOKEN_HEADER, &token);
-    return call->api->keys_count > 0 && ticket_matches(call->api->token, token);
+    return call->api->token[0] != '\0' && ticket_matches(call->api->token, token);
 }
 /* Checks the API key. On failure, responds with 401 and returns false. */
 static bool call_check_key(struct call *call)
@@ -329,9 +329,9 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
     if (options->api_key != NULL && options->api_key[0] != '\0') {
         api->key = (struct api_key){.key = mem_strdup(options->api_key), .name = "worker", .role = API_ROLE_ADMIN};
         api->keys_count = 1;
-        ticket_new_token(api->token);
         api_add_worker_key(&api->peer_keys, options->api_key, api->worker_id);
     }
+    if (api->keys_count > 0 || options->is_local) ticket_new_token(api->token);
     api->sites = options->sites;
     api->sites.has_keys = api->keys_count > 0;
     rate_limit_init(&api->rate_limit, options->rate_limit);

@@ -15,6 +15,7 @@ struct worker_api;
 struct worker_api_options {
     const char *worker_id; /* Copied. */
     const char *api_key; /* Copied. NULL or "" disables authentication. */
+    bool is_local; /* Set by `perun run`. The worker has a token even without a key, for the audit log. */
     struct site_policy sites; /* has_keys is derived from api_key */
     uint64_t rate_limit; /* Injection requests per second for each client address. 0 disables the limit. */
     struct metrics *metrics; /* Borrowed until worker_api_free. */
@@ -28,7 +29,7 @@ MUST_CHECK int worker_api_open(struct worker_api **out, struct net_loop *loop,
 const struct http_handler *worker_api_handler(struct worker_api *api);
 /* Like worker_api_handler, but serves only /metrics. */
 const struct http_handler *worker_api_metrics_handler(struct worker_api *api);
-/* Returns the token for the coordinators (common/net/ticket.h), or "" without an API key. It lives as long as `api`. */
+/* Returns the token for the coordinators (common/net/ticket.h), or "" if there is none. It lives as long as `api`. */
 const char *worker_api_token(const struct worker_api *api);
 /* Selects the server whose connection and certificate metrics are exported. */
 void worker_api_set_server(struct worker_api *api, const struct http_server *server);
