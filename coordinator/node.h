@@ -12,7 +12,8 @@ struct coordinator_options {
     bool is_local; /* Set by `perun run` only. Programs may use console and file sinks. */
     const struct workdir *sink_files; /* Set by `perun run` only. The files that file sinks may write. */
     const char *file_record; /* Set by `perun run` only. The path for api/file_conditions.h. */
-    /* Set by `perun run` only. The key that marks the edits from its files in the audit log, also without other keys. */
+    /* Set by `perun run` only. The key that marks the edits from its files in the audit log, also without other keys.
+     */
     const char *files_key;
     /* Set by `perun run` only. These keys are valid in addition to the configured ones, if there are any. */
     const struct api_key *internal_keys;

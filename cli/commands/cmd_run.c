@@ -190,7 +190,8 @@ static int run_worker(void *arg)
     add(&arguments, "--worker-id=", WORKER_ID);
     add(&arguments, "--bind=", "127.0.0.1");
     add(&arguments, "--port=", "0");
-    add_credentials(site, &arguments, has_keys(site->options) || site->options->tls_cert != NULL ? site->worker_key : NULL);
+    add_credentials(site, &arguments,
+                    has_keys(site->options) || site->options->tls_cert != NULL ? site->worker_key : NULL);
     /* The coordinator's calls are encrypted with the worker's key, so the worker's port needs no certificate. */
     add(&arguments, "--tls-cert=", "");
     add(&arguments, "--tls-key=", "");

@@ -41,20 +41,22 @@ static const char *find(struct text text, const char *part)
 /* Returns true for the warnings that accompany every restart of a daemon, or that repeat another warning. */
 static bool is_noise(struct text event, struct text message)
 {
-    static const char *const events[] = {"agent_disconnected", "agent_refused",       "agent_unreachable",
-                                         "listening_paused",   "worker_disconnected", "worker_lost"};
+    static const char *const events[] = {"agent_disconnected", "agent_refused",    "agent_unreachable",
+                                         "edit_refused",       "listening_paused", "worker_disconnected",
+                                         "worker_lost"};
     for (size_t i = 0; i < ARRAY_COUNT(events); i++)
         if (text_is(event, events[i])) return true;
     return find(message, "why=\"waiting for workers") != NULL;
 }
 
-/* Omits the event's message and the request id, to keep the line short. */
-static void print_audit_line(struct text node, struct text message)
+/* Omits the event's message and the fields from `method` on, to keep the line short. */
+static void print_audit_line(struct text level, struct text node, struct text message)
 {
-    const char *start = find(message, "category="), *end = find(message, " request_id=");
+    const char *start = find(message, "category="), *end = find(message, " method=");
     /* The coordinator has logged the client's request that caused its own call to the worker. */
     if (start == NULL || (text_starts_with(node, "w") && find(message, " actor=coordinator ") != NULL)) return;
-    supervisor_print("audit: %.*s", (int)((end == NULL ? message.data + message.length : end) - start), start);
+    supervisor_print("%s: audit %.*s", text_is(level, "warn") ? "warning" : "info",
+                     (int)((end == NULL ? message.data + message.length : end) - start), start);
 }
 
 /* A log line has the form `<time> <level> <node> <event> <message>`. Other lines are printed unchanged. */
@@ -67,7 +69,7 @@ static void print_log_line(struct text line)
     if (!is_log)
         fprintf(stderr, "%.*s\n", TEXT_ARGS(line));
     else if (text_is(event, "audit"))
-        print_audit_line(node, message);
+        print_audit_line(level, node, message);
     else if (text_is(event, "pipeline_print") || text_is(event, "condition_cleared"))
         supervisor_print("%.*s", TEXT_ARGS(message));
     else if (!text_is(level, "info") && !is_noise(event, message))

@@ -10,6 +10,7 @@
 #include "common/net/internal.h"
 
 #define NAME_BYTES_MAX 160u /* Of one encoded part. Three parts fit in a log field. */
+#define PATH_BYTES_MAX 400u /* No further segment is added to an encoded path of this length. */
 
 struct audit { /* Exists only while its summary has entries, so an idle process has no timer. */
     struct net_loop *loop;
@@ -21,6 +22,18 @@ struct audit { /* Exists only while its summary has entries, so an idle process 
 static void append_field(struct text_builder *line, const char *name, const char *value)
 {
     text_append_format(line, " %s=%s", name, log_quote(text_of(value).length == 0 ? NULL : value));
+}
+
+static void append_request(struct text_builder *line, const struct audit_record *record)
+{
+    OWNED(text_builder) path = {0};
+    struct text rest = text_of(record->path), segment;
+    while (rest.length > 0 && path.length < PATH_BYTES_MAX) {
+        (void)text_cut(rest, '/', &segment, &rest);
+        audit_append_name(&path, segment);
+    }
+    text_append_format(line, " method=%s path=/%s", record->method, text_builder_cstr(&path));
+    append_field(line, "request_id", record->request_id);
 }
 
 static void print(const struct audit_record *record)
@@ -39,7 +52,7 @@ static void print(const struct audit_record *record)
     if (record->status != 0) text_append_format(&line, " status=%u", record->status);
     if (record->count != 0) text_append_format(&line, " count=%" PRIu64, record->count);
     if (record->detail != NULL) append_field(&line, "detail", record->detail);
-    if (record->request_id != NULL) append_field(&line, "request_id", record->request_id);
+    if (record->method != NULL) append_request(&line, record);
     bool is_warning =
         record->class == AUDIT_REFUSAL || (record->class == AUDIT_KEYS && strcmp(record->result, AUDIT_OK) != 0);
     log_event_at(is_warning ? LOG_WARN : LOG_INFO, EVENT_AUDIT, "%s", text_builder_cstr(&line));

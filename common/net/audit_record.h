@@ -27,7 +27,8 @@ struct audit_record { /* All strings are borrowed. Unless noted, they may be NUL
     const char *via; /* The part of perun that sent the request. */
     const char *result; /* AUDIT_OK, or an error code. Required. */
     unsigned status; /* The HTTP status, or 0. */
-    const char *request_id; /* Summaries omit this field and `detail`. */
+    /* Summaries omit these four fields. `path` is the decoded path, which the log encodes. */
+    const char *method, *path, *request_id;
     const char *detail; /* Free text that no client has chosen. */
     uint64_t count; /* In a summary, the number of events that had no line of their own. Otherwise 0. */
 };

@@ -65,7 +65,8 @@ void request_audit(struct request *req, unsigned status, struct text body)
     enum audit_class class = audit_is_refusal(status) ? AUDIT_REFUSAL : req->audit_class;
     if (class == AUDIT_NONE) return;
     bool is_file_edit = is_from_files(req);
-    /* `perun run` retries an edit until it is accepted. */
+    /* `perun run` sends all its files again until each is accepted. An unchanged file proposes no command. */
+    if (class == AUDIT_WRITE && is_file_edit && status == 200 && req->on_applied == NULL) return;
     if (class == AUDIT_WRITE && is_file_edit && status >= 400) class = AUDIT_FREQUENT_WRITE;
     append_object(&object, req);
     audit_log(status == 0 ? NULL : req->backend->loop,
@@ -77,5 +78,7 @@ void request_audit(struct request *req, unsigned status, struct text body)
                                      .via = is_file_edit ? "files" : NULL,
                                      .result = status == 0 ? "outcome_unknown" : result_of(req, status, body),
                                      .status = status,
+                                     .method = http_method_name(req->method),
+                                     .path = req->path,
                                      .request_id = req->request_id});
 }

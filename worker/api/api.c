@@ -49,6 +49,8 @@ static void call_audit(struct call *call, unsigned status, const char *result)
                                      .address = call->address,
                                      .result = result,
                                      .status = status,
+                                     .method = http_method_name(call->method),
+                                     .path = call->path,
                                      .request_id = call->request_id});
 }
 void call_count(struct call *call, unsigned status)
@@ -68,6 +70,7 @@ void call_free(struct call *call)
     net_timer_stop(&call->timer);
     json_free(call->body);
     free(call->id);
+    free(call->path);
     text_builder_free(&call->response);
     free(call);
 }
@@ -232,6 +235,8 @@ static struct call *call_new(struct worker_api *api, struct http_request *reques
     call->http = request;
     call->method = http_request_method(request);
     call->started_us = clock_monotonic_ns() / 1000;
+    struct text path = http_request_path(request);
+    call->path = mem_strndup(path.data, path.length);
     (void)snprintf(call->address, sizeof call->address, "%s", http_request_peer(request));
     api_request_id(request, &api->rng, call->request_id);
     api_headers_add(&call->headers, "x-request-id", call->request_id);

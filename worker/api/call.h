@@ -48,6 +48,7 @@ struct call {
     enum http_method method;
     const struct api_route *route; /* NULL if no route matched. */
     enum api_role role;
+    char *path; /* Owned. */
     char *id; /* Owned copy of the {id} path parameter, or NULL. */
     char request_id[API_REQUEST_ID_BYTES];
     const char *actor; /* Borrowed. */

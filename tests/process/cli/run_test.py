@@ -300,12 +300,13 @@ def test_watch_applies_edits_and_keeps_state_through_bad_ones(tmp_path, plant):
 def test_the_terminal_has_one_audit_line_for_each_edit_and_read(tmp_path, plant):
     with Site(tmp_path, "site", "--watch") as site:
         save(site, plant.site / "total.vpl", scaled(10), "pipeline total: updated")
+        save(site, plant.site / "notes.vpl", "stream = (", "keeps its previous version")  # Sends the group unchanged.
         for _ in range(20):
             assert site.api.get("pipelines/site/total/state").status == 200
         assert site.api.post("pipeline-groups/site/pause", {}, headers={"x-api-key": "0" * 64}).status == 200
         assert site.terminate() == 0
     who = "actor=anonymous address=127.0.0.1"
-    assert [line.split(" audit: ")[1] for line in site.lines if " audit" in line] == [
+    assert [line.split(" info: audit ")[1] for line in site.lines if " audit" in line] == [
         f"category=write action=connector_create object=plant {who} via=files result=ok status=201",
         f"category=write action=group_put object=site {who} via=files result=ok status=201",
         f"category=write action=group_put object=site {who} via=files result=ok status=200",

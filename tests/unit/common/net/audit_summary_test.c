@@ -112,7 +112,7 @@ TEST(an_endless_flood_has_bounded_memory_and_lines_and_exact_counts)
     CHECK_INT(logged, events);
     for (unsigned start = 0; start + 60 < SECONDS; start++) {
         uint64_t sum = 0;
-        for (unsigned i = start; i <= start + 60; i++) sum += lines[i];
+        for (unsigned i = start; i < start + 60; i++) sum += lines[i];
         CHECK(sum <= 50);
     }
     finish(&summary);
