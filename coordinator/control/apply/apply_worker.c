@@ -84,7 +84,8 @@ static void copy_registration(struct worker *worker, const struct command_worker
 {
     if (cmd->address != NULL) mem_replace(&worker->address, cmd->address);
     if (cmd->address != NULL) mem_replace(&worker->token, cmd->token); /* No other address may receive a token. */
-    if (cmd->api_key != NULL) mem_replace(&worker->api_key, cmd->api_key);
+    /* A complete registration without a key removes the previous one, which the worker no longer accepts. */
+    if (cmd->api_key != NULL || cmd->address != NULL) mem_replace(&worker->api_key, cmd->api_key);
     if (cmd->version != NULL) mem_replace(&worker->version, cmd->version);
     if (cmd->has_labels) copy_labels(worker, cmd);
     if (cmd->cpu_cores != 0) worker->cpu_cores = cmd->cpu_cores;

@@ -156,6 +156,8 @@ def test_site_with_a_key_file_and_mtls_needs_no_key_or_certificate_for_itself(tm
         assert plant.add_one() == 2
         save(site, plant.site / "more.vpl", TOTAL.replace('"in"', '"more"'), "pipeline more: created")
         assert plant.exchange("more", v=7)["n"] == 7
+    with Site(tmp_path, "site") as site:
+        assert site.api.get("pipelines/site/total/state").status == 200 and plant.add_one() == 3
 
 
 def test_site_runs_more_than_a_hundred_rules_that_share_no_feed(tmp_path, plant):
