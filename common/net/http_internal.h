@@ -47,6 +47,7 @@ struct http_connection {
     struct list node;
     struct list guest_node;
     enum http_standing standing;
+    uint64_t accepted_ms;
     size_t charged_bytes; /* This connection's part of guests_bytes or evicted_bytes. */
     struct http_server *server;
     struct net_stream *stream; /* NULL after an upgrade. */

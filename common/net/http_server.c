@@ -15,6 +15,7 @@
 #define BODY_BYTES_PER_MS_MIN 64u /* Each time this many bytes arrive, the body timeout is extended by 1 ms. */
 /* An estimate. A handshake takes 50 KiB, and up to 200 KiB if one of its messages claims to be large. */
 #define TLS_SESSION_BYTES (96u << 10)
+#define GUEST_GRACE_MS 2000u /* Time for a handshake, during which newer guests cannot evict a guest. */
 #define TLS_HANDSHAKE_RECORD 0x16 /* The first byte of a TLS connection. No HTTP request starts with it. */
 #define RESPONSE_CONTINUE "HTTP/1.1 100 Continue\r\n\r\n"
 
@@ -39,27 +40,40 @@ void http_request_trust(struct http_request *request)
     stop_charging(request->connection);
 }
 
+static size_t memory_bytes(const struct http_connection *hc)
+{
+    size_t sessions = net_stream_tls(hc->stream) == NULL ? 0 : hc->is_keyed && hc->server->tls != NULL ? 2 : 1;
+    return hc->in.capacity + net_stream_memory_bytes(hc->stream) + sessions * TLS_SESSION_BYTES +
+           (hc->request == NULL ? 0 : 2 * LIMIT_HEADERS_BYTES_MAX);
+}
+
 static void evict(struct http_connection *hc)
 {
     stop_charging(hc);
     hc->standing = HTTP_EVICTED;
+    hc->charged_bytes = memory_bytes(hc);
     hc->server->evicted_bytes += hc->charged_bytes;
     log_event(EVENT_HTTP_REFUSED, "peer=%s code=overloaded", hc->peer);
     finish_within(hc, 0);
 }
 
-/* Evicts the oldest guests first, because a client with a key is a guest only for a few round trips. */
-static void charge(struct http_connection *hc)
+/* Charges a guest for its memory and for `more_bytes` that it is about to allocate. Over the budget, the oldest guests
+ * are evicted. If all are new, this one is, so that the retries of many clients do not abort each other's handshakes.
+ * A response that is large by itself may exceed the budget. Returns false if `hc` was evicted. */
+static bool charge(struct http_connection *hc, size_t more_bytes)
 {
     struct http_server *server = hc->server;
-    if (hc->standing != HTTP_GUEST) return;
-    size_t bytes = hc->in.capacity + net_stream_memory_bytes(hc->stream);
-    bytes += (size_t)((server->tls != NULL) + hc->is_keyed) * TLS_SESSION_BYTES;
-    if (hc->request != NULL) bytes += 2 * LIMIT_HEADERS_BYTES_MAX;
+    if (hc->standing != HTTP_GUEST) return true;
+    size_t bytes = memory_bytes(hc) + more_bytes;
+    bool has_grown = bytes > hc->charged_bytes;
     server->guests_bytes += bytes - hc->charged_bytes;
     hc->charged_bytes = bytes;
-    while (server->guests_bytes > HTTP_GUESTS_BYTES_MAX && server->guests.next != &hc->guest_node)
-        evict(container_of(server->guests.next, struct http_connection, guest_node));
+    while (has_grown && hc->standing == HTTP_GUEST && server->guests_bytes > HTTP_GUESTS_BYTES_MAX &&
+           server->guests_bytes - bytes > HTTP_GUESTS_BYTES_MAX / 2) {
+        struct http_connection *oldest = container_of(server->guests.next, struct http_connection, guest_node);
+        evict(net_loop_now_ms(server->loop) - oldest->accepted_ms >= GUEST_GRACE_MS ? oldest : hc);
+    }
+    return hc->standing == HTTP_GUEST;
 }
 
 /* True if guests must not allocate more until the evicted connections have ended. */
@@ -80,7 +94,7 @@ static void update(struct http_connection *hc)
 {
     if (hc->is_processing) return;
     if (!hc->is_closing) net_stream_flush(hc->stream);
-    charge(hc);
+    (void)charge(hc, 0);
     if (hc->is_closing) return;
     bool was_blocked = hc->is_blocked;
     hc->is_blocked = net_stream_unsent_bytes(hc->stream) > 0;
@@ -393,8 +407,8 @@ static void on_bytes(void *self, struct bytes bytes)
         return;
     }
     if (starts_tls) {
+        if (!charge(hc, TLS_SESSION_BYTES)) return;
         hc->is_keyed = true;
-        charge(hc); /* A failed handshake frees the connection. */
         net_stream_start_tls(hc->stream, tls_accept_with_keys(HTTP_KEYED_PROTOCOL, keys, NULL), bytes);
         return;
     }
@@ -439,13 +453,14 @@ static void serve(struct http_server *server, struct net_stream *stream, const c
     snprintf(hc->peer, sizeof hc->peer, "%s", peer);
     loop_task_init(&hc->process_task, process, hc);
     add_to(server, &server->connections, &hc->node);
+    hc->accepted_ms = net_loop_now_ms(loop);
     list_append(&server->guests, &hc->guest_node);
     set_count_of_address(loop, peer, count_of_address(loop, peer) + 1);
     net_stream_set_owner(stream, &events, hc);
     net_stream_set_user_timeout(stream, NET_USER_TIMEOUT_MS);
     net_stream_set_deadline(stream, LIMIT_HEADERS_TIMEOUT_MS);
-    charge(hc);
-    if (server->tls != NULL) net_stream_start_tls(stream, tls_accept(server->tls), bytes_of("", 0));
+    if (server->tls != NULL && charge(hc, TLS_SESSION_BYTES))
+        net_stream_start_tls(stream, tls_accept(server->tls), bytes_of("", 0));
 }
 
 static void on_accept(void *self, struct net_stream *stream)

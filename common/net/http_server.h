@@ -97,7 +97,7 @@ bool http_request_wants_protocol(const struct http_request *request, const char 
 /* True if the client has proved that it holds one of the peer_keys. */
 bool http_request_is_from_peer(const struct http_request *request);
 /* Call when the client has authenticated. Until then, its connection is a guest, which cannot pipeline requests. Guests
- * share a memory budget, and the oldest are closed when it is exceeded. Without on_head, every client is trusted. */
+ * share a memory budget, and some are closed when it is exceeded. Without on_head, every client is trusted. */
 void http_request_trust(struct http_request *request);
 void *http_request_user(const struct http_request *request);
 void http_request_set_user(struct http_request *request, void *user);
