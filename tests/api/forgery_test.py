@@ -111,7 +111,7 @@ def test_shared_worker_key_opens_no_connection_and_makes_no_ticket(tmp_path):
     (tmp_path / "keys").write_text(json.dumps({"keys": keys}))
     with socket.create_server(("127.0.0.1", 0)) as trap, Cluster(
         coordinators=1,
-        workers=1,
+        workers=2,
         key="k-admin",
         coordinator_flags=[*FLAGS, "--api-keys", str(tmp_path / "keys")],
         worker_flags=["--api-key", "k-workers", *secrets_flags(tmp_path / "secrets", SECRET)],
@@ -129,6 +129,8 @@ def test_shared_worker_key_opens_no_connection_and_makes_no_ticket(tmp_path):
         assert attacker.get(f"pipelines/p/standby?epoch=1&for=2&ticket={ticket}").status == 401
         cluster.add_mqtt_connector()
         assert cluster.api().post("connectors/test", {"name": "mq"}).json["ok"]
+        cluster.deploy("g", {"p": PROGRAM})
+        cluster.wait_standbys("g")  # The coordinator's tickets are valid.
 
 
 # ---- The replication stream. The attacker is a real primary, to which its own coordinator assigns anything. ----
