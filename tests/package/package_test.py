@@ -18,6 +18,7 @@ RUN apt-get update && apt-get satisfy -y --no-install-recommends "{depends}" \
     systemd systemd-sysv man-db procps bash-completion mosquitto && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
 CMD ["/lib/systemd/systemd"]
 """
+WORLD_READABLE = "find /etc/perun /var/lib/perun/coordinator /var/lib/perun/worker -perm /o=rwx".split()
 
 
 def run(*argv, **options):
@@ -154,11 +155,16 @@ def test_install_start_upgrade_and_purge(tmp_path):
         )
         machine("systemctl", "start", "mosquitto")
         assert machine("perun", "apply", "/tmp/c.json", "/tmp/g.json").endswith("group g: created, running\n")
+        assert machine(*WORLD_READABLE) == ""
 
+        # Restore the permissions of 0.3.0, and add a key file with the default permissions.
+        machine("sh", "-c", "echo key >/etc/perun/key && chgrp -R root /etc/perun && chmod -R a+rX /etc/perun")
         before = machine("systemctl", "show", "-p", "MainPID", "perun-coordinator")
         machine.install(make_package(tmp_path, "0.1.1"))
         # The upgrade restarted the service.
         assert machine("systemctl", "show", "-p", "MainPID", "perun-coordinator") != before
+        assert machine(*WORLD_READABLE) == ""
+        assert machine("runuser", "-u", "perun", "cat", "/etc/perun/key") == "key\n"
         assert "worker-id: press-line" in machine("cat", "/etc/perun/worker.yaml")
         wait_until(lambda: "Running" in machine.output_of("perun", "get", "pipelines"), 30, "the pipeline to run again")
         assert json.loads(machine("perun", "get", "groups", "-o", "json"))["pipeline_groups"][0]["version"] == 1

@@ -237,6 +237,7 @@ spec:
         - name: secret
           secret:
             secretName: perun
+            defaultMode: 0440
             items:
               - { key: api-keys.json, path: api-keys.json }
               - { key: cluster-secret, path: cluster-secret }
@@ -364,7 +365,7 @@ spec:
             - { name: secret, mountPath: /secret, readOnly: true }
       volumes:
         - name: secret  # Secrets that connectors refer to, as in "password": "file:plant-password".
-          secret: { secretName: perun-connectors, optional: true }
+          secret: { secretName: perun-connectors, optional: true, defaultMode: 0440 }
   # Keep the volumes, because an upgrade scales to zero replicas.
   persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
   volumeClaimTemplates:

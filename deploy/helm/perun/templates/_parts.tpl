@@ -23,7 +23,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{/* The optional volumes and their mounts. Each takes a list of the root context and the component's values. */}}
 {{- define "perun.volumes" -}}
 {{- with (index . 0).Values.tls.secretName }}
-        - { name: tls, secret: { secretName: {{ . | quote }} } }
+        - { name: tls, secret: { secretName: {{ . | quote }}, defaultMode: 0440 } }
 {{- end }}
 {{- with (index . 1).extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 {{- end }}

@@ -111,6 +111,7 @@ spec:
         - name: secret
           secret:
             secretName: {{ include "perun.secret" . }}
+            defaultMode: 0440
             items:
               - { key: api-keys.json, path: api-keys.json }
               - { key: cluster-secret, path: cluster-secret }

@@ -132,7 +132,7 @@ spec:
       volumes:
         {{- include "perun.volumes" (list . .Values.workers) }}
         - name: secret  # Secrets that connectors refer to, as in "password": "file:plant-password".
-          secret: { secretName: {{ .Release.Name }}-connectors, optional: true }
+          secret: { secretName: {{ .Release.Name }}-connectors, optional: true, defaultMode: 0440 }
   {{- if $hasDisk }}
   {{- include "perun.disk" .Values.workers | nindent 2 }}
   {{- else }}
