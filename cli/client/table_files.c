@@ -10,7 +10,7 @@ static int print_file_errors(const struct program_file *file)
     OWNED(text_builder) text = {0};
     for (uint32_t i = 0; i < file->diagnostics.count; i++)
         if (strcmp(file->diagnostics.items[i].code, "E095") == 0)
-            vpl_diag_text(&text, file->files, &(struct diag_list){.items = &file->diagnostics.items[i], .count = 1});
+            program_file_describe(&text, file, &(struct diag_list){.items = &file->diagnostics.items[i], .count = 1});
     fputs(text_builder_cstr(&text), stderr);
     return text.length == 0 ? 0 : ERR_INVALID;
 }

@@ -8,6 +8,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/tzdata.h"
+#include "common/vpl/syntax/secrets.h"
 
 /* Adds a source file and takes ownership of the contents of `source`. */
 static void add_file(struct program_file *file, const char *name, struct text_builder *source)
@@ -99,9 +100,24 @@ void program_file_free(struct program_file *file)
     *file = (struct program_file){0};
 }
 
+void program_file_describe(struct text_builder *out, const struct program_file *file, const struct diag_list *list)
+{
+    OWNED(arena) arena = {0};
+    if (list->count == 0) return;
+    struct vpl_file *shown = arena_zalloc(&arena, file->files_count * sizeof *shown);
+    for (uint32_t i = 0; i < file->files_count; i++) shown[i].name = file->files[i].name;
+    for (const struct diag *diag = list->items; diag < list->items + list->count; diag++) {
+        OWNED(text_builder) source = {0};
+        if (shown[diag->file].source.data != NULL) continue;
+        vpl_append_blanked(&source, file->files[diag->file].source);
+        shown[diag->file].source = arena_text(&arena, text_builder_view(&source));
+    }
+    vpl_diag_text(out, shown, list);
+}
+
 void program_file_print(const struct program_file *file)
 {
     OWNED(text_builder) text = {0};
-    vpl_diag_text(&text, file->files, &file->diagnostics);
+    program_file_describe(&text, file, &file->diagnostics);
     fputs(text_builder_cstr(&text), stderr);
 }

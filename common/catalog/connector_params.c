@@ -206,18 +206,28 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
 
 /* ---- Masking secrets ---- */
 
-void connector_param_append_masked(struct text_builder *out, struct text type, struct text name, struct text value)
+bool connector_param_is_secret(struct text type, struct text name)
 {
     const struct connector_rule *rule = connector_rule_find(type, name);
-    if (connector_param_is_reference(value))
-        text_append(out, value);
-    else if (rule == NULL || rule->value == CONNECTOR_SECRET)
+    return rule == NULL || rule->value == CONNECTOR_SECRET;
+}
+
+struct text connector_param_next_secret(struct text type, struct text name, struct text value, size_t from)
+{
+    if (connector_param_is_reference(value)) return TEXT("");
+    if (connector_param_is_secret(type, name)) return from == 0 ? value : TEXT("");
+    bool is_topic_or_file = text_starts_with(value, "/") && connector_rule_find(type, name)->value != CONNECTOR_PATH;
+    return is_topic_or_file ? TEXT("") : url_secret(value, from);
+}
+
+void connector_param_append_masked(struct text_builder *out, struct text type, struct text name, struct text value)
+{
+    if (connector_param_is_secret(type, name) && !connector_param_is_reference(value))
         text_append_cstr(out, CONNECTOR_MASK);
-    /* A topic or file name, which needs no masking. */
-    else if (text_starts_with(value, "/") && rule->value != CONNECTOR_PATH)
-        text_append(out, value);
-    else
+    else if (connector_param_next_secret(type, name, value, 0).length > 0)
         url_append_masked(out, value);
+    else
+        text_append(out, value);
 }
 
 bool connector_param_is_masked(struct text value)

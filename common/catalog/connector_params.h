@@ -67,6 +67,10 @@ struct connector_url {
 /* `kind` is CONNECTOR_URL or CONNECTOR_BROKER. */
 struct connector_url connector_url_inspect(struct text value, enum connector_value kind);
 
+/* True if the whole value is a secret, which also applies to an unknown parameter. */
+bool connector_param_is_secret(struct text type, struct text name);
+/* Returns the next part of `value` that is masked, or an empty slice. `from` is 0 or the end of the previous part. */
+struct text connector_param_next_secret(struct text type, struct text name, struct text value, size_t from);
 /* Appends a value for display. Secrets, unknown parameters and credentials in URLs are replaced with "***". References
  * are not secret and are shown unchanged. */
 void connector_param_append_masked(struct text_builder *out, struct text type, struct text name, struct text value);

@@ -278,6 +278,7 @@ struct global_decl { /* A top-level `let`, `const` or `var` declaration, or an a
     struct expr *value; /* NULL after a syntax error. */
     bool is_var;
     bool is_assignment;
+    bool is_fingerprinted; /* The fingerprint of a stream covers the value. */
     /* The checker sets the remaining fields. */
     uint32_t index; /* Index into program.globals. */
 };

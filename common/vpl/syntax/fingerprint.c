@@ -168,5 +168,9 @@ void fingerprint_streams(struct front *front, const struct statement_list *state
         stream->rows_fingerprint = fingerprint_of(&walk, &rows, all);
         free(kept);
     }
+    MAP_EACH (entry, &walk.names)
+        for (const struct declared *at = entry->value; at != NULL; at = at->other)
+            if (at->statement->global != NULL)
+                at->statement->global->is_fingerprinted = at->seen_for != PROGRAM_NONE || walk.work_left == 0;
     map_free(&walk.names);
 }

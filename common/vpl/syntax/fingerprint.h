@@ -15,10 +15,11 @@ struct statement { /* The tokens of a successfully parsed top-level statement. *
     const struct token *tokens;
     uint32_t count;
     struct stream_decl *stream; /* NULL unless the statement declares a stream. */
+    struct global_decl *global; /* NULL unless the statement declares or assigns a global. */
 };
 struct statement_list {
     struct statement *items;
     uint32_t count;
 };
-/* Sets both fingerprints of every stream in `statements`. */
+/* Sets both fingerprints of every stream in `statements`, and global_decl.is_fingerprinted. */
 void fingerprint_streams(struct front *front, const struct statement_list *statements);

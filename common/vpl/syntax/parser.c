@@ -251,12 +251,13 @@ static void recover(struct parser *p)
 
 /* Records a parsed statement for fingerprinting. Connectors are left out because their settings do not affect stream
  * state. */
-static void record_statement(const struct parser *p, uint32_t streams, uint32_t connectors, struct statement_list *out)
+static void record_statement(const struct parser *p, const struct ast *before, struct statement_list *out)
 {
     const struct ast *ast = p->ast;
     struct statement statement = {.tokens = &p->tokens.items[p->statement], .count = p->at - p->statement};
-    if (ast->streams.count > streams) statement.stream = ast->streams.items[streams];
-    if (ast->connectors.count == connectors) PUSH(p->front, out, statement);
+    if (ast->streams.count > before->streams.count) statement.stream = ast->streams.items[before->streams.count];
+    if (ast->globals.count > before->globals.count) statement.global = ast->globals.items[before->globals.count];
+    if (ast->connectors.count == before->connectors.count) PUSH(p->front, out, statement);
 }
 
 struct ast *parser_run(struct front *front, struct tokens tokens)
@@ -266,9 +267,9 @@ struct ast *parser_run(struct front *front, struct tokens tokens)
     while (p.tokens.items[p.at].kind != TOKEN_END) {
         p.statement = p.at;
         p.ast->statements_count++;
-        uint32_t streams = p.ast->streams.count, connectors = p.ast->connectors.count;
+        const struct ast before = *p.ast;
         if (parse_top_level(&p)) {
-            record_statement(&p, streams, connectors, &statements);
+            record_statement(&p, &before, &statements);
             continue;
         }
         recover(&p);

@@ -3,6 +3,7 @@
 
 #include "common/catalog/connector_params.h"
 #include "common/base/map.h"
+#include "common/vpl/syntax/expand.h"
 #include "common/vpl/syntax/lexer.h"
 
 #define GLOBALS_DEPTH_MAX 8u /* Must match the depth to which check_constant() follows globals. */
@@ -22,9 +23,13 @@ struct scan {
     struct front front;
     struct text source; /* The original text, including comment markers. */
     struct tokens tokens;
+    struct tokens code; /* The tokens outside comments, if `tokens` includes comments. */
+    const struct vpl_replacement *replacement; /* If NULL, secrets are masked. */
     struct text *masked; /* The masked value of each string token. Empty if the token needs no masking. */
     /* Maps each global used as a parameter value to its struct param. Secret parameters take priority. */
     struct map named;
+    /* The same by the stem of the name, for names without and with a loop placeholder. `pw{i}` may stand for `pw1`. */
+    struct map stems[2];
     LIST_OF(struct declaration) declarations;
     bool has_new_names; /* `named` changed since the last pass over the globals began */
     bool has_masked_secrets;
@@ -47,12 +52,45 @@ static struct text name_at(const struct scan *scan, uint32_t at, uint32_t *end)
     return text_slice(scan->source.data + first->from, next[-1].to - first->from);
 }
 
+static bool has_placeholder(struct text name)
+{
+    return memchr(name.data, '{', name.length) != NULL;
+}
+
+/* Returns the name without its digits and loop placeholders. */
+static struct text stem_of(struct scan *scan, struct text name)
+{
+    OWNED(text_builder) stem = {0};
+    bool is_inside = false;
+    for (const char *at = name.data; at < name.data + name.length; at++) {
+        is_inside |= *at == '{';
+        if (!is_inside && (*at < '0' || *at > '9')) text_append_char(&stem, *at);
+        is_inside &= *at != '}';
+    }
+    return arena_text(&scan->front.arena, text_builder_view(&stem));
+}
+
+/* Returns the parameter that the global called `name` may supply, or NULL. */
+static struct param *param_of_global(struct scan *scan, struct text name)
+{
+    struct param *param = map_get(&scan->named, name);
+    if (param == NULL && (has_placeholder(name) || scan->stems[true].count > 0)) {
+        struct text stem = stem_of(scan, name);
+        param = map_get(&scan->stems[true], stem);
+        if (param == NULL && has_placeholder(name)) param = map_get(&scan->stems[false], stem);
+    }
+    return param;
+}
+
 /* ---- Masking ---- */
 
 static struct text masked_value(struct scan *scan, const struct param *param, struct text value)
 {
     OWNED(text_builder) masked = {0};
-    connector_param_append_masked(&masked, param->type, param->name, value);
+    if (scan->replacement == NULL)
+        connector_param_append_masked(&masked, param->type, param->name, value);
+    else
+        scan->replacement->append(scan->replacement->self, &masked, param->type, param->name, value);
     return arena_text(&scan->front.arena, text_builder_view(&masked));
 }
 
@@ -66,6 +104,9 @@ static void mask_token(struct scan *scan, uint32_t at, struct param *param)
         struct param *other = map_get(&scan->named, name);
         if (other == param || (other != NULL && other->is_secret)) return;
         map_put(&scan->named, name, param);
+        struct text stem = stem_of(scan, name);
+        other = map_get(&scan->stems[has_placeholder(name)], stem);
+        if (other == NULL || !other->is_secret) map_put(&scan->stems[has_placeholder(name)], stem, param);
         scan->has_new_names = true;
     } else if (is_kind(scan, at, TOKEN_STRING) && !text_is(scan->masked[at], CONNECTOR_MASK)) {
         struct text masked = masked_value(scan, param, value);
@@ -85,7 +126,7 @@ static bool begins_global(const struct scan *scan, uint32_t at)
 static void mask_global(struct scan *scan, uint32_t at)
 {
     if (!begins_global(scan, at)) return;
-    struct param *param = map_get(&scan->named, name_at(scan, at + 1, &at));
+    struct param *param = param_of_global(scan, name_at(scan, at + 1, &at));
     if (param == NULL) return;
     for (; at < scan->tokens.count && !is_kind(scan, at, TOKEN_IS) && !scan->tokens.items[at].starts_line; at++)
         if (begins_global(scan, at)) return;
@@ -118,6 +159,13 @@ static uint32_t connector_kind_at(const struct scan *scan, uint32_t at)
     return is_kind(scan, at + 2, TOKEN_PAREN_OPEN) ? at + 1 : 0;
 }
 
+/* Also recognizes a parameter whose colon is missing or mistyped. */
+static bool begins_param(const struct scan *scan, uint32_t at)
+{
+    return is_kind(scan, at, TOKEN_NAME) && (is_kind(scan, at + 1, TOKEN_COLON) || is_kind(scan, at + 1, TOKEN_IS) ||
+                                             is_kind(scan, at + 1, TOKEN_STRING));
+}
+
 /* Masks the parameters of a `connector X = kind(name: value, ...)` at token `at`. */
 static void mask_connector(struct scan *scan, uint32_t at)
 {
@@ -132,10 +180,10 @@ static void mask_connector(struct scan *scan, uint32_t at)
         if (connector_kind_at(scan, at) != 0 && ++nested > NESTED_CONNECTORS_MAX) break;
         depth += is_open(tokens[at].kind);
         depth -= is_close(tokens[at].kind);
-        if (depth == 1 && is_kind(scan, at, TOKEN_NAME) && is_kind(scan, at + 1, TOKEN_COLON)) {
+        if (depth == 1 && begins_param(scan, at)) {
             param = arena_alloc(&scan->front.arena, sizeof *param);
-            *param = (struct param){.type = type, .name = connector_param_canonical(type, tokens[at++].text)};
-            param->is_secret = text_is(masked_value(scan, param, TEXT("x")), CONNECTOR_MASK);
+            *param = (struct param){.type = type, .name = connector_param_canonical(type, tokens[at].text)};
+            param->is_secret = connector_param_is_secret(type, param->name);
         } else if (param != NULL && at >= name_end) {
             if (is_kind(scan, at, TOKEN_NAME)) (void)name_at(scan, at, &name_end);
             mask_token(scan, at, param);
@@ -193,12 +241,15 @@ static void read_comments(struct scan *scan)
         from = opened + token->to;
     }
     scan->front.source.data = opened;
+    scan->code = scan->tokens;
     scan->tokens = lexer_run(&scan->front);
 }
 
 static void scan_free(struct scan *scan)
 {
     map_free(&scan->named);
+    map_free(&scan->stems[false]);
+    map_free(&scan->stems[true]);
     arena_free(&scan->front.arena);
 }
 
@@ -207,16 +258,20 @@ static bool contains(struct text source, const char *part)
     return source.length > 0 && memmem(source.data, source.length, part, strlen(part)) != NULL;
 }
 
-/* Finds the secrets in `source`. A program without connectors is not tokenized. */
-static void scan_read(struct scan *scan, struct text source, bool with_comments)
+static const struct vpl_options check_options = {.mode = VPL_CHECK};
+
+/* Finds the secrets in `source`. A program without connectors is not tokenized. `replacement` may be NULL. */
+static void scan_read(struct scan *scan, struct text source, bool with_comments,
+                      const struct vpl_replacement *replacement)
 {
-    static const struct vpl_options options = {.mode = VPL_CHECK};
-    *scan = (struct scan){.front = {.source = source, .options = &options}, .source = source};
+    *scan = (struct scan){
+        .front = {.source = source, .options = &check_options}, .source = source, .replacement = replacement};
     if (!contains(source, "connector")) return;
     scan->tokens = lexer_run(&scan->front);
     if (with_comments) read_comments(scan);
     scan->masked = arena_zalloc(&scan->front.arena, scan->tokens.count * sizeof *scan->masked);
     for (uint32_t i = 0; i < scan->tokens.count; i++) mask_connector(scan, i);
+    if (replacement != NULL && replacement->keeps_globals) return;
     for (uint32_t depth = 0; depth < GLOBALS_DEPTH_MAX && scan->has_new_names; depth++) {
         scan->has_new_names = false;
         for (uint32_t i = 0; i < scan->tokens.count; i++) mask_global(scan, i);
@@ -235,31 +290,80 @@ static void append_string(struct text_builder *out, struct text value)
     text_append_char(out, '"');
 }
 
-static void append_masked(struct text_builder *out, struct text source, bool with_comments, bool use_dummies)
+/* Appends the scanned source with its masked values. */
+static void append_scanned(struct text_builder *out, const struct scan *scan, bool use_dummies)
 {
-    OWNED(scan) scan;
+    struct text source = scan->source;
     size_t copied = 0;
-    scan_read(&scan, source, with_comments);
-    for (uint32_t i = 0; i < scan.tokens.count; i++) {
-        if (scan.masked[i].length == 0) continue;
-        text_append(out, text_slice(source.data + copied, scan.tokens.items[i].from - copied));
+    for (uint32_t i = 0; i < scan->tokens.count; i++) {
+        if (scan->masked[i].length == 0) continue;
+        text_append(out, text_slice(source.data + copied, scan->tokens.items[i].from - copied));
         size_t begin = out->length;
-        append_string(out, scan.masked[i]);
+        append_string(out, scan->masked[i]);
         for (char *mask; use_dummies && (mask = memmem(out->data + begin, out->length - begin, CONNECTOR_MASK,
                                                        strlen(CONNECTOR_MASK))) != NULL;)
             memcpy(mask, CONNECTOR_DUMMY, sizeof CONNECTOR_DUMMY - 1);
-        copied = scan.tokens.items[i].to;
+        copied = scan->tokens.items[i].to;
     }
     text_append(out, text_slice(source.data + copied, source.length - copied));
 }
 
+static void keep_code(struct scan *scan)
+{
+    const struct token *code = scan->code.items;
+    for (uint32_t i = 0; i < scan->tokens.count; i++) {
+        while (code->kind != TOKEN_END && code->to <= scan->tokens.items[i].from) code++;
+        if (code->kind != TOKEN_END && code->from < scan->tokens.items[i].to) scan->masked[i] = TEXT("");
+    }
+}
+
 /* The first pass ignores comments, so that no comment can prevent an active secret from being masked. */
-void vpl_append_masked(struct text_builder *out, struct text source)
+static void append_masked(struct text_builder *out, struct text source, const struct vpl_replacement *replacement)
 {
     OWNED(text_builder) program = {0};
+    OWNED(scan) code, comments = {0};
     bool may_have_comments = contains(source, "#") || contains(source, "/*");
-    append_masked(may_have_comments ? &program : out, source, false, false);
-    if (may_have_comments) append_masked(out, text_builder_view(&program), true, false);
+    scan_read(&code, source, false, replacement);
+    append_scanned(may_have_comments ? &program : out, &code, false);
+    if (!may_have_comments) return;
+    scan_read(&comments, text_builder_view(&program), true, NULL);
+    if (replacement != NULL) keep_code(&comments);
+    append_scanned(out, &comments, false);
+}
+
+void vpl_append_masked(struct text_builder *out, struct text source)
+{
+    append_masked(out, source, NULL);
+}
+
+void vpl_append_replaced(struct text_builder *out, struct text source, const struct vpl_replacement *replacement)
+{
+    OWNED(text_builder) masked = {0};
+    struct front front = {.source = source, .options = &check_options};
+    vpl_append_masked(&masked, source);
+    if (text_equal(text_builder_view(&masked), source))
+        text_append(out, source);
+    else
+        append_masked(out, expand_source(&front) ? front.source : source, replacement);
+    arena_free(&front.arena);
+}
+
+void vpl_append_blanked(struct text_builder *out, struct text source)
+{
+    OWNED(scan) scan;
+    size_t at = 0;
+    scan_read(&scan, source, false, NULL);
+    for (uint32_t i = 0; i < scan.tokens.count; i++) {
+        const struct token *token = &scan.tokens.items[i];
+        struct text masked = scan.masked[i];
+        if (masked.length == 0) continue;
+        size_t from = token->from + 1, to = token->to - (source.data[token->to - 1] == source.data[token->from]);
+        for (size_t k = 0; k < masked.length && from < to && source.data[from] == masked.data[k]; k++) from++;
+        text_append(out, text_slice(source.data + at, from - at));
+        for (at = from; at < to; at++)
+            if ((source.data[at] & 0xc0) != 0x80) text_append_char(out, source.data[at] == '\n' ? '\n' : '*');
+    }
+    text_append(out, text_slice(source.data + at, source.length - at));
 }
 
 static struct text declaration_text(const struct scan *scan, uint32_t at)
@@ -275,9 +379,9 @@ void vpl_append_restored(struct text_builder *out, struct text source, struct te
     size_t copied = 0;
     vpl_append_masked(&masked, stored);
     if (text_equal(source, text_builder_view(&masked))) source = stored;
-    scan_read(&scan, source, false);
-    scan_read(&before, stored, false);
-    scan_read(&before_masked, text_builder_view(&masked), false);
+    scan_read(&scan, source, false, NULL);
+    scan_read(&before, stored, false, NULL);
+    scan_read(&before_masked, text_builder_view(&masked), false, NULL);
     /* The stored and masked declarations correspond one to one in a well-formed program. If their counts differ,
      * restore nothing. */
     uint32_t count = before.declarations.count == before_masked.declarations.count ? before.declarations.count : 0;
@@ -296,13 +400,15 @@ void vpl_append_restored(struct text_builder *out, struct text source, struct te
 void vpl_append_dummy_secrets(struct text_builder *out, struct text source, struct text stored)
 {
     OWNED(text_builder) dummies = {0};
-    append_masked(&dummies, stored, false, true);
+    OWNED(scan) scan;
+    scan_read(&scan, stored, false, NULL);
+    append_scanned(&dummies, &scan, true);
     vpl_append_restored(out, source, text_builder_view(&dummies));
 }
 
 bool vpl_has_masked_secrets(struct text source)
 {
     OWNED(scan) scan;
-    scan_read(&scan, source, false);
+    scan_read(&scan, source, false, NULL);
     return scan.has_masked_secrets;
 }
