@@ -44,7 +44,7 @@ static void write_program(struct bytes_buffer *out, const char *id, struct run_f
     struct instance *instance;
     OWNED(text_builder) why = {0};
     INVARIANT(instance_create_inheriting(&instance, &spec, &why) == 0);
-    copy_program_write(&instance->assignment, &assignment, instance->sessions);
+    copy_program_write(&instance->assignment, spec, instance->sessions);
     mem_replace(&instance->replication->pipeline_id, "p1"); /* A member uses the log of its carrier. */
     copy_program_store(instance);
     bytes_buffer_append(out, member_program(instance->member)->data, member_program(instance->member)->length);

@@ -167,6 +167,19 @@ static void on_part_downloaded(struct state_job *job)
         fail_backup(job->slot, text_builder_cstr(&job->why));
 }
 
+static void mask_download(struct state_job *job)
+{
+    savepoint_mask(&job->bytes, host_instance_spec(job->slot->host, NULL));
+}
+
+static void on_download_masked(struct state_job *job)
+{
+    if (!is_current(job)) return;
+    job->slot->restore.savepoint = savepoint_adopt(&job->bytes);
+    job->slot->restore.phase = RESTORE_LOADING;
+    if (job->slot->restore.savepoint == NULL) fail_backup(job->slot, "the state is truncated");
+}
+
 static void download_backup(struct pipeline_slot *slot)
 {
     struct restore *restore = &slot->restore;
@@ -175,9 +188,10 @@ static void download_backup(struct pipeline_slot *slot)
         slot->host->events.download_backup(slot->host->events.self, slot->pipeline_id, restore->downloaded_parts);
         return;
     }
-    restore->savepoint = savepoint_adopt(&restore->downloaded);
-    restore->phase = RESTORE_LOADING;
-    if (restore->savepoint == NULL) fail_backup(slot, "the state is truncated");
+    struct state_job *job = state_job_new(slot, mask_download, on_download_masked);
+    job->bytes = restore->downloaded;
+    restore->downloaded = (struct bytes_buffer){0};
+    state_job_start(job);
 }
 
 /* ---- Loading and claiming ---- */

@@ -99,6 +99,20 @@ struct savepoint *savepoint_take(struct instance *instance)
     return savepoint_adopt(&bytes);
 }
 
+void savepoint_mask(struct bytes_buffer *bytes, struct instance_spec environment)
+{
+    const struct savepoint before = {.bytes = *bytes};
+    struct savepoint masked = {0};
+    if (bytes->length < sizeof(struct savepoint_head) || !release_0_3_may_have_secrets(savepoint_state(&before)) ||
+        !savepoint_is_valid(&before))
+        return;
+    bytes_buffer_append(&masked.bytes, bytes->data, sizeof(struct savepoint_head));
+    release_0_3_append_masked(&masked.bytes, environment, savepoint_state(&before));
+    savepoint_head(&masked)->crc = checksum(&masked);
+    bytes_buffer_free(bytes);
+    *bytes = masked.bytes;
+}
+
 /* ---- Files ---- */
 
 /* Returns a synced file that is not installed yet. */
@@ -107,12 +121,11 @@ static struct journal_file *store(const struct savepoint *savepoint, const struc
 {
     const struct savepoint_head *head = savepoint_head(savepoint);
     OWNED(bytes_buffer) program = {0};
-    copy_program_write(&program,
-                       &(struct run_assignment){.cluster_id = owner->cluster_id,
-                                                .group = owner->group,
-                                                .name = owner->name,
-                                                .replicas = savepoint_describe(savepoint).replicas},
-                       NULL);
+    struct run_assignment names = {.cluster_id = owner->cluster_id,
+                                   .group = owner->group,
+                                   .name = owner->name,
+                                   .replicas = savepoint_describe(savepoint).replicas};
+    copy_program_write(&program, (struct instance_spec){.spec = &names}, NULL);
     struct journal_status status = {.generation = head->generation,
                                     .held_epoch = head->held_epoch,
                                     .version = head->version,
@@ -172,13 +185,14 @@ static bool append_block(void *bytes, struct bytes block)
     return true;
 }
 
-static void read_stored(struct reading *r)
+static void read_stored(struct reading *r, struct instance_spec environment)
 {
     struct bytes_buffer bytes = {0};
     struct journal_status status;
     (void)journal_scan(r->state_dir, r->name, append_block, &bytes, &status);
     r->error = errno;
     r->verdict = status.verdict;
+    savepoint_mask(&bytes, environment);
     r->savepoint = savepoint_adopt(&bytes);
 }
 
@@ -228,7 +242,7 @@ int savepoint_read(struct savepoint **out, struct instance_spec environment, con
     if (has_program && !copy_program_read(&r.assignment, &arena, bytes_buffer_view(&info.program)))
         r.verdict = JOURNAL_OTHER_FORMAT;
     else if (has_program && r.assignment.source == NULL)
-        read_stored(&r);
+        read_stored(&r, environment);
     else if (has_program)
         replay(&r, environment, bytes_buffer_view(&info.program));
     if (r.savepoint != NULL) {

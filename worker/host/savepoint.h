@@ -36,6 +36,8 @@ bool savepoint_is_valid(const struct savepoint *savepoint); /* Verifies the chec
 struct savepoint *savepoint_take(struct instance *instance);
 /* Fills the empty *out with the bytes of a savepoint. Also accepts an open instance, on its data thread. */
 void savepoint_serialize(const struct instance *instance, struct bytes_buffer *out);
+/* Replaces the secrets that release 0.3 left in the programs of a savepoint's bytes. Leaves damaged bytes unchanged. */
+void savepoint_mask(struct bytes_buffer *bytes, struct instance_spec environment);
 /* Durably replaces the instance's journal with the savepoint, unless its state is not stored on disk. Logs a failure.
  * In sync mode, a failure also replaces *why and returns ERR_FULL. */
 MUST_CHECK int savepoint_write(const struct savepoint *savepoint, const struct instance *instance,

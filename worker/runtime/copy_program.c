@@ -1,11 +1,12 @@
 /* One traversal both writes and reads, which keeps the two directions consistent. */
 #include "worker/runtime/copy_program.h"
 
+#include "common/base/log.h"
 #include "common/base/map.h"
 #include "common/base/mem.h"
-#include "common/base/url.h"
 #include "common/catalog/connector_params.h"
 #include "common/catalog/session_list.h"
+#include "common/vpl/syntax/secrets.h"
 #include "worker/connectors/registry.h"
 #include "worker/runtime/runtime.h"
 
@@ -15,7 +16,7 @@ struct codec {
     struct bytes_buffer *out; /* NULL when reading. */
     struct bytes in;
     struct arena *arena;
-    struct map secrets; /* Maps each secret to its placeholder. Equal parameters must stay equal to share a channel. */
+    uint32_t is_source_masked; /* 0 in the programs of release 0.3, whose source has the secrets. */
     bool has_failed;
 };
 
@@ -58,38 +59,6 @@ static void *code_array(struct codec *c, const void *items, uint32_t *count, siz
     return copy;
 }
 
-static void append_placeholder(struct codec *c, struct text_builder *out, struct text secret)
-{
-    size_t *number = map_get(&c->secrets, secret);
-    if (number == NULL) {
-        number = arena_alloc(c->arena, sizeof *number);
-        *number = c->secrets.count;
-        (void)map_put(&c->secrets, secret, number);
-    }
-    text_append_format(out, "secret%zu", *number);
-}
-
-/* A secret parameter is replaced even if it is a reference, because its file may be gone at the time of the replay. */
-static const char *without_secrets(struct codec *c, const char *type, const struct named_text *param)
-{
-    OWNED(text_builder) out = {0};
-    struct text value = text_of(param->value);
-    size_t done = 0;
-    connector_param_append_masked(&out, text_of(type), text_of(param->name), TEXT("x"));
-    struct text secret = connector_param_is_masked(text_builder_view(&out)) ? value
-                         : strstr(param->value, "://") != NULL              ? url_secret(value, 0)
-                                                                            : TEXT("");
-    text_builder_clear(&out);
-    while (secret.length > 0) {
-        text_append(&out, text_slice(value.data + done, (size_t)(secret.data - value.data) - done));
-        append_placeholder(c, &out, secret);
-        done = (size_t)(secret.data - value.data) + secret.length;
-        secret = done < value.length ? url_secret(value, done) : TEXT("");
-    }
-    text_append_cstr(&out, param->value + done);
-    return arena_text(c->arena, text_builder_view(&out)).data;
-}
-
 static const struct connector_def *code_connectors(struct codec *c, const struct connector_def *from, uint32_t *count)
 {
     struct connector_def *all = code_array(c, from, count, sizeof *all);
@@ -99,7 +68,6 @@ static const struct connector_def *code_connectors(struct codec *c, const struct
         struct named_text *params = code_array(c, connector->params, &connector->params_count, sizeof *params);
         connector->params = params;
         for (uint32_t i = 0; i < connector->params_count; i++) {
-            if (c->out != NULL) params[i].value = without_secrets(c, connector->type, &params[i]);
             code_string(c, &params[i].name);
             code_string(c, &params[i].value);
         }
@@ -121,11 +89,11 @@ static void code_files(struct codec *c, struct file_bundle *files)
 static void code_assignment(struct codec *c, struct run_assignment *a)
 {
     const char *unused_strings[2] = {0};
-    uint32_t has_run = a->has_run, unused_numbers[2] = {0};
+    uint32_t has_run = a->has_run, unused_number = 0;
     const char **strings[] = {&a->cluster_id, &a->pipeline_id, &a->group, &a->name, &unused_strings[0]};
     const char **optionals[] = {&a->source,   &a->partition_key, &a->dead_letter.connector, &a->dead_letter.topic,
                                 &a->sessions, &a->shard,         &unused_strings[1]};
-    uint32_t *numbers[] = {&a->replica, &a->replicas, &unused_numbers[0], &unused_numbers[1], &has_run};
+    uint32_t *numbers[] = {&a->replica, &a->replicas, &c->is_source_masked, &unused_number, &has_run};
     for (size_t i = 0; i < ARRAY_COUNT(strings); i++) code_string(c, strings[i]);
     for (size_t i = 0; i < ARRAY_COUNT(optionals); i++) code_optional(c, optionals[i]);
     for (size_t i = 0; i < ARRAY_COUNT(numbers); i++) code_bytes(c, numbers[i], sizeof *numbers[i]);
@@ -138,17 +106,117 @@ static void code_assignment(struct codec *c, struct run_assignment *a)
     a->has_run = has_run != 0;
 }
 
-void copy_program_write(struct bytes_buffer *out, const struct run_assignment *assignment, const char *session_record)
+/* ---- Replacing secrets ---- */
+
+struct placeholders {
+    struct arena *arena;
+    struct map numbers; /* Maps each secret to its number. Equal parameters must stay equal to share a channel. */
+};
+
+static void append_placeholder(struct placeholders *all, struct text_builder *out, struct text secret)
+{
+    size_t *number = map_get(&all->numbers, secret);
+    if (number == NULL) {
+        number = arena_alloc(all->arena, sizeof *number);
+        *number = all->numbers.count;
+        (void)map_put(&all->numbers, secret, number);
+    }
+    text_append_format(out, "secret%zu", *number);
+}
+
+static void append_without_secrets(void *all, struct text_builder *out, struct text type, struct text name,
+                                   struct text value)
+{
+    const struct connector_rule *rule = connector_rule_find(type, name);
+    size_t done = 0;
+    for (struct text secret; (secret = connector_param_next_secret(type, name, value, done)).length > 0;) {
+        text_append(out, text_slice(value.data + done, (size_t)(secret.data - value.data) - done));
+        if (rule != NULL && rule->is_multiline) text_append_cstr(out, "Name: "); /* The compiler checks headers. */
+        append_placeholder(all, out, secret);
+        done = (size_t)(secret.data - value.data) + secret.length;
+    }
+    text_append(out, text_slice(value.data + done, value.length - done));
+}
+
+/* A secret parameter is replaced even if it is a reference, because its file may be gone at the time of the replay. */
+static void replace_params(struct placeholders *all, struct connector_def *connector)
+{
+    struct named_text *params = arena_zalloc(all->arena, (connector->params_count + 1) * sizeof *params);
+    for (uint32_t i = 0; i < connector->params_count; i++) {
+        OWNED(text_builder) out = {0};
+        struct named_text param = connector->params[i];
+        struct text type = text_of(connector->type), name = text_of(param.name), value = text_of(param.value);
+        if (connector_param_is_reference(value) && connector_param_is_secret(type, name))
+            append_placeholder(all, &out, value);
+        else
+            append_without_secrets(all, &out, type, name, value);
+        params[i] = (struct named_text){param.name, arena_text(all->arena, text_builder_view(&out)).data};
+    }
+    connector->params = params;
+}
+
+/* Hashes everything that must be equal in the writer and the reader of a log. Returns 0 if the build fails. */
+static uint64_t replay_identity(struct instance_spec from, const struct run_assignment *assignment)
+{
+    OWNED(text_builder) why = {0};
+    OWNED(bytes_buffer) manifest = {0};
+    struct instance *instance;
+    from.spec = assignment;
+    from.state_dir = NULL;
+    from.is_replay = true;
+    if (instance_create(&instance, &from, &why) != 0) return 0;
+    state_manifest_write(&instance->program->manifest, &manifest);
+    uint64_t hash = bytes_hash(program_fingerprint(instance->program), manifest.data, manifest.length);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct source_session *session = &instance->channels[i]->data->session;
+        hash = bytes_hash(text_hash(hash, text_of(session->id)), &session->address, sizeof session->address);
+    }
+    instance_free(instance);
+    return hash;
+}
+
+/* Returns the source for `copy`, whose connectors already have placeholders. A constant that a stream uses keeps its
+ * value, because a replay would otherwise compute other results or refuse the state. */
+static const char *source_without_secrets(struct placeholders *all, const struct run_assignment *copy,
+                                          struct instance_spec from)
+{
+    for (int keeps_globals = 0; keeps_globals <= 1; keeps_globals++) {
+        OWNED(text_builder) source = {0};
+        struct run_assignment replaced = *copy;
+        vpl_append_replaced(&source, text_of(copy->source),
+                            &(struct vpl_replacement){all, append_without_secrets, keeps_globals != 0});
+        if (text_is(text_builder_view(&source), copy->source)) break;
+        replaced.source = arena_text(all->arena, text_builder_view(&source)).data;
+        uint64_t identity = replay_identity(from, &replaced);
+        if (identity != 0 && (identity == replay_identity(from, from.spec) || identity == replay_identity(from, copy)))
+            return replaced.source;
+        if (keeps_globals == 0)
+            log_event(EVENT_SECRET_STORED, "group=%s pipeline=%s fix=%s", log_quote(copy->group), log_quote(copy->name),
+                      log_quote("use a file: or env: reference, or a connector of the cluster"));
+    }
+    return copy->source;
+}
+
+void copy_program_write(struct bytes_buffer *out, struct instance_spec from, const char *session_record)
 {
     OWNED(arena) arena = {0};
     OWNED(text_builder) sessions = {0};
-    struct codec codec = {.out = out, .arena = &arena};
-    struct run_assignment copy = *assignment;
+    struct placeholders placeholders = {.arena = &arena};
+    struct run_assignment copy = *from.spec;
+    struct connector_def *connectors = arena_zalloc(&arena, (copy.connectors_count + 1) * sizeof *connectors);
+    for (uint32_t i = 0; i < copy.connectors_count; i++) {
+        connectors[i] = copy.connectors[i];
+        replace_params(&placeholders, &connectors[i]);
+    }
+    copy.connectors = connectors;
+    if (copy.source != NULL) copy.source = source_without_secrets(&placeholders, &copy, from);
     session_list_append(&sessions, (struct session_record){.layout = session_list_first(session_record).layout});
     copy.sessions = session_record == NULL ? NULL : text_builder_cstr(&sessions);
-    code_assignment(&codec, &copy);
-    map_free(&codec.secrets);
+    code_assignment(&(struct codec){.out = out, .arena = &arena, .is_source_masked = 1}, &copy);
+    map_free(&placeholders.numbers);
 }
+
+/* ---- Reading ---- */
 
 bool copy_program_read(struct run_assignment *out, struct arena *arena, struct bytes in)
 {
@@ -167,6 +235,30 @@ static void code_feed(struct codec *c, struct run_feed *feed, const char **first
     code_optional(c, first_member);
     code_bytes(c, &publishes_exactly_once, sizeof publishes_exactly_once);
     feed->publishes_exactly_once = publishes_exactly_once != 0;
+}
+
+bool copy_program_is_masked(struct bytes program)
+{
+    OWNED(arena) arena = {0};
+    struct codec codec = {.in = program, .arena = &arena};
+    struct run_assignment assignment = {0};
+    code_assignment(&codec, &assignment);
+    return codec.has_failed || codec.is_source_masked != 0;
+}
+
+void copy_program_append(struct bytes_buffer *out, struct instance_spec environment, struct bytes program)
+{
+    OWNED(arena) arena = {0};
+    struct codec codec = {.in = program, .arena = &arena};
+    struct run_assignment assignment = {0};
+    code_assignment(&codec, &assignment);
+    if (!codec.has_failed && codec.is_source_masked == 0) {
+        program = codec.in;
+        if (codec.in.length > 0) code_feed(&codec, &assignment.feed, &(const char *){NULL});
+        environment.spec = &assignment;
+        copy_program_write(out, environment, assignment.sessions);
+    }
+    bytes_buffer_append(out, program.data, program.length);
 }
 
 const char *copy_program_first_member(struct bytes program, struct arena *arena)
@@ -301,7 +393,7 @@ int copy_program_build(struct instance **out, struct instance_spec environment, 
         environment.is_replay = true;
         bool has_inheritance = codec.in.length > 0;
         int rc = (has_inheritance ? instance_create : instance_create_inheriting)(out, &environment, why);
-        if (rc == 0) bytes_buffer_append(&(*out)->assignment, program.data, assignment_bytes);
+        if (rc == 0) copy_program_append(&(*out)->assignment, environment, bytes_of(program.data, assignment_bytes));
         if (rc != 0 || !has_inheritance || read_inheritance(*out, &codec)) return rc;
         instance_free(*out);
     }

@@ -6,9 +6,13 @@
 #include "common/base/arena.h"
 #include "worker/runtime/instance.h"
 
-/* Appends the fields that determine the engine and the channels. Secret parameters are replaced by placeholders,
- * because a replay does not connect. `session_record` is instance.sessions, or NULL if there is no program. */
-void copy_program_write(struct bytes_buffer *out, const struct run_assignment *assignment, const char *session_record);
+/* Appends the fields of from.spec that determine the engine and the channels. Secrets are replaced by placeholders,
+ * because a replay does not connect. A secret in the source stays only if the state or the results depend on it, which
+ * is logged. `session_record` is instance.sessions, or NULL if there is no program. May compile the program. */
+void copy_program_write(struct bytes_buffer *out, struct instance_spec from, const char *session_record);
+/* Appends an encoded program, and replaces the secrets that release 0.3 left in its source. */
+void copy_program_append(struct bytes_buffer *out, struct instance_spec environment, struct bytes program);
+bool copy_program_is_masked(struct bytes program); /* True if copy_program_append would change nothing. */
 /* Decodes the assignment. Returns false if the bytes are malformed. *out points into `arena`. */
 bool copy_program_read(struct run_assignment *out, struct arena *arena, struct bytes in);
 /* Sets the program of the instance's log from instance.assignment. Call after the last instance_inherit. */

@@ -201,7 +201,7 @@ static int apply_program(struct member *member, const struct input_record *recor
     feed_join(feed, next);
     next->member = member;
     member_program(member)->length = 0;
-    bytes_buffer_append(member_program(member), record->payload.data, record->payload.length);
+    copy_program_append(member_program(member), feed->environment, record->payload);
     if (member->instance != NULL && effect != PROGRAM_STARTS_LOG) {
         end_alarms(next, member->instance, effect, record->number);
         take_runtime_state(next, member->instance, effect);

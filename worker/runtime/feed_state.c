@@ -75,15 +75,25 @@ static bool take_member(struct bytes *in, struct stored_member *out)
     return true;
 }
 
+bool feed_take_place(struct bytes *members, struct text *pipeline_id, struct stored_place *out)
+{
+    struct stored_member stored;
+    if (!take_member(members, &stored)) return false;
+    *pipeline_id = text_slice((const char *)stored.id.data, stored.id.length);
+    *out =
+        (struct stored_place){stored.head.number, stored.head.cursor.is_behind != 0, stored.program, stored.snapshot};
+    return true;
+}
+
 bool feed_find_place(struct bytes snapshot, struct text pipeline_id, struct stored_place *out)
 {
     struct bytes members;
-    struct stored_member stored;
+    struct stored_place place;
+    struct text id;
     if (!snapshot_take_members(&snapshot, &members)) return false;
-    while (take_member(&members, &stored)) {
-        if (!text_equal(text_slice((const char *)stored.id.data, stored.id.length), pipeline_id)) continue;
-        *out = (struct stored_place){stored.head.number, stored.head.cursor.is_behind != 0, stored.program,
-                                     stored.snapshot};
+    while (feed_take_place(&members, &id, &place)) {
+        if (!text_equal(id, pipeline_id)) continue;
+        *out = place;
         return true;
     }
     return false;

@@ -1,4 +1,4 @@
-/* Reads the shared feeds and the keys of release 0.3. */
+/* Reads the shared feeds and the keys of release 0.3, and removes the secrets from its programs. */
 #include "worker/runtime/release_0_3.h"
 
 #include "common/base/clock.h"
@@ -47,4 +47,60 @@ void release_0_3_describe_collisions(const struct feed *feed, struct text_builde
                                    "state was kept");
         text_append_format(loss, "; %s: %s", member->instance->label, text_builder_cstr(&streams));
     }
+}
+
+/* ---- Secrets in the programs of a state ---- */
+
+/* A member's program and the program of its alarms have the same source. */
+bool release_0_3_may_have_secrets(struct bytes state)
+{
+    struct bytes members = {0}, program;
+    struct stored_place place;
+    (void)snapshot_take_members(&state, &members);
+    while (feed_take_place(&members, &(struct text){0}, &place))
+        if (!copy_program_is_masked(place.program)) return true;
+    return snapshot_alarm_program(state, &(uint64_t){0}, &program) && !copy_program_is_masked(program);
+}
+
+static void append_masked_snapshot(struct bytes_buffer *out, struct instance_spec environment, struct bytes snapshot)
+{
+    OWNED(bytes_buffer) masked = {0};
+    struct bytes program;
+    if (snapshot_alarm_program(snapshot, &(uint64_t){0}, &program) &&
+        snapshot_engine_state(snapshot, &(struct bytes){0})) {
+        copy_program_append(&masked, environment, program);
+        snapshot_replace_alarm_program(snapshot, bytes_buffer_view(&masked), out);
+    } else {
+        bytes_buffer_append(out, snapshot.data, snapshot.length);
+    }
+}
+
+/* Appends the bytes from *copied up to a part of a member, and then the replacement of that part. */
+static void replace_part(struct bytes_buffer *out, const uint8_t **copied, struct bytes part, struct bytes replacement)
+{
+    uint64_t length = replacement.length;
+    bytes_buffer_append(out, *copied, (size_t)(part.data - *copied) - sizeof length);
+    bytes_buffer_append(out, &length, sizeof length);
+    bytes_buffer_append(out, replacement.data, replacement.length);
+    *copied = part.data + part.length;
+}
+
+void release_0_3_append_masked(struct bytes_buffer *out, struct instance_spec environment, struct bytes state)
+{
+    struct bytes members;
+    struct stored_place place;
+    if (snapshot_take_members(&state, &members)) {
+        const uint8_t *copied = members.data, *end = members.data + members.length;
+        size_t body_at = snapshot_begin_members(out);
+        while (feed_take_place(&members, &(struct text){0}, &place)) {
+            OWNED(bytes_buffer) program = {0}, snapshot = {0};
+            copy_program_append(&program, environment, place.program);
+            append_masked_snapshot(&snapshot, environment, place.snapshot);
+            replace_part(out, &copied, place.program, bytes_buffer_view(&program));
+            replace_part(out, &copied, place.snapshot, bytes_buffer_view(&snapshot));
+        }
+        bytes_buffer_append(out, copied, (size_t)(end - copied));
+        snapshot_end_members(out, body_at);
+    }
+    append_masked_snapshot(out, environment, state);
 }

@@ -18,3 +18,8 @@ MUST_CHECK bool release_0_3_has_same_role(const struct instance *instance, struc
                                           struct text_builder *why);
 /* Appends a description to *loss if loading the feed has discarded state, because a key had two spellings. */
 void release_0_3_describe_collisions(const struct feed *feed, struct text_builder *loss);
+
+/* True if the result of feed_write_state has a program of release 0.3, whose source may contain secrets. */
+bool release_0_3_may_have_secrets(struct bytes state);
+/* Appends a copy of that state whose programs have passed through copy_program_append. Malformed parts are copied. */
+void release_0_3_append_masked(struct bytes_buffer *out, struct instance_spec environment, struct bytes state);

@@ -442,6 +442,21 @@ void snapshot_replace_engine(struct bytes snapshot, const struct instance *insta
     write_engine(out, instance, begin);
 }
 
+void snapshot_replace_alarm_program(struct bytes snapshot, struct bytes program, struct bytes_buffer *out)
+{
+    struct section_head head;
+    struct bytes body;
+    size_t begin = out->length;
+    while (bytes_take(&snapshot, &head, sizeof head) && bytes_cut(&snapshot, head.length, &body)) {
+        bool is_program = head.kind == SECTION_ALARM_PROGRAM && body.length >= sizeof(uint64_t);
+        size_t body_at = begin_section(out, (enum section_kind)head.kind);
+        bytes_buffer_append(out, body.data, is_program ? sizeof(uint64_t) : body.length);
+        if (is_program) bytes_buffer_append(out, program.data, program.length);
+        end_section(out, body_at);
+    }
+    bytes_buffer_append_crc(out, begin);
+}
+
 /* ---- Inspecting ---- */
 
 bool snapshot_engine_state(struct bytes snapshot, struct bytes *out)
