@@ -4,6 +4,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
+#include "common/base/workdir.h"
 #include "common/catalog/connector_params.h"
 #include "common/catalog/connector_type.h"
 #include "common/catalog/session_layout.h"
@@ -622,6 +623,13 @@ static void configure_journal(struct instance *instance, const struct instance_s
     instance->is_state_dir_missing =
         is_requested && from->state_dir == NULL && instance->is_stateful && !instance->is_member;
 }
+static bool lacks_workdir(const struct instance *instance)
+{
+    bool has_file_sink = false;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        has_file_sink |= strcmp(instance->channels[i]->class->type, "file") == 0;
+    return has_file_sink && (instance->workdir == NULL || instance->workdir->path == NULL);
+}
 /* A log retains its own records, so its pipeline waits instead of discarding. */
 static void make_queues(struct instance *instance, const struct run_assignment *spec)
 {
@@ -637,6 +645,8 @@ static void make_queues(struct instance *instance, const struct run_assignment *
     if (instance->reshard.phase == RUN_RESHARD_WAITING) return;
     /* The broker's queue is too small for a pause, so even a direct pipeline then needs an input backlog. */
     if (spec->is_group_paused && instance->reads_ahead) instance_make_stateful(instance);
+    /* Without a queue, a file sink that may not write would stop the inputs and the other sinks. */
+    if (lacks_workdir(instance)) instance_make_stateful(instance);
 }
 void instance_make_stateful(struct instance *instance)
 {

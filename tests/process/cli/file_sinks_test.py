@@ -157,7 +157,9 @@ def test_results_wait_for_the_workdir(tmp_path):
         {"name": "plant", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": broker.port}},
         {"name": "dead", "connector_type": "file", "params": {"path": "dead"}},
     ]
+    direct = f'connector f = file(path: "direct")\n{source}.to(f, payload: v)'
     groups = [
+        {"name": "direct", "pipelines": [{"name": "p", "source": direct, "feed": "none"}]},
         {
             "name": "letters",
             "dead_letter": {"connector": "dead", "topic": "dead"},
@@ -180,7 +182,7 @@ def test_results_wait_for_the_workdir(tmp_path):
         wait_until(lambda: received[count:], 60, "the result at the other sink")
 
     def counts():
-        return [len(lines(tmp_path / name)) for name in ("total", "dead")]
+        return [len(lines(tmp_path / name)) for name in ("total", "dead", "direct")]
 
     def waiting_groups():
         return {c["group"] for c in site.api.get("conditions").json["conditions"] if "--workdir" in json.dumps(c)}
@@ -188,11 +190,12 @@ def test_results_wait_for_the_workdir(tmp_path):
     try:
         with Site(tmp_path, "site", "--workdir", ".") as site:
             add_one()
-            wait_until(lambda: counts() == [1, 1], what="the first results")
+            wait_until(lambda: counts() == [1, 1, 1], what="the first results")
             site.terminate()
         with Site(tmp_path, "site", "--watch", env={"PERUN_WAIT": 1}) as site:
             add_one()
-            wait_until(lambda: waiting_groups() == {"site", "letters"}, 60, "the conditions")
+            wait_until(lambda: waiting_groups() == {"site", "letters", "direct"}, 60, "the conditions")
+            wait_until(lambda: site.api.get("pipeline-groups/direct").json["status"] == "running", what="feed: none")
             since = len(site.lines)
             write(
                 tmp_path,
@@ -203,12 +206,12 @@ def test_results_wait_for_the_workdir(tmp_path):
             assert_refused(site, {"require --workdir": ["total"]})
             add_one()
             site.terminate()
-        assert counts() == [1, 1] and not (tmp_path / "new").exists()
+        assert counts() == [1, 1, 1] and not (tmp_path / "new").exists()
         with Site(tmp_path, "site", "--workdir", ".") as site:
             add_one()
-            wait_until(lambda: counts() == [4, 4], what="the queued results")
+            wait_until(lambda: counts() == [4, 4, 4], what="the queued results")
             site.terminate()
-        assert counts() == [4, 4] and lines(tmp_path / "total") == received
+        assert counts() == [4, 4, 4] and lines(tmp_path / "total") == received
         assert [float(n) for n in received] == [1, 2, 3, 4]
     finally:
         device.loop_stop()
