@@ -153,12 +153,14 @@ static int read_spec(struct reader *r, const struct found_file *file)
     capture_begin(&capture, NULL);
     int rc = file->root != NULL ? input_check_regular(file->path) : 0;
     if (rc == 0) rc = spec_file_read(r->items, file->path, is_merged);
-    if (rc != 0 && file->root != NULL)
+    if (rc != 0 && rc != ERR_REFUSED && file->root != NULL)
         fprintf(stderr,
                 "  If %s is not a spec file, move it out of the folder or give it another suffix, such as .ndjson\n",
                 file->path);
     const char *error = capture_end_and_print(&capture);
-    if (rc == 0 || !is_merged) return rc == 0 ? EXIT_OK : EXIT_FAILED;
+    if (rc == 0) return EXIT_OK;
+    /* A missing variable suggests the wrong environment, so a command applies nothing. A site must keep running. */
+    if (!is_merged || (rc == ERR_REFUSED && r->options.known == NULL)) return EXIT_FAILED;
     part_settle(add_failed_file(r, file->path), PART_REJECTED, error);
     exclude_mentioned_programs(r, file->path);
     return EXIT_OK;

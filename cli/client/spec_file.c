@@ -5,6 +5,7 @@
 
 #include "cli/client/table_files.h"
 #include "cli/core/input.h"
+#include "cli/core/variables.h"
 #include "cli/core/yaml.h"
 #include "common/base/mem.h"
 
@@ -164,12 +165,11 @@ static int add_document(void *arg, const struct json *root)
 
 int spec_file_read(struct spec_items *items, const char *path, bool is_merged)
 {
-    OWNED(text_builder) source = {0};
-    struct json_error why = {0};
+    OWNED(text_builder) source = {0}, why = {0};
     struct file file = {.path = path, .is_merged = is_merged};
     int rc = input_read(path, INPUT_BYTES_MAX, &source);
-    if (rc == 0) rc = documents_each(text_builder_view(&source), add_document, &file, &why);
-    if (why.message != NULL) fprintf(stderr, "perun: %s:%u:%u: %s\n", path, why.line, why.column, why.message);
+    if (rc == 0) rc = variables_each_document(text_builder_view(&source), path, add_document, &file, &why);
+    if (why.length > 0) fprintf(stderr, "perun: %s\n", why.data);
     for (size_t i = 0; i < file.items.count && rc == 0; i++) (void)insert_item(items, file.items.items[i]);
     if (rc == 0) file.items.count = 0;
     spec_items_free(&file.items);

@@ -27,7 +27,8 @@ struct spec_items { /* Ordered so that connectors come before groups. */
 
 bool spec_file_has_suffix(const char *path); /* True for .json, .yaml and .yml. */
 /* Adds the connectors and groups in a file to `items`. On failure, prints a message, adds nothing and returns an error
- * code. With `is_merged`, a pipeline that cannot be read is not a failure of the file, but a rejected part. */
+ * code, which is ERR_REFUSED for a variable that cannot be expanded. With `is_merged`, a pipeline that cannot be read
+ * is not a failure of the file, but a rejected part. */
 MUST_CHECK int spec_file_read(struct spec_items *items, const char *path, bool is_merged);
 /* Calls `visit` for each pipeline of a spec file whose `source_file` is the file `program`. Ignores all errors. */
 void spec_file_each_use(const char *path, const char *program,

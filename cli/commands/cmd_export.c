@@ -1,5 +1,6 @@
 /* Implements `perun export`. The API masks all secrets, and restores them when the output is applied again. */
 #include "cli/client/client.h"
+#include "cli/core/variables.h"
 #include "cli/core/yaml.h"
 #include "common/catalog/connector_params.h"
 #include "common/vpl/syntax/lexer.h"
@@ -80,7 +81,7 @@ static void on_connector(void *arg, const struct json *connector)
     struct exporter *e = arg;
     if (e->only_group == NULL || e->has_computed_names ||
         map_get_cstr(&e->names, json_text_or(connector, "name", "")) != NULL)
-        json_put_value(&e->connectors, connector);
+        variables_put_escaped(&e->connectors, connector);
 }
 
 static void print_manifest(const struct exporter *e)

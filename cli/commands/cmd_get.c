@@ -2,6 +2,7 @@
  * for each kind. */
 
 #include "cli/client/history.h"
+#include "cli/core/variables.h"
 #include "cli/core/pipeline_name.h"
 #include "cli/monitor/alarms.h"
 #include "cli/ui/table.h"
@@ -118,7 +119,11 @@ static void add_row(void *arg, const struct json *item)
 static void add_json(void *arg, const struct json *item)
 {
     struct printer *printer = arg;
-    json_put_value(&printer->writer, item);
+    /* The list of connectors is also a connector file, for example for --connectors. */
+    if (strcmp(printer->kind->key, "connectors") == 0)
+        variables_put_escaped(&printer->writer, item);
+    else
+        json_put_value(&printer->writer, item);
     printer->count++;
 }
 

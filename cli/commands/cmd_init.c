@@ -8,6 +8,7 @@
 
 #include "cli/core/commands.h"
 #include "cli/core/input.h"
+#include "cli/core/variables.h"
 #include "common/base/limits.h"
 #include "common/base/url.h"
 #include "common/json/value.h"
@@ -109,7 +110,7 @@ static bool is_group_name(const char *folder)
 
 static int init(const char *folder, const char *broker)
 {
-    OWNED(text_builder) url = {0}, connectors = {0};
+    OWNED(text_builder) url = {0}, escaped = {0}, connectors = {0};
     const char *why = "";
     text_append_format(&url, "%s%s", strstr(broker, "://") == NULL ? "mqtt://" : "", broker);
     if (url_parse(&(struct url){0}, text_builder_cstr(&url), URL_MQTT | URL_WEBSOCKET, &why) != 0)
@@ -118,7 +119,8 @@ static int init(const char *folder, const char *broker)
         return command_usage("init", "the folder's name becomes the name of the group, so it must start with a letter "
                                      "or digit, and contain only letters, digits, '_', '.' and '-'");
     text_append_cstr(&connectors, connectors_head);
-    json_append_text(&connectors, text_builder_view(&url));
+    variables_append_escaped(&escaped, text_builder_view(&url));
+    json_append_text(&connectors, text_builder_view(&escaped));
     text_append_char(&connectors, '\n');
     return write_folder(folder, text_builder_cstr(&connectors));
 }

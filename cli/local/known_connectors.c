@@ -6,7 +6,7 @@
 #include "cli/client/client.h"
 #include "cli/client/folders.h"
 #include "cli/core/input.h"
-#include "cli/core/yaml.h"
+#include "cli/core/variables.h"
 #include "common/base/mem.h"
 #include "common/catalog/broker_traits.h"
 
@@ -53,9 +53,9 @@ static int add_document(void *arg, const struct json *root)
 
 static int add_file(struct known_connectors *known, const char *path, struct text source)
 {
-    struct json_error why = {0};
-    if (documents_each(source, add_document, known, &why) == 0) return EXIT_OK;
-    fprintf(stderr, "perun: %s:%u:%u: %s\n", path, why.line, why.column, why.message);
+    OWNED(text_builder) why = {0};
+    if (variables_each_document(source, path, add_document, known, &why) == 0) return EXIT_OK;
+    fprintf(stderr, "perun: %s\n", text_builder_cstr(&why));
     return EXIT_FAILED;
 }
 

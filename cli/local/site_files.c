@@ -7,6 +7,7 @@
 
 #include "cli/client/spec_file.h"
 #include "cli/core/input.h"
+#include "cli/core/variables.h"
 #include "cli/core/yaml.h"
 #include "cli/local/program_file.h"
 #include "common/catalog/connector_params.h"
@@ -106,11 +107,16 @@ static int add_fields(void *arg, const struct json *parent)
 
 static void add_spec(struct site_files *files, const char *path)
 {
-    OWNED(text_builder) source = {0};
-    if (read_new_file(files, path, &source) &&
-        (files->lists_paths || strstr(text_builder_cstr(&source), "source_file") != NULL))
-        files->is_incomplete |= documents_each(text_builder_view(&source), add_fields, &(struct origin){files, path},
-                                               &(struct json_error){0}) != 0;
+    OWNED(text_builder) source = {0}, ignored = {0};
+    struct origin origin = {files, path};
+    if (!read_new_file(files, path, &source)) return;
+    if (!files->lists_paths && strstr(text_builder_cstr(&source), "source_file") == NULL) return;
+    int rc = variables_each_document(text_builder_view(&source), path, add_fields, &origin, &ignored);
+    files->is_incomplete |= rc != 0;
+    /* An unset variable does not hide the other references. */
+    if (rc == ERR_REFUSED)
+        rc = documents_each(text_builder_view(&source), add_fields, &origin, &(struct json_error){0});
+    (void)rc;
 }
 
 /* ---- Folders ---- */

@@ -16,12 +16,13 @@ COMMANDS = {
 }
 
 
-def perun(cluster, *argv, stdin=None):
+def perun(cluster, *argv, stdin=None, variables=None):
     env = {
         "PERUN_SERVER": ",".join(cluster.peer_urls) if cluster else f"http://127.0.0.1:{free_port()}",
         "PATH": "/usr/bin:/bin",
         "PERUN_TIMEOUT": "60",
         "PERUN_WAIT": "30",
+        **(variables or {}),
     }
     return subprocess.run([binary(), *argv], env=env, input=stdin, capture_output=True, text=True, timeout=60)
 

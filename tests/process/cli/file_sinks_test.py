@@ -69,6 +69,8 @@ def test_a_sink_writes_only_ordinary_files_in_the_workdir(tmp_path):
         'stream S = E.from(m, topic: "t", format: "protobuf", schema: D, message: "M")\n',
         "site/group.yaml": json.dumps({"name": "spec", "pipelines": pipelines}),
         "site/web.json": '{"name": "w", "connector_type": "http", "params": {"url": "https://h", "ca_file": "web-ca"}}',
+        "site/set.yaml": 'connectors: [{name: v, connector_type: http, params: {url: "https://h", ca_file: "${CA}"}}]',
+        "site/unset.yaml": 'connectors: [{name: u, params: {url: "${UNSET}", ca_file: other-ca}}]',
         "site/hall/keep": "",
         "lib/outer": 'table T = csv("inner.csv")\n',
         "lib/shared": 'table T = csv("limits.csv")\n',
@@ -96,7 +98,7 @@ def test_a_sink_writes_only_ordinary_files_in_the_workdir(tmp_path):
     os.link(tmp_path / "private", work / "hard")
     os.mkfifo(work / "fifo")
     flags = ["--watch", "--workdir", "../link", "--state-dir", "state", "--secrets-dir", "secrets"]
-    site = Site(work, "site", *flags, "--api-keys", "keys", env={"PERUN_CLUSTER_SECRET_FILE": "cluster"})
+    site = Site(work, "site", *flags, "--api-keys", "keys", env={"PERUN_CLUSTER_SECRET_FILE": "cluster", "CA": "ca"})
     site.api.key = json.loads(files["keys"])["keys"][0]["key"]
     site.argv[1:1] = ["--config", "config"]
     loaded = "lib/outer lib/absent lib/inner.csv lib/listed lib/future lib/shared site/inline site/row1.csv site/d.desc"
@@ -114,6 +116,7 @@ def test_a_sink_writes_only_ordinary_files_in_the_workdir(tmp_path):
             "keys, secrets": ["secrets/password", "secrets/new", "cluster", "config", "keys"],
         }
         assert_refused(site, refusals)
+        assert_refused(site, {"loads this file": ["ca", "other-ca"]})
         write(work, {"site/group.yaml": "{"})
         assert_refused(site, {"loads this file": ["lib/listed"]})
         for path in "results.json", "site/results.csv", "site/results.out", "current/results":
