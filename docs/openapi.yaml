@@ -545,6 +545,9 @@ coordinator:
     responses: {200: ScalingPolicy}
     errors: [invalid_spec]
   scaling_get: {summary: Get the recommended number of workers, responses: {200: ScalingAdvice}}
+  nodes:
+    summary: List the clocks, certificates and disks of all nodes
+    responses: {200: {properties: {nodes: {items: Node}}}}
   summary: {summary: Get cluster totals, responses: {200: Summary}}
   pipeline_metrics:
     summary: Get statistics for each pipeline
@@ -742,6 +745,23 @@ schemas:
       active_migrations: integer
       total_events_processed: integer
       last_health_sweep: [{properties: {workers_checked: integer, workers_marked_unhealthy: integer}}, "null"]
+      host: Host
+    optional: [host]
+  Host:
+    properties: {time_ms: integer, certificate_expires_ms: integer, disk_free_bytes: integer, log_damaged: boolean}
+    optional: [certificate_expires_ms, disk_free_bytes, log_damaged]
+  Node:
+    properties:
+      role: {enum: [coordinator, worker]}
+      id: string
+      address: [string, "null"]
+      error: string
+      clock_offset_ms: number
+      clock_error_ms: integer
+      certificate_expires_ms: integer
+      disk_free_bytes: integer
+      log_damaged: boolean
+    optional: [error, clock_offset_ms, clock_error_ms, certificate_expires_ms, disk_free_bytes, log_damaged]
   WorkerHealth:
     properties:
       status: {const: healthy}
@@ -750,6 +770,8 @@ schemas:
       worker_id: string
       coordinator: [string, "null"]
       transport: {enum: worker_transport}
+      host: Host
+    optional: [host]
   WorkerReady:
     properties:
       status: {const: ready}

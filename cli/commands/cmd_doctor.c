@@ -1,10 +1,9 @@
 /* Implements `perun doctor`, which finds problems in the cluster and prints the impact and a fix for each. The findings
  * for nodes are listed in findings.def. Those for pipelines are the health conditions that the API reports.
  *
- * The API requests need only the viewer role, except for sampling the topics of sharded pipelines. Disk, certificate
- * and clock data comes directly from each node's /metrics endpoint, which needs no API key. */
+ * All data comes from the API of one coordinator, so the command also works through a forwarded port or a proxy. The
+ * requests need only the viewer role, except for sampling the topics of sharded pipelines. */
 #include <stdlib.h>
-#include <time.h>
 
 #include "cli/client/client.h"
 #include "cli/monitor/inspect_view.h"
@@ -19,8 +18,6 @@
 #include "common/catalog/topic_syntax.h"
 
 #define SUBJECTS_SHOWN 5u
-#define CONCURRENT_PROBES_MAX 100u /* Keeps concurrent probes below the limit on open files. */
-#define NODE_TIMEOUT_MS 3000u
 #define CERTIFICATE_DAYS 14 /* Same threshold as the PerunCertificateExpires alert. */
 #define DISK_LOW_BYTES 1e9 /* Same threshold as the PerunDiskFull alert. */
 #define CLOCK_SKEW_MS 1000 /* Tolerated clock skew, after allowing for request latency. */
@@ -59,9 +56,6 @@ struct doctor {
     struct map findings; /* Maps problem and cause to an owned struct finding. */
     struct client_response conditions;
     struct map skipped; /* Set of messages that describe the checks that could not run. */
-    struct node *nodes; /* Coordinators and workers whose metrics are fetched. */
-    size_t nodes_count, nodes_left;
-    bool is_batch_done; /* True once nodes_left reaches 0. */
     uint64_t members, workers, pipelines;
     const char *coordinator_url; /* Coordinator URL to use in suggested commands. Borrowed from the options. */
 };
@@ -121,138 +115,80 @@ static bool fetch(struct doctor *d, const char *path, struct client_response *ou
 }
 
 /* ---- Disk, certificate and clock checks ---- */
-struct node {
-    struct doctor *doctor;
-    char *name; /* Both `name` and `address` are owned. */
-    char *address;
-    bool is_expected_up; /* False if the node was already reported as down. */
-    uint64_t requested_ms;
-    /* Lower and upper bound of the node's clock offset from the local clock. Both are 0 if the offset is unknown. */
-    int64_t clock_low_ms, clock_high_ms;
-};
-
-static void add_node(struct doctor *d, const char *kind, const char *id, const char *address, bool is_expected_up)
-{
-    if (!url_is_address(address)) return;
-    OWNED(text_builder) name = {0};
-    text_append_format(&name, "%s %s", kind, id);
-    d->nodes = mem_realloc_array(d->nodes, d->nodes_count + 1, sizeof *d->nodes);
-    d->nodes[d->nodes_count++] = (struct node){.doctor = d,
-                                               .name = text_builder_take(&name),
-                                               .address = mem_strdup(address),
-                                               .is_expected_up = is_expected_up};
-}
-
-static void check_certificate(struct node *node, double expiry_s)
+static void check_certificate(struct doctor *d, const char *name, int64_t expires_ms)
 {
     char at[CLOCK_RFC3339_BYTES];
-    int64_t left_ms = (int64_t)(expiry_s * 1000) - (int64_t)clock_wall_ms();
-    clock_format_rfc3339((int64_t)(expiry_s * 1000), at);
+    int64_t left_ms = expires_ms - (int64_t)clock_wall_ms();
+    clock_format_rfc3339(expires_ms, at);
     if (left_ms <= 0)
-        add_finding(node->doctor, FOUND_CERTIFICATE_EXPIRED, node->name, at);
+        add_finding(d, FOUND_CERTIFICATE_EXPIRED, name, at);
     else if (left_ms < CERTIFICATE_DAYS * INT64_C(86400000))
-        add_finding(node->doctor, FOUND_CERTIFICATE_EXPIRING, node->name, at);
+        add_finding(d, FOUND_CERTIFICATE_EXPIRING, name, at);
 }
 
-static void check_disk(struct node *node, double free_bytes)
+static void check_disk(struct doctor *d, const char *name, double free_bytes)
 {
     char cause[32];
     snprintf(cause, sizeof cause, "%.0f MiB free", free_bytes / 1048576);
     if (free_bytes < LIMIT_STORAGE_FREE_BYTES_MIN)
-        add_finding(node->doctor, FOUND_DISK_FULL, node->name, cause);
+        add_finding(d, FOUND_DISK_FULL, name, cause);
     else if (free_bytes < DISK_LOW_BYTES)
-        add_finding(node->doctor, FOUND_DISK_LOW, node->name, cause);
+        add_finding(d, FOUND_DISK_LOW, name, cause);
 }
 
-static void check_metric(struct node *node, struct text line)
+static bool is_reported_down(const struct doctor *d, const struct json *node)
 {
-    struct text series = line, value = {0};
-    double number;
-    for (size_t i = line.length; i > 0 && value.data == NULL; i--)
-        if (line.data[i - 1] == ' ') {
-            series.length = i - 1;
-            value = text_slice(line.data + i, line.length - i);
-        }
-    if (text_parse_f64(value, &number) != 0) return;
-    if (text_starts_with(series, "perun_certificate_expiry_timestamp_seconds"))
-        check_certificate(node, number);
-    else if (text_is(series, "perun_cluster_storage_bytes{kind=\"free\"}"))
-        check_disk(node, number);
-    else if (text_is(series, "perun_cluster_raft_is_damaged") && number > 0)
-        add_finding(node->doctor, FOUND_LOG_DAMAGED, node->name, NULL);
-}
-
-/* Estimates a node's clock offset from its Date header. The header has a resolution of one second and was generated at
- * some point during the request. */
-static void estimate_clock_offset(struct node *node, const char *date)
-{
-    struct tm parts = {0};
-    if (date == NULL || strptime(date, "%a, %d %b %Y %H:%M:%S GMT", &parts) == NULL) return;
-    int64_t at_ms = (int64_t)timegm(&parts) * 1000;
-    node->clock_low_ms = at_ms - (int64_t)clock_wall_ms();
-    node->clock_high_ms = at_ms + 1000 - (int64_t)node->requested_ms;
-}
-
-static void on_node_response(void *arg, const struct http_response *response)
-{
-    struct node *node = arg;
-    struct doctor *d = node->doctor;
-    struct text line, rest = response->body;
-    if (response->error != 0 || response->status != 200) {
-        OWNED(text_builder) message = {0};
-        const char *reason = response->error_detail != NULL ? response->error_detail
-                             : response->error != 0         ? err_text(response->error)
-                                                            : "unexpected HTTP status";
-        text_append_format(&message, "disk, certificate and clock checks for %s: %s is unreachable from this host (%s)",
-                           node->name, node->address, reason);
-        if (node->is_expected_up) map_put_cstr(&d->skipped, text_builder_cstr(&message), d);
-    } else {
-        estimate_clock_offset(node, http_response_header(response, "date"));
-        for (bool more = true; more;) {
-            more = text_cut(rest, '\n', &line, &rest);
-            check_metric(node, line);
-        }
+    if (strcmp(json_text_or(node, "role", ""), "coordinator") != 0) return false;
+    MAP_EACH (entry, &d->findings) {
+        const struct finding *finding = entry->value;
+        if (strcmp(finding->text.name, texts[FOUND_COORDINATOR_DOWN].name) == 0 &&
+            map_get_cstr(&finding->subjects, json_text_or(node, "id", "")) != NULL)
+            return true;
     }
-    d->is_batch_done = --d->nodes_left == 0;
+    return false;
 }
 
-static void compare_clocks(struct doctor *d)
+/* Returns false if the node did not respond. */
+static bool check_node(struct doctor *d, const struct json *node)
 {
-    const struct node *behind = NULL, *ahead = NULL;
-    for (const struct node *node = d->nodes; node < d->nodes + d->nodes_count; node++) {
-        if (node->clock_high_ms == 0 && node->clock_low_ms == 0) continue;
-        if (behind == NULL || node->clock_high_ms < behind->clock_high_ms) behind = node;
-        if (ahead == NULL || node->clock_low_ms > ahead->clock_low_ms) ahead = node;
-    }
-    if (behind == NULL || ahead->clock_low_ms - behind->clock_high_ms < CLOCK_SKEW_MS) return;
+    OWNED(text_builder) name = {0}, message = {0};
+    const char *error = json_text_or(node, "error", NULL);
+    uint64_t number;
+    text_append_format(&name, "%s %s", json_text_or(node, "role", ""), json_text_or(node, "id", ""));
+    if (json_as_u64(json_get(node, "certificate_expires_ms"), &number) == 0)
+        check_certificate(d, name.data, (int64_t)number);
+    if (json_as_u64(json_get(node, "disk_free_bytes"), &number) == 0) check_disk(d, name.data, (double)number);
+    if (json_bool_or(node, "log_damaged", false)) add_finding(d, FOUND_LOG_DAMAGED, name.data, NULL);
+    if (error == NULL || is_reported_down(d, node)) return error == NULL;
+    text_append_format(&message, "disk, certificate and clock checks for %s: the coordinator cannot query %s (%s)",
+                       name.data, json_text_or(node, "address", ""), error);
+    map_put_cstr(&d->skipped, message.data, d);
+    return false;
+}
+
+/* Returns the lower bound of a node's clock offset if `sign` is -1, and the upper bound if it is 1. */
+static double clock_bound_ms(const struct json *node, int sign)
+{
+    return json_f64_or(node, "clock_offset_ms", 0) + sign * json_f64_or(node, "clock_error_ms", 0);
+}
+
+static void check_nodes(struct doctor *d)
+{
+    OWNED(client_response) response = {0};
     OWNED(text_builder) cause = {0};
-    text_append_format(&cause, "%s is %lld s ahead of %s", ahead->name,
-                       (long long)(ahead->clock_low_ms - behind->clock_high_ms + 999) / 1000, behind->name);
-    add_finding(d, FOUND_CLOCK_SKEW, NULL, text_builder_cstr(&cause));
-}
-
-static void probe_nodes(struct doctor *d)
-{
-    uint64_t timeout_ms = (uint64_t)(d->options.timeout * 1000);
-    if (timeout_ms > NODE_TIMEOUT_MS) timeout_ms = NODE_TIMEOUT_MS;
-    for (size_t at = 0; at < d->nodes_count; at += CONCURRENT_PROBES_MAX) {
-        d->nodes_left = d->nodes_count - at < CONCURRENT_PROBES_MAX ? d->nodes_count - at : CONCURRENT_PROBES_MAX;
-        d->is_batch_done = false;
-        for (struct node *node = d->nodes + at, *end = node + d->nodes_left; node < end; node++) {
-            OWNED(text_builder) url = {0};
-            text_append_format(&url, "%s%smetrics", node->address,
-                               text_ends_with(text_of(node->address), "/") ? "" : "/");
-            node->requested_ms = clock_wall_ms();
-            http_client_start(d->client->loop, &(struct http_call){.method = HTTP_GET,
-                                                                   .url = text_builder_cstr(&url),
-                                                                   .timeout_ms = (uint32_t)timeout_ms,
-                                                                   .on_done = on_node_response,
-                                                                   .arg = node});
-        }
-        int rc = net_loop_run_until(d->client->loop, &d->is_batch_done, timeout_ms + 5000);
-        INVARIANT(rc == 0); /* Each request has its own, shorter timeout. */
+    const struct json *behind = NULL, *ahead = NULL;
+    if (!fetch(d, "/nodes", &response)) return;
+    for (const struct json *node = json_first(json_get(response.json, "nodes")); node != NULL; node = json_next(node)) {
+        if (!check_node(d, node)) continue;
+        if (behind == NULL || clock_bound_ms(node, 1) < clock_bound_ms(behind, 1)) behind = node;
+        if (ahead == NULL || clock_bound_ms(node, -1) > clock_bound_ms(ahead, -1)) ahead = node;
     }
-    compare_clocks(d);
+    double skew_ms = clock_bound_ms(ahead, -1) - clock_bound_ms(behind, 1);
+    if (skew_ms < CLOCK_SKEW_MS) return;
+    text_append_format(&cause, "%s %s is %.0f s ahead of %s %s", json_text_or(ahead, "role", ""),
+                       json_text_or(ahead, "id", ""), skew_ms / 1000, json_text_or(behind, "role", ""),
+                       json_text_or(behind, "id", ""));
+    add_finding(d, FOUND_CLOCK_SKEW, NULL, cause.data);
 }
 
 /* ---- Coordinator checks ---- */
@@ -271,7 +207,6 @@ static void check_member(struct doctor *d, const struct json *m, const char *ver
         text_append_format(&name, "coordinator %s", id);
         add_finding(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), json_text_or(m, "version", ""));
     }
-    add_node(d, "coordinator", id, address, !is_unreachable);
 }
 
 static const char *version_of_leader(const struct json *members)
@@ -401,7 +336,6 @@ static void check_worker(void *arg, const struct json *w)
     if (has_version_mismatch) add_finding(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), version);
     if (strcmp(json_text_or(w, "transport", "ws"), "rest") == 0) add_finding(d, FOUND_WORKER_NO_WEBSOCKET, id, NULL);
     if (free_capacity == 0) add_counted_finding(d, FOUND_WORKER_FULL, id, capacity, "pipeline");
-    add_node(d, "worker", id, json_text_or(w, "address", ""), true);
     note_host(workers, id, json_text_or(w, "address", ""));
     workers->ready++;
     workers->free_capacity += free_capacity;
@@ -718,12 +652,7 @@ static void doctor_free(struct doctor *d)
         free(finding->cause);
         free(finding);
     }
-    for (size_t i = 0; i < d->nodes_count; i++) {
-        free(d->nodes[i].name);
-        free(d->nodes[i].address);
-    }
     client_response_free(&d->conditions);
-    free(d->nodes);
     map_free(&d->findings);
     map_free(&d->skipped);
 }
@@ -746,7 +675,7 @@ static int execute(struct client *client, char *const *arguments)
     check_keys(d);
     check_alarms(d);
     check_sources(d);
-    probe_nodes(d);
+    check_nodes(d);
     MAP_EACH (entry, &d->findings) counts[((struct finding *)entry->value)->text.level]++;
     if (client_is_json_output(client))
         print_json(d);

@@ -534,6 +534,13 @@ uint32_t http_server_connections(const struct http_server *server)
     return server->count;
 }
 
+uint64_t http_server_certificate_expires_ms(const struct http_server *server)
+{
+    uint64_t own_ms = tls_context_expires_ms(server->tls),
+             client_ms = tls_context_expires_ms(server->loop->tls_clients);
+    return own_ms == 0 || (client_ms != 0 && client_ms < own_ms) ? client_ms : own_ms;
+}
+
 static void set_expiry_gauge(struct metrics *metrics, struct tls_context *context, const char *labels)
 {
     uint64_t expires_ms = tls_context_expires_ms(context);

@@ -61,6 +61,8 @@ MUST_CHECK int http_server_open(struct http_server **out, struct net_loop *loop,
                                 struct text_builder *why_text);
 uint16_t http_server_port(const struct http_server *server);
 uint32_t http_server_connections(const struct http_server *server);
+/* Returns the earlier expiry of the server and client certificates in Unix milliseconds, or 0 if there is neither. */
+uint64_t http_server_certificate_expires_ms(const struct http_server *server);
 /* Updates the gauges for open connections and for server and client certificate expiry. Call this for each scrape. */
 void http_server_update_metrics(const struct http_server *server, struct metrics *metrics);
 /* Stops accepting connections and lets requests in flight finish. Later requests on open connections get 503

@@ -25,6 +25,8 @@ typedef void (*api_put_fn)(struct json_writer *w, const void *item, const struct
 void api_respond_page(struct request *req, const char *key, void *const *items, size_t count, struct api_page page,
                       api_put_fn put);
 
+/* Writes the "host" field of /health, with the clock, the certificates and the disk of this node. */
+void api_put_host(struct json_writer *w, const struct api *api);
 /* Writes the "pipelines" field with the counters of each pipeline that changed after telemetry revision `since`. */
 void api_put_metrics(struct json_writer *w, const struct backend *backend, uint64_t since);
 /* Copies the fields "events_late", "operators_total" and "operators" from a worker's metrics response. The fields are

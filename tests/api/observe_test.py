@@ -26,6 +26,7 @@ def test_health_without_workers(fresh_cluster):
     assert body.pop("uptime_seconds") >= 0 and re.match(r"[0-9a-f-]{36}$", body.pop("cluster_id"))
     assert isinstance(body.pop("version"), str) and "last_health_sweep" in body
     body.pop("last_health_sweep")
+    assert body.pop("host")["time_ms"] > 0
     assert body == {
         "status": "no_workers",
         "role": "coordinator",
@@ -37,6 +38,12 @@ def test_health_without_workers(fresh_cluster):
         "active_migrations": 0,
         "total_events_processed": 0,
     }
+
+
+def test_nodes_report_their_clock_and_disk(fresh_cluster):
+    (node,) = fresh_cluster.coordinators[0].api.get("nodes").json["nodes"]
+    assert (node["role"], node["id"]) == ("coordinator", "1") and node["disk_free_bytes"] > 0
+    assert abs(node["clock_offset_ms"]) <= node["clock_error_ms"]
 
 
 def test_health_status_reflects_the_workers(fresh_cluster, add_worker):

@@ -27,6 +27,11 @@ void worker_api_health(struct call *call)
     json_field_cstr(w, "worker_id", call->api->worker_id);
     json_field_cstr(w, "coordinator", status.coordinator);
     json_field_cstr(w, "transport", status.transport);
+    uint64_t expires_ms = call->api->server == NULL ? 0 : http_server_certificate_expires_ms(call->api->server);
+    json_field_object(w, "host");
+    json_field_u64(w, "time_ms", clock_wall_ms());
+    if (expires_ms != 0) json_field_u64(w, "certificate_expires_ms", expires_ms);
+    json_end_object(w);
     json_end_object(w);
     call_respond_json(call, 200);
 }

@@ -123,6 +123,11 @@ def test_guide_admits_the_dashboard_and_refuses_other_sites(proxy):
     assert proxy.get("/ui/", headers={"host": own}).status == 200
 
 
+def test_doctor_runs_all_checks_through_the_proxy(proxy, tmp_path):
+    argv = [binary(), "doctor", "-o", "json", "--server", proxy.url, "--tls-ca-cert", tmp_path / "ca.crt"]
+    assert json.loads(subprocess.run(argv, capture_output=True, timeout=60).stdout)["skipped"] == []
+
+
 def test_guide_passes_the_largest_body(proxy):
     body = json.dumps({"events_text": "E {marker: 1}"}).encode().ljust(16 << 20)
     assert proxy.post("pipeline-groups/g/inject-batch", body).status == 200

@@ -207,7 +207,7 @@ def test_two_coordinators_and_an_older_rest_worker_are_reported():
             and found["versions_differ"]["subjects"] == ["worker former"]
             and found["versions_differ"]["cause"] == "0.0.1"
         )
-        assert len(skipped) == 1 and "worker former" in skipped[0] and "is unreachable from this host" in skipped[0]
+        assert len(skipped) == 1 and "worker former" in skipped[0] and "coordinator cannot query" in skipped[0]
 
 
 def test_doctor_requires_at_least_a_viewer_key(tmp_path):
@@ -237,7 +237,7 @@ def test_doctor_requires_at_least_a_viewer_key(tmp_path):
             assert (result.returncode, result.stdout) == (2, "") and output in result.stderr, result
 
 
-def test_open_api_and_skipped_checks_are_reported():
+def test_open_api_is_reported_and_the_advertised_address_is_not_needed():
     with Cluster(
         coordinators=1,
         workers=0,
@@ -246,9 +246,7 @@ def test_open_api_and_skipped_checks_are_reported():
     ) as cluster:
         code, found, skipped = wait_for(cluster.peer_urls, "open_api", "no_worker")
         assert code == 1 and found["open_api"]["cause"] == "http://coordinator.invalid:9100"
-        assert len(skipped) == 1 and skipped[0].startswith(
-            "disk, certificate and clock checks for coordinator 1: http://coordinator.invalid:9100 is unreachable from this host"
-        )
+        assert skipped == []
 
 
 def test_expiring_certificate_is_reported(folder):  # noqa: F811
@@ -266,6 +264,7 @@ def test_expiring_certificate_is_reported(folder):  # noqa: F811
             "server.crt",
             "--tls-key",
             "server.key",
+            *("--tls-ca-cert", "ca.crt", "--tls-client-auth", "none"),
         ],
         folder,
         cwd=folder,
@@ -279,6 +278,12 @@ def test_expiring_certificate_is_reported(folder):  # noqa: F811
         found["certificate_expiring"]["subjects"] == ["coordinator 1"]
         and found["certificate_expiring"]["alert"] == "PerunCertificateExpires"
     )
+    tls = ["--tls-cert", "server.crt", "--tls-key", "server.key", "--tls-ca-cert", "ca.crt"]
+    argv = [binary(), "worker", "--worker-id", "w1", "--port", free_port(), "--coordinator", url[0], *tls]
+    worker = Process("w1", argv, folder, cwd=folder).start()
+    found = wait_for(url, "one_worker", flags=["--tls-ca-cert", str(folder / "ca.crt")])[1]
+    assert set(found["certificate_expiring"]["subjects"]) == {"coordinator 1", "worker w1"}
+    worker.stop()
     process.stop()
 
 
