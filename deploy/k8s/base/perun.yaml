@@ -206,11 +206,20 @@ spec:
               memory: 64Mi
           livenessProbe:
             httpGet: { path: /livez, port: http, scheme: HTTP }
+            failureThreshold: 3
+            periodSeconds: 10
             timeoutSeconds: 5
           readinessProbe:
             httpGet: { path: /readyz, port: http, scheme: HTTP }
+            failureThreshold: 3
             periodSeconds: 2
             timeoutSeconds: 2
+          # Readiness needs a quorum, and a restart cannot provide one, so this probe checks only the process.
+          startupProbe:
+            httpGet: { path: /livez, port: http, scheme: HTTP }
+            failureThreshold: 300
+            periodSeconds: 2
+            timeoutSeconds: 5
           args:
             - coordinator
             - --bind=0.0.0.0
@@ -250,7 +259,7 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
-            storage: 1Gi
+            storage: 2Gi
 ---
 # Source: perun/templates/workers.yaml
 # A restarted worker keeps its id and volume, so it can restore pipeline state. No preStop hook is needed, because a
@@ -322,9 +331,12 @@ spec:
               memory: 128Mi
           livenessProbe:
             httpGet: { path: /livez, port: http, scheme: HTTP }
+            failureThreshold: 3
+            periodSeconds: 10
             timeoutSeconds: 5
           readinessProbe:
             httpGet: { path: /readyz, port: http, scheme: HTTP }
+            failureThreshold: 3
             periodSeconds: 2
             timeoutSeconds: 2
           # A rollout stops the next worker only after this probe has found the standbys of all pipelines in sync.
@@ -336,10 +348,10 @@ spec:
                 - --fail-early
                 - http://127.0.0.1:9000/readyz
                 - http://perun:9100/readyz?standbys=true
-            initialDelaySeconds: 10  # The previous pod of a Deployment can take 9 s to stop.
+            failureThreshold: 1000000
+            initialDelaySeconds: 10
             periodSeconds: 2
             timeoutSeconds: 5
-            failureThreshold: 1000000  # Restarting the worker would only restart the copying.
           args:
             - worker
             - --bind=0.0.0.0

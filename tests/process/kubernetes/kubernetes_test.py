@@ -18,6 +18,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import textwrap
 import threading
 import urllib.request
 import zipfile
@@ -194,6 +195,15 @@ def test_unknown_chart_value_is_rejected(tools):
     assert result.returncode != 0 and "'replica' not allowed" in result.stderr, result
 
 
+def test_values_set_the_timings_of_all_probes(chart):
+    probes = [(role, probe) for role in ("coordinator", "worker") for probe in ("startup", "liveness", "readiness")]
+    values = [f"{role}s.probes.{probe}.timeoutSeconds={n}" for n, (role, probe) in enumerate(probes, 61)]
+    manifests = chart("--set", ",".join(values))
+    for n, (role, probe) in enumerate(probes, 61):
+        found = manifests["StatefulSet", f"perun-{role}"]["spec"]["template"]["spec"]["containers"][0][f"{probe}Probe"]
+        assert found["timeoutSeconds"] == n and isinstance(found["failureThreshold"], int)
+
+
 def test_watch_pods_grants_the_required_role(chart):
     manifests = chart("--namespace", "plant", "--set", "coordinators.watchPods=true")
     pod = manifests["StatefulSet", "perun-coordinator"]["spec"]["template"]["spec"]
@@ -260,12 +270,16 @@ class Pod:
         )
         return text.replace("=0.0.0.0", f"={self.address}")
 
-    def start(self):
+    def mount(self):
         for name, files in self.disks.items():
             folder = self.cluster.folder / self.name / name
             folder.mkdir(parents=True, exist_ok=True)
             for path, content in files.items():
-                (folder / path).write_bytes(content)
+                (folder / "..new").write_bytes(content)
+                (folder / "..new").replace(folder / path)
+
+    def start(self):
+        self.mount()
         variables = {variable["name"]: self.value(variable) for variable in self.container["env"]}
         arguments = [
             re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], argument) for argument in self.container["args"]
@@ -567,6 +581,63 @@ def test_rollout_waits_for_standbys_and_workers_return_with_old_volumes(chart, m
     wait_until(lambda: second.passes_probe("startupProbe"), what="the startup probe")
     first.process.kill()
     assert count_on(second) == 4
+
+
+def run_with_kubectl(script, kubectl):
+    """Runs a shell script in which each kubectl command prints the result of `kubectl(*arguments)`."""
+    stand_in = """exec 3>&1 4<&0; kubectl() { (IFS=$'\t'; echo "$*" >&3); read -r line <&4; echo "$line"; }; exec >&2"""
+    argv = ["bash", "-ec", f"{stand_in}\n{script}"]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as shell:
+        for line in shell.stdout:
+            print(kubectl(*line.rstrip("\n").split("\t")), file=shell.stdin, flush=True)
+    assert shell.returncode == 0
+
+
+def test_readme_commands_change_the_keys_and_keep_the_state(chart, make):
+    cluster = make(chart("--set", RELAXED_PINGS))
+    coordinators, secret, before = (
+        cluster.pods_of("coordinator"),
+        cluster.objects["Secret", "perun"],
+        cluster.secret("perun"),
+    )
+    for pod in cluster.pods:
+        pod.start()
+    cluster.wait_voters(3)
+    wait_until(lambda: all(pod.passes_probe("startupProbe") for pod in cluster.pods), what="the pods to start")
+    group = {"name": "g", "pipelines": [{"name": "p", "source": "stream Count = E.aggregate(n: count())"}]}
+    cluster.api().post("pipeline-groups", group).require_success()
+    counts = []
+
+    def count():
+        api = cluster.api()
+        wait_until(lambda: api.get("members").json["failures_tolerated"] == 1, what="all coordinators")
+        wait_until(lambda: api.get("pipelines/g/p?consistency=strong").json["standby"]["in_sync"], what="a standby")
+        response = api.post("pipeline-groups/g/inject", {"event_type": "E"}).json["worker_response"]
+        counts.append(response["output_events"][0]["fields"]["n"])
+
+    def kubectl(verb, action, name, *rest):
+        if verb == "patch":
+            secret["data"] |= json.loads(rest[1])["data"]
+            for pod in coordinators:
+                pod.disks["secret"] = {path: cluster.secret("perun")[path] for path in pod.disks["secret"]}
+                pod.mount()
+        if action == "restart":
+            for pod in reversed(cluster.pods_of(name.split("-")[1])):
+                assert pod.process.terminate() == 0
+                pod.start()
+                for probe in ("startupProbe", "readinessProbe"):
+                    wait_until(lambda pod=pod, probe=probe: pod.passes_probe(probe), what=f"the {probe} of {pod.name}")
+                count()
+        return json.dumps(secret) if verb == "get" else ""
+
+    count()
+    section = re.search(r"## Change the keys\n(.*?)\n## ", (KUSTOMIZE / "README.md").read_text(), re.S)[1]
+    blocks = [textwrap.dedent(block) for block in re.findall(r"```\n(.*?) *```", section, re.S)]
+    run_with_kubectl("".join(f"{block}[ $? = 0 ]\n" for block in blocks), kubectl)
+    assert counts == list(range(1, 13))
+    after = cluster.secret("perun")
+    for name in ("worker-key", "cluster-secret"):
+        assert len(after[name]) == 40 and not any(before[name] in value for value in after.values())
 
 
 def test_coordinators_scale_up_and_down_without_restarts(chart, make):

@@ -75,6 +75,13 @@ httpGet: { path: {{ index . 1 }}, port: http, scheme: {{ index . 2 }} }
 {{- end }}
 {{- end }}
 
+{{/* A probe's timing fields. int64 keeps large numbers from being printed as 1e+06. */}}
+{{- define "perun.timings" -}}
+{{- range $field, $value := . }}
+{{ $field }}: {{ int64 $value }}
+{{- end }}
+{{- end }}
+
 {{/* Common container fields. Takes a list of the root context, the component's values, its URL scheme and its port. */}}
 {{- define "perun.container" -}}
 {{- $root := index . 0 }}{{ $role := index . 1 }}{{ $scheme := index . 2 | upper }}{{ $port := index . 3 -}}
@@ -88,11 +95,10 @@ resources:
   {{- toYaml $role.resources | nindent 2 }}
 livenessProbe:
   {{ include "perun.probe" (list $root "/livez" $scheme $port) }}
-  timeoutSeconds: 5
+  {{- include "perun.timings" $role.probes.liveness | trim | nindent 2 }}
 readinessProbe:
   {{ include "perun.probe" (list $root "/readyz" $scheme $port) }}
-  periodSeconds: 2
-  timeoutSeconds: 2
+  {{- include "perun.timings" $role.probes.readiness | trim | nindent 2 }}
 {{- end }}
 
 {{/* Renders settings as command-line flags. toJson keeps large numbers from being printed as 1e+06. */}}

@@ -63,6 +63,10 @@ spec:
       containers:
         - name: perun
           {{- include "perun.container" (list . .Values.coordinators $scheme 9100) | nindent 10 }}
+          # Readiness needs a quorum, and a restart cannot provide one, so this probe checks only the process.
+          startupProbe:
+            {{- include "perun.probe" (list . "/livez" (upper $scheme) 9100) | nindent 12 }}
+            {{- include "perun.timings" .Values.coordinators.probes.startup | trim | nindent 12 }}
           args:
             - coordinator
             - --bind=0.0.0.0

@@ -85,10 +85,7 @@ spec:
                 {{- end }}
                 - {{ $scheme }}://127.0.0.1:9000/readyz
                 - {{ include "perun.scheme" (list . "coordinator") }}://{{ .Release.Name }}:9100/readyz?standbys=true
-            initialDelaySeconds: 10  # The previous pod of a Deployment can take 9 s to stop.
-            periodSeconds: 2
-            timeoutSeconds: 5
-            failureThreshold: 1000000  # Restarting the worker would only restart the copying.
+            {{- include "perun.timings" .Values.workers.probes.startup | trim | nindent 12 }}
           args:
             - worker
             - --bind=0.0.0.0
