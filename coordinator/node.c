@@ -342,7 +342,7 @@ static void open_liveness(struct node *node)
                                              .grace_ms = (uint32_t)seconds_ms(node->config.grace_s),
                                              .node_silence_ms = 3 * GOSSIP_INTERVAL_MS,
                                              .orphan_ms = (uint32_t)o->raft_election_ms,
-                                             .is_site = o->is_local});
+                                             .is_site = o->is_lone_site});
 }
 
 /* Without a cluster secret, anyone can derive the Raft key. A coordinator with mTLS then requires certificates. */
@@ -593,7 +593,7 @@ int coordinator_main(const struct coordinator_options *options)
     struct node node = {0};
     struct text_builder why = {0};
     int exit_code = 0;
-    if (!options->ephemeral && !coordinator_check_data_dir(options->data_dir, options->is_local)) return 1;
+    if (!options->ephemeral && !coordinator_check_data_dir(options->data_dir, options->is_lone_site)) return 1;
     if (node_config_read(&node.config, options, &why) != 0) return fail_start(&why, EXIT_USAGE_CODE);
     configure_log(&node.config);
     raise_priority();

@@ -10,6 +10,7 @@ struct coordinator_options {
 #include "coordinator/options.def"
 #undef X
     bool is_local; /* Set by `perun run` only. Programs may use console and file sinks. */
+    bool is_lone_site; /* Set by `perun run` only, unless the site can grow. See liveness_options. */
     const struct workdir *sink_files; /* Set by `perun run` only. The files that file sinks may write. */
     const char *file_record; /* Set by `perun run` only. The path for api/file_conditions.h. */
     /* Set by `perun run` only. The key that marks the edits from its files in the audit log, also without other keys.
@@ -28,6 +29,10 @@ extern const size_t coordinator_option_count;
 /* Returns false if a version with another format wrote the data directory. It then prints an error, with the upgrade
  * steps for a cluster or for the site of `perun run`. Changes nothing. */
 MUST_CHECK bool coordinator_check_data_dir(const char *data_dir, bool is_site);
+/* Returns the node id that the data directory has, or 0 if it is unused. The coordinator may be running. */
+uint32_t coordinator_stored_id(const char *data_dir);
+/* Returns the number of members in the data directory of a stopped coordinator, or 0 if it is unknown. */
+uint32_t coordinator_stored_members(const char *data_dir);
 /* Checks the key file and the TLS files in `options`. On error, appends the reason to `why`. */
 MUST_CHECK int coordinator_check_credentials(const struct coordinator_options *options, struct text_builder *why);
 /* Runs a coordinator until a signal stops it. Returns the exit status, which is 0 after a graceful shutdown, 1 if

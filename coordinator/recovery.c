@@ -28,21 +28,32 @@ static void print_command(FILE *out, const char *data_dir)
     fprintf(out, "%s --accept-loss\n", quote);
 }
 
-void recovery_print_advice(const struct coordinator_options *options)
+uint32_t coordinator_stored_id(const char *data_dir)
+{
+    return replog_stored_id(data_dir);
+}
+
+uint32_t coordinator_stored_members(const char *data_dir)
 {
     OWNED(text_builder) ignored = {0};
     struct replog_inspection found;
-    if (replog_inspect(options->data_dir, NULL, &found, &ignored) != 0) found.members = 0;
+    int rc = replog_inspect(data_dir, NULL, &found, &ignored);
     text_builder_free(&found.damage);
-    if (found.members == 1 || options->is_local)
+    return rc == 0 ? found.members : 0;
+}
+
+void recovery_print_advice(const struct coordinator_options *options)
+{
+    uint32_t members = coordinator_stored_members(options->data_dir);
+    if (members == 1 || (options->is_local && options->join.count == 0))
         fprintf(stderr, "To recover, run this command, and then start the %s again:\n",
                 options->is_local ? "site" : "coordinator");
     else
         fprintf(stderr,
                 "%s, move the data directory away. Then start this coordinator with --raft-peers or --join, so that "
                 "it copies the log.\n%s, run this command instead:\n",
-                found.members == 0 ? "If the cluster has other coordinators" : "If the other coordinators are intact",
-                found.members == 0 ? "If this is the only coordinator" : "If a majority is permanently lost");
+                members == 0 ? "If the cluster has other coordinators" : "If the other coordinators are intact",
+                members == 0 ? "If this is the only coordinator" : "If a majority is permanently lost");
     print_command(stderr, options->data_dir);
     fputs(
         "It keeps the damaged files and the workers' journals. Without --accept-loss, it only reports what is lost.\n",

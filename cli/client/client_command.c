@@ -1,5 +1,6 @@
 /* Runs a client command. Parses its flags and arguments, and resolves the name of its group or pipeline. */
 #include "cli/client/client.h"
+#include "cli/client/discovery.h"
 #include "cli/core/pipeline_name.h"
 #include "cli/ui/screen.h"
 #include "common/base/mem.h"
@@ -128,7 +129,12 @@ int client_run(const struct client_command *command, void *options, int argc, ch
     for (size_t i = 0; i < count; i++)
         rows[i] = i < command->rows_count ? command->rows[i] : common_rows[i - command->rows_count];
     if (command_options(command->name, rows, count, options, argc, argv, &rest, &exit_code)) {
+        struct client_options *connection = options, parsed = *connection;
+        discovery_fill(connection);
         exit_code = run_parsed(command, options, &rest);
+        connection->servers = parsed.servers; /* Only the parsed values may be freed. */
+        connection->api_key = parsed.api_key;
+        connection->tls_ca_cert = parsed.tls_ca_cert;
         options_free(rows, count, options);
     }
     free(rows);

@@ -1,9 +1,9 @@
 /* Implements `perun run`, a complete site on one machine. The process only supervises its children: a coordinator, a
- * worker, and a process that applies the files (reconcile.h). */
+ * worker, and a process that applies the files (reconcile.h). In a cluster, a further one watches the members
+ * (run_machine.h), and only a machine with files applies them. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
-#include <openssl/rand.h>
 #include <poll.h>
 #include <stdio.h>
 #include <sys/file.h>
@@ -12,14 +12,15 @@
 #include <unistd.h>
 
 #include "cli/client/deployed.h"
+#include "cli/client/discovery.h"
 #include "cli/client/history.h"
 #include "cli/commands/reconcile.h"
+#include "cli/commands/run_machine.h"
 #include "cli/core/input.h"
 #include "cli/local/program_file.h"
 #include "cli/local/site_guard.h"
 #include "cli/local/supervisor.h"
 #include "cli/local/watch.h"
-#include "common/base/bytes.h"
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
@@ -31,10 +32,7 @@
 #include "coordinator/node.h"
 #include "worker/node.h"
 
-#define DEFAULT_URL "http://127.0.0.1:9100"
-#define WORKER_ID "w1"
 #define WORKER_CAPACITY "10000" /* The worker's --max-pipelines. A site has no other worker to use. */
-#define KEY_BYTES 32u
 #define TICK_MS 300
 #define RETRY_MS 20u
 #define LOCK_WAIT_MS 1000u /* The children of a killed run hold the lock until they have exited. */
@@ -63,19 +61,24 @@ struct site {
     const char *path; /* The folder, program or spec file. NULL if the program is `text`. */
     struct text_builder text, state_dir, file_record;
     struct text_builder url, public_url; /* For the children, and for users. */
-    /* The children's keys. They exist only for this run, so they are independent of the key file. */
-    char worker_key[2 * KEY_BYTES + 1], apply_key[2 * KEY_BYTES + 1];
-    bool is_folder, is_program, is_new;
+    /* The children's keys are independent of the key file. Outside a cluster, they exist only for this run. */
+    char *worker_key, *apply_key;
+    const char *worker_id;
+    struct run_machine machine;
+    bool has_files, is_folder, is_program, is_new, is_cluster;
     unsigned port;
     uint64_t started_wall_ms;
     struct site_guard guard;
     struct supervisor supervisor;
-    struct child coordinator, worker, apply;
+    struct child coordinator, worker, apply, members;
 };
 
 static void site_free(struct site *site)
 {
     site_guard_free(&site->guard);
+    run_machine_free(&site->machine);
+    free(site->worker_key);
+    free(site->apply_key);
     text_builder_free(&site->text);
     text_builder_free(&site->state_dir);
     text_builder_free(&site->file_record);
@@ -136,22 +139,48 @@ static void add_credentials(const struct site *site, struct arguments *arguments
     add(arguments, "--api-key=", key);
     add(arguments, "--tls-client-cert=", o->tls_cert);
     add(arguments, "--tls-client-key=", o->tls_key);
+    add(arguments, "--tls-ca-cert=", site->is_cluster ? o->tls_ca_cert : NULL);
+}
+
+/* Appends the URLs of the other machines to a list. */
+static void append_peers(const struct site *site, struct text_builder *list)
+{
+    const struct option_list *peers = &site->machine.identity.peers;
+    for (size_t i = 0; i < peers->count; i++)
+        text_append_format(list, "%s%s", list->length == 0 ? "" : ",", peers->items[i]);
 }
 
 /* ---- The daemons ---- */
+
+/* With --join, a coordinator that has lost its data copies that of the others instead of founding a second cluster. */
+static void add_cluster_arguments(const struct site *site, struct arguments *arguments)
+{
+    OWNED(text_builder) peers = {0};
+    append_peers(site, &peers);
+    add(arguments, "--join=", text_builder_cstr(&peers));
+    add(arguments, "--advertise-address=", site->public_url.data);
+    add(arguments, "--cluster-secret-file=", site->machine.secret_file);
+    add(arguments, "--api-key=", has_keys(site->options) ? NULL : site->machine.identity.files[MACHINE_ADMIN_KEY]);
+}
 
 static int run_coordinator(void *arg)
 {
     struct site *site = arg;
     const struct run_options *o = site->options;
     const struct api_key keys[] = {
-        {.key = site->worker_key, .name = WORKER_ID, .role = API_ROLE_WORKER, .workers = WORKER_ID},
-        {.key = site->apply_key, .name = "perun-run", .role = API_ROLE_ADMIN}};
+        {.key = site->worker_key,
+         .name = site->is_cluster ? "worker" : site->worker_id,
+         .role = API_ROLE_WORKER,
+         .workers = site->is_cluster ? "w*" : site->worker_id},
+        {.key = site->apply_key, .name = "perun-run", .role = API_ROLE_ADMIN},
+        {.key = site->machine.identity.files[MACHINE_ADMIN_KEY], .name = "admin", .role = API_ROLE_ADMIN}};
+    bool needs_admin_key = site->is_cluster && has_keys(o);
     struct coordinator_options options = {.is_local = true,
-                                          .file_record = site->file_record.data,
+                                          .is_lone_site = !site->is_cluster,
+                                          .file_record = site->has_files ? site->file_record.data : NULL,
                                           .files_key = site->apply_key,
                                           .internal_keys = keys,
-                                          .internal_keys_count = ARRAY_COUNT(keys)};
+                                          .internal_keys_count = ARRAY_COUNT(keys) - !needs_admin_key};
     OWNED(arguments) arguments = {0};
     char port[8];
     options.sink_files = &site->guard.workdir;
@@ -166,7 +195,9 @@ static int run_coordinator(void *arg)
     add(&arguments, "--tls-key=", o->tls_key);
     add(&arguments, "--tls-ca-cert=", o->tls_ca_cert);
     add(&arguments, "--tls-client-auth=", o->tls_client_auth);
-    if (o->tls_cert != NULL && getenv("PERUN_ADVERTISE_ADDRESS") == NULL)
+    if (site->is_cluster)
+        add_cluster_arguments(site, &arguments);
+    else if (o->tls_cert != NULL && getenv("PERUN_ADVERTISE_ADDRESS") == NULL)
         add(&arguments, "--advertise-address=", site->public_url.data);
     if (!parse_daemon_options(site, &arguments, coordinator_option_table, coordinator_option_count, &options))
         return EXIT_USAGE;
@@ -176,31 +207,52 @@ static int run_coordinator(void *arg)
     return exit_code;
 }
 
+/* The coordinator's calls are encrypted with the worker's key, so a port on loopback needs no certificate. */
+static void add_worker_port(const struct site *site, struct arguments *arguments)
+{
+    OWNED(text_builder) port = {0}, url = {0};
+    const struct run_options *o = site->options;
+    text_append_u64(&port, site->is_cluster ? site->port + MACHINE_WORKER_PORT_OFFSET : 0);
+    add(arguments, "--bind=", site->is_cluster ? o->bind : "127.0.0.1");
+    add(arguments, "--port=", port.data);
+    add(arguments, "--tls-cert=", site->is_cluster ? o->tls_cert : "");
+    add(arguments, "--tls-key=", site->is_cluster ? o->tls_key : "");
+    add(arguments, "--tls-client-auth=", "none");
+    if (!site->is_cluster) return;
+    machine_append_url(&url, site->machine.identity.address, site->port + MACHINE_WORKER_PORT_OFFSET);
+    add(arguments, "--advertise-address=", url.data);
+}
+
 static int run_worker(void *arg)
 {
     struct site *site = arg;
-    struct worker_options options = {.is_local = true, .keeps_client_ids = site->is_program};
+    struct worker_options options = {.is_local = true,
+                                     .keeps_client_ids =
+                                         site->is_cluster ? site->machine.identity.keeps_client_ids : site->is_program};
     OWNED(arguments) arguments = {0};
-    options.sink_files = &site->guard.workdir;
+    /* A worker without sink_files reports the lack, so that pipelines with file sinks are not moved to it. */
+    if (site->has_files || site->options->workdir != NULL) options.sink_files = &site->guard.workdir;
+    append_peers(site, &site->url);
     text_append_cstr(&site->state_dir, "/worker");
     add(&arguments, "--state-dir=", text_builder_cstr(&site->state_dir));
     add(&arguments, "--state-sync=", site->options->is_state_synced ? "true" : "false");
     add(&arguments, "--max-pipelines=", getenv("PERUN_MAX_PIPELINES") == NULL ? WORKER_CAPACITY : NULL);
     add(&arguments, "--coordinator=", text_builder_cstr(&site->url));
-    add(&arguments, "--worker-id=", WORKER_ID);
-    add(&arguments, "--bind=", "127.0.0.1");
-    add(&arguments, "--port=", "0");
+    add(&arguments, "--worker-id=", site->worker_id);
+    add_worker_port(site, &arguments);
     add_credentials(site, &arguments,
                     has_keys(site->options) || site->options->tls_cert != NULL ? site->worker_key : NULL);
-    /* The coordinator's calls are encrypted with the worker's key, so the worker's port needs no certificate. */
-    add(&arguments, "--tls-cert=", "");
-    add(&arguments, "--tls-key=", "");
-    add(&arguments, "--tls-client-auth=", "none");
     add(&arguments, "--secrets-dir=", site->options->secrets_dir);
     if (!parse_daemon_options(site, &arguments, worker_option_table, worker_option_count, &options)) return EXIT_USAGE;
     int exit_code = worker_main(&options);
     options_free(worker_option_table, worker_option_count, &options);
     return exit_code;
+}
+
+static int run_members(void *arg)
+{
+    struct site *site = arg;
+    return run_machine_watch(&site->machine, site->url.data, site->has_files ? 0 : site->started_wall_ms);
 }
 
 /* ---- Applying the files ---- */
@@ -209,7 +261,7 @@ static int run_worker(void *arg)
 static bool is_worker_away(const struct site *site, struct client *client)
 {
     OWNED(client_response) worker = {0};
-    return client_call(client, HTTP_GET, "/workers/" WORKER_ID, NULL, &worker) != EXIT_OK ||
+    return client_get_object(client, "/workers/", site->worker_id, "", &worker) != EXIT_OK ||
            strcmp(json_text_or(worker.json, "status", ""), "ready") != 0 ||
            json_u64_or(worker.json, "incarnation", 0) < site->started_wall_ms;
 }
@@ -397,7 +449,12 @@ static void print_banner(struct site *site)
 {
     const char *url = text_builder_cstr(&site->public_url);
     fprintf(stderr, "Dashboard: %s\n", url);
-    if (strcmp(url, DEFAULT_URL) != 0) fprintf(stderr, "For other commands: export PERUN_SERVER=%s\n", url);
+    if (site->is_cluster)
+        fprintf(stderr, "Admin key: in %s/%s\n", site->machine.folder, machine_file_names[MACHINE_ADMIN_KEY]);
+    else if (strcmp(url, DISCOVERY_DEFAULT_URL) != 0)
+        fprintf(stderr, "For other commands: export PERUN_SERVER=%s\n", url);
+    if (site->is_cluster && !discovery_register(site->state_dir.data))
+        fprintf(stderr, "For other commands: export PERUN_STATE_DIR=%s\n", site->state_dir.data);
     fprintf(stderr, "State: %s (%s)\n", text_builder_cstr(&site->state_dir), site->is_new ? "new" : "resumed");
 }
 
@@ -414,12 +471,15 @@ static void announce(const struct site *site)
 static bool supervise(struct site *site)
 {
     struct supervisor *supervisor = &site->supervisor;
+    struct child *children[] = {&site->coordinator, &site->worker, &site->apply, &site->members};
     while (supervisor->stop_requests == 0) {
         bool was_ready = supervisor->is_ready;
-        if (!supervisor_keep_running(supervisor, &site->coordinator) ||
-            !supervisor_keep_running(supervisor, &site->worker) || !supervisor_keep_running(supervisor, &site->apply))
-            return false;
-        bool awaits_restart = site->coordinator.pid <= 0 || site->worker.pid <= 0 || site->apply.pid <= 0;
+        bool awaits_restart = false;
+        for (size_t i = 0; i < ARRAY_COUNT(children); i++) {
+            if (children[i]->main == NULL) continue;
+            if (!supervisor_keep_running(supervisor, children[i])) return false;
+            awaits_restart |= children[i]->pid <= 0;
+        }
         supervisor_wait(supervisor, awaits_restart ? TICK_MS : -1);
         if (supervisor->is_ready && !was_ready) announce(site);
         if (supervisor->is_ready) supervisor_forward_reload(supervisor, &site->coordinator);
@@ -427,11 +487,11 @@ static bool supervise(struct site *site)
     return true;
 }
 
-static void make_key(char out[2 * KEY_BYTES + 1])
+static char *make_key(const struct site *site, enum machine_file stored)
 {
-    uint8_t random[KEY_BYTES];
-    INVARIANT(RAND_bytes(random, sizeof random) == 1);
-    bytes_hex(out, random, sizeof random);
+    char key[2 * RUN_KEY_BYTES + 1];
+    run_make_key(key);
+    return mem_strdup(site->is_cluster ? site->machine.identity.files[stored] : key);
 }
 
 static int run_site(struct site *site)
@@ -440,14 +500,17 @@ static int run_site(struct site *site)
     site->coordinator =
         (struct child){.name = "coordinator", .main = run_coordinator, .arg = site, .is_condensed = is_condensed};
     site->worker = (struct child){.name = "worker", .main = run_worker, .arg = site, .is_condensed = is_condensed};
-    site->apply = (struct child){.name = "apply", .main = run_apply, .arg = site};
+    site->apply = (struct child){.name = "apply", .main = site->has_files ? run_apply : NULL, .arg = site};
+    site->members = (struct child){.name = "members", .main = site->is_cluster ? run_members : NULL, .arg = site};
     if (!supervisor_open(&site->supervisor)) return EXIT_FAILED;
     site->supervisor.reloads = site->options->api_keys != NULL || site->options->tls_cert != NULL;
-    make_key(site->worker_key);
-    make_key(site->apply_key);
+    site->worker_key = make_key(site, MACHINE_WORKER_KEY);
+    site->apply_key = make_key(site, MACHINE_APPLY_KEY);
+    site->worker_id = site->is_cluster ? site->machine.identity.worker_id : RUN_FIRST_WORKER_ID;
     tls_trust_own_certificate(site->options->tls_cert);
     print_banner(site);
     bool is_graceful = supervise(site);
+    (void)supervisor_stop(&site->supervisor, &site->members);
     (void)supervisor_stop(&site->supervisor, &site->apply);
     is_graceful &= supervisor_stop(&site->supervisor, &site->worker);
     is_graceful &= supervisor_stop(&site->supervisor, &site->coordinator);
@@ -473,30 +536,40 @@ static void set_urls(struct site *site, const char *host)
     text_append_cstr(&site->url, o->tls_cert == NULL ? "http://" : "https://");
     text_append(&site->public_url, text_builder_view(&site->url));
     url_append_address(&site->url, host, site->port);
-    url_append_address(&site->public_url, has_name ? text_builder_cstr(&name) : host, site->port);
+    if (has_name) host = text_builder_cstr(&name);
+    url_append_address(&site->public_url, site->is_cluster ? site->machine.identity.address : host, site->port);
 }
 
-/* Tests that the coordinator can listen, and sets the port and the URLs. */
-static bool check_port(struct site *site)
+/* Tests that a daemon can listen. Replaces the port 0 with a free one. */
+static bool check_port(const struct run_options *o, unsigned *port)
 {
-    const struct run_options *o = site->options;
     struct sockaddr_in6 address = {0};
     socklen_t length = sizeof address;
-    bool is_v6 = strchr(o->bind, ':') != NULL, is_wildcard = strcmp(o->bind, is_v6 ? "::" : "0.0.0.0") == 0;
-    int rc =
-        is_v6 ? uv_ip6_addr(o->bind, (int)o->port, &address) : uv_ip4_addr(o->bind, (int)o->port, (void *)&address);
+    bool is_v6 = strchr(o->bind, ':') != NULL;
+    int rc = is_v6 ? uv_ip6_addr(o->bind, (int)*port, &address) : uv_ip4_addr(o->bind, (int)*port, (void *)&address);
     int fd = socket(is_v6 ? AF_INET6 : AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     bool is_free = rc == 0 && setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)) == 0 &&
                    bind(fd, (void *)&address, length) == 0 && getsockname(fd, (void *)&address, &length) == 0;
     if (!is_free)
-        fprintf(stderr, "perun run: cannot listen on %s port %u: %s; %s\n", o->bind, (unsigned)o->port,
+        fprintf(stderr, "perun run: cannot listen on %s port %u: %s; %s\n", o->bind, *port,
                 rc != 0 ? "not an IP address" : strerror(errno),
                 rc == 0 && errno == EADDRINUSE ? "stop the program that uses it, or pass another --port"
                                                : "check --bind and --port");
     (void)close(fd);
-    site->port = ntohs(address.sin6_port); /* Both families store the port at the same offset. */
-    set_urls(site, !is_wildcard ? o->bind : is_v6 ? "::1" : "127.0.0.1");
+    *port = ntohs(address.sin6_port); /* Both families store the port at the same offset. */
     return is_free;
+}
+
+/* Also sets the port and the URLs. */
+static bool check_ports(struct site *site)
+{
+    const struct run_options *o = site->options;
+    site->port = (unsigned)o->port;
+    bool are_free = check_port(o, &site->port);
+    for (unsigned i = 1; are_free && site->is_cluster && i <= MACHINE_WORKER_PORT_OFFSET; i++)
+        are_free = check_port(o, &(unsigned){site->port + i});
+    set_urls(site, strcmp(o->bind, "::") == 0 ? "::1" : strcmp(o->bind, "0.0.0.0") == 0 ? "127.0.0.1" : o->bind);
+    return are_free;
 }
 
 /* The children inherit the lock, which lasts until all processes have exited. */
@@ -523,19 +596,14 @@ static bool create_state_dir(const char *path)
     return false;
 }
 
-/* Each folder and each file has its own state, so that running one never resumes the rules of another. */
 static void find_state_dir(struct site *site)
 {
     OWNED(text_builder) data = {0};
-    const char *path = site->path == NULL ? "text" : site->path, *slash = strrchr(path, '/');
-    if (site->options->state_dir != NULL) {
-        text_append_cstr(&site->state_dir, site->options->state_dir);
-    } else if (site->is_folder) {
-        text_append_format(&site->state_dir, "%s%s.perun", path, text_ends_with(text_of(path), "/") ? "" : "/");
-    } else {
-        const char *file = slash == NULL ? path : slash + 1;
-        text_append_format(&site->state_dir, "%.*s.perun/%s", (int)(file - path), path, file);
-    }
+    const struct run_options *o = site->options;
+    const char *path = o->join != NULL ? o->join : site->path;
+    char *fallback = path == NULL ? mem_strdup(".perun/text") : run_default_state_dir(path);
+    text_append_cstr(&site->state_dir, o->state_dir != NULL ? o->state_dir : fallback);
+    free(fallback);
     text_append_format(&data, "%s/coordinator", text_builder_cstr(&site->state_dir));
     text_append_format(&site->file_record, "%s" FILE_RECORD, text_builder_cstr(&site->state_dir));
     site->is_new = access(text_builder_cstr(&data), F_OK) != 0;
@@ -547,9 +615,17 @@ static bool claim(struct site *site)
     const char *state_dir = text_builder_cstr(&site->state_dir);
     OWNED(text_builder) data_dir = {0};
     text_append_format(&data_dir, "%s/coordinator", state_dir);
-    if (!coordinator_check_data_dir(text_builder_cstr(&data_dir), true)) return false;
-    if (access(state_dir, F_OK) == 0) return lock_state_dir(state_dir) && check_port(site);
-    return check_port(site) && create_state_dir(state_dir) && lock_state_dir(state_dir);
+    if (!coordinator_check_data_dir(text_builder_cstr(&data_dir), site->machine.identity.peers.count == 0))
+        return false;
+    bool exists = access(state_dir, F_OK) == 0;
+    if (exists ? !lock_state_dir(state_dir) || !check_ports(site)
+               : !check_ports(site) || !create_state_dir(state_dir) || !lock_state_dir(state_dir))
+        return false;
+    if (!site->is_cluster || run_machine_establish(&site->machine)) return true;
+    char *parent = input_folder_of(state_dir);
+    if (!exists && rmdir(state_dir) == 0 && site->options->state_dir == NULL && !site->is_folder) (void)rmdir(parent);
+    free(parent);
+    return false;
 }
 
 /* The daemons also take the paths of their keys from the environment. */
@@ -558,7 +634,8 @@ static void guard_files(struct site *site)
     static const char *const variables[] = {"PERUN_CLUSTER_SECRET_FILE", "PERUN_TLS_CLIENT_CERT",
                                             "PERUN_TLS_CLIENT_KEY", "SSL_CERT_FILE"};
     const struct run_options *o = site->options;
-    const char *paths[] = {command_config_path(), o->secrets_dir, o->api_keys, o->tls_cert, o->tls_key, o->tls_ca_cert};
+    const char *paths[] = {command_config_path(), o->secrets_dir, o->api_keys,         o->tls_cert, o->tls_key,
+                           o->tls_ca_cert,        o->join,        site->machine.folder};
     site->guard = (struct site_guard){.path = site->path,
                                       .text = text_builder_view(&site->text),
                                       .state_dir = text_builder_cstr(&site->state_dir),
@@ -617,10 +694,7 @@ static bool find_files(struct site *site, const char *path)
 
 static const char *options_problem(const struct run_options *o)
 {
-    if (o->port > UINT16_MAX) return "--port must be from 0 to 65535";
-    if (!is_loopback(o->bind) && !has_keys(o))
-        return "--bind requires --api-key or --api-keys, because every client on the network could otherwise change "
-               "the rules";
+    if (o->port > UINT16_MAX && o->port != RUN_PORT_UNSET) return "--port must be from 0 to 65535";
     if (state_budget_parse(o->state_budget) == 0) return "--state-budget " STATE_BUDGET_SYNTAX;
     if (o->log_format != NULL && !log_format_parse(o->log_format, &(enum log_format){0}))
         return "--log-format must be text or json";
@@ -643,17 +717,65 @@ static bool check_credentials(const struct run_options *o)
     return false;
 }
 
-static int run(const struct run_options *options, const char *path)
+#define NO_FILES "specify one folder or file, --text or --join; 'perun init' writes a starter folder"
+
+/* The functions below complete the options, and return a usage error or NULL. */
+static const char *settle_lone_site(struct run_options *o)
 {
-    OWNED(site) site = {.options = options, .started_wall_ms = clock_wall_ms()};
+    if (o->port == RUN_PORT_UNSET) o->port = RUN_DEFAULT_PORT;
+    if (o->bind == NULL) o->bind = mem_strdup("127.0.0.1");
+    if (is_loopback(o->bind) || has_keys(o)) return NULL;
+    return "--bind requires --api-key or --api-keys, because every client on the network could otherwise change the "
+           "rules";
+}
+
+static const char *settle_cluster(struct run_machine *machine, struct run_options *o)
+{
+    struct option_list *flags = &machine->identity.flags;
+    if (o->tls_cert != NULL || o->tls_key != NULL || o->tls_ca_cert != NULL || o->tls_client_auth != NULL)
+        return "a site with --advertise or --join has its own certificates; omit the --tls flags";
+    o->port = machine->identity.port;
+    mem_replace(&o->bind, machine->identity.bind);
+    o->tls_cert = mem_strdup(machine->certificate_file);
+    o->tls_key = mem_strdup(machine->certificate_file);
+    o->tls_ca_cert = mem_strdup(machine->ca_file);
+    o->tls_client_auth = mem_strdup("none");
+    option_list_free(flags);
+    if (has_keys(o)) option_list_add(flags, o->api_keys != NULL ? TEXT("--api-keys") : TEXT("--api-key"));
+    if (o->workdir != NULL) option_list_add(flags, TEXT("--workdir"));
+    return NULL;
+}
+
+/* Returns an exit code. */
+static int settle_options(struct site *site, struct run_options *o)
+{
+    struct run_machine_flags flags = {.state_dir = site->state_dir.data,
+                                      .advertise = o->advertise,
+                                      .join = o->join,
+                                      .bind = o->bind,
+                                      .port = o->port,
+                                      .keeps_client_ids = site->is_program};
+    if (!run_machine_plan(&site->machine, &flags)) return EXIT_FAILED;
+    site->is_cluster = site->machine.identity.address != NULL;
+    if (!site->has_files && o->join == NULL && site->machine.is_new) return command_usage("run", NO_FILES);
+    const char *problem = site->is_cluster ? settle_cluster(&site->machine, o) : settle_lone_site(o);
+    return problem == NULL ? EXIT_OK : command_usage("run", "%s", problem);
+}
+
+static int run(struct run_options *options, const char *path)
+{
+    OWNED(site) site = {
+        .options = options, .has_files = path != NULL || options->text != NULL, .started_wall_ms = clock_wall_ms()};
     int exit_code = EXIT_FAILED;
     if (!check_credentials(options)) return EXIT_USAGE;
-    if (!find_files(&site, path)) return EXIT_FAILED;
+    if (site.has_files && !find_files(&site, path)) return EXIT_FAILED;
     if (options->watches && site.path == NULL) return command_usage("run", "--watch needs a folder or a file");
     if (options->prunes && !site.is_folder) return command_usage("run", "--prune needs a folder");
     if (options->state_budget != NULL && !site.is_program)
         return command_usage("run", "--state-budget applies to a single program; set state.budget in a spec file");
     find_state_dir(&site);
+    exit_code = settle_options(&site, options);
+    if (exit_code != EXIT_OK) return exit_code;
     guard_files(&site);
     /* A file with an error must not keep its previous version from running. */
     bool must_compile = site.is_program && !options->watches && (site.is_new || site.path == NULL);
@@ -663,13 +785,18 @@ static int run(const struct run_options *options, const char *path)
 
 int cmd_run(int argc, char **argv)
 {
-    struct run_options options = {0};
+    struct run_options options = {.port = RUN_PORT_UNSET};
     OWNED(option_rest) rest = {0};
     int exit_code = EXIT_OK;
     if (!command_options("run", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code))
         return exit_code;
-    if (rest.positional_count + (options.file != NULL) + (options.text != NULL) != 1)
-        exit_code = command_usage("run", "specify one folder or file, or --text; 'perun init' writes a starter folder");
+    size_t sources = rest.positional_count + (options.file != NULL) + (options.text != NULL);
+    if (sources > 0 && options.join != NULL)
+        exit_code = command_usage(
+            "run",
+            "--join takes no files, because only the first machine applies them; omit them, and use 'perun apply'");
+    else if (sources > 1 || (sources == 0 && options.join == NULL && options.state_dir == NULL))
+        exit_code = command_usage("run", NO_FILES);
     else if (options_problem(&options) != NULL)
         exit_code = command_usage("run", "%s", options_problem(&options));
     else

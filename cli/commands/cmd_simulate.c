@@ -7,6 +7,7 @@
 
 #include "cli/client/deployed.h"
 #include "cli/client/input_history.h"
+#include "cli/client/discovery.h"
 #include "cli/core/commands.h"
 #include "cli/core/input.h"
 #include "cli/core/pipeline_name.h"
@@ -965,6 +966,7 @@ static int simulate_history(const struct simulate_options *options)
     struct client client;
     struct client_options connection = known_connectors_client_options(&options->known);
     if (connection.servers.count == 0) connection.servers = options->cluster;
+    discovery_fill(&connection);
     int exit_code = client_open(&client, &connection);
     if (exit_code != EXIT_OK) return exit_code;
     exit_code = simulate_pipeline(*options, &client, file, is_file_first ? options->events : options->program);

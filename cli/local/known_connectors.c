@@ -4,6 +4,7 @@
 #include <sys/stat.h>
 
 #include "cli/client/client.h"
+#include "cli/client/discovery.h"
 #include "cli/client/folders.h"
 #include "cli/core/input.h"
 #include "cli/core/variables.h"
@@ -110,6 +111,7 @@ static int load_from_cluster(struct known_connectors *known, const struct known_
 {
     struct client_options connection = known_connectors_client_options(options);
     struct client client;
+    discovery_fill(&connection);
     int exit_code = client_open(&client, &connection);
     if (exit_code != EXIT_OK) return exit_code;
     exit_code = known_connectors_fetch(known, &client);

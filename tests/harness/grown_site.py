@@ -1,7 +1,8 @@
-"""Runs the commands of docs/operations/grow.md. Loopback addresses stand for the three machines."""
+"""Runs the commands of docs/operations/grow.md. Loopback addresses stand for the machines."""
 import contextlib
 import os
 import re
+import shutil
 import subprocess
 
 from .certificates import client_context
@@ -11,39 +12,63 @@ from .process import ROOT, Process, free_port, wait_until
 
 
 class GrownSite(contextlib.ExitStack):
-    """`folder` contains the folder `site`. The scripts `prepare`, `move` and `check` are those of the guide."""
+    """`folder` contains the folder `site`, and is the home directory of machine 1. Machine N has the subfolder mN."""
 
     def __init__(self, folder):
         super().__init__()
-        self.folder, self.port, self.machines, self.api = folder, free_port(3), {}, None
+        self.folder, self.port, self.machines, self.started, self.api = folder, free_port(3), {}, [], None
         guide = (ROOT / "docs/operations/grow.md").read_text().replace("10.0.0.", "127.0.0.")
-        guide = re.sub(r"\b(9100|9000)\b", lambda found: str(self.port + (found[0] == "9000") * 2), guide)
-        self.prepare, self.move, self.daemons, self.check = re.findall(r"```sh\n(.*?)```", guide, re.S)
+        blocks = re.findall(r"```sh\n(.*?)```", guide, re.S)
+        self.advertise, self.invite, self.join, self.check, self.replace, self.rejoin, self.apply = blocks
 
-    def shell(self, script):
+    def home(self, number):
+        home = self.folder if number == 1 else self.folder / f"m{number}"
+        home.mkdir(exist_ok=True)
+        return home
+
+    def environment(self, number):
+        patient = {"PERUN_TIMEOUT": "60", "PERUN_WAIT": "60", "PERUN_PING_MISSES": str(RELAXED_PINGS[1])}
         path = f"{os.path.dirname(binary())}:{os.environ['PATH']}"
-        environment = {"PATH": path, "PERUN_TIMEOUT": "60", "PERUN_WAIT": "60"}
-        done = subprocess.run(
-            ["bash", "-ec", script], cwd=self.folder, env=environment, capture_output=True, text=True, timeout=180
-        )
-        assert done.returncode == 0, done
-        return done.stdout
+        return {"PATH": path, "HOME": str(self.home(number)), "XDG_CONFIG_HOME": "", **patient}
 
-    def client(self, script):
-        """Runs client commands with the guide's variables."""
-        return self.shell("".join(re.findall(r"^export .*\n", self.check, re.M)) + script)
+    def shell(self, script, on=1, status=0):
+        """Returns the standard output, followed by the standard error."""
+        argv, env = ["bash", "-ec", script], self.environment(on)
+        done = subprocess.run(argv, cwd=self.home(on), env=env, capture_output=True, text=True, timeout=90)
+        assert done.returncode == status, done
+        return done.stdout + done.stderr
 
-    def start(self):
-        """Starts all machines, and waits until the cluster can lose one."""
-        for number in 1, 2, 3:
-            self.machines[number] = []
-            for line in self.daemons.splitlines():
-                argv = [binary(), *line.split()[1:], *RELAXED_PINGS]
-                daemon = Process(f"{argv[3]}{number}", argv, self.folder, cwd=self.folder / f"m{number}").start()
-                self.callback(daemon.stop)
-                self.machines[number].append(daemon)
-        key = (self.folder / "admin.key").read_text().strip()
-        self.api = Api(f"https://127.0.0.2:{self.port}", key, tls=client_context(self.folder))
+    def launch(self, number, command, **env):
+        argv, name = [binary(), *command.split()[1:]], f"machine{number}-{len(self.started)}"
+        machine = Process(
+            name, argv, self.folder, env={**self.environment(number), **env}, cwd=self.home(number)
+        ).start()
+        self.callback(machine.stop)
+        self.machines[number] = machine
+        self.started.append(machine)
+        return machine
+
+    def run(self, number, command, **env):
+        """Starts a machine, and waits until it is ready."""
+        self.launch(number, command, **env).wait_line("Press Ctrl-C to stop", 60)
+        return self.machines[number]
+
+    def start_first(self, **env):
+        return self.run(1, f"{self.advertise} --port {self.port}", **env)
+
+    def start_joined(self, number, flags=""):
+        shutil.copy(self.folder / f"m{number}.join", self.home(number))
+        machine = self.run(number, self.join.replace("m2", f"m{number}") + flags)
+        identity = self.home(2) / ".perun/m2.join/cluster"
+        key = (identity / "admin.key").read_text().strip()
+        self.api = Api(f"https://127.0.0.2:{self.port}", key, tls=client_context(identity))
+        return machine
+
+    def add_machines(self):
+        """Adds two machines to the first, and waits until the cluster can lose one."""
+        self.shell(self.invite)
+        self.start_joined(2)
+        self.start_joined(3)
         self.wait_redundant()
 
     def wait_redundant(self):
@@ -56,8 +81,7 @@ class GrownSite(contextlib.ExitStack):
 
     def kill(self, *numbers):
         for number in numbers:
-            for daemon in self.machines[number]:
-                daemon.kill()
+            self.machines[number].kill()
 
     def has_backlog(self):
         """Returns True also if the row of a pipeline is missing from the metrics."""
@@ -66,4 +90,4 @@ class GrownSite(contextlib.ExitStack):
         return len(rows) < len(placements) or any("backlogs" in row for row in rows)
 
     def has_lost_state(self):
-        return any(" state_lost " in line for daemons in self.machines.values() for d in daemons for line in d.lines)
+        return any(p["states_lost"] for p in self.api.get("pipeline-groups/site").json["placements"])

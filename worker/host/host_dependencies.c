@@ -14,9 +14,9 @@
 
 #define CHECK_INTERVAL_MS 3000u
 
-struct dependency { /* A parameter or the client library of a connector. */
+struct dependency { /* A parameter, the client library or the working directory of a connector. */
     struct text connector, name, value;
-    int (*load_library)(struct text_builder *why); /* NULL for a parameter. */
+    int (*provide)(struct text_builder *why); /* NULL for a parameter. */
 };
 
 struct dependencies {
@@ -64,13 +64,20 @@ static void add_params(struct dependencies *all, const struct run_assignment *sp
     }
 }
 
-static void add_libraries(struct dependencies *all, const struct instance *instance)
+static int lack_workdir(struct text_builder *why)
+{
+    text_append_cstr(why, "its machine was started without --workdir");
+    return ERR_FORBIDDEN;
+}
+
+static void add_channels(struct dependencies *all, const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = instance->channels[i];
         if (channel->class->load_library != NULL && channel->first == i && !channel->is_retired)
-            add(all,
-                (struct dependency){.connector = text_of(channel->name), .load_library = channel->class->load_library});
+            add(all, (struct dependency){.connector = text_of(channel->name), .provide = channel->class->load_library});
+        if (all->host->workdir == NULL && strcmp(channel->class->type, "file") == 0 && !channel->is_retired)
+            add(all, (struct dependency){.connector = text_of(channel->name), .provide = lack_workdir});
     }
 }
 
@@ -97,8 +104,8 @@ static void check(struct dependencies *all)
     for (uint32_t i = 0; i < all->count; i++) {
         const struct dependency *item = &all->items[i];
         OWNED(text_builder) why = {0};
-        bool is_available = item->load_library != NULL ? item->load_library(&why) == 0
-                                                       : is_param_available(item, all->host->secrets_dir, &why);
+        bool is_available =
+            item->provide != NULL ? item->provide(&why) == 0 : is_param_available(item, all->host->secrets_dir, &why);
         if (is_available) continue;
         text_append_format(&all->missing, "%sconnector %.*s: %s", all->missing.length == 0 ? "" : "; ",
                            TEXT_ARGS(item->connector), text_builder_cstr(&why));
@@ -112,7 +119,7 @@ struct dependencies *dependencies_check(struct host *host, const struct run_assi
     struct dependencies *all = mem_zalloc(sizeof *all);
     all->host = host;
     add_params(all, spec, instance->program);
-    add_libraries(all, instance);
+    add_channels(all, instance);
     check(all);
     return all;
 }

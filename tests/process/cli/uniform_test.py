@@ -21,7 +21,7 @@ WITH_FLAGS = [f"{name} {sub}".strip() for name in VISIBLE if name in SUBCOMMANDS
 # A command with a new placeholder must add it here, and to the rules below if it is a file or a name.
 FILES = {"PATH", "FILE", "PROGRAM", "EVENTS"}
 NAMES = {"GROUP", "GROUP/PIPELINE", "GROUP[/PIPELINE]"}
-OTHERS = {"CONNECTOR", "DIR", "DURATION", "KIND", "NAME", "NODE", "TEXT", "URL", "VERSION", "WORKER"}
+OTHERS = {"ADDRESS", "CONNECTOR", "DIR", "DURATION", "KIND", "NAME", "NODE", "TEXT", "URL", "VERSION", "WORKER"}
 
 # A command line for each command that reads files, and whether its last file can be standard input.
 FILE_COMMANDS = {
@@ -122,7 +122,9 @@ def site(tmp_path_factory):
 
 def test_the_tables_cover_every_command():
     assert {word for name in COMMANDS for word in placeholders(name)} <= FILES | NAMES | OTHERS
-    assert {name for name in VISIBLE if placeholders(name) & FILES} - {"init"} == set(FILE_COMMANDS) - {"validate"}
+    assert {name for name in VISIBLE if placeholders(name) & FILES} - {"init", "invite"} == set(FILE_COMMANDS) - {
+        "validate"
+    }
     assert {name for name in VISIBLE if placeholders(name) & NAMES} - {"simulate"} == set(NAME_COMMANDS)
 
 

@@ -160,7 +160,7 @@ TESTED_BY = {
     ),
     "docs/operations/cluster.md": dict.fromkeys(["Start a cluster", "Add or remove coordinators"], THIS_FILE),
     "docs/operations/grow.md": dict.fromkeys(
-        ["Create certificates, keys and settings", "Start the daemons", "Check the cluster"],
+        ["Prepare the first machine", "Add two machines", "Check the cluster", "Replace a dead machine"],
         "tests/process/docs/grow_test.py",
     ),
     "docs/operations/upgrade.md": dict.fromkeys(

@@ -1,32 +1,170 @@
-"""Follows docs/operations/grow.md under load."""
+"""Follows docs/operations/grow.md under load, and makes the mistakes that the guide invites."""
+import json
+import shutil
+import socket
+
+import pytest
+
 from tests.harness.cluster import Broker
 from tests.harness.grown_site import GrownSite
 from tests.harness.http import Api
 from tests.harness.load import Source
+from tests.harness.process import wait_until
 from tests.harness.site import Site
 from tests.harness.stateful import PROGRAM, Results, differences, finish
 
 PRINTED = "stream Count = In.aggregate(n: count()).where(n == 1)\n"  # Only `perun run` prints a stream without a sink.
+TICKS = """connector out = file(path: "ticks.ndjson")
+connector hook = http(url: "http://localhost:9/", token: "env:PERUN_SECRET_HOOK")
+stream Ticks = timer(1s).aggregate(n: count()).emit(n: n).to(out)
+stream Never = timer(1h).emit(n: 1).to(hook)
+"""
 
 
-def test_a_site_grows_to_three_machines_and_survives_the_loss_of_the_first(tmp_path):
-    with GrownSite(tmp_path) as grown:
-        broker = Broker(tmp_path).start()
-        grown.callback(broker.stop)
-        grown.shell(f"perun init site --broker 127.0.0.1:{broker.port}")
-        program = (PROGRAM + PRINTED).replace("mq,", "plant,").replace('")\n', '", qos: 2)\n')
-        (tmp_path / "site/windows.vpl").write_text(program)
-        results = Results(broker.port, qos=2)
-        with Site(tmp_path, "site") as site:
-            source = Source(broker.port, ["in/0"]).start(50)
-            grown.shell(grown.prepare)
-            assert results.wait_distinct(3) and site.terminate() == 0
-        grown.shell(grown.move)
-        grown.start()
-        assert "group site: up to date, running" in grown.shell(grown.check)
-        assert Api(grown.api.url, tls=grown.api.tls).get("workers").status == 401
-        grown.kill(1)
-        assert results.wait_distinct(results.distinct() + 10)
-        expected = finish(source, results)
-        assert differences(results.results, expected) == []
-        assert not grown.has_lost_state()
+@pytest.fixture
+def grown(tmp_path):
+    with GrownSite(tmp_path) as site:
+        yield site
+
+
+def files_in(folder):
+    return {path: path.is_file() and path.read_bytes() for path in folder.rglob("*")}
+
+
+def listed(grown, kind, field):
+    return sorted(item[field] for item in grown.api.get(kind).json[kind])
+
+
+def placement(grown):
+    return grown.api.get("pipeline-groups/site").json["placements"][0]
+
+
+def test_a_site_grows_to_three_machines_and_replaces_the_first(grown, tmp_path):
+    broker = Broker(tmp_path).start()
+    grown.callback(broker.stop)
+    grown.shell(f"perun init site --broker 127.0.0.1:{broker.port}")
+    program = (PROGRAM + PRINTED).replace("mq,", "plant,").replace('")\n', '", qos: 2)\n')
+    (tmp_path / "site/windows.vpl").write_text(program)
+    results = Results(broker.port, qos=2)
+    with Site(tmp_path, "site") as site:
+        source = Source(broker.port, ["in/0"]).start(50)
+        assert results.wait_distinct(3) and site.terminate() == 0
+
+    first = grown.start_first()
+    assert "connector plant: url mqtt://127.0.0.1:" in grown.shell(grown.invite)
+    assert (tmp_path / "m2.join").stat().st_mode & 0o777 == 0o600
+    grown.start_joined(2).wait_line("two machines, and neither may fail")
+    grown.start_joined(3).wait_line("3 machines, and survives the loss of 1")
+    grown.wait_redundant()
+    assert grown.shell(grown.check, on=3).count("voter") == 3
+    assert Api(grown.api.url, tls=grown.api.tls).get("workers").status == 401
+    assert not any(grown.api.key in line for machine in grown.started for line in machine.lines)
+    assert "still alive" in grown.shell(grown.replace, on=2, status=1)
+
+    # The folder is applied also if another machine leads.
+    grown.shell("perun leader transfer 2")
+    (tmp_path / "site/copy.vpl").write_text(program.replace("in/", "other/"))
+    wait_until(lambda: "site/copy" in grown.shell("perun get pipelines | tr -s ' ' /"), what="the new rule")
+    grown.wait_redundant()
+    first.wait_line("3 machines")
+
+    grown.kill(1)
+    assert results.wait_distinct(results.distinct() + 10)
+    assert "UNREACHABLE" in grown.shell("perun get members").upper()  # The client fails over.
+    assert "expect this one at the address 127.0.0.1" in grown.shell("perun run site --advertise 127.0.0.9", status=1)
+    emptied = f"{grown.advertise.strip()} --port {grown.port} --state-dir empty"
+    assert "invite --replace 127.0.0.1" in grown.shell(emptied, status=1) and not (tmp_path / "empty").exists()
+
+    wait_until(lambda: grown.api.get("workers/w1").json["status"] == "unhealthy", what="the loss of w1")
+    grown.shell(grown.replace, on=2)
+    assert "was replaced or removed" in grown.shell("perun run site", status=1)
+    shutil.copy(grown.home(2) / "m1.join", grown.home(4))
+    grown.run(4, grown.rejoin)
+    grown.wait_redundant()
+    assert listed(grown, "members", "node_id") == [2, 3, 4] and listed(grown, "workers", "status") == ["ready"] * 3
+    shutil.copytree(tmp_path / "site", grown.home(3) / "site", ignore=shutil.ignore_patterns(".perun"))
+    assert "group site: up to date, running" in grown.shell(grown.apply, on=3)
+
+    # The join file names only the first machine, and the address of that has a new owner.
+    assert grown.machines[3].terminate() == 0
+    grown.start_joined(3)
+    grown.wait_redundant()
+    expected = finish(source, results)
+    assert differences(results.results, expected) == []
+    assert not grown.has_lost_state()
+
+
+def test_bad_join_files_change_nothing(grown, tmp_path):
+    (tmp_path / "site/.perun/cluster.new").mkdir(parents=True)  # A crash has interrupted the creation of the identity.
+    (tmp_path / "site/.perun/cluster.new/ca.key").write_text("-----BEGIN")
+    first = grown.start_first()
+    grown.shell(grown.invite)
+    assert "already a machine" in grown.shell("perun invite site 127.0.0.1 > x", status=1)
+    assert "loopback" in grown.shell("perun invite site 192.0.2.1 > x", status=1)
+    assert "without a port" in grown.shell("perun invite site 127.0.0.256 > x", status=2)
+    assert "terminal" in grown.shell("script -qec 'perun invite site 127.0.0.2' /dev/null", status=2)
+    good, home = (tmp_path / "m2.join").read_text(), grown.home(2)
+
+    def refusal(content, flags=""):
+        (home / "m2.join").write_text(content)
+        before = files_in(home)
+        output = grown.shell(grown.join.strip() + flags, on=2, status=1)
+        assert files_in(home) == before
+        return output
+
+    middle = good.index("\n", len(good) // 2) + 1
+    assert "is empty" in refusal("")
+    assert "is damaged" in refusal(good[:middle])
+    assert "is damaged" in refusal(good[:middle] + ("B" if good[middle] == "A" else "A") + good[middle + 1 :])
+    assert grown.start_joined(2).terminate() == 0
+    assert "is for the address 127.0.0.3" in refusal((tmp_path / "m3.join").read_text())
+
+    # A CA that cannot be read is never replaced.
+    assert first.terminate() == 0
+    (tmp_path / "site/.perun/cluster/ca.key").write_text("damaged")
+    before = files_in(tmp_path / "site")
+    assert "is damaged" in grown.shell(grown.advertise, status=1) and files_in(tmp_path / "site") == before
+
+    shutil.rmtree(tmp_path / "site/.perun")
+    grown.start_first()
+    grown.shell(grown.invite)
+    assert "for another cluster" in refusal((tmp_path / "m2.join").read_text())
+    shutil.rmtree(home / ".perun")
+    assert "belong to another cluster" in refusal(good)
+
+
+def test_own_keys_file_sinks_and_the_only_copy(grown, tmp_path):
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/ticks.vpl").write_text(TICKS)
+    (tmp_path / "keys.json").write_text(json.dumps({"keys": [{"key": "v" * 32, "role": "viewer"}]}))
+    grown.advertise = f"{grown.advertise} --workdir . --api-keys keys.json"
+    environment = grown.environment
+    settings = {"PERUN_SECRET_HOOK": "hook-token", "PERUN_RECONNECT_GRACE": "2"}
+    grown.environment = lambda number: {**environment(number), **settings}
+    first = grown.start_first(PERUN_WAIT="0")
+    warnings = grown.shell(grown.invite)
+    for part in "a file sink", "env:PERUN_SECRET_HOOK is a secret", "loopback", "--api-keys", "--workdir":
+        assert part in warnings
+    assert "forbidden" in grown.shell(f"PERUN_API_KEY={'v' * 32} perun pause site", status=1)
+
+    # The site's key goes only to its own machines.
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        grown.shell(f"perun get workers --timeout 0.5 --server http://127.0.0.1:{other.getsockname()[1]}", status=4)
+        request = other.accept()[0].recv(4096).lower()
+    assert request.startswith(b"get ") and b"api-key" not in request
+
+    # The pipeline stays on the only machine that can write its file.
+    grown.start_joined(2)
+    wait_until(lambda: "without --workdir" in str(placement(grown)["standby"]), what="the standby's obstacle")
+    assert placement(grown)["worker_id"] == "w1"
+
+    # Without a standby, the first machine has the only copy of the state.
+    second_worker = listed(grown, "workers", "id")[0]
+    grown.shell(f"perun drain {second_worker}")
+    grown.start_joined(3)
+    grown.shell(f"perun drain {listed(grown, 'workers', 'id')[1]}")
+    wait_until(lambda: not placement(grown)["standby"]["worker_id"])
+    first.kill()
+    wait_until(lambda: grown.api.get("workers/w1").json["status"] == "unhealthy", what="the loss of w1")
+    assert "only copy of the state of site/ticks" in grown.shell(grown.replace, on=2, status=1)
+    assert len(listed(grown, "members", "node_id")) == 3

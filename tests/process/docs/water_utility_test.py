@@ -214,8 +214,8 @@ def test_a_day_with_faults_gives_the_calculated_results(tmp_path):
             assert problems <= {"field_mismatch"}  # The simulator sends some readings as "n/a".
             assert site.terminate() == 0
         utility.publish_until(6.5)
-        cluster.shell(cluster.prepare + cluster.move)
-        cluster.start()
+        cluster.start_first()
+        cluster.add_machines()
 
         # Alarms and reports continue while the database is down.
         database.stop()
@@ -227,9 +227,9 @@ def test_a_day_with_faults_gives_the_calculated_results(tmp_path):
         # The corrected rule replaces the wrong rows. The readings start within the first hour, which is skipped.
         rows[0] = database.sql(ROWS)[0]
         (tmp_path / "site/rows.vpl").write_text(corrected)
-        cluster.client("perun apply site")
+        cluster.shell("perun apply site")
         wait_until(lambda: not cluster.has_backlog(), 60, "the report that the backlog is gone")
-        cluster.client("perun simulate site/rows --since 1h --deliver db --connectors site/database.json --yes")
+        cluster.shell("perun simulate site/rows --since 1h --deliver db --connectors site/database.json --yes")
         assert database.sql(ROWS) == rows[:12]
 
         # The first machine is lost under load.
@@ -248,11 +248,13 @@ def test_a_day_with_faults_gives_the_calculated_results(tmp_path):
             if series.startswith("reports/"):
                 reports[18 if series.endswith("/pressure") else 0]["_incomplete"] = True
         database.wait_rows(ROWS, 18)
-        cluster.client("echo correct-horse-battery > phrase; perun backup save site.backup --passphrase-file phrase")
+        cluster.shell("echo correct-horse-battery > phrase; perun backup save site.backup --passphrase-file phrase")
         cluster.kill(2, 3)
-        cluster.shell("rm -r m?/state/*")
-        cluster.shell("perun backup restore site.backup --passphrase-file phrase --data-dir m1/state/coordinator")
-        cluster.start()
+        cluster.shell("rm -r site/.perun m?/.perun; mkdir site/.perun")
+        cluster.shell("perun backup restore site.backup --passphrase-file phrase --data-dir site/.perun/coordinator")
+        cluster.start_first(PERUN_STATE_WAIT="1")
+        cluster.shell("for id in $(perun get workers | grep -o '^w-[^ ]*'); do perun delete worker $id --force; done")
+        cluster.add_machines()
         utility.publish_until(HOURS)
         wait_until(lambda: len(utility.received) >= sum(map(len, expected.values())), 60, "all results")
         assert utility.results() == expected

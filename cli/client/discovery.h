@@ -1,0 +1,18 @@
+/* Lets client commands find the site that this machine belongs to (machine.h). Main thread only.
+ *
+ * The first of these state directories that has a machine's identity is used: $PERUN_STATE_DIR, the target of the
+ * user's link while that site runs, that of the service, and the link's target otherwise. The working directory is
+ * never searched, because others may control it. */
+#pragma once
+
+#include "cli/client/client.h"
+
+#define DISCOVERY_DEFAULT_URL "http://127.0.0.1:9100"
+
+/* Returns the state directory, which the caller frees, or NULL. */
+char *discovery_find_state_dir(void);
+/* Points the user's link to `state_dir`. Returns false if client commands will not find that directory. */
+bool discovery_register(const char *state_dir);
+/* Resolves the server "auto". Sets a missing key and CA only if all servers are machines of the site. The values that
+ * it sets last until the process exits, and must not be freed. */
+void discovery_fill(struct client_options *options);
