@@ -6,6 +6,7 @@
 #include <fcntl.h>
 #include <poll.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -205,6 +206,8 @@ static void append_conninfo(struct text_builder *out, const struct pg_session *s
         connector_param(params, "ca_file", NULL) != NULL || connector_param(params, "cert_file", NULL) != NULL;
     const char *mode = connector_param(params, "sslmode", has_files ? "verify-full" : "prefer");
     bool must_verify = text_starts_with(text_of(mode), "verify");
+    const char *system_cas = getenv("SSL_CERT_FILE");
+    if (system_cas == NULL || *system_cas == '\0') system_cas = SYSTEM_CA_FILE;
     const char *const settings[][2] = {
         {"host", host},
         {"target_session_attrs", session->must_be_writable ? "read-write" : "any"},
@@ -213,7 +216,7 @@ static void append_conninfo(struct text_builder *out, const struct pg_session *s
         {"user", connector_param_or_default(params, "postgres", "username")},
         {"password", connector_param(params, "password", "")},
         {"sslmode", mode},
-        {"sslrootcert", connector_param(params, "ca_file", must_verify ? SYSTEM_CA_FILE : NO_FILE)},
+        {"sslrootcert", connector_param(params, "ca_file", must_verify ? system_cas : NO_FILE)},
         {"sslcert", connector_param(params, "cert_file", NO_FILE)},
         {"sslkey", connector_param(params, "key_file", NO_FILE)},
     };
