@@ -41,7 +41,7 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=4 CMD ["/usr
 ENTRYPOINT ["perun"]
 WORKDIR /data
 COPY --from=binaries /image/dependencies /usr/local/share/perun/
-RUN apt-get update && apt-get satisfy -y --no-install-recommends "$(cat /usr/local/share/perun/dependencies)" curl ca-certificates \
+RUN apt-get update && apt-get satisfy -y --no-install-recommends "$(cat /usr/local/share/perun/dependencies)" curl \
     && rm -rf /var/lib/apt/lists/* /var/cache/debconf/*-old \
     && groupadd -g 10001 perun && useradd -M -u 10001 -g perun -d /data -s /usr/sbin/nologin perun \
     && mkdir /secret && chown perun:perun /data /secret && chmod 700 /data /secret

@@ -177,7 +177,7 @@ def container_commands():
             "--short",
             "--no-build",
         ],
-        "Debian package": pytest_command(TESTS / "package"),
+        "package and archive": pytest_command(TESTS / "package"),
         "chaos on containers": [TESTS / "drills/run", "--runner", "compose", "--no-build", "chaos", "--duration", "20"],
     }
 

@@ -129,6 +129,7 @@ def test_install_start_upgrade_and_purge(tmp_path):
     depends = run("dpkg-deb", "--field", package, "Depends").strip()
     # A missing library that is loaded on first use would not fail the steps below.
     assert {"libcurl", "libpq", "libnats", "librdkafka"} <= set(re.findall(r"lib[a-z]+", depends)), depends
+    assert "ca-certificates" in depends
     with Machine(depends) as machine:
         machine.install(package)
         assert "fault-tolerant complex event processing for MQTT" in machine(
