@@ -34,6 +34,9 @@ jobs:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: deploy/release dist
+      - name: Keep only the archive of Debian 12, on which CI tests it
+        if: matrix.release != 'bookworm'
+        run: rm dist/perun-*-linux-*
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.release }}-${{ matrix.runner }}
@@ -58,3 +61,31 @@ jobs:
         run: |
           deploy/release-notes "$GITHUB_REF_NAME" >notes.md
           gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md dist/*
+
+  # REGISTRY is a host and a namespace, such as registry.example.com/team. The image is REGISTRY/perun:VERSION.
+  image:
+    needs: publish
+    if: vars.REGISTRY != ''
+    runs-on: ubuntu-latest
+    env:
+      REGISTRY: ${{ vars.REGISTRY }}
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: bookworm-*
+          merge-multiple: true
+      - name: Log in to the registry
+        env:
+          USERNAME: ${{ vars.REGISTRY_USERNAME || github.actor }}
+          PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
+        run: printenv PASSWORD | docker login "${REGISTRY%%/*}" --username "$USERNAME" --password-stdin
+      - name: Publish the image for both architectures
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          image=$REGISTRY/perun:$version
+          for architecture in amd64 arm64; do
+            docker load --input "perun_${version}_bookworm_$architecture.image.tar.gz"
+            docker tag "perun:$version" "$image-$architecture"
+            docker push "$image-$architecture"
+          done
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
