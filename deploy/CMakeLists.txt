@@ -1,10 +1,12 @@
 # Installation rules and the Debian package. See README.md in this folder.
 include(GNUInstallDirs)
 install(TARGETS perun RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
-install(FILES systemd/perun-coordinator.service systemd/perun-worker.service DESTINATION /lib/systemd/system)
+install(FILES systemd/perun-coordinator.service systemd/perun-worker.service systemd/perun-site.service
+        DESTINATION /lib/systemd/system)
 # These files can contain keys. debian/postinst gives them to the group perun.
-install(FILES systemd/coordinator.yaml systemd/worker.yaml DESTINATION /etc/perun
+install(FILES systemd/coordinator.yaml systemd/worker.yaml systemd/site.env DESTINATION /etc/perun
         PERMISSIONS OWNER_READ OWNER_WRITE GROUP_READ)
+install(DIRECTORY DESTINATION /etc/perun/site)
 
 install(FILES ../README.md ../LICENSE ../CHANGELOG.md DESTINATION ${CMAKE_INSTALL_DOCDIR})
 install(FILES ${PERUN_DYGRAPHS_LICENSE} DESTINATION ${CMAKE_INSTALL_DOCDIR} RENAME LICENSE.dygraphs)

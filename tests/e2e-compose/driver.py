@@ -6,6 +6,7 @@ import json
 import os
 import pathlib
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -26,6 +27,7 @@ PORTS = [
     "PROMETHEUS_PORT",
     "GRAFANA_PORT",
 ]
+FILES = ["docker-compose.site.yml", "docker-compose.single.yml", "docker-compose.yml"]
 PROFILES = ["--profile", "monitoring", "--profile", "load"]
 KEYS = {"admin": "admin-key-of-the-compose-suite-0001", "worker": "worker-key-of-the-compose-suite-0002"}
 RUNNING_SUM = (
@@ -41,6 +43,8 @@ class Project:
             **os.environ,
             **self.ports,
             "COMPOSE_PROJECT_NAME": name,
+            "SITE_FOLDER": str(results / "site"),
+            "SITE_API_KEY": KEYS["admin"],
             "LOAD_SECONDS": "4",
             "LOAD_RATE": "500",
         }
@@ -94,7 +98,7 @@ class Project:
     def clear(self):
         """Remove services that remain because an earlier phase failed or the shutdown phase was skipped."""
         # Each file declares different volumes.
-        for file in ("docker-compose.single.yml", "docker-compose.yml") if self.left() else ():
+        for file in FILES if self.left() else ():
             self.compose([file], *PROFILES, "down", "-v", "-t", "5", "--remove-orphans")
 
     def down(self, note, files, *profiles):
@@ -167,13 +171,17 @@ def window_across_crash(project):
     return inject(5).json["worker_response"]["output_events"]
 
 
+def add_to_sum(project, files, n):
+    request = ["mosquitto_rr", "-q", "1", "-t", "sum/in", "-e", "sum/out", "-W", "60", "-m", json.dumps({"n": n})]
+    return json.loads(project.compose(files, "exec", "-T", "mosquitto", *request))["sum"]
+
+
 def check_state_across_restarts(project, note):
     """Check that a running sum continues after every container, including the broker, is restarted or recreated."""
     files = ["docker-compose.yml"]
 
     def add(n):
-        request = ["mosquitto_rr", "-q", "1", "-t", "sum/in", "-e", "sum/out", "-W", "60", "-m", json.dumps({"n": n})]
-        return json.loads(project.compose(files, "exec", "-T", "mosquitto", *request))["sum"]
+        return add_to_sum(project, files, n)
 
     connector = {"name": "sums", "connector_type": "mqtt", "params": {"host": "mosquitto"}}
     assert project.api().post("connectors", connector).status == 201
@@ -346,6 +354,32 @@ def build(project):
             run.terminate()
             note.equal("exit status of the interrupted run", run.wait(180), 130)
         note.equal("processes, containers, networks and volumes left", processes_of(other.name) + other.left(), [])
+
+    @suite.phase(8, "site: the state survives a new container and a new folder of rules")
+    def _(note):
+        def start():
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir(0o755)
+            (folder / "sum.vpl").write_text(f'connector sums = mqtt(host: "mosquitto")\n{RUNNING_SUM}')
+            project.up(files, {"mosquitto", "site"})
+            api = project.api(key=KEYS["admin"])
+            wait_until(lambda: api.get("pipeline-groups/site").json["status"] == "running", 60, "the rule to run")
+
+        project.clear()
+        files, folder = ["docker-compose.site.yml"], project.results / "site"
+        start()
+        note.equal("status without a key", project.api().get("workers").status, 401)
+        note.equal("sum at the first start", add_to_sum(project, files, 1), 1)
+        container = project.inspect()["site"]["Id"]
+        project.run("docker", "exec", container, "sh", "-c", "true &")  # PID 1 inherits this process.
+        zombies = "grep -ls '^State:.Z' /proc/[0-9]*/status || true"
+        wait_until(lambda: not project.run("docker", "exec", container, "sh", "-c", zombies), 30, "no zombie")
+        project.compose(files, "stop", "site")
+        note.equal("exit status", project.run("docker", "wait", container), "0\n")
+        project.compose(files, "down")
+        start()
+        note.equal("sum in the new container", add_to_sum(project, files, 10), 11)
+        project.down(note, files)
 
     return suite
 

@@ -15,7 +15,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 BASE_IMAGE = f"debian:{platform.freedesktop_os_release().get('VERSION_CODENAME')}-slim"
 IMAGE = """FROM {base}
 RUN apt-get update && apt-get satisfy -y --no-install-recommends "{depends}" \
-    systemd systemd-sysv man-db procps bash-completion mosquitto && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
+    systemd systemd-sysv man-db procps bash-completion mosquitto mosquitto-clients && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
 CMD ["/lib/systemd/systemd"]
 """
 WORLD_READABLE = "find /etc/perun /var/lib/perun/coordinator /var/lib/perun/worker -perm /o=rwx".split()
@@ -123,6 +123,35 @@ def test_only_the_tag_of_this_version_has_release_notes():
     assert wrong.returncode == 1 and "does not match" in wrong.stderr
 
 
+def check_site(machine, package):
+    """Runs the commands of the manual, and counts events across a stop, a crash and a reinstallation."""
+
+    def count():
+        request = ["mosquitto_rr", "-q", "1", "-t", "in", "-e", "out", "-W", "60", "-m", "{}"]
+        return json.loads(machine(*request))["n"]
+
+    def show(name):
+        return machine("systemctl", "show", "--value", "-p", name, "perun-site").strip()
+
+    rule = 'stream N = E.from(plant, topic: "in").aggregate(n: count()).to(plant, topic: "out", qos: 2)'
+    commands = (ROOT / "deploy/README.md").read_text().split("## Run a site")[1].split("```")[1]
+    machine("sh", "-ec", f"echo '{rule}' >/etc/perun/site/count.vpl\n{commands}")
+    assert count() == 1 and machine("stat", "-c", "%a", "/etc/perun/site.env") == "640\n"
+    machine("systemctl", "stop", "perun-site")
+    log = machine("journalctl", "-u", "perun-site", "-o", "cat")
+    assert show("Result") == "success" and "Stopped. The state is in /var/lib/perun/site." in log, log
+    assert "restarting" not in log and "notification message" not in log, log
+    machine("systemctl", "start", "perun-site")
+    assert count() == 2
+    machine("sh", "-c", f"kill -KILL {show('MainPID')}")
+    wait_until(lambda: (show("NRestarts"), show("ActiveState")) == ("1", "active"), 60, "the restart")
+    before = show("MainPID")
+    assert count() == 3
+    machine.install(package)
+    assert show("MainPID") != before and count() == 4
+    assert machine("find", "/etc/perun/site", "-name", ".perun") == ""
+
+
 @pytest.mark.skipif(not has_engine(), reason="the Docker daemon is not available")
 def test_install_start_upgrade_and_purge(tmp_path):
     package = make_package(tmp_path, "0.1.0")
@@ -177,6 +206,9 @@ def test_install_start_upgrade_and_purge(tmp_path):
             assert machine.output_of("systemctl", "is-active", unit) == (
                 "inactive\n" if verb == "stop" else "active\n"
             ), command
+
+        machine("systemctl", "stop", "perun-worker", "perun-coordinator")
+        check_site(machine, package)
 
         machine("dpkg", "--purge", "perun")
         assert (

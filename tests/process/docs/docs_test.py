@@ -121,7 +121,7 @@ TESTED_BY = {
         "Run the demo and the tests": "tests/run.py",
         "Run a cluster with Compose": THIS_FILE,
     },
-    "deploy/README.md": {"Install the package": "tests/package/package_test.py"},
+    "deploy/README.md": dict.fromkeys(["Install the package", "Run a site"], "tests/package/package_test.py"),
     "deploy/k8s/README.md": dict.fromkeys(
         [
             "Install with Helm",
