@@ -73,11 +73,12 @@ class Node:
         self.url = f"{'https' if cluster.tls else 'http'}://{cluster.backend.host_of(self.name)}:{port}"
         self.api = Api(self.url, cluster.key, api_prefix, cluster.tls)
         self.prefix = []  # Optional wrapper command, for example to run the process under a different group id.
+        self.binary = binary()
         self.process = None
 
     def argv(self):
         key = ["--api-key", self.cluster.key] if self.cluster.key else []
-        return [*self.prefix, binary(), self.role, "--port", self.port, *self.role_flags(), *key, *self.flags]
+        return [*self.prefix, self.binary, self.role, "--port", self.port, *self.role_flags(), *key, *self.flags]
 
     def start(self):
         """Starts a new process. Its `lines` begin with the output of the earlier ones."""
