@@ -119,7 +119,8 @@ static int parse(struct cluster_secret *out, struct text content, const char *pa
         add_secret(out, line);
     }
     if (out->raft.count > 0) return 0;
-    text_append_format(why, "%s is empty. Delete the file to generate a new secret", path);
+    text_append_format(
+        why, "%s is empty. Copy the secret from another coordinator, or delete the file if there is none", path);
     return ERR_INVALID;
 }
 

@@ -242,7 +242,7 @@ static void on_server_closed(void *arg)
     struct replog *log = node->log;
     node->log = NULL;
     leader_rpc_stop(node->leader_rpc);
-    replog_close(log, on_log_closed, node);
+    replog_finish(log, on_log_closed, node);
 }
 
 static void close_server(struct node *node)
@@ -554,6 +554,7 @@ void node_free(struct node *node)
     api_free(node->api);
     leader_rpc_free(node->leader_rpc);
     node_keys_free(node);
+    directory_watch_free(&node->data_dir);
     free(node->backend.own_url);
     liveness_free(&node->liveness);
     telemetry_free(&node->telemetry);
@@ -606,8 +607,10 @@ int coordinator_main(const struct coordinator_options *options)
         return fail_start(&why, 1);
     }
     configure_log(&node.config); /* Joining may have assigned a new node id. */
-    rc = node_open(&node, rng_seed_from_system(), &why);
+    if (!options->ephemeral) rc = recovery_adopt(&node.config, &why);
+    if (rc == 0) rc = node_open(&node, rng_seed_from_system(), &why);
     if (rc == 0) {
+        directory_watch_init(&node.data_dir, node.backend.data_dir);
         net_loop_run(node.loop);
         log_event(EVENT_STOPPED, "%s", "");
     } else {

@@ -171,7 +171,8 @@ void node_duties(struct node *node)
         node->must_check_peer_list = false;
         warn_about_peer_list(node);
     }
-    if (!node->has_discarded_backup && status.is_caught_up && node->backend.data_dir != NULL)
+    if (!node->has_discarded_backup && status.is_caught_up && node->backend.data_dir != NULL &&
+        !directory_watch_is_moved(&node->data_dir))
         node->has_discarded_backup =
             backup_discard_parts(net_loop_uv(node->loop), node->control, node->backend.data_dir);
     if (status.role == REPLOG_LEADER && node->duties_in_flight == 0) {

@@ -1,6 +1,7 @@
 /* The components of a running coordinator. Private to node.c and node_*.c. */
 #pragma once
 
+#include "common/base/directory_watch.h"
 #include "common/base/metrics.h"
 #include "common/base/forked_child.h"
 #include "coordinator/api/api.h"
@@ -38,6 +39,8 @@ struct node {
     struct control *control;
     struct node_hash hash;
     struct node_keys keys;
+    struct directory_watch data_dir;
+    uint64_t moved_since_ms; /* 0 while the data directory is at its path. */
     struct liveness liveness;
     struct telemetry telemetry;
     struct replog *log; /* NULL once closing has started. */
@@ -83,7 +86,8 @@ void node_wake(struct node *node); /* Makes all components re-evaluate the state
 void node_duties(struct node *node);
 /* Call after opening the Raft log. Fails if the keys cannot give a secret that the other members share. */
 MUST_CHECK int node_keys_open(struct node *node, struct text_builder *why);
-void node_keys_poll(struct node *node); /* Applies changes of the key file and expiries. Call about once a second. */
+/* Applies changes of the key file and expiries, and checks the data directory. Call about once a second. */
+void node_keys_poll(struct node *node);
 void node_keys_reload(struct node *node); /* Handles SIGHUP. Also reloads the cluster secret and ends all streams. */
 void node_keys_free(struct node *node);
 void node_state_check_applied(struct node *node, uint64_t index); /* Call after applying each log entry. */

@@ -41,13 +41,17 @@ static void put_condition(struct node *node, struct json_writer *w, enum conditi
         *since_ms = 0;
         return;
     }
-    if (*since_ms == 0 && type != CONDITION_KEYS_NEED_ATTENTION) log_warning(cause);
+    bool is_move = type == CONDITION_DIRECTORY_MOVED;
+    if (*since_ms == 0 && is_move)
+        log_event(EVENT_DIRECTORY_MOVED, "cause=%s", log_quote(cause.data));
+    else if (*since_ms == 0 && type != CONDITION_KEYS_NEED_ATTENTION)
+        log_warning(cause);
     if (*since_ms == 0) *since_ms = clock_wall_ms();
     if (has_other_coordinators(node)) text_append_format(&text, "coordinator %u: ", node->config.id);
     text_append(&text, cause);
     json_begin_object(w);
     json_field_cstr(w, "condition", condition_def(type).key);
-    json_field_cstr(w, "file", node->config.options->api_keys);
+    json_field_cstr(w, "file", is_move ? node->data_dir.path : node->config.options->api_keys);
     json_field_text(w, "cause", text_prefix(text_builder_view(&text), CONDITION_TEXT_BYTES_MAX));
     json_field_u64(w, "since_ms", *since_ms);
     json_end_object(w);
@@ -81,15 +85,21 @@ static const char *restart_problem(struct node *node)
 static void update_conditions(struct node *node)
 {
     struct node_keys *keys = &node->keys;
-    OWNED(text_builder) expiring = {0};
-    struct json_writer w = json_writer_of(&node->backend.key_conditions);
+    OWNED(text_builder) expiring = {0}, move = {0};
+    const char *problem = node->config.options->api_keys == NULL ? NULL : restart_problem(node);
+    if (directory_watch_is_moved(&node->data_dir))
+        directory_watch_describe(&node->data_dir, &move);
+    else if (node->moved_since_ms != 0)
+        log_event(EVENT_DIRECTORY_RETURNED, "directory=%s", log_quote(node->data_dir.path));
+    struct json_writer w = json_writer_of(&node->backend.own_conditions);
     append_expiring(&node->backend.keys, false, &expiring);
     append_expiring(&node->backend.keys, true, &expiring);
     text_builder_clear(w.out);
     json_begin_array(&w);
     put_condition(node, &w, CONDITION_KEYS_NEED_ATTENTION, text_builder_view(&keys->error), &keys->error_since_ms);
     put_condition(node, &w, CONDITION_KEYS_EXPIRING, text_builder_view(&expiring), &keys->expiring_since_ms);
-    put_condition(node, &w, CONDITION_KEYS_CHANGE_SECRET, text_of(restart_problem(node)), &keys->changed_since_ms);
+    put_condition(node, &w, CONDITION_KEYS_CHANGE_SECRET, text_of(problem), &keys->changed_since_ms);
+    put_condition(node, &w, CONDITION_DIRECTORY_MOVED, text_builder_view(&move), &node->moved_since_ms);
     json_end_array(&w);
 }
 
@@ -179,7 +189,6 @@ static void check_keys(struct node *node)
     }
     node->keys.expired_count = expired_count;
     node->backend.peer_refusal = peer_refusal(node);
-    update_conditions(node);
 }
 
 static void reload_secret(struct node *node)
@@ -208,9 +217,11 @@ int node_keys_open(struct node *node, struct text_builder *why)
 
 void node_keys_poll(struct node *node)
 {
-    if (node->config.options->api_keys == NULL) return;
-    reload_file(node, false);
-    check_keys(node);
+    if (node->config.options->api_keys != NULL) {
+        reload_file(node, false);
+        check_keys(node);
+    }
+    update_conditions(node);
 }
 
 void node_keys_reload(struct node *node)
@@ -219,13 +230,14 @@ void node_keys_reload(struct node *node)
     if (has_file) reload_file(node, true);
     reload_secret(node);
     if (has_file) check_keys(node);
+    update_conditions(node);
     api_end_streams(node->api, API_STREAMS_ALL);
 }
 
 void node_keys_free(struct node *node)
 {
     auth_keys_free(&node->backend.keys);
-    text_builder_free(&node->backend.key_conditions);
+    text_builder_free(&node->backend.own_conditions);
     text_builder_free(&node->keys.error);
     cluster_secret_wipe(&node->keys.derived);
 }

@@ -6,16 +6,22 @@
 
 #include <errno.h>
 #include <inttypes.h>
+#include <netdb.h>
+#include <poll.h>
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "common/base/clock.h"
+#include "common/base/log.h"
 #include "common/base/rng.h"
+#include "common/base/url.h"
 #include "coordinator/control/apply/apply.h"
 #include "coordinator/control/apply/new_cluster.h"
 #include "coordinator/control/state/snapshot.h"
 #include "raft/replog.h"
 
+#define PEER_WAIT_MS 1000 /* Several times the interval at which a member reconnects to another. */
 #define SHELL_SAFE "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789+,-./:=@_"
 
 /* ---- Advice ---- */
@@ -109,7 +115,7 @@ static void print_steps(const char *data_dir, const struct replog_inspection *fo
              "Recovery turns this coordinator into a single-node cluster. Writes missing from its log are lost.\n"
              "  1. Run this command on each surviving coordinator.\n"
              "  2. Choose the coordinator with the highest term. On a tie, choose the highest entry.\n"
-             "  3. Stop all other coordinators. Empty their data directories before restarting them.\n"
+             "  3. Stop all other coordinators. Move their data directories away before restarting them.\n"
              "  4. On the chosen coordinator, run:");
     print_command(stdout, data_dir);
 }
@@ -165,12 +171,64 @@ static int recover(const char *data_dir, const char *raft_address, const struct 
         rng_init(&rng, rng_seed_from_system());
         rng_uuid(&rng, id);
         if (!found->is_complete) control_assume_lost_progress(control);
-        control_move_to_new_cluster(control, id, clock_wall_ms());
+        /* Without members, this is a restored backup that has never run. Another move would discard its states. */
+        if (!found->is_complete || control->members_count > 0)
+            control_move_to_new_cluster(control, id, clock_wall_ms());
         control_snapshot(control, &state);
     }
     int rc = found->is_complete ? 0 : set_file_record_aside(data_dir, why);
     return rc != 0 ? rc
                    : replog_recover(data_dir, raft_address, bytes_buffer_view(&state), control->applied_index, why);
+}
+
+/* The members of a cluster keep connecting to the Raft port of one that is down. */
+static bool is_awaited_by_peer(const char *raft_bind)
+{
+    char host[URL_HOST_BYTES], service[8];
+    uint16_t port;
+    struct addrinfo hints = {.ai_flags = AI_NUMERICHOST, .ai_socktype = SOCK_STREAM}, *address;
+    if (raft_bind == NULL || url_split_address(raft_bind, host, &port) != 0) return false;
+    (void)snprintf(service, sizeof service, "%u", port);
+    if (getaddrinfo(host, service, &hints, &address) != 0) return false;
+    int fd = socket(address->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    bool is_awaited = setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)) == 0 &&
+                      bind(fd, address->ai_addr, address->ai_addrlen) == 0 && listen(fd, 1) == 0 &&
+                      poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, PEER_WAIT_MS) > 0;
+    (void)close(fd);
+    freeaddrinfo(address);
+    return is_awaited;
+}
+
+/* A copy cannot show whether its cluster has grown since. The new cluster never exchanges entries with that one, but
+ * both would run the same pipelines. */
+static int check_alone(const struct node_config *config, struct text_builder *why)
+{
+    bool has_peers = node_config_has_peers(config->options);
+    if (!has_peers && !is_awaited_by_peer(config->raft_bind)) return 0;
+    text_append_format(why,
+                       "the data directory %s is a copy of a single coordinator's, but %s. If the cluster has grown "
+                       "since the copy was made, move the directory away and start this coordinator with --join. "
+                       "Otherwise run 'perun coordinator recover' with the same --data-dir",
+                       config->options->data_dir,
+                       has_peers ? "the options name other coordinators" : "another coordinator is connecting to it");
+    return ERR_CONFLICT;
+}
+
+int recovery_adopt(const struct node_config *config, struct text_builder *why)
+{
+    const char *data_dir = config->options->data_dir;
+    if (!replog_needs_recovery(data_dir)) return 0;
+    struct reading r = {.control = control_new()};
+    struct replog_machine machine = {.self = &r, .apply = on_apply, .restore = on_restore};
+    int rc = replog_inspect(data_dir, &machine, &r.found, why);
+    if (rc == 0 && r.found.is_complete && r.found.members == 1) {
+        if (r.found.is_copy) rc = check_alone(config, why);
+        if (rc == 0) rc = recover(data_dir, config->raft_address, &r.found, r.control, why);
+        if (rc == 0) log_event(EVENT_DIRECTORY_ADOPTED, "directory=%s", log_quote(data_dir));
+    }
+    text_builder_free(&r.found.damage);
+    control_free(r.control);
+    return rc;
 }
 
 int coordinator_recover(const char *data_dir, const char *raft_address, bool is_loss_accepted)

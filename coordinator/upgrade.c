@@ -48,7 +48,7 @@ bool coordinator_check_data_dir(const char *data_dir, bool is_site)
     if (rc != ERR_OBSOLETE) return false;
     text_append_cstr(&path, data_dir);
     while (text_ends_with(text_builder_view(&path), "/")) path.data[--path.length] = '\0';
-    fputs("To upgrade from 0.3.0:\n", stderr);
+    fputs("To upgrade with a backup:\n", stderr);
     (is_site ? print_site_steps : print_cluster_steps)(text_builder_cstr(&path));
     fputs("See docs/operations/upgrade.md for the details.\n", stderr);
     return false;

@@ -149,26 +149,30 @@ static uint64_t new_raft_id(uint32_t id)
     return rng_seed_from_system() >> 20 << 16 | id;
 }
 
-/* Returns the Raft id stored in the vote file, which differs from the marker after a recovery. Returns 0 if the file is
- * unreadable. That error is reported when the log is opened. */
-static uint64_t owner_of_log(const struct directory *d)
+struct log_identity {
+    uint64_t owner; /* The Raft id in the vote file, which differs from the marker after a recovery. */
+    bool is_copy;
+};
+
+/* Returns zeros if the vote file is unreadable. That error is reported when the log is opened. */
+static struct log_identity identify_log(const struct directory *d)
 {
     OWNED(text_builder) ignored = {0};
     struct disk disk = {0};
     struct vote_file votes = {0};
     int rc = disk_open(&disk, d->log_path, &ignored);
     if (rc == 0) rc = vote_file_open(&votes, &disk, 0, true, &ignored);
-    uint64_t owner = rc == 0 ? votes.vote.node : 0;
+    struct log_identity identity = {votes.vote.node, votes.is_copy};
     vote_file_close(&votes);
     disk_close(&disk);
-    return owner;
+    return identity;
 }
 
 static int claim(struct directory *d, uint32_t id, struct text_builder *why)
 {
     int rc = read_marker(d, why);
     if (rc == 0) rc = check_format(d, why);
-    uint64_t owner = rc == 0 && !d->is_new ? owner_of_log(d) : 0;
+    uint64_t owner = rc == 0 && !d->is_new ? identify_log(d).owner : 0;
     if (transport_number(owner) == transport_number(d->node) && owner != 0) d->node = owner;
     if (rc == 0 && transport_number(d->node) != id) {
         text_append_format(why, "the data directory %s belongs to node %u, but this is node %u", d->path,
@@ -375,6 +379,23 @@ int directory_check(struct directory *d, bool has_others, struct text_builder *w
 
 /* ---- The directory of a stopped node ---- */
 
+/* Like check_format, but accepts the older log of a single node if no entry follows its snapshot. Release 0.3.0, whose
+ * marker has no format, does not end its log that way. */
+static int check_readable(const struct directory *d, struct text_builder *why)
+{
+    OWNED(copies) c = {0};
+    if (d->is_new || d->format == 0 || d->format >= CONTROL_FORMAT) return check_format(d, why);
+    read_copies(&c, d);
+    const struct raft_snapshot *snapshot = c.best->loaded.snapshot;
+    bool is_single = c.best->members == 1 && is_complete(&c, c.best);
+    if (is_single && snapshot != NULL && snapshot->index == c.best->last.index) return 0;
+    int rc = check_format(d, why);
+    if (is_single)
+        text_append_cstr(why, ". Its last stop was not graceful, or the disk was full. Start that version and stop it "
+                              "with SIGTERM. This version then needs no backup");
+    return rc;
+}
+
 /* Accepts a damaged marker, because the vote file also names the node. */
 static int open_stopped(struct directory *d, struct copies *c, const char *path, struct text_builder *why)
 {
@@ -384,7 +405,7 @@ static int open_stopped(struct directory *d, struct copies *c, const char *path,
     if (rc == ERR_NOT_FOUND) text_append_format(why, "%s is not the data directory of a coordinator", path);
     if (rc == ERR_CORRUPT) d->node = 1;
     text_append(rc == ERR_CORRUPT ? &c->damage : why, text_builder_view(&problem));
-    rc = rc == 0 ? check_format(d, why) : rc == ERR_CORRUPT ? 0 : rc;
+    rc = rc == 0 ? check_readable(d, why) : rc == ERR_CORRUPT ? 0 : rc;
     if (rc == 0) rc = lock(d, why);
     if (rc == 0) rc = make_directory(d->log_path, why);
     if (rc != 0) return rc;
@@ -421,7 +442,8 @@ int replog_inspect(const char *path, const struct replog_machine *machine, struc
                                           .members = is_whole || c.best->members > 1 ? c.best->members : c.has_mirror,
                                           .index = c.best->last.index,
                                           .term = c.best->last.term,
-                                          .is_complete = is_whole};
+                                          .is_complete = is_whole,
+                                          .is_copy = identify_log(&d).is_copy};
         text_append(&out->damage, text_builder_view(&c.damage));
         if (!is_whole) salvage(&d, &c, out);
     }
@@ -499,11 +521,23 @@ uint32_t replog_stored_id(const char *path)
     return read_marker(&d, &ignored) == 0 && !d.is_new ? transport_number(d.node) : 0;
 }
 
+bool replog_needs_recovery(const char *path)
+{
+    struct directory d = {.path = (char *)(uintptr_t)path, .log_path = path_join(path, LOG)};
+    OWNED(text_builder) ignored = {0};
+    bool is_used = read_marker(&d, &ignored) == 0 && !d.is_new;
+    bool needs_recovery = is_used && (d.format < CONTROL_FORMAT || identify_log(&d).is_copy);
+    free(d.log_path);
+    return needs_recovery;
+}
+
 int replog_check_format(const char *path, struct text_builder *why)
 {
-    struct directory d = {.path = (char *)(uintptr_t)path};
+    struct directory d = {.path = (char *)(uintptr_t)path, .log_path = path_join(path, LOG)};
     OWNED(text_builder) ignored = {0};
-    return read_marker(&d, &ignored) == 0 ? check_format(&d, why) : 0;
+    int rc = read_marker(&d, &ignored) == 0 ? check_readable(&d, why) : 0;
+    free(d.log_path);
+    return rc;
 }
 
 int directory_mark_used(struct directory *d, struct text_builder *why)

@@ -130,6 +130,7 @@ struct replog_inspection { /* What a stopped node has stored. */
     uint64_t index, term; /* The last entry before any damage. */
     uint64_t later_count, lost_count; /* The entries known to follow it, and the unreadable ones among them. */
     bool is_complete; /* No acknowledged entry can be missing. */
+    bool is_copy; /* See vote_file.h. */
     struct text_builder damage; /* Empty if no file is damaged. The caller must free it, even after a failure. */
 };
 /* Reads the directory of a stopped node without changing it. Passes all readable entries to `machine`, whether or not
@@ -149,9 +150,15 @@ MUST_CHECK int replog_create(const char *directory, uint32_t id, struct bytes st
                              struct text_builder *why);
 /* Returns the number of the node that owns `directory`, or 0 if it is unused or not a data directory. */
 uint32_t replog_stored_id(const char *directory);
+/* Returns true if replog_open refuses `directory` because it is a copy or has an older CONTROL_FORMAT. */
+bool replog_needs_recovery(const char *directory);
 /* Returns ERR_OBSOLETE if `directory` has a log of an older CONTROL_FORMAT, or ERR_UNSUPPORTED for a newer one, and
- * appends a message to *why. Otherwise returns 0. Such a log cannot be opened or recovered. */
+ * appends a message to *why. Such a log cannot be opened or recovered. Otherwise returns 0, also for an older log that
+ * replog_finish has ended with a snapshot. That log can be recovered, because none of its commands is applied. */
 MUST_CHECK int replog_check_format(const char *directory, struct text_builder *why);
 
 /* Closes and frees the log asynchronously. If `log` is NULL, calls on_closed immediately. */
 void replog_close(struct replog *log, void (*on_closed)(void *arg), void *arg);
+/* Like replog_close, but the only member of a cluster first stores a snapshot of all entries. If that fails, the
+ * entries remain. The callbacks of the options can still run, but must not use the log. */
+void replog_finish(struct replog *log, void (*on_closed)(void *arg), void *arg);

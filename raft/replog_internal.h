@@ -115,6 +115,8 @@ struct replog {
     bool is_fatal;
     char *failure; /* The reason for `is_fatal`. Owned. */
     bool is_fatal_reported;
+    bool is_finishing; /* The log closes after its final snapshot. */
+    bool has_final_snapshot; /* That snapshot was started. */
     bool is_closing;
     void (*on_closed)(void *arg);
     void *on_closed_arg;
@@ -139,6 +141,8 @@ void replog_send(void *log, const struct raft_message *message);
 void replog_machine_submit(struct replog *log, struct bytes command);
 /* Applies the committed entries, and starts a snapshot if one is due. */
 void replog_machine_apply(struct replog *log);
+/* Starts the final snapshot once all entries are applied. Returns true when it is stored or has failed. */
+bool replog_machine_finish(struct replog *log);
 MUST_CHECK bool replog_machine_restore(struct replog *log, const struct raft_snapshot *snapshot);
 void replog_machine_install(void *log, struct raft_snapshot *snapshot);
 /* Passes the snapshot and all later entries to `machine`. Returns 0, or ERR_CORRUPT with a message in *why. */

@@ -84,7 +84,9 @@ bool replog_members_on_greeting(void *self, raft_id peer, const char *address, s
                        number);
     else if (!theirs.is_blank && log->core.state == RAFT_LEADER && core_server(&log->core, peer) == NULL)
         (void)snprintf(why, sizeof why,
-                       "coordinator %u belongs to another cluster; empty its data directory to join this one", number);
+                       "coordinator %u belongs to another cluster; check its address, or move its data directory away "
+                       "to join this one",
+                       number);
     if (why[0] != '\0') {
         bytes_buffer_append(response, why, strlen(why));
         return false;

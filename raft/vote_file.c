@@ -61,7 +61,8 @@ static int renew_stamp(struct vote_file *f, struct text_builder *why)
     (void)snprintf(name, sizeof name, STAMP "%" PRIu64, ++f->stamp);
     int rc = f->disk->rename(f->disk->self, old, name);
     if (rc == -ENOENT && (rc = f->disk->open(f->disk->self, name, true)) >= 0) f->disk->close(f->disk->self, rc);
-    return rc >= 0 ? 0 : disk_error(why, "create", name, rc);
+    /* ENOENT means that the directory was deleted. The node continues, so that a backup can still be saved. */
+    return rc >= 0 || rc == -ENOENT ? 0 : disk_error(why, "create", name, rc);
 }
 
 int vote_file_set(struct vote_file *f, uint64_t term, uint64_t vote, struct text_builder *why)
@@ -115,24 +116,29 @@ int vote_file_create(struct vote_file *f, const struct disk *disk, uint64_t node
     return rc;
 }
 
-static int check_owner(struct vote_file *f, uint64_t node, struct text_builder *why)
+static int detect_copy(struct vote_file *f, struct text_builder *why)
 {
     OWNED(disk_numbers) stamps = {0};
     uint64_t here[2] = {0};
     int rc = f->disk->identify(f->disk->self, f->file, here);
     if (rc != 0) return disk_error(why, "stat", NAME, rc);
+    rc = disk_numbers_find(f->disk, STAMP, &stamps, why);
+    f->is_copy = memcmp(here, f->vote.file, sizeof here) != 0 || stamps.count > 1;
+    f->stamp = stamps.count == 0 ? 0 : stamps.items[0];
+    return rc;
+}
+
+static int check_owner(struct vote_file *f, uint64_t node, struct text_builder *why)
+{
     if (f->vote.node != node) {
         text_append_format(why, "the log belongs to node %" PRIu64 ", but this is node %" PRIu64, f->vote.node, node);
         return ERR_CONFLICT;
     }
-    rc = disk_numbers_find(f->disk, STAMP, &stamps, why);
-    if (rc != 0) return rc;
-    if (memcmp(here, f->vote.file, sizeof here) != 0 || stamps.count > 1) {
-        text_append_cstr(why, "the file " NAME " is a copy and may lack recent votes (a data directory can only be "
-                              "moved within one file system)");
+    if (f->is_copy) {
+        text_append_cstr(why, "the file " NAME " is a copy and may lack recent votes (the data directory of one of "
+                              "several coordinators can only be moved within one file system)");
         return ERR_CONFLICT;
     }
-    f->stamp = stamps.count == 0 ? 0 : stamps.items[0];
     return renew_stamp(f, why);
 }
 
@@ -147,9 +153,10 @@ int vote_file_open(struct vote_file *f, const struct disk *disk, uint64_t node, 
     int rc = ERR_CORRUPT;
     if (read_pages(f, VOTE_PAGE, VOTE_MAGIC, &f->vote, sizeof f->vote) &&
         read_pages(f, MARK_PAGE, MARK_MAGIC, &f->mark, sizeof f->mark))
-        rc = is_read_only ? 0 : check_owner(f, node, why);
+        rc = detect_copy(f, why);
     else
         text_append_cstr(why, "the file " NAME " is damaged, so this node's earlier votes are unknown");
+    if (rc == 0 && !is_read_only) rc = check_owner(f, node, why);
     if (rc != 0) vote_file_close(f);
     return rc;
 }

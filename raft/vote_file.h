@@ -54,6 +54,7 @@ struct vote_file { /* A zeroed struct is closed. */
     int file;
     bool is_open;
     bool is_mark_synced;
+    bool is_copy;
     bool has_damaged_page; /* At the time of opening. The other page of its record is valid. */
     uint64_t stamp;
     struct vote_record vote;

@@ -343,12 +343,13 @@ static int open_state_dir(struct node *node)
     int error = is_set(given) ? lock_state_dir(node, given) : lock_default_state_dir(node, &message);
     if (error == 0) return 0;
     const char *why = error == EWOULDBLOCK
-                          ? "the directory is in use by another worker; give each worker its own --state-dir"
+                          ? "the directory is in use by another worker; stop that process if this one replaces it, "
+                            "or give each worker its own --state-dir"
                           : strerror(error);
     if (is_set(given)) return cannot_start(given, why);
     if (error != EWOULDBLOCK && may_have_state(node, text_builder_cstr(&message))) {
         OWNED(text_builder) cause = {0};
-        text_append_format(&cause, "%s; let the worker's user read and write the directory, or set --state-dir", why);
+        text_append_format(&cause, "%s; let the worker's user read and write the directory", why);
         return cannot_start(text_builder_cstr(&message), text_builder_cstr(&cause));
     }
     text_append_format(&message, ": %s; pipeline state is kept only in memory until --state-dir is set", why);
@@ -370,7 +371,8 @@ static int persist_worker_id(struct node *node)
         return file_replace(file, text_of(node->worker_id)) == 0 ? 0 : cannot_start(file, strerror(errno));
     if (rc != 0) return cannot_start(file, text_builder_cstr(&why));
     struct text id = text_trim(text_builder_view(&stored));
-    if (!text_is_name(id, LIMIT_NAME_BYTES_MAX)) return cannot_start(file, "not a valid worker id: set --worker-id");
+    if (!text_is_name(id, LIMIT_NAME_BYTES_MAX))
+        return cannot_start(file, "not a valid worker id; set --worker-id to the id that 'perun get workers' shows");
     snprintf(node->worker_id, sizeof node->worker_id, "%.*s", TEXT_ARGS(id));
     return configure_log(node);
 }
@@ -556,7 +558,9 @@ int worker_main(const struct worker_options *options)
     struct node *node = worker_node_new(options);
     int exit_code = worker_node_open(node);
     if (exit_code == 0) {
+        host_watch_state_dir(node->state_dir);
         net_loop_run(node->loop);
+        host_watch_state_dir(NULL);
         exit_code = node->exit_code;
     }
     worker_node_free(node);

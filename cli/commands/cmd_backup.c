@@ -334,7 +334,7 @@ static int save(struct client *client, char *const *arguments)
         return command_usage("backup save",
                              "--with-secrets requires --passphrase-file, because secrets are always encrypted");
     if (!options->force && access(s.path, F_OK) == 0) {
-        fprintf(stderr, "perun: %s already exists; use --force to overwrite it\n", s.path);
+        fprintf(stderr, "perun: %s already exists; choose another name, or use --force to overwrite it\n", s.path);
         return EXIT_FAILED;
     }
     progress_begin(&s.progress, true);

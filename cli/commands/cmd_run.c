@@ -85,6 +85,9 @@ static void site_free(struct site *site)
     text_builder_free(&site->url);
     text_builder_free(&site->public_url);
     text_builder_free(&site->supervisor.log);
+    directory_watch_free(&site->coordinator.state);
+    directory_watch_free(&site->worker.state);
+    directory_watch_free(&site->apply.state);
 }
 
 /* ---- The arguments of the children ---- */
@@ -440,7 +443,9 @@ static int run_apply(void *arg)
     add_credentials(site, &arguments, site->apply_key);
     stdout = stderr;
     log_start_console();
-    return client_run(&command, &applier, arguments.count, arguments.items);
+    int exit_code = client_run(&command, &applier, arguments.count, arguments.items);
+    directory_watch_free(&applier.reconciler.record_dir);
+    return exit_code;
 }
 
 /* ---- Supervising ---- */
@@ -456,10 +461,35 @@ static void print_banner(struct site *site)
     if (site->is_cluster && !discovery_register(site->state_dir.data))
         fprintf(stderr, "For other commands: export PERUN_STATE_DIR=%s\n", site->state_dir.data);
     fprintf(stderr, "State: %s (%s)\n", text_builder_cstr(&site->state_dir), site->is_new ? "new" : "resumed");
+    OWNED(text_builder) worker = {0};
+    text_append_format(&worker, "%s/worker", text_builder_cstr(&site->state_dir));
+    if (site->is_new == (access(worker.data, F_OK) == 0))
+        fprintf(stderr, "Warning: %s/%s is missing, so the site starts with empty state unless a backup has it.\n",
+                text_builder_cstr(&site->state_dir), site->is_new ? "coordinator" : "worker");
 }
 
-static void announce(const struct site *site)
+static void watch_state(const struct site *site, struct child *child, const char *part)
 {
+    OWNED(text_builder) path = {0};
+    text_append_format(&path, "%s/%s", text_builder_cstr(&site->state_dir), part);
+    directory_watch_init(&child->state, text_builder_cstr(&path));
+}
+
+/* Returns true after printing an error if the next start would not find the child's state. */
+static bool report_move(const struct child *child)
+{
+    OWNED(text_builder) cause = {0};
+    if (!directory_watch_is_moved(&child->state)) return false;
+    directory_watch_describe(&child->state, &cause);
+    fprintf(stderr, "perun run: %s; move it back or restore a backup before the next start\n", cause.data);
+    return true;
+}
+
+static void announce(struct site *site)
+{
+    watch_state(site, &site->coordinator, "coordinator");
+    watch_state(site, &site->apply, "coordinator");
+    watch_state(site, &site->worker, "worker");
     if (site->options->watches)
         fprintf(stderr, "Watching %s for changes. Press Ctrl-C to stop.\n", site->path);
     else
@@ -472,7 +502,7 @@ static bool supervise(struct site *site)
 {
     struct supervisor *supervisor = &site->supervisor;
     struct child *children[] = {&site->coordinator, &site->worker, &site->apply, &site->members};
-    while (supervisor->stop_requests == 0) {
+    while (!supervisor->is_stopping) {
         bool was_ready = supervisor->is_ready;
         bool awaits_restart = false;
         for (size_t i = 0; i < ARRAY_COUNT(children); i++) {
@@ -514,6 +544,8 @@ static int run_site(struct site *site)
     (void)supervisor_stop(&site->supervisor, &site->apply);
     is_graceful &= supervisor_stop(&site->supervisor, &site->worker);
     is_graceful &= supervisor_stop(&site->supervisor, &site->coordinator);
+    is_graceful &= !report_move(&site->coordinator);
+    is_graceful &= !report_move(&site->worker);
     if (is_graceful) fprintf(stderr, "Stopped. The state is in %s.\n", text_builder_cstr(&site->state_dir));
     return is_graceful ? EXIT_OK : EXIT_FAILED;
 }
@@ -582,7 +614,8 @@ static bool lock_state_dir(const char *path)
     if (rc != 0 && errno == EWOULDBLOCK)
         fprintf(stderr, "perun run: another perun run is using %s; stop it, or update it with 'perun apply'\n", path);
     else if (rc != 0)
-        fprintf(stderr, "perun run: cannot use %s: %s; pass another --state-dir\n", path, strerror(errno));
+        fprintf(stderr, "perun run: cannot use %s: %s; correct its owner and permissions, or run as its owner\n", path,
+                strerror(errno));
     return rc == 0;
 }
 
@@ -592,7 +625,8 @@ static bool create_state_dir(const char *path)
     (void)mkdir(parent, 0700);
     free(parent);
     if (mkdir(path, 0700) == 0 || errno == EEXIST) return true;
-    fprintf(stderr, "perun run: cannot create %s: %s; pass another --state-dir\n", path, strerror(errno));
+    fprintf(stderr, "perun run: cannot create %s: %s; make its parent writable, or pass --state-dir\n", path,
+            strerror(errno));
     return false;
 }
 

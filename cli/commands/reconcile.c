@@ -3,11 +3,13 @@
 #include "cli/commands/reconcile.h"
 
 #include <errno.h>
+#include <stdlib.h>
 #include <unistd.h>
 
 #include "cli/client/deployed.h"
 #include "cli/client/folders.h"
 #include "cli/client/rules.h"
+#include "cli/core/input.h"
 #include "cli/local/file_record.h"
 #include "cli/local/supervisor.h"
 #include "common/base/clock.h"
@@ -367,7 +369,14 @@ struct reconciliation reconcile(struct reconciler *r, bool is_save, bool is_verb
 {
     OWNED(pass) pass = {.r = r, .is_save = is_save};
     OWNED(capture) capture = {0};
-    if (!load_record(&pass)) return (struct reconciliation){.exit_code = EXIT_TIMEOUT, .must_retry = true};
+    if (r->record_dir.path == NULL) {
+        char *folder = input_folder_of(r->record_path);
+        directory_watch_init(&r->record_dir, folder);
+        free(folder);
+    }
+    /* Without its record, a pass would undo the changes that were made through the API. */
+    if (directory_watch_is_moved(&r->record_dir) || !load_record(&pass))
+        return (struct reconciliation){.exit_code = EXIT_TIMEOUT, .must_retry = true};
     if (!is_verbose) capture_begin(&capture, r->client);
     struct reconciliation result = run_pass(&pass);
     const char *output = is_verbose ? "" : capture_end(&capture);

@@ -2,12 +2,14 @@
 #pragma once
 
 #include "cli/commands/apply.h"
+#include "common/base/directory_watch.h"
 
 struct reconciler {
     struct apply_options apply; /* The options of `client`. Its confirmations and `prunes` cover the pending parts. */
     struct client *client;
     const char *path; /* The folder or file, or "-" for a spec on standard input. */
     const char *record_path;
+    struct directory_watch record_dir; /* Set by the first pass. No file is applied while it is moved. */
     bool watches;
 };
 

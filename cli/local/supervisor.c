@@ -46,7 +46,8 @@ static bool is_noise(struct text event, struct text message)
                                          "worker_lost"};
     for (size_t i = 0; i < ARRAY_COUNT(events); i++)
         if (text_is(event, events[i])) return true;
-    return find(message, "why=\"waiting for workers") != NULL;
+    return find(message, "why=\"waiting for workers") != NULL ||
+           find(message, "why=\"waiting for the workers to list") != NULL;
 }
 
 /* Omits the event's message and the fields from `method` on, to keep the line short. */
@@ -126,15 +127,19 @@ bool supervisor_open(struct supervisor *supervisor)
 static _Noreturn void run_child(const struct supervisor *supervisor, const struct child *child, pid_t parent)
 {
     char name[16];
-    sigset_t none;
+    sigset_t blocked;
     if (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 || getppid() != parent) _exit(EXIT_FAILURE);
     snprintf(name, sizeof name, "perun-%s", child->name);
     (void)prctl(PR_SET_NAME, name);
     (void)setsid();
     (void)dup2(open("/dev/null", O_RDONLY | O_CLOEXEC), STDIN_FILENO);
     if (child->is_condensed) (void)dup2(supervisor->log_pipe[1], STDERR_FILENO);
-    (void)sigemptyset(&none);
-    (void)sigprocmask(SIG_SETMASK, &none, NULL);
+    (void)unsetenv("NOTIFY_SOCKET"); /* Only the supervisor reports to systemd. */
+    (void)signal(SIGINT, SIG_DFL);
+    (void)signal(SIGHUP, SIG_IGN);
+    (void)sigemptyset(&blocked);
+    (void)sigaddset(&blocked, SIGTERM); /* The daemons would install a handler for a signal that is only ignored. */
+    (void)sigprocmask(SIG_SETMASK, &blocked, NULL);
     exit(child->main(child->arg));
 }
 
@@ -146,8 +151,25 @@ static void start_child(struct supervisor *supervisor, struct child *child)
     child->pid = fork();
     if (child->pid == 0) run_child(supervisor, child, parent);
     if (child->pid < 0) supervisor_print("error: cannot start the %s process: %s", child->name, strerror(errno));
-    child->starts++;
+    if (child->starts++ == 0) {
+        child->next = supervisor->children;
+        supervisor->children = child;
+    }
     child->started_ms = clock_monotonic_ms();
+}
+
+/* As PID 1 of a container, the supervisor also inherits orphans, such as the snapshot process of a killed worker. */
+static void reap_all(const struct supervisor *supervisor)
+{
+    int status;
+    for (pid_t pid; (pid = waitpid(-1, &status, WNOHANG)) > 0;) {
+        for (struct child *child = supervisor->children; child != NULL; child = child->next) {
+            if (child->pid != pid) continue;
+            child->pid = 0;
+            child->status = status;
+            child->has_exited = true;
+        }
+    }
 }
 
 void supervisor_wait(struct supervisor *supervisor, int timeout_ms)
@@ -160,7 +182,10 @@ void supervisor_wait(struct supervisor *supervisor, int timeout_ms)
         supervisor->is_ready |= info.ssi_signo == SIGUSR1;
         bool is_reload = info.ssi_signo == SIGHUP && supervisor->reloads && has_terminal() == supervisor->had_terminal;
         supervisor->is_reload_due |= is_reload;
-        supervisor->stop_requests += info.ssi_signo != SIGCHLD && info.ssi_signo != SIGUSR1 && !is_reload;
+        /* One shutdown can deliver several signals: systemd adds SIGHUP in a login session, and sudo relays SIGTERM. */
+        supervisor->is_impatient |= supervisor->is_stopping && info.ssi_signo == SIGINT;
+        supervisor->is_stopping |= info.ssi_signo != SIGCHLD && info.ssi_signo != SIGUSR1 && !is_reload;
+        if (info.ssi_signo == SIGCHLD) reap_all(supervisor);
     }
     relay_log(supervisor);
 }
@@ -177,11 +202,12 @@ void supervisor_forward_reload(struct supervisor *supervisor, const struct child
 }
 
 /* Returns true once for each exit of the child. */
-static bool reap_child(struct supervisor *supervisor, struct child *child)
+static bool take_exit(struct supervisor *supervisor, struct child *child)
 {
-    if (child->pid == 0 || (child->pid > 0 && waitpid(child->pid, &child->status, WNOHANG) != child->pid)) return false;
+    if (!child->has_exited && child->pid >= 0) return false;
     if (child->pid < 0) child->status = W_EXITCODE(EXIT_FAILURE, 0);
     child->pid = 0;
+    child->has_exited = false;
     relay_log(supervisor);
     return true;
 }
@@ -189,7 +215,8 @@ static bool reap_child(struct supervisor *supervisor, struct child *child)
 bool supervisor_keep_running(struct supervisor *supervisor, struct child *child)
 {
     uint64_t now_ms = clock_monotonic_ms();
-    if (reap_child(supervisor, child)) {
+    bool is_moved = child->pid <= 0 && directory_watch_is_moved(&child->state);
+    if (take_exit(supervisor, child)) {
         bool is_early = now_ms - child->started_ms < STABLE_MS, is_killed = WIFSIGNALED(child->status);
         if ((is_early || !supervisor->is_ready) && child->starts == 1 && !is_killed && child->status != 0) return false;
         child->early_exits = is_early ? child->early_exits + (child->early_exits < RESTART_DOUBLINGS_MAX) : 0;
@@ -197,18 +224,20 @@ bool supervisor_keep_running(struct supervisor *supervisor, struct child *child)
         supervisor_print("warning: the %s %s %d; restarting it", child->name,
                          is_killed ? "was killed by signal" : "exited with status",
                          is_killed ? WTERMSIG(child->status) : WEXITSTATUS(child->status));
+        if (is_moved)
+            supervisor_print("error: the %s cannot restart until %s is moved back", child->name, child->state.path);
     }
-    if (child->pid == 0 && now_ms >= child->restart_at_ms) start_child(supervisor, child);
+    if (child->pid == 0 && !is_moved && now_ms >= child->restart_at_ms) start_child(supervisor, child);
     return true;
 }
 
 bool supervisor_stop(struct supervisor *supervisor, struct child *child)
 {
-    if (child->pid <= 0) return true;
-    (void)kill(child->pid, SIGTERM);
-    while (!reap_child(supervisor, child)) {
-        if (supervisor->stop_requests > 1) (void)kill(child->pid, SIGKILL);
+    if (child->pid <= 0 && !child->has_exited) return true;
+    if (child->pid > 0) (void)kill(child->pid, SIGINT);
+    while (!take_exit(supervisor, child)) {
+        if (supervisor->is_impatient) (void)kill(child->pid, SIGKILL);
         supervisor_wait(supervisor, -1);
     }
-    return child->status == 0 || child->status == W_EXITCODE(0, SIGTERM); /* It may have had no handler yet. */
+    return child->status == 0 || child->status == W_EXITCODE(0, SIGINT); /* It may have had no handler yet. */
 }

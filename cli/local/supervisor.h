@@ -4,13 +4,16 @@
 
 #include <sys/types.h>
 
+#include "common/base/directory_watch.h"
 #include "common/base/text.h"
 
 struct supervisor {
     int signal_fd;
     int log_pipe[2];
     struct text_builder log; /* The beginning of a line that is not complete yet. */
-    unsigned stop_requests; /* The number of signals so far that request a stop. */
+    struct child *children; /* Those that have been started, linked by `next`. */
+    bool is_stopping; /* A signal has requested the stop. */
+    bool is_impatient; /* SIGINT has repeated that request. */
     bool reloads; /* Set by the caller. SIGHUP then requests a reload instead of a stop, unless the terminal has closed.
                    */
     bool had_terminal, is_reload_due;
@@ -22,7 +25,10 @@ struct child {
     int (*main)(void *arg); /* Returns the exit status. */
     void *arg;
     bool is_condensed; /* The supervisor prints only the problems from the child's text log. */
+    struct directory_watch state; /* The child is not restarted while this directory is moved. The caller frees it. */
     /* The supervisor sets the remaining fields. */
+    struct child *next;
+    bool has_exited; /* `status` is set, but the exit has not been handled. */
     pid_t pid; /* 0 unless the child is running. */
     int status; /* The wait status of its last exit. */
     unsigned starts, early_exits;
@@ -36,9 +42,10 @@ void supervisor_wait(struct supervisor *supervisor, int timeout_ms);
 void supervisor_report_ready(void); /* Call it in a child. */
 void supervisor_forward_reload(struct supervisor *supervisor, const struct child *child); /* Sends SIGHUP if due. */
 /* Starts the child, or restarts it with a growing delay. Returns false instead if its first start failed. The child
- * ignores the terminal's signals, and is killed when the caller dies. */
+ * is killed when the caller dies. It ignores the terminal's signals and SIGTERM, so that the caller decides the order
+ * of the stop even if every process receives that signal. */
 bool supervisor_keep_running(struct supervisor *supervisor, struct child *child);
-/* Sends SIGTERM and waits for the exit. A second stop signal kills the child. Returns true after a graceful exit. */
+/* Sends SIGINT and waits for the exit. A second Ctrl-C kills the child. Returns true after a graceful exit. */
 bool supervisor_stop(struct supervisor *supervisor, struct child *child);
 /* Prints a line with the local time on standard error. */
 void supervisor_print(const char *format, ...) PRINTF_LIKE(1, 2);

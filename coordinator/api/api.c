@@ -306,7 +306,7 @@ void api_free(struct api *api)
         request_free(req);
     }
     rate_limit_free(&api->rate_limit);
-    for (size_t i = 0; i < ARRAY_COUNT(api->peers); i++) text_builder_free(&api->peers[i].key_conditions);
+    for (size_t i = 0; i < ARRAY_COUNT(api->peers); i++) text_builder_free(&api->peers[i].own_conditions);
     free(api);
 }
 

@@ -159,7 +159,8 @@ static void check_sender(struct request *req, uint32_t node)
     const char *url = json_text_or(req->body, "url", "URL");
     text_append_format(&cause,
                        "this coordinator forms its own cluster, but %s lists it as a member of another cluster. "
-                       "If it lost its disk, stop it, empty its data directory and start it with --join %s",
+                       "If it lost its disk or runs from an old copy, stop it, move its data directory away and "
+                       "start it with --join %s",
                        url, url);
     log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&cause)));
 }
@@ -174,9 +175,9 @@ void api_internal_gossip(struct request *req)
     check_sender(req, (uint32_t)node);
     record_claims(req, (uint32_t)node, now);
     record_failed_probes(req, now);
-    struct json_writer conditions = json_writer_of(&req->api->peers[node].key_conditions);
+    struct json_writer conditions = json_writer_of(&req->api->peers[node].own_conditions);
     text_builder_clear(conditions.out);
-    json_put_value(&conditions, json_get(req->body, "key_conditions"));
+    json_put_value(&conditions, json_get(req->body, "own_conditions"));
     req->api->peers[node].received_ms = now;
     req->backend->wake(req->backend->self);
     request_respond(req, 200, TEXT("{}"));

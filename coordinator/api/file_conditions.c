@@ -1,4 +1,4 @@
-/* Collects the conditions of the files of `perun run` and of the coordinators' key files. */
+/* Collects the conditions of the files of `perun run` and of the coordinators' own files. */
 #include "coordinator/api/file_conditions.h"
 
 #include "common/base/clock.h"
@@ -36,10 +36,10 @@ struct file_conditions file_conditions_read(const struct api *api)
 {
     OWNED(text_builder) record = {0}, why = {0};
     struct file_conditions out = {0};
-    add_conditions(&out, &api->backend->key_conditions, NULL);
+    add_conditions(&out, &api->backend->own_conditions, NULL);
     for (size_t i = 0; i < ARRAY_COUNT(api->peers); i++)
         if (clock_monotonic_ms() - api->peers[i].received_ms < PEER_SILENCE_MS)
-            add_conditions(&out, &api->peers[i].key_conditions, NULL);
+            add_conditions(&out, &api->peers[i].own_conditions, NULL);
     if (api->file_record != NULL && file_load(api->file_record, LIMIT_FILE_RECORD_BYTES_MAX, &record, &why) == 0)
         add_conditions(&out, &record, "objects");
     return out;

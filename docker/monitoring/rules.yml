@@ -97,6 +97,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: not_running; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunpipelinenotrunning
+      - alert: PerunDirectoryMoved
+        expr: max by (group, pipeline) (perun_cluster_condition{type="directory_moved"}) > 0
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a state directory was moved, deleted or replaced while in use."
+          runbook: docs/operations/runbooks.md#perundirectorymoved
       - alert: PerunBrokerUnreachable
         expr: max by (group, pipeline) (perun_cluster_condition{type="connector_down"}) > 0
         for: 10s

@@ -77,6 +77,11 @@ uint32_t replog_stored_id(const char *path)
     return node_at(path)->is_used ? (uint32_t)(node_at(path)->owner & 0xffff) : 0;
 }
 
+bool replog_needs_recovery(const char *path UNUSED)
+{
+    return false;
+}
+
 int replog_check_format(const char *path, struct text_builder *why)
 {
     (void)path, (void)why;

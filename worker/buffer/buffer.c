@@ -8,6 +8,7 @@
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 #include "worker/buffer/segment_file.h"
+#include "worker/buffer/state_dir.h"
 
 struct received_segment {
     uint64_t id; /* On the worker that sent it. */
@@ -39,7 +40,8 @@ uint64_t buffer_capacity(const struct buffer *buffer, uint64_t limit_bytes)
 {
     uint64_t capacity = buffer->disk_bytes + buffer_memory_limit(buffer);
     if (buffer->is_writable && buffer->error == 0)
-        capacity += buffer->disk_bytes == 0 ? limit_bytes : segment_files_available_bytes(buffer->directory);
+        capacity +=
+            buffer->disk_bytes == 0 ? limit_bytes : segment_files_available_bytes(state_dir_follow(buffer->directory));
     return capacity < limit_bytes ? capacity : limit_bytes;
 }
 
@@ -87,7 +89,7 @@ bool segment_store(struct buffer *buffer, struct segment *segment)
 {
     if (!buffer->is_writable) return false;
     uint64_t id = new_id();
-    if (!segment_file_write(buffer->directory, id, bytes_buffer_view(&segment->data))) {
+    if (!segment_file_write(state_dir_follow(buffer->directory), id, bytes_buffer_view(&segment->data))) {
         buffer->error = errno;
         return false;
     }
@@ -116,7 +118,7 @@ struct segment *segment_open(struct buffer *buffer, uint64_t id, uint32_t size, 
     /* A pipeline that no longer uses the disk takes its files into memory, because they are about to be deleted. */
     OWNED(bytes_buffer) content = {0};
     if (!buffer->is_writable && buffer->directory != NULL && size > 0 &&
-        segment_file_read(buffer->directory, id, size, crc, &content) == 0)
+        segment_file_read(state_dir_follow(buffer->directory), id, size, crc, &content) == 0)
         return segment_copy_of(buffer, bytes_buffer_view(&content));
     struct segment *segment = segment_new();
     add_file(buffer, segment, id, size, crc);
@@ -126,7 +128,7 @@ struct segment *segment_open(struct buffer *buffer, uint64_t id, uint32_t size, 
 int segment_read(const struct buffer *buffer, const struct segment *segment, struct bytes_buffer *out)
 {
     if (buffer->directory == NULL) return ERR_CORRUPT;
-    return segment_file_read(buffer->directory, segment->id, segment->size, segment->crc, out);
+    return segment_file_read(state_dir_follow(buffer->directory), segment->id, segment->size, segment->crc, out);
 }
 
 void segment_release(struct buffer *buffer, struct segment *segment)
@@ -161,7 +163,7 @@ void buffer_list_obsolete(struct buffer *buffer, struct bytes_buffer *ids)
     OWNED(bytes_buffer) needed = {0}, present = {0};
     buffer->obsolete_bytes = 0;
     if (buffer->directory == NULL || clock_monotonic_ms() < buffer->pinned_until_ms) return;
-    segment_files_list(buffer->directory, &present);
+    segment_files_list(state_dir_follow(buffer->directory), &present);
     bytes_buffer_append(&needed, &(uint64_t){0}, sizeof(uint64_t)); /* qsort and bsearch require an array. */
     buffer_list_files(buffer, &needed);
     size_t count = needed.length / sizeof(uint64_t);
@@ -198,7 +200,7 @@ static void delete_unused_file(struct buffer *buffer)
     struct bytes_buffer *ids = &buffer->unused_ids;
     if (ids->length == 0) return;
     ids->length -= sizeof(uint64_t);
-    segment_files_remove(buffer->directory, bytes_of(ids->data + ids->length, sizeof(uint64_t)));
+    segment_files_remove(state_dir_follow(buffer->directory), bytes_of(ids->data + ids->length, sizeof(uint64_t)));
 }
 
 void buffer_receive(struct buffer *buffer, uint64_t id, struct bytes content)

@@ -14,6 +14,7 @@
 #include "common/base/file.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "worker/buffer/state_dir.h"
 
 #define ID_DIGITS 16
 #define PARTIAL ".part"
@@ -21,7 +22,7 @@
 
 const char *segment_directory(struct text_builder *out, const char *state_dir, const char *pipeline_id)
 {
-    text_append_format(out, "%s/%s" SEGMENT_DIRECTORY_SUFFIX, state_dir, pipeline_id);
+    text_append_format(out, "%s/%s" SEGMENT_DIRECTORY_SUFFIX, state_dir_follow(state_dir), pipeline_id);
     return text_builder_cstr(out);
 }
 

@@ -7,6 +7,7 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "worker/buffer/state_dir.h"
 #include "worker/connectors/api/send_window.h"
 #include "worker/host/host_internal.h"
 #include "worker/runtime/copy_program.h"
@@ -100,6 +101,7 @@ static void on_timer(uv_timer_t *timer)
         slot_retry_prepare(at->value);
         slot_recheck_dependencies(at->value);
     }
+    state_dir_poll();
     retry_journals(host);
     host_trim_histories(host);
     host_expire_exports(host, clock_monotonic_ms());
@@ -111,6 +113,10 @@ static int host_find_copies(struct host *host)
     const char *cause = strerror(errno);
     log_event(EVENT_START_FAILED, "part=%s cause=%s", host->state_dir, log_quote(cause));
     return ERR_IO;
+}
+void host_watch_state_dir(const char *path)
+{
+    state_dir_watch(path);
 }
 int host_open(struct host **out, uv_loop_t *control_loop, const struct host_options *options)
 {

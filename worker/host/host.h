@@ -75,6 +75,8 @@ void host_warm_up(struct host *host);
 /* Stops all pipelines, joins the threads, frees the host and then calls `done` on the control loop. Broker sessions are
  * preserved. */
 void host_close(struct host *host, void (*done)(void *arg), void *arg);
+/* Makes the process follow its state directory if that is moved. Borrows `path`. Call with NULL after host_close. */
+void host_watch_state_dir(const char *path);
 
 /* Starts a pipeline. A higher epoch replaces the running instance, and the same epoch acts like host_confirm. Returns
  * ERR_STALE for a lower or stopped epoch, ERR_TOO_BIG for an oversized program and ERR_CLOSED during shutdown. Other

@@ -10,6 +10,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/buffer/segment_file.h"
+#include "worker/buffer/state_dir.h"
 #include "worker/replication/journal_file.h"
 
 /* Eviction frees this much more than segment files require, so that a growing backlog finds space between two trims. */
@@ -17,7 +18,7 @@
 
 const char *history_directory(struct text_builder *out, const char *state_dir, const char *pipeline_id)
 {
-    text_append_format(out, "%s/%s" HISTORY_DIRECTORY_SUFFIX, state_dir, pipeline_id);
+    text_append_format(out, "%s/%s" HISTORY_DIRECTORY_SUFFIX, state_dir_follow(state_dir), pipeline_id);
     return text_builder_cstr(out);
 }
 

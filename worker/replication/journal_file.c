@@ -14,6 +14,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/buffer/segment_file.h"
+#include "worker/buffer/state_dir.h"
 #include "worker/replication/history_files.h"
 
 #define MAGIC UINT64_C(0x4c4e4a4e55524550) /* "PERUNJNL" */
@@ -60,7 +61,7 @@ const char *journal_verdict_text(enum journal_verdict verdict)
 }
 const char *journal_path(struct text_builder *out, const char *state_dir, const char *pipeline_id)
 {
-    text_append_format(out, "%s/%s" SUFFIX, state_dir, pipeline_id);
+    text_append_format(out, "%s/%s" SUFFIX, state_dir_follow(state_dir), pipeline_id);
     return text_builder_cstr(out);
 }
 bool journal_describe_obstacle(struct text_builder *out, const char *state_dir, const char *pipeline_id,

@@ -6,6 +6,7 @@
 #include "common/engine/diagnose/field_watch.h"
 #include "common/engine/diagnose/type_watch.h"
 #include "common/engine/diagnose/value_watch.h"
+#include "worker/buffer/state_dir.h"
 #include "worker/replication/journal.h"
 #include "worker/runtime/runtime.h"
 
@@ -484,6 +485,9 @@ static void check_copies(struct instance *instance)
     if (uv_now(&instance->thread->loop) < instance->thread->syncs.slow_until_ms)
         condition_observe(instance, CONDITION_DISK_SLOW, NULL, "syncing the disk took %.1f s (worker %s)",
                           (double)instance->thread->syncs.slow_ms / 1000, instance->worker_id);
+    OWNED(text_builder) move = {0};
+    if (state_dir_describe_move(&move))
+        condition_observe(instance, CONDITION_DIRECTORY_MOVED, NULL, "%s (worker %s)", move.data, instance->worker_id);
     if (replication->journal_errno != 0)
         condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)%s",
                           strerror(replication->journal_errno), instance->worker_id,

@@ -328,7 +328,9 @@ def test_invalid_backups_and_overwrites_are_rejected():
         for file, text in ((phrase, PASSPHRASE), (other, "another one"), (short, "short")):
             file.write_text(text + "\n")
         perun("backup", "save", path, "--server", url)
-        assert "already exists; use --force to overwrite it" in perun("backup", "save", path, "--server", url, code=1)
+        assert "choose another name, or use --force to overwrite it" in perun(
+            "backup", "save", path, "--server", url, code=1
+        )
         perun("backup", "save", path, "--server", url, "--force")
         configuration_only = cluster.api().get("backup").body
         cases = [(configuration_only, *case) for case in CORRUPTIONS.items()]

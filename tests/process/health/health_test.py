@@ -880,5 +880,6 @@ def test_every_condition_appears_and_clears():
     of_files = {row for row in ROWS if row.startswith("file_")}  # See tests/process/cli/run_test.py.
     # See tests/process/cluster/keys_test.py.
     of_files |= {row for row in ROWS if ROWS[row][0] == "keys_need_attention"}
+    of_files |= {"directory_moved"}  # See tests/process/cli/service_test.py.
     of_upgrades = {"program_outdated"}  # See tests/process/cluster/outdated_program_test.py.
     assert set().union(*(run.result() for run in runs)) == set(ROWS) - of_files - of_upgrades

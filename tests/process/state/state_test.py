@@ -448,9 +448,7 @@ def test_state_directory_cannot_be_shared(tmp_path):
         second = Process("second", [*single.process.argv[:3], free_port(), *single.process.argv[4:]], tmp_path)
         second.start()
         assert second.wait() != 0
-        assert "the directory is in use by another worker; give each worker its own --state-dir" in second.wait_line(
-            "cannot"
-        )
+        assert "the directory is in use by another worker; stop that process" in second.wait_line("cannot")
 
 
 @pytest.mark.parametrize("is_killed", [False, True])

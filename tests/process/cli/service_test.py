@@ -1,0 +1,178 @@
+"""Tests what a service manager and an administrator do to a site: signals, copies, moves and a change of the format."""
+import os
+import pathlib
+import shutil
+import signal
+import subprocess
+
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.harness.load import Source
+from tests.harness.process import on_small_disk, wait_until
+from tests.harness.site import Site
+from tests.harness.stateful import PROGRAM, RATE, Results, cut_power, differences, finish
+from tests.process.cli import run_test
+from tests.process.cli.run_test import contents, crash, perun
+
+plant = run_test.plant
+
+
+def conditions(api, kind):
+    return [c for c in api.get("conditions").json["conditions"] if c["type"] == kind]
+
+
+def problems(site):
+    return [line for line in site.lines if "warning" in line.lower() or "error" in line]
+
+
+def test_a_site_is_exact_across_sigterm_to_every_process_and_copies(tmp_path, plant):
+    def copy_state(command):
+        """Leaves a copy as another machine would find it."""
+        subprocess.run(f"mv state original && {command} && rm -r original", shell=True, cwd=tmp_path, check=True)
+        for journal in tmp_path.glob("state/worker/*.journal"):
+            cut_power(journal)
+
+    def make_progress():
+        assert results.wait_distinct(results.distinct() + 3)
+        assert conditions(site.api, "state_lost") == [] and problems(site) == []
+
+    connector = f'connector mq = mqtt(host: "127.0.0.1", port: {plant.broker.port}, qos: 2)'
+    (tmp_path / "p.vpl").write_text(connector + PROGRAM)
+    results = Results(plant.broker.port, qos=2)
+    # Only the seal of a graceful stop keeps an unsynced journal intact on another machine.
+    site = Site(tmp_path, "p.vpl", "--state-dir", "state", "--state-sync=false")
+    with site:
+        source = Source(plant.broker.port, ["in/0"]).start(RATE // 10)
+        make_progress()
+        children = site.children()
+        for pid in children.values():
+            os.kill(pid, signal.SIGTERM)
+        make_progress()
+        assert site.children() == children
+        for number in signal.SIGHUP, signal.SIGTERM:
+            site.signal(number)
+        assert site.wait() == 0 and site.wait_line("Stopped.") and problems(site) == []
+    copy_state("cp -r original state")
+    site = Site(tmp_path, "p.vpl", "--state-dir", "state")
+    with site:
+        make_progress()
+        crash(site)
+    copy_state("mkdir state && tar -C original -c . | tar -C state -x")
+    with site:
+        expected = finish(source, results)
+        assert differences(results.results, expected) == []
+        assert conditions(site.api, "state_lost") == [] and problems(site) == []
+
+
+def test_a_copy_from_before_the_cluster_grew_is_refused():
+    with Cluster(coordinators=1, workers=0, broker=False, key="k" * 32) as cluster:
+        first, older = cluster.coordinators[0], cluster.folder / "older"
+        assert first.process.terminate() == 0
+        shutil.copytree(first.data_dir, older)
+        first.start()
+        second = type(first)(cluster, 2, cluster.backend.new_port("coordinator"), ["--join", first.url])
+        cluster.coordinators.append(second.start())
+        cluster.wait_voters()
+        first.kill()
+        first.data_dir, before = older, contents(older)
+        first.start(wait=False).process.wait_line("another coordinator is connecting")
+        assert first.process.wait() == 1 and contents(older) == before
+
+
+@pytest.mark.parametrize("part", [".", "coordinator", "worker"])
+def test_a_replaced_state_directory_is_failing_until_it_returns(tmp_path, plant, part):
+    def health():
+        return site.api.get("conditions").json["health"]
+
+    path, away = (plant.site / ".perun" / part).resolve(), tmp_path / "away"
+    with Site(tmp_path, "site", "--watch") as site:
+        assert plant.add_one() == 1
+        path.rename(away)
+        shutil.copytree(away, path)
+        before = contents(path)
+        wait_until(lambda: health() == "failing", what="the failing health")
+        assert f"was moved to {away}" in conditions(site.api, "directory_moved")[0]["cause"]
+        assert plant.add_one() == 2
+        # A new pipeline, and a restart of the worker, would write journals.
+        spec = {"pipelines": [{"name": "p", "source": "stream N = timer(1h).aggregate(n: count())"}]}
+        assert site.api.put("pipeline-groups/new?wait=9", spec).json["status"] == "running"
+        (plant.site / "beat.vpl").write_text("stream Beat = timer(1h)\n")
+        os.kill(site.worker_pid, signal.SIGKILL)
+        site.wait_line("restarting it" if part == "coordinator" else "the worker cannot restart until")
+        assert contents(path) == before
+        shutil.rmtree(path)
+        away.rename(path)
+        site.wait_line("pipeline beat: created")
+        assert plant.add_one() == 3
+        wait_until(lambda: health() != "failing", what="the recovery")
+        assert conditions(site.api, "state_lost") == []
+
+
+def test_a_backup_saves_the_state_of_a_deleted_directory(tmp_path, plant):
+    with Site(tmp_path, "site") as site:
+        assert plant.add_one() == 1
+        shutil.rmtree(plant.site / ".perun")
+        assert plant.add_one() == 2
+        assert "was deleted" in wait_until(lambda: conditions(site.api, "directory_moved"))[0]["cause"]
+        assert perun(tmp_path, "backup", "save", "saved", "--server", site.url).returncode == 0
+        assert site.terminate() == 1 and site.wait_line("worker was deleted; move it back or restore a backup")
+    assert not (plant.site / ".perun").exists()
+    assert perun(tmp_path, "backup", "restore", "saved", "--data-dir", "restored").returncode == 0
+    shutil.copytree(tmp_path / "restored", plant.site / ".perun/coordinator")
+    with Site(tmp_path, "site", env={"PERUN_STATE_WAIT": "1"}) as site:
+        assert "site/.perun/worker is missing" in site.wait_line("Warning") and plant.add_one() == 3
+
+
+def crc32c(data):
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
+    return crc ^ 0xFFFFFFFF
+
+
+def change_format(data_dir, step):
+    """Changes the format in the node marker, as if another release had written the directory."""
+    *words, number, _ = (data_dir / "node").read_text().split()
+    line = " ".join([*words, str(int(number) + step), ""])
+    (data_dir / "node").write_text(f"{line}{crc32c(line.encode())}\n")
+
+
+def test_a_later_format_starts_from_the_snapshot_of_a_graceful_stop(tmp_path, plant):
+    data_dir, site = plant.site / ".perun/coordinator", Site(tmp_path, "site")
+    with site:
+        assert plant.add_one() == 1
+        crash(site)
+    change_format(data_dir, -1)
+    before, refused = contents(plant.site), perun(tmp_path, "run", "site", "--port", 0)
+    assert "Start that version and stop it with SIGTERM" in refused.stderr and contents(plant.site) == before
+    change_format(data_dir, 1)
+    with site:
+        assert plant.add_one() == 2 and site.terminate() == 0
+    current = (data_dir / "node").read_text().split()[-2]
+    change_format(data_dir, -1)
+    with site:
+        assert plant.add_one() == 3 and problems(site) == []
+    assert (data_dir / "node").read_text().split()[-2] == current
+
+
+def test_a_full_disk_at_the_final_snapshot_loses_nothing(tmp_path, plant):
+    site = Site(tmp_path, "site", "--state-dir", "state")
+    (tmp_path / "state").mkdir()
+    # The shell keeps the small disk mounted, and starts the site again once the disk has space.
+    twice = '"$@"; echo "status $?"; while [ -e state/coordinator/ballast ]; do sleep 0.1; done; exec "$@"'
+    site.argv[:0] = [*on_small_disk(tmp_path / "state/coordinator"), "sh", "-c", twice, "sh"]
+    with site:
+        assert plant.add_one() == 1
+        site.api.put("pipeline-groups/g", {"pipelines": [{"name": "p", "source": "stream T = timer(1h)"}]})
+        disk = pathlib.Path(f"/proc/{site.pid}/root{tmp_path}/state/coordinator")
+        subprocess.run(["cp", "/dev/zero", disk / "ballast"], check=False)
+        os.kill(site.children()["perun"], signal.SIGTERM)
+        assert site.wait_line("status ") == "status 0" and not list(disk.glob("*/*snap*"))
+        assert "write snap-" in site.wait_line("No space left on device")
+        since = len(site.lines)
+        (disk / "ballast").unlink()
+        site.wait_line("Press Ctrl-C", 60, since)
+        assert plant.add_one() == 2 and site.api.get("pipeline-groups/g").status == 200
