@@ -88,6 +88,7 @@ static void site_free(struct site *site)
     directory_watch_free(&site->coordinator.state);
     directory_watch_free(&site->worker.state);
     directory_watch_free(&site->apply.state);
+    directory_watch_free(&site->members.state);
 }
 
 /* ---- The arguments of the children ---- */
@@ -463,7 +464,7 @@ static void print_banner(struct site *site)
     fprintf(stderr, "State: %s (%s)\n", text_builder_cstr(&site->state_dir), site->is_new ? "new" : "resumed");
     OWNED(text_builder) worker = {0};
     text_append_format(&worker, "%s/worker", text_builder_cstr(&site->state_dir));
-    if (site->is_new == (access(worker.data, F_OK) == 0))
+    if (site->machine.identity.peers.count == 0 && site->is_new == (access(worker.data, F_OK) == 0))
         fprintf(stderr, "Warning: %s/%s is missing, so the site starts with empty state unless a backup has it.\n",
                 text_builder_cstr(&site->state_dir), site->is_new ? "coordinator" : "worker");
 }
@@ -490,6 +491,7 @@ static void announce(struct site *site)
     watch_state(site, &site->coordinator, "coordinator");
     watch_state(site, &site->apply, "coordinator");
     watch_state(site, &site->worker, "worker");
+    watch_state(site, &site->members, MACHINE_FOLDER);
     if (site->options->watches)
         fprintf(stderr, "Watching %s for changes. Press Ctrl-C to stop.\n", site->path);
     else

@@ -17,6 +17,7 @@
 #include "cli/local/supervisor.h"
 #include "common/base/bytes.h"
 #include "common/base/clock.h"
+#include "common/base/directory_watch.h"
 #include "common/base/file.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
@@ -435,6 +436,8 @@ int run_machine_watch(struct run_machine *m, const char *own_url, uint64_t ready
     bool is_ready = ready_after_wall_ms == 0;
     uint64_t ready_at_ms = clock_monotonic_ms() + READY_WAIT_MS;
     uint32_t id = 0;
+    OWNED(directory_watch) folder = {0};
+    directory_watch_init(&folder, m->folder);
     list_servers(&servers, own_url, &m->identity);
     for (bool is_open = observer_open(&o, m, servers, m->ca_file, m->certificate_file, POLL_TIMEOUT_S); is_open;
          client_pause(&o.client, is_ready ? POLL_MS : RETRY_MS)) {
@@ -448,7 +451,7 @@ int run_machine_watch(struct run_machine *m, const char *own_url, uint64_t ready
             supervisor_report_ready();
             is_ready = true;
         }
-        if (is_member && is_ready) record_members(&o, id, &printed);
+        if (is_member && is_ready && !directory_watch_is_moved(&folder)) record_members(&o, id, &printed);
     }
     return EXIT_FAILED;
 }

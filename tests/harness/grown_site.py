@@ -17,6 +17,7 @@ class GrownSite(contextlib.ExitStack):
     def __init__(self, folder):
         super().__init__()
         self.folder, self.port, self.machines, self.started, self.api = folder, free_port(3), {}, [], None
+        self.binary = binary()
         guide = (ROOT / "docs/operations/grow.md").read_text().replace("10.0.0.", "127.0.0.")
         blocks = re.findall(r"```sh\n(.*?)```", guide, re.S)
         self.advertise, self.invite, self.join, self.check, self.replace, self.rejoin, self.apply = blocks
@@ -39,7 +40,7 @@ class GrownSite(contextlib.ExitStack):
         return done.stdout + done.stderr
 
     def launch(self, number, command, **env):
-        argv, name = [binary(), *command.split()[1:]], f"machine{number}-{len(self.started)}"
+        argv, name = [self.binary, *command.split()[1:]], f"machine{number}-{len(self.started)}"
         machine = Process(
             name, argv, self.folder, env={**self.environment(number), **env}, cwd=self.home(number)
         ).start()

@@ -1,11 +1,14 @@
 """Follows "Upgrade without downtime" in docs/operations/upgrade.md under traffic, and then rolls the upgrade back."""
+import os
 import pathlib
+import signal
 import subprocess
 
-from tests.harness.cluster import Cluster, binary
+from tests.harness.cluster import Broker, Cluster, binary
+from tests.harness.grown_site import GrownSite
 from tests.harness.load import Source
 from tests.harness.process import wait_until
-from tests.harness.stateful import RATE, Results, deploy, differences, finish
+from tests.harness.stateful import PROGRAM, RATE, Results, deploy, differences, finish
 
 
 def next_release(folder, version):
@@ -47,3 +50,42 @@ def test_a_rolling_upgrade_and_its_rollback_keep_the_results_exact(tmp_path):
         assert differences(results.results, expected) == []
         assert cluster.events_of("state_lost") == [] and cluster.coordinators[0].health()["cluster_id"] == cluster_id
         assert cluster.are_running() and len(cluster.placements()) == 3
+
+
+def test_the_machines_of_a_site_are_upgraded_one_at_a_time_and_shut_down_together(tmp_path):
+    def versions():
+        return {member["version"] for member in grown.api.get("members").json["members"]}
+
+    def restart_command(number):
+        return "perun run site --watch" if number == 1 else f"perun run --join m{number}.join"
+
+    with GrownSite(tmp_path) as grown:
+        broker = Broker(tmp_path).start()
+        grown.callback(broker.stop)
+        grown.shell(f"perun init site --broker 127.0.0.1:{broker.port}")
+        (tmp_path / "site/windows.vpl").write_text(PROGRAM.replace("mq,", "plant,").replace('")\n', '", qos: 2)\n'))
+        grown.start_first()
+        results, source = Results(broker.port, qos=2), Source(broker.port, ["in/0"]).start(RATE // 10)
+        grown.add_machines()
+        (version,) = versions()
+        grown.binary, upgraded = next_release(tmp_path, version)
+        for number in 1, 2, 3:
+            assert grown.machines[number].terminate() == 0
+            grown.run(number, restart_command(number))
+            grown.wait_redundant()
+            assert results.wait_distinct(results.distinct() + 3)
+        wait_until(lambda: versions() == {upgraded}, what="the new version")
+
+        machines = list(grown.machines.values())
+        children = [pathlib.Path(f"/proc/{m.pid}/task/{m.pid}/children").read_text() for m in machines]
+        for pid in [*" ".join(children).split(), *(machine.pid for machine in machines)]:
+            os.kill(int(pid), signal.SIGTERM)
+        assert [machine.wait(60) for machine in machines] == [0] * 3
+        grown.binary = binary()
+        for machine in [grown.launch(number, restart_command(number)) for number in (1, 2, 3)]:
+            machine.wait_line("Press Ctrl-C to stop", 60)
+        grown.wait_redundant()
+        expected = finish(source, results)
+        assert differences(results.results, expected) == []
+        assert not grown.has_lost_state() and versions() == {version}
+        assert not [line for machine in grown.started for line in machine.lines if "restarting it" in line]
