@@ -4,7 +4,6 @@
 #include "common/net/http_server.h"
 
 #include "common/base/clock.h"
-#include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/net/audit.h"
 #include "common/net/http_internal.h"
@@ -15,7 +14,7 @@
 #define BODY_BYTES_PER_MS_MIN 64u /* Each time this many bytes arrive, the body timeout is extended by 1 ms. */
 /* An estimate. A handshake takes 50 KiB, and up to 200 KiB if one of its messages claims to be large. */
 #define TLS_SESSION_BYTES (96u << 10)
-#define GUEST_GRACE_MS 2000u /* Time for a handshake, during which newer guests cannot evict a guest. */
+#define GUEST_GRACE_MS 2000u /* Time for a handshake. See choose_victim. */
 #define TLS_HANDSHAKE_RECORD 0x16 /* The first byte of a TLS connection. No HTTP request starts with it. */
 #define RESPONSE_CONTINUE "HTTP/1.1 100 Continue\r\n\r\n"
 
@@ -24,6 +23,20 @@ static void finish_within(struct http_connection *hc, uint64_t timeout_ms)
     hc->is_closing = true;
     bytes_buffer_free(&hc->in);
     net_stream_finish(hc->stream, timeout_ms);
+}
+
+static uintptr_t count_of_address(const struct net_loop *loop, const char *peer)
+{
+    return (uintptr_t)map_get_cstr(&loop->accepted_by_ip, peer);
+}
+
+static void audit_overload(struct net_loop *loop, const char *peer)
+{
+    audit_log(loop, &(struct audit_record){.class = AUDIT_REFUSAL,
+                                           .action = "connect",
+                                           .actor = AUDIT_ANONYMOUS,
+                                           .address = peer,
+                                           .result = "overloaded"});
 }
 
 /* ---- The memory of guests ---- */
@@ -53,12 +66,26 @@ static void evict(struct http_connection *hc)
     hc->standing = HTTP_EVICTED;
     hc->charged_bytes = memory_bytes(hc);
     hc->server->evicted_bytes += hc->charged_bytes;
-    log_event(EVENT_HTTP_REFUSED, "peer=%s code=overloaded", hc->peer);
+    audit_overload(hc->server->loop, hc->peer);
     finish_within(hc, 0);
 }
 
-/* Charges a guest for its memory and for `more_bytes` that it is about to allocate. Over the budget, the oldest guests
- * are evicted. If all are new, this one is, so that the retries of many clients do not abort each other's handshakes.
+/* Returns the oldest guest that has had time for a handshake, or whose address has over twice as many connections as
+ * that of `hc`. Otherwise returns `hc`, so that the retries of many clients do not abort each other's handshakes. */
+static struct http_connection *choose_victim(struct http_connection *hc)
+{
+    struct net_loop *loop = hc->server->loop;
+    uintptr_t own_count = count_of_address(loop, hc->peer);
+    LIST_EACH (node, &hc->server->guests) {
+        struct http_connection *guest = container_of(node, struct http_connection, guest_node);
+        if (net_loop_now_ms(loop) - guest->accepted_ms >= GUEST_GRACE_MS ||
+            count_of_address(loop, guest->peer) > 2 * own_count)
+            return guest;
+    }
+    return hc;
+}
+
+/* Charges a guest for its memory and for `more_bytes` that it is about to allocate. Over the budget, guests are evicted.
  * A response that is large by itself may exceed the budget. Returns false if `hc` was evicted. */
 static bool charge(struct http_connection *hc, size_t more_bytes)
 {
@@ -69,10 +96,8 @@ static bool charge(struct http_connection *hc, size_t more_bytes)
     server->guests_bytes += bytes - hc->charged_bytes;
     hc->charged_bytes = bytes;
     while (has_grown && hc->standing == HTTP_GUEST && server->guests_bytes > HTTP_GUESTS_BYTES_MAX &&
-           server->guests_bytes - bytes > HTTP_GUESTS_BYTES_MAX / 2) {
-        struct http_connection *oldest = container_of(server->guests.next, struct http_connection, guest_node);
-        evict(net_loop_now_ms(server->loop) - oldest->accepted_ms >= GUEST_GRACE_MS ? oldest : hc);
-    }
+           server->guests_bytes - bytes > HTTP_GUESTS_BYTES_MAX / 2)
+        evict(choose_victim(hc));
     return hc->standing == HTTP_GUEST;
 }
 
@@ -270,11 +295,6 @@ static bool read_body(struct http_connection *hc)
 }
 
 /* ---- Connection limits ---- */
-static uintptr_t count_of_address(const struct net_loop *loop, const char *peer)
-{
-    return (uintptr_t)map_get_cstr(&loop->accepted_by_ip, peer);
-}
-
 static void set_count_of_address(struct net_loop *loop, const char *peer, uintptr_t count)
 {
     if (count > 0)
@@ -320,7 +340,7 @@ static void refuse_connection(const struct http_server *server, struct net_strea
     net_stream_set_owner(stream, &no_events, NULL);
     net_stream_finish(stream, 0);
     net_stream_drop(stream);
-    log_event(EVENT_HTTP_REFUSED, "peer=%s status=503 code=overloaded", peer);
+    audit_overload(server->loop, peer);
 }
 
 /* ---- Requests of a connection ---- */

@@ -184,3 +184,21 @@ def test_a_flood_without_a_key_stays_below_the_memory_limit_of_the_chart(kind, t
         status, maps = (pathlib.Path(f"/proc/{process.pid}/{name}").read_text() for name in ("status", "maps"))
         peak_mib = int(re.search(r"VmHWM:\s+(\d+)", status)[1]) >> 10
         assert peak_mib < 192 or re.search("lib[at]san", maps)  # Sanitizers retain freed memory.
+
+
+def test_a_flood_of_idle_connections_is_logged_and_does_not_lock_out_another_address(tmp_path):
+    create_ca(tmp_path)
+    port = free_port(2)
+    flags = ["--port", port, "--api-key", "k", "--ephemeral"]
+    flags += ["--tls-cert", tmp_path / "server.crt", "--tls-key", tmp_path / "server.key"]
+    context = client_context(tmp_path)
+    with contextlib.ExitStack() as stack:
+        process = Process("c1", [binary(), "coordinator", *flags], tmp_path).start()
+        stack.callback(process.stop)
+        process.wait_line("listening")
+        for i in range(400):
+            stack.enter_context(socket.create_connection(("127.0.0.1", port), 30, (f"127.0.1.{1 + i % 2}", 0)))
+        with context.wrap_socket(connect(port, b""), server_hostname="127.0.0.1") as sock:
+            sock.sendall(head("GET /livez"))
+            assert Reader(sock).read_response().status == 200
+        assert "address=127.0.1." in process.wait_line("result=overloaded")
