@@ -205,7 +205,7 @@ void http_refuse(struct http_connection *hc, const struct http_problem *problem,
     struct http_request empty = {.connection = hc, .head = {.method = HTTP_OTHER}, .received_ns = clock_monotonic_ns()};
     struct http_request *request = hc->request == NULL ? &empty : hc->request;
     OWNED(text_builder) extra = {0}, body = {0}, out = {0};
-    if (handler->on_refuse != NULL) handler->on_refuse(handler->self, request, &extra);
+    if (handler->on_refuse != NULL) handler->on_refuse(handler->self, request, problem->status, problem->code, &extra);
     struct text request_id = find_request_id(text_builder_view(&extra));
     text_append_format(&body, "{\"error\":\"%s\",\"code\":\"%s\",\"request_id\":\"%.*s\"", problem->text, problem->code,
                        TEXT_ARGS(request_id));

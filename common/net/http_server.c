@@ -85,8 +85,8 @@ static struct http_connection *choose_victim(struct http_connection *hc)
     return hc;
 }
 
-/* Charges a guest for its memory and for `more_bytes` that it is about to allocate. Over the budget, guests are evicted.
- * A response that is large by itself may exceed the budget. Returns false if `hc` was evicted. */
+/* Charges a guest for its memory and for `more_bytes` that it is about to allocate. Over the budget, guests are
+ * evicted. A response that is large by itself may exceed the budget. Returns false if `hc` was evicted. */
 static bool charge(struct http_connection *hc, size_t more_bytes)
 {
     struct http_server *server = hc->server;

@@ -39,7 +39,8 @@ struct http_handler { /* Borrowed until the server is closed. */
     /* Called when the server rejects an invalid or oversized request. The callback may append `name: value\r\n` lines
      * to the response. The value of an x-request-id line is also copied into the error body. If the head was
      * incomplete, the path is empty and the method is HTTP_OTHER. The request is freed afterwards. May be NULL. */
-    void (*on_refuse)(void *self, struct http_request *request, struct text_builder *extra_headers);
+    void (*on_refuse)(void *self, struct http_request *request, unsigned status, const char *code,
+                      struct text_builder *extra_headers);
     /* If not NULL, a client may start TLS with one of these keys instead of sending its first request. On an HTTPS
      * port, that session runs inside the ordinary one, so certificates are still verified. The keys may change. */
     const struct tls_keys *peer_keys;

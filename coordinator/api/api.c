@@ -254,12 +254,20 @@ static void on_gone(void *self, struct http_request *http)
 }
 
 /* Adds the common headers to errors that the HTTP server sends on its own. */
-static void on_refuse(void *self, struct http_request *http, struct text_builder *extra_headers)
+static void on_refuse(void *self, struct http_request *http, unsigned http_status, const char *code,
+                      struct text_builder *extra_headers)
 {
     struct api *api = self;
     char request_id[API_REQUEST_ID_BYTES];
     struct replog_status status = backend_status(api->backend);
+    struct request *req = http_request_user(http); /* NULL unless the body was refused. */
     api_request_id(http, &api->rng, request_id);
+    if (req != NULL) {
+        OWNED(text_builder) error = {0};
+        memcpy(req->request_id, request_id, sizeof request_id);
+        api_append_error(&error, "", code, request_id, NULL);
+        request_audit(req, http_status, text_builder_view(&error));
+    }
     text_append_format(extra_headers,
                        "x-request-id: %s\r\nx-perun-node: %u\r\nx-perun-leader: %u\r\nx-perun-index: %llu\r\n",
                        request_id, status.id, status.leader_id, (unsigned long long)status.applied_index);

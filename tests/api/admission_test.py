@@ -148,7 +148,9 @@ def test_a_coordinator_without_keys_calls_a_worker_with_the_key_of_its_handshake
 
 
 # The start of a ClientHello that claims the largest size, for which OpenSSL allocates a buffer at once.
-LARGE_HELLO = b"\x16\x03\x01\x40\x00\x01\x02\x00\x00" + b"\x03" * 16380 + (b"\x16\x03\x01\x40\x00" + b"\x03" * 16384) * 3
+LARGE_HELLO = (
+    b"\x16\x03\x01\x40\x00\x01\x02\x00\x00" + b"\x03" * 16380 + (b"\x16\x03\x01\x40\x00" + b"\x03" * 16384) * 3
+)
 FLOODS = {
     "bodies": head(f"POST {BATCH['coordinators']}", None, "content-length: 1000000\r\n") + b" " * 60000,
     "unread_responses": head("GET /api/v1/openapi.json") * 1000,

@@ -112,7 +112,8 @@ static void on_request(void *self, struct http_request *request)
     }
 }
 
-static void on_refuse(void *self, struct http_request *request, struct text_builder *extra_headers)
+static void on_refuse(void *self, struct http_request *request, unsigned status UNUSED, const char *code UNUSED,
+                      struct text_builder *extra_headers)
 {
     struct text id;
     (void)self;

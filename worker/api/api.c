@@ -299,11 +299,17 @@ static void on_gone(void *self UNUSED, struct http_request *request)
         call_free_stream(call);
 }
 /* Adds the common headers to error responses that the HTTP server generates itself. */
-static void on_refuse(void *self, struct http_request *request, struct text_builder *extra_headers)
+static void on_refuse(void *self, struct http_request *request, unsigned status, const char *code,
+                      struct text_builder *extra_headers)
 {
     struct worker_api *api = self;
     char request_id[API_REQUEST_ID_BYTES];
+    struct call *call = http_request_user(request); /* NULL unless the body was refused. */
     api_request_id(request, &api->rng, request_id);
+    if (call != NULL) {
+        memcpy(call->request_id, request_id, sizeof request_id);
+        call_audit(call, status, code);
+    }
     text_append_format(extra_headers, "x-request-id: %s\r\nx-perun-node: %s\r\n", request_id, api->worker_id);
     api_append_cors(extra_headers, site_policy_cors_origin(&api->sites, request));
 }

@@ -129,6 +129,7 @@ def test_each_request_is_logged_once_with_its_real_client(tmp_path):
             (follower, OPERATOR, "POST", "connectors", connector, "write connector_create db olga ok"),
             (leader, OPERATOR, "PUT", "connectors/db?dry_run=true", connector, None),
             (leader, ADMIN, "DELETE", "connectors/db", None, "write connector_delete db ann@example.com ok"),
+            (leader, OPERATOR, "PUT", "connectors/db", " " * (1 << 20), "write connector_put db olga body_too_large"),
             (follower, VIEWER, "POST", "validate", {"source": "s3cret"}, None),
             (follower, VIEWER, "POST", "trial", {"source": "s3cret", "events": []}, None),
             (follower, ADMIN, "GET", "backup", None, "read backup - ann@example.com ok"),

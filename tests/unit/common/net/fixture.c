@@ -58,7 +58,8 @@ static void on_gone(void *self, struct http_request *request)
     f->is_disconnected = true;
 }
 
-static void on_refuse(void *self, struct http_request *request, struct text_builder *extra_headers)
+static void on_refuse(void *self, struct http_request *request, unsigned status UNUSED, const char *code UNUSED,
+                      struct text_builder *extra_headers)
 {
     struct fixture *f = self;
     (void)request;
