@@ -9,6 +9,7 @@
 #include <sys/file.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "cli/client/deployed.h"
@@ -234,6 +235,9 @@ static int run_worker(void *arg)
                                      .keeps_client_ids =
                                          site->is_cluster ? site->machine.identity.keeps_client_ids : site->is_program};
     OWNED(arguments) arguments = {0};
+    /* The worker of a replaced machine must not register again. */
+    if (site->is_cluster && WIFEXITED(site->worker.status) && WEXITSTATUS(site->worker.status) == EXIT_SUPERSEDED)
+        run_machine_stop_if_removed(&site->machine);
     /* A worker without sink_files reports the lack, so that pipelines with file sinks are not moved to it. */
     if (site->has_files || site->options->workdir != NULL) options.sink_files = &site->guard.workdir;
     append_peers(site, &site->url);

@@ -274,6 +274,11 @@ static bool is_removed(struct observer *o, uint32_t id)
     return is_confirmed;
 }
 
+static bool was_member(const struct run_machine *m)
+{
+    return m->identity.peers.count > 0 && coordinator_stored_id(m->data_dir) != 0;
+}
+
 static bool may_restart(struct run_machine *m, char *ca_file)
 {
     static struct observer o; /* The process exits without closing it. */
@@ -359,8 +364,7 @@ bool run_machine_establish(struct run_machine *m)
 {
     OWNED(text_builder) certificate = {0}, why = {0};
     const struct machine *identity = &m->identity;
-    bool was_member = !m->is_new && identity->peers.count > 0 && coordinator_stored_id(m->data_dir) != 0;
-    if (was_member && !check_in_child(may_restart, m, m->ca_file)) return false;
+    if (was_member(m) && !check_in_child(may_restart, m, m->ca_file)) return false;
     if (m->is_new && !store_new_identity(m)) return false;
     int rc = machine_save(identity, m->folder, &why);
     if (rc == 0 && !tls_is_server_certificate(m->certificate_file, identity->address)) {
@@ -372,6 +376,29 @@ bool run_machine_establish(struct run_machine *m)
 }
 
 /* ---- Watching the members ---- */
+
+static _Noreturn void stop_site(void)
+{
+    (void)kill(getppid(), SIGTERM);
+    for (;;) (void)pause();
+}
+
+/* The supervisor's copy of the identity has only the peers that the site started with. */
+static void reload_peers(struct run_machine *m)
+{
+    OWNED(machine) stored = {0};
+    OWNED(text_builder) ignored = {0};
+    if (machine_load(&stored, m->folder, &ignored) != 0) return;
+    option_list_free(&m->identity.peers);
+    m->identity.peers = stored.peers;
+    stored.peers = (struct option_list){0};
+}
+
+void run_machine_stop_if_removed(struct run_machine *m)
+{
+    reload_peers(m);
+    if (was_member(m) && !check_in_child(may_restart, m, m->ca_file)) stop_site();
+}
 
 static void describe_members(const struct observer *o, struct text_builder *out)
 {
@@ -438,6 +465,7 @@ int run_machine_watch(struct run_machine *m, const char *own_url, uint64_t ready
     uint32_t id = 0;
     OWNED(directory_watch) folder = {0};
     directory_watch_init(&folder, m->folder);
+    reload_peers(m);
     list_servers(&servers, own_url, &m->identity);
     for (bool is_open = observer_open(&o, m, servers, m->ca_file, m->certificate_file, POLL_TIMEOUT_S); is_open;
          client_pause(&o.client, is_ready ? POLL_MS : RETRY_MS)) {
@@ -445,7 +473,7 @@ int run_machine_watch(struct run_machine *m, const char *own_url, uint64_t ready
         o.options.servers = servers;
         if (id == 0) id = coordinator_stored_id(m->data_dir);
         bool is_read = id != 0 && read_members(&o);
-        if (is_read && is_removed(&o, id) && kill(getppid(), SIGTERM) == 0) (void)pause();
+        if (is_read && is_removed(&o, id)) stop_site();
         bool is_member = is_read && json_u64_or(own_member(&o), "node_id", 0) == id;
         if (!is_ready && ((is_member && is_serving(&o, ready_after_wall_ms)) || clock_monotonic_ms() >= ready_at_ms)) {
             supervisor_report_ready();

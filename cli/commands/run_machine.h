@@ -31,6 +31,8 @@ MUST_CHECK bool run_machine_plan(struct run_machine *out, const struct run_machi
 /* Checks with the other machines that this one may start, and then stores its identity. The caller has locked the state
  * directory, and has a single thread. A refusal changes nothing. */
 MUST_CHECK bool run_machine_establish(struct run_machine *machine);
+/* Runs in a child of the supervisor. Stops the site and does not return if this machine was removed from it. */
+void run_machine_stop_if_removed(struct run_machine *machine);
 /* Runs in a child of the supervisor. Records the other machines, prints how many may fail, and stops the site if this
  * machine is removed. `own_url` leads to its coordinator. Unless `ready_after_wall_ms` is 0, reports that the site is
  * ready when the machine votes and a worker that started after that time is ready. Returns only after an error. */
