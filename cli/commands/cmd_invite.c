@@ -212,7 +212,7 @@ static int load_own_machine(struct invitation *invitation, const char *state_dir
     int rc = invitation->folder == NULL ? ERR_NOT_FOUND : machine_load(&invitation->own, invitation->folder, &why);
     if (rc == ERR_NOT_FOUND)
         return FAIL("%s has no site that can grow; start it with 'perun run PATH --advertise ADDRESS'. If it runs with "
-                    "--state-dir, pass that flag here too",
+                    "--state-dir, pass that flag here too. For the service, use sudo and omit PATH",
                     state_dir != NULL ? state_dir
                     : path != NULL    ? path
                                       : "this machine");

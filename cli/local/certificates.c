@@ -32,9 +32,9 @@ static bool read_ca(struct credential *out, const char *cert, const char *key)
     out->key = PEM_read_bio_PrivateKey(key_in, NULL, NULL, no_passphrase);
     BIO_free(cert_in);
     BIO_free(key_in);
-    bool is_intact = out->cert != NULL && out->key != NULL && EVP_PKEY_is_a(out->key, "EC") == 1 && X509_check_ca(out->cert) == 1 &&
-                     X509_get0_subject_key_id(out->cert) != NULL && X509_check_private_key(out->cert, out->key) == 1 &&
-                     X509_verify(out->cert, out->key) == 1;
+    bool is_intact = out->cert != NULL && out->key != NULL && EVP_PKEY_is_a(out->key, "EC") == 1 &&
+                     X509_check_ca(out->cert) == 1 && X509_get0_subject_key_id(out->cert) != NULL &&
+                     X509_check_private_key(out->cert, out->key) == 1 && X509_verify(out->cert, out->key) == 1;
     ERR_clear_error();
     return is_intact;
 }
