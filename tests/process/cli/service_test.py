@@ -95,8 +95,11 @@ def test_a_replaced_state_directory_is_failing_until_it_returns(tmp_path, plant,
         assert f"was moved to {away}" in conditions(site.api, "directory_moved")[0]["cause"]
         assert plant.add_one() == 2
         # A new pipeline, and a restart of the worker, would write journals.
+        worker = {".": away / "worker", "worker": away}.get(part, plant.site / ".perun/worker")
+        journals = set(worker.glob("*.journal"))
         spec = {"pipelines": [{"name": "p", "source": "stream N = timer(1h).aggregate(n: count())"}]}
         assert site.api.put("pipeline-groups/new?wait=9", spec).json["status"] == "running"
+        wait_until(lambda: set(worker.glob("*.journal")) > journals, what="the new journal")
         (plant.site / "beat.vpl").write_text("stream Beat = timer(1h)\n")
         os.kill(site.worker_pid, signal.SIGKILL)
         site.wait_line("restarting it" if part == "coordinator" else "the worker cannot restart until")
@@ -171,7 +174,7 @@ def test_a_full_disk_at_the_final_snapshot_loses_nothing(tmp_path, plant):
         subprocess.run(["cp", "/dev/zero", disk / "ballast"], check=False)
         os.kill(site.children()["perun"], signal.SIGTERM)
         assert site.wait_line("status ") == "status 0" and not list(disk.glob("*/*snap*"))
-        assert "write snap-" in site.wait_line("No space left on device")
+        assert "No space left on device" in site.wait_line("write snap-")
         since = len(site.lines)
         (disk / "ballast").unlink()
         site.wait_line("Press Ctrl-C", 60, since)
