@@ -151,6 +151,21 @@ def check_site(machine, package):
     assert show("MainPID") != before and count() == 4
     assert machine("find", "/etc/perun/site", "-name", ".perun") == ""
 
+    def restart_with(arguments):
+        machine("sh", "-c", f"echo 'SITE_ARGUMENTS=\"{arguments}\"' >>/etc/perun/site.env")
+        machine("systemctl", "restart", "perun-site")
+
+    restart_with("/etc/perun/site --watch --advertise 127.0.0.2")
+    assert count() == 5
+    machine("sh", "-ec", "perun invite 127.0.0.3 >/etc/perun/site.join; chown perun /etc/perun/site.join")
+    # A copy of the site continues as the first machine, and the service becomes the second.
+    machine("sh", "-ec", "systemctl stop perun-site; cp -r /var/lib/perun/site /root/first; rm -r /var/lib/perun/site")
+    machine("systemd-run", "-u", "first", "--service-type=notify", "perun", "run", "--state-dir", "/root/first")
+    restart_with("--join /etc/perun/site.join")
+    assert count() == 6 and machine("perun", "get", "members").count("voter") == 2
+    machine("systemctl", "stop", "perun-site")
+    machine("systemctl", "stop", "first")
+
 
 @pytest.mark.skipif(not has_engine(), reason="the Docker daemon is not available")
 def test_install_start_upgrade_and_purge(tmp_path):

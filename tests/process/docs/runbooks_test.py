@@ -69,6 +69,7 @@ def roll_back_update(cluster, operator):
                 *others,
             ],
         )
+    operator.run("perun backup save FILE", FILE=cluster.folder / "saved.backup")
     operator.run("perun rollback GROUP", GROUP="g")
     assert "50.0" in cluster.api().get("pipeline-groups/g?consistency=strong").json["sources"]["hot"]
     operator.wait_for_output("perun get pipelines", r"(?s)STANDBY.*Running.*Running")
