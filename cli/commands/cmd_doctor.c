@@ -19,7 +19,7 @@
 
 #define SUBJECTS_SHOWN 5u
 #define CERTIFICATE_DAYS 14 /* Same threshold as the PerunCertificateExpires alert. */
-#define DISK_LOW_BYTES 1e9 /* Same threshold as the PerunDiskFull alert. */
+#define DISK_LOW_BYTES 250e6 /* Same threshold as the PerunDiskFull alert. */
 #define CLOCK_SKEW_MS 1000 /* Tolerated clock skew, after allowing for request latency. */
 
 enum level { CRITICAL, WARNING, INFO, LEVELS };

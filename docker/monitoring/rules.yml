@@ -52,7 +52,7 @@ groups:
           summary: "The p99 fsync latency exceeds 200 ms on {{ $labels.instance }}."
           runbook: docs/operations/runbooks.md#perunslowdisk
       - alert: PerunDiskFull
-        expr: perun_cluster_storage_bytes{kind="free"} < 1000000000
+        expr: perun_cluster_storage_bytes{kind="free"} < 250000000
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space. It rejects writes below 16 MiB."

@@ -18,11 +18,10 @@ coordinators:
   # Also detect terminated workers through the Kubernetes API. This is useful if a proxy blocks the workers' WebSocket
   # connections. Enabling it creates a Role that can watch pods.
   watchPods: false
-  probes:  # The timing fields of a Kubernetes probe. The other probes start when the startup probe has passed.
-    startup: { periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 300 }  # Allows ten minutes to load the Raft log.
-    liveness: { periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 3 }
-    readiness: { periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 3 }
-  storage: 2Gi  # perun warns if less than 1 GB is free.
+  # Overrides the timing fields of the startup, liveness and readiness probes, such as liveness: { timeoutSeconds: 15 }.
+  # By default, the startup probe allows ten minutes to load the Raft log.
+  probes: {}
+  storage: 1Gi
   storageClass: null  # null selects the cluster's default storage class.
   resources:
     requests: { cpu: 100m, memory: 64Mi }
@@ -45,12 +44,9 @@ workers:
   # The pod field that provides the worker's `zone` label. A standby is placed in a different zone from its primary. On
   # Kubernetes 1.35 or later, you can use metadata.labels['topology.kubernetes.io/zone'].
   zone: spec.nodeName
-  probes:
-    # The startup probe waits until all standbys are in sync. Its delay covers the 9 s that the previous pod of a
-    # Deployment can take to stop. Keep the threshold high, because a restart would only restart the copying.
-    startup: { initialDelaySeconds: 10, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 1000000 }
-    liveness: { periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 3 }
-    readiness: { periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 3 }
+  # As for the coordinators. The startup probe waits until all standbys are in sync, so do not lower its
+  # failureThreshold. A restart would only restart the copying.
+  probes: {}
   storage: 1Gi  # Volume size per worker. Applies only to a StatefulSet.
   storageClass: null
   resources:

@@ -259,7 +259,7 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
-            storage: 2Gi
+            storage: 1Gi
 ---
 # Source: perun/templates/workers.yaml
 # A restarted worker keeps its id and volume, so it can restore pipeline state. No preStop hook is needed, because a

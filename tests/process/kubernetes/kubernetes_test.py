@@ -204,6 +204,13 @@ def test_values_set_the_timings_of_all_probes(chart):
         assert found["timeoutSeconds"] == n and isinstance(found["failureThreshold"], int)
 
 
+def test_values_of_an_earlier_release_need_no_probes(chart):
+    """`helm upgrade --reuse-values` omits the values that the installed chart did not have."""
+    manifests, defaults = chart("--set", "coordinators.probes=null,workers.probes=null"), chart()
+    for name in "perun-coordinator", "perun-worker":
+        assert manifests["StatefulSet", name] == defaults["StatefulSet", name]
+
+
 def test_watch_pods_grants_the_required_role(chart):
     manifests = chart("--namespace", "plant", "--set", "coordinators.watchPods=true")
     pod = manifests["StatefulSet", "perun-coordinator"]["spec"]["template"]["spec"]

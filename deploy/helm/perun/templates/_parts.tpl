@@ -75,9 +75,12 @@ httpGet: { path: {{ index . 1 }}, port: http, scheme: {{ index . 2 }} }
 {{- end }}
 {{- end }}
 
-{{/* A probe's timing fields. int64 keeps large numbers from being printed as 1e+06. */}}
+{{/* A probe's timing fields. Takes a list of the component's values, the probe's name and its defaults. The defaults are
+not in values.yaml, which `helm upgrade --reuse-values` ignores. int64 keeps large numbers from being printed as 1e+06. */}}
 {{- define "perun.timings" -}}
-{{- range $field, $value := . }}
+{{- $given := get ((index . 0).probes | default dict) (index . 1) | default dict }}
+{{- range $field, $default := merge (index . 2 | fromYaml) $given }}
+{{- $value := hasKey $given $field | ternary (get $given $field) $default }}
 {{ $field }}: {{ int64 $value }}
 {{- end }}
 {{- end }}
@@ -95,10 +98,10 @@ resources:
   {{- toYaml $role.resources | nindent 2 }}
 livenessProbe:
   {{ include "perun.probe" (list $root "/livez" $scheme $port) }}
-  {{- include "perun.timings" $role.probes.liveness | trim | nindent 2 }}
+  {{- include "perun.timings" (list $role "liveness" "{periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 3}") | trim | nindent 2 }}
 readinessProbe:
   {{ include "perun.probe" (list $root "/readyz" $scheme $port) }}
-  {{- include "perun.timings" $role.probes.readiness | trim | nindent 2 }}
+  {{- include "perun.timings" (list $role "readiness" "{periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 3}") | trim | nindent 2 }}
 {{- end }}
 
 {{/* Renders settings as command-line flags. toJson keeps large numbers from being printed as 1e+06. */}}

@@ -66,7 +66,8 @@ spec:
           # Readiness needs a quorum, and a restart cannot provide one, so this probe checks only the process.
           startupProbe:
             {{- include "perun.probe" (list . "/livez" (upper $scheme) 9100) | nindent 12 }}
-            {{- include "perun.timings" .Values.coordinators.probes.startup | trim | nindent 12 }}
+            {{- $timings := "{periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 300}" }}
+            {{- include "perun.timings" (list .Values.coordinators "startup" $timings) | trim | nindent 12 }}
           args:
             - coordinator
             - --bind=0.0.0.0

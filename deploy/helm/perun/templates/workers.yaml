@@ -85,7 +85,9 @@ spec:
                 {{- end }}
                 - {{ $scheme }}://127.0.0.1:9000/readyz
                 - {{ include "perun.scheme" (list . "coordinator") }}://{{ .Release.Name }}:9100/readyz?standbys=true
-            {{- include "perun.timings" .Values.workers.probes.startup | trim | nindent 12 }}
+            {{- /* The delay covers the 9 s that the previous pod of a Deployment can take to stop. */}}
+            {{- $timings := "{initialDelaySeconds: 10, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 1000000}" }}
+            {{- include "perun.timings" (list .Values.workers "startup" $timings) | trim | nindent 12 }}
           args:
             - worker
             - --bind=0.0.0.0
