@@ -403,6 +403,11 @@ static void describe(const struct backup *backup, struct text_builder *out)
     json_field_bool(&w, "encrypted", header->salt != NULL);
     if (backup->control != NULL) put_configuration(&w, backup->control);
     if (backup->control != NULL) put_states(&w, backup);
+    if (header->salt == NULL) {
+        json_field_array(&w, "exposed");
+        backup_put_exposed(&w, backup->control);
+        json_end_array(&w);
+    }
     json_end_object(&w);
 }
 

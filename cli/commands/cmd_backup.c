@@ -78,6 +78,18 @@ static void print_names(const struct json *summary, const char *key, const char 
     printf("\n");
 }
 
+static bool exposes_secrets(const struct json *summary)
+{
+    return json_count(json_get(summary, "exposed")) > 0;
+}
+
+static void print_exposed(const struct json *summary)
+{
+    if (!exposes_secrets(summary)) return;
+    print_names(summary, "exposed", "warning: the state can contain the secrets of these programs");
+    printf("a stream uses the constant of a secret (W049); correct the programs, or save with --passphrase-file\n");
+}
+
 static bool is_included(const struct json *state)
 {
     return json_get(state, "taken_at") != NULL;
@@ -110,6 +122,7 @@ static void print_summary(const struct json *summary)
     printf("scaling policy: %" PRIu64 " to %" PRIu64 " workers (0 means disabled)\n",
            json_u64_or(policy, "min_workers", 0), json_u64_or(policy, "max_workers", 0));
     print_states(summary);
+    print_exposed(summary);
     if (json_count(json_get(summary, "missing")) == 0) return;
     print_names(summary, "missing", "omitted secrets");
     printf("after restoring, supply these secrets with 'perun apply FILE' so that the affected pipelines can run\n");
@@ -315,13 +328,15 @@ static int write_complete_backup(struct saving *s)
 static void print_saved(const struct saving *s, const struct json *summary)
 {
     const struct json *states = json_get(summary, "states");
+    const char *secrets = exposes_secrets(summary) ? "unencrypted" : "without secrets";
     uint32_t included = 0;
     for (const struct json *state = json_first(states); state != NULL; state = json_next(state))
         included += is_included(state);
     printf("%s: log index %" PRIu64 ", groups: %u, connectors: %u, states: %u of %u, %s, %jd bytes\n", s->path,
            json_u64_or(summary, "index", 0), json_count(json_get(summary, "groups")),
            json_count(json_get(summary, "connectors")), included, json_count(states),
-           s->passphrase == NULL ? "without secrets" : "with secrets, encrypted", (intmax_t)ftello(s->archive.file));
+           s->passphrase == NULL ? secrets : "with secrets, encrypted", (intmax_t)ftello(s->archive.file));
+    print_exposed(summary);
 }
 
 static int save(struct client *client, char *const *arguments)

@@ -217,17 +217,34 @@ static struct connector_def copy_connector(const struct connector_use *use, stru
                                   use->params.count};
 }
 
-const struct connector_def *vpl_declared_connectors(struct text source, struct arena *arena, uint32_t *count)
+/* Returns NULL if the loops cannot be expanded. The result points into the arena of *front. */
+static struct ast *read_connectors(struct front *front, struct text source)
 {
     static const struct vpl_options options = {.mode = VPL_DEPLOY, .was_accepted = true};
     OWNED(diag_list) ignored = {0};
-    struct front front = {.arena = {.block_bytes = FRONT_BLOCK_BYTES}, .source = source, .options = &options};
-    struct ast *ast = expand_source(&front) ? parser_run(&front, lexer_run(&front)) : NULL;
-    if (ast != NULL) check_run_connectors(&front, ast);
+    *front = (struct front){.arena = {.block_bytes = FRONT_BLOCK_BYTES}, .source = source, .options = &options};
+    struct ast *ast = expand_source(front) ? parser_run(front, lexer_run(front)) : NULL;
+    if (ast != NULL) check_run_connectors(front, ast);
+    report_finish(front, source, &ignored);
+    return ast;
+}
+
+bool vpl_has_shared_secret(struct text source)
+{
+    struct front front;
+    const struct ast *ast = read_connectors(&front, source);
+    bool has_shared_secret = ast != NULL && ast->has_shared_secret;
+    arena_free(&front.arena);
+    return has_shared_secret;
+}
+
+const struct connector_def *vpl_declared_connectors(struct text source, struct arena *arena, uint32_t *count)
+{
+    struct front front;
+    const struct ast *ast = read_connectors(&front, source);
     *count = ast == NULL ? 0 : ast->uses.count;
     struct connector_def *connectors = arena_zalloc(arena, (*count + 1) * sizeof *connectors);
     for (uint32_t i = 0; i < *count; i++) connectors[i] = copy_connector(&ast->uses.items[i], arena);
-    report_finish(&front, source, &ignored);
     arena_free(&front.arena);
     return connectors;
 }

@@ -8,6 +8,7 @@
 #include "common/base/mem.h"
 #include "common/base/url.h"
 #include "common/catalog/session_list.h"
+#include "common/vpl/connectors.h"
 #include "common/vpl/syntax/secrets.h"
 #include "coordinator/api/api.h"
 
@@ -117,19 +118,29 @@ static void put_if_missing(struct json_writer *w, const struct connector_spec *c
     if (line.length > 0) json_put_text(w, text_builder_view(&line));
 }
 
-void backup_put_missing(struct json_writer *w, const struct control *c)
+static void put_programs(struct json_writer *w, const struct control *c, bool (*is_listed)(struct text source))
 {
-    if (connector_param_is_masked(text_of(c->scaling.webhook_url))) json_put_cstr(w, "scaling policy: webhook_url");
-    MAP_EACH (entry, &c->connectors) put_if_missing(w, &((const struct connector *)entry->value)->spec);
     MAP_EACH (entry, &c->groups) {
         const struct group *group = entry->value;
         for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
             const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
             OWNED(text_builder) line = {0};
             text_append_format(&line, "program %s/%s", group->name, pipeline->name);
-            if (vpl_has_masked_secrets(text_of(pipeline->source))) json_put_text(w, text_builder_view(&line));
+            if (is_listed(text_of(pipeline->source))) json_put_text(w, text_builder_view(&line));
         }
     }
+}
+
+void backup_put_missing(struct json_writer *w, const struct control *c)
+{
+    if (connector_param_is_masked(text_of(c->scaling.webhook_url))) json_put_cstr(w, "scaling policy: webhook_url");
+    MAP_EACH (entry, &c->connectors) put_if_missing(w, &((const struct connector *)entry->value)->spec);
+    put_programs(w, c, vpl_has_masked_secrets);
+}
+
+void backup_put_exposed(struct json_writer *w, const struct control *c)
+{
+    put_programs(w, c, vpl_has_shared_secret);
 }
 
 /* ---- Restored state ---- */

@@ -6,6 +6,7 @@
 #include "common/base/mem.h"
 #include "common/catalog/connector_params.h"
 #include "common/catalog/session_list.h"
+#include "common/vpl/connectors.h"
 #include "common/vpl/syntax/secrets.h"
 #include "worker/connectors/registry.h"
 #include "worker/runtime/runtime.h"
@@ -187,7 +188,9 @@ static const char *source_without_secrets(struct placeholders *all, const struct
                             &(struct vpl_replacement){all, append_without_secrets, keeps_globals != 0});
         if (text_is(text_builder_view(&source), copy->source)) break;
         replaced.source = arena_text(all->arena, text_builder_view(&source)).data;
-        uint64_t identity = replay_identity(from, &replaced);
+        /* The identity does not cover the constants in a template. */
+        bool changes_results = keeps_globals == 0 && vpl_has_shared_secret(text_of(copy->source));
+        uint64_t identity = changes_results ? 0 : replay_identity(from, &replaced);
         if (identity != 0 && (identity == replay_identity(from, from.spec) || identity == replay_identity(from, copy)))
             return replaced.source;
         if (keeps_globals == 0)

@@ -265,15 +265,18 @@ static void join_list(struct checker *c, struct expr *list)
 /* Workers cannot replace such a secret in their copies of the program (worker/runtime/copy_program.h). */
 static void warn_of_shared_secret(struct checker *c, struct text kind, const struct arg *arg)
 {
-    struct text value = value_text(c, arg->value);
-    if (connector_param_next_secret(kind, arg->name.text, value, 0).length == 0) return;
+    struct constant value;
+    if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_STRING ||
+        connector_param_next_secret(kind, arg->name.text, value.string, 0).length == 0)
+        return;
     const struct expr *source = arg->value;
     const struct global_info *global = NULL;
     for (; source->kind == EXPR_NAME; source = global->decl->value) global = map_get(&c->globals, source->name);
-    if (global != NULL && global->decl->is_fingerprinted)
-        report(c->front, W049, arg->value->at, NULL,
-               "a stream uses the name `%.*s`, so journals and backups without secrets will contain this secret",
-               TEXT_ARGS(global->decl->name.text));
+    if (global == NULL || !global->decl->is_used_by_stream) return;
+    c->ast->has_shared_secret = true;
+    report(c->front, W049, arg->value->at, NULL,
+           "a stream uses the name `%.*s`, so journals and unencrypted backups can contain this secret",
+           TEXT_ARGS(global->decl->name.text));
 }
 
 static void check_param(struct checker *c, const struct connector_decl *connector, const struct arg *arg)
@@ -297,9 +300,8 @@ static void check_param(struct checker *c, const struct connector_decl *connecto
         connector_rule_append_expected(&expected, rule);
         const char *hint = front_format(c->front, "must be %s", problem != NULL ? problem : expected.data);
         report(c->front, E034, arg->value->at, hint, "invalid value for parameter `%.*s`", TEXT_ARGS(name));
-    } else {
-        warn_of_shared_secret(c, kind, arg);
     }
+    if (rule != NULL) warn_of_shared_secret(c, kind, arg);
 }
 
 struct declared {

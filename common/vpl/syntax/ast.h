@@ -278,7 +278,7 @@ struct global_decl { /* A top-level `let`, `const` or `var` declaration, or an a
     struct expr *value; /* NULL after a syntax error. */
     bool is_var;
     bool is_assignment;
-    bool is_fingerprinted; /* The fingerprint of a stream covers the value. */
+    bool is_used_by_stream; /* The fingerprint or a template of a stream may depend on the value. */
     /* The checker sets the remaining fields. */
     uint32_t index; /* Index into program.globals. */
 };
@@ -551,4 +551,5 @@ struct ast {
     LIST_OF(struct loop_read) loop_reads;
     struct program_split_state split_state;
     uint32_t globals_count; /* Number of declared globals, excluding assignments. */
+    bool has_shared_secret; /* See vpl_has_shared_secret. */
 };

@@ -1,6 +1,8 @@
 /* Computes stream fingerprints from tokens. See fingerprint.h. */
 #include "common/vpl/syntax/fingerprint.h"
 
+#include <ctype.h>
+
 #include "common/base/bytes.h"
 #include "common/base/map.h"
 #include "common/base/mem.h"
@@ -21,6 +23,7 @@ struct walk {
     LIST_OF(struct declared *) found;
     uint32_t stream;
     uint64_t work_left;
+    bool reads_templates; /* Also follow the names in `${...}`, which the fingerprints do not cover. */
 };
 
 static uint64_t hash_token(uint64_t hash, const struct token *token, bool with_layout)
@@ -118,15 +121,31 @@ static void add_declaration(struct walk *walk, const struct statement *statement
                                   .seen_for = PROGRAM_NONE};
     map_put(&walk->names, name, declared);
 }
+static void use_name(struct walk *walk, struct text name)
+{
+    for (struct declared *used = map_get(&walk->names, name); used != NULL && used->seen_for != walk->stream;
+         used = used->other) {
+        used->seen_for = walk->stream;
+        PUSH(walk->front, &walk->found, used);
+    }
+}
+static void use_template(struct walk *walk, struct text string)
+{
+    for (size_t i = 0, word = 0, depth = 0; i < string.length; i++) {
+        char c = string.data[i];
+        if (isalnum((unsigned char)c) || c == '_') continue;
+        if (depth > 0) use_name(walk, text_slice(string.data + word, i - word));
+        depth += c == '{' && (depth > 0 || (i > 0 && string.data[i - 1] == '$'));
+        depth -= c == '}' && depth > 0;
+        word = i + 1;
+    }
+}
 static void find_used(struct walk *walk, const struct statement *statement)
 {
     for (uint32_t i = 0; i < statement->count && walk->work_left > 0; i++, walk->work_left--) {
-        if (statement->tokens[i].kind != TOKEN_NAME) continue;
-        for (struct declared *used = map_get(&walk->names, statement->tokens[i].text);
-             used != NULL && used->seen_for != walk->stream; used = used->other) {
-            used->seen_for = walk->stream;
-            PUSH(walk->front, &walk->found, used);
-        }
+        const struct token *token = &statement->tokens[i];
+        if (token->kind == TOKEN_NAME) use_name(walk, token->text);
+        if (token->kind == TOKEN_STRING && walk->reads_templates) use_template(walk, token->text);
     }
 }
 static uint64_t hash_used(struct walk *walk, const struct statement *statement)
@@ -149,6 +168,21 @@ static uint64_t fingerprint_of(struct walk *walk, const struct statement *statem
     return bytes_hash(BYTES_HASH_SEED, hashes, sizeof hashes);
 }
 
+/* All streams count as one here, so each declaration is visited once and needs no work budget. */
+static void mark_used_globals(struct walk *walk, const struct statement_list *statements)
+{
+    bool uses_all = walk->work_left == 0;
+    walk->stream++;
+    walk->work_left = UINT64_MAX;
+    walk->reads_templates = true;
+    for (uint32_t i = 0; i < statements->count; i++)
+        if (statements->items[i].stream != NULL) (void)hash_used(walk, &statements->items[i]);
+    MAP_EACH (entry, &walk->names)
+        for (const struct declared *at = entry->value; at != NULL; at = at->other)
+            if (at->statement->global != NULL)
+                at->statement->global->is_used_by_stream = uses_all || at->seen_for == walk->stream;
+}
+
 void fingerprint_streams(struct front *front, const struct statement_list *statements)
 {
     struct walk walk = {.front = front};
@@ -168,9 +202,6 @@ void fingerprint_streams(struct front *front, const struct statement_list *state
         stream->rows_fingerprint = fingerprint_of(&walk, &rows, all);
         free(kept);
     }
-    MAP_EACH (entry, &walk.names)
-        for (const struct declared *at = entry->value; at != NULL; at = at->other)
-            if (at->statement->global != NULL)
-                at->statement->global->is_fingerprinted = at->seen_for != PROGRAM_NONE || walk.work_left == 0;
+    mark_used_globals(&walk, statements);
     map_free(&walk.names);
 }

@@ -21,5 +21,5 @@ struct statement_list {
     struct statement *items;
     uint32_t count;
 };
-/* Sets both fingerprints of every stream in `statements`, and global_decl.is_fingerprinted. */
+/* Sets both fingerprints of every stream in `statements`, and global_decl.is_used_by_stream. */
 void fingerprint_streams(struct front *front, const struct statement_list *statements);

@@ -405,7 +405,7 @@ def test_no_output_and_no_worker_file_contains_a_secret(tmp_path):
         plain, encrypted = tmp_path / "plain", tmp_path / "encrypted"
         outputs["save"] = must(cluster, "backup", "save", plain)
         must(cluster, "backup", "save", encrypted, "--passphrase-file", tmp_path / "passphrase")
-        assert "without secrets" in outputs["save"] and plain.stat().st_mode & 0o077 == 0
+        assert "program g/first" in outputs["save"] and plain.stat().st_mode & 0o077 == 0
         outputs |= {"plain backup": plain.read_bytes(), "encrypted backup": encrypted.read_bytes()}
         outputs |= read_routes(cluster, keys)
         commands = [["get", kind, "-o", form] for kind in ("groups", "connectors") for form in ("table", "json")]
@@ -446,6 +446,25 @@ def test_a_site_keeps_secrets_only_in_the_files_of_its_coordinator(tmp_path):
         outputs |= {name: pathlib.Path(f"/proc/{pid}/cmdline").read_bytes() for name, pid in site.children().items()}
         outputs |= {name: data for name, data in files_in(folder / ".perun").items() if "/coordinator/" not in name}
     assert secrets.find({**outputs, "log": "\n".join(site.lines)}) == {}
+
+
+def test_a_secret_in_a_template_survives_a_takeover_and_the_backup_reports_it(tmp_path):
+    statuses = [503]
+    with Webhook(lambda _: (statuses[-1], {}, "")) as web, Cluster(coordinators=1, workers=2) as cluster:
+        cluster.add_mqtt_connector()
+        source = f'let key = "tulip"\nconnector web = http(url: "{web.url}", token: key)\n'
+        source += 'stream N = R.from(mq, topic: "in/+").aggregate(n: count()).to(web, path: "/${key}")\n'
+        pipelines = [{"name": n, "source": f'{source}stream Copy = N.to(mq, topic: "out/{n}")\n'} for n in "pq"]
+        deploy(cluster, {"connectors": [], "pipeline_groups": [{"pipelines": pipelines}]})
+        cluster.wait_standbys("g")
+        with Counts(cluster.broker, "pq") as counts:
+            counts.check()
+        cluster.worker(cluster.placements_of("g")["p"]["worker_id"]).kill()
+        statuses.append(200)
+        wait_until(lambda: len(web.events()) >= 2, 60, "the queued outputs")
+        assert {request.path for request in web.requests} == {"/tulip"}
+        report = must(cluster, "backup", "save", tmp_path / "backup")
+        assert "without secrets" not in report and "program g/p" in report
 
 
 @pytest.mark.parametrize("backup, has_disk", [("encrypted", True), ("encrypted", False), ("plain", False)])
