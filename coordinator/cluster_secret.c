@@ -3,18 +3,15 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <openssl/rand.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
-#include "common/base/bytes.h"
 #include "common/base/err.h"
 #include "common/base/file.h"
 
 #define FILE_BYTES_MAX 4096u
-#define RANDOM_BYTES 32u
 
 /* ---- Key derivation ---- */
 
@@ -23,14 +20,6 @@ static void add_secret(struct cluster_secret *out, struct text secret)
     if (out->raft.count == TLS_KEYS_MAX) return;
     tls_keys_add(&out->raft, secret, "perun raft");
     tls_keys_add(&out->http, secret, "perun coordinator");
-}
-
-static void make_secret(char out[2 * RANDOM_BYTES + 1])
-{
-    uint8_t random[RANDOM_BYTES];
-    INVARIANT(RAND_bytes(random, sizeof random) == 1);
-    bytes_hex(out, random, sizeof random);
-    explicit_bzero(random, sizeof random);
 }
 
 void cluster_secret_derive(struct cluster_secret *out, const struct auth_keys *keys)
@@ -48,15 +37,20 @@ void cluster_secret_derive(struct cluster_secret *out, const struct auth_keys *k
     out->is_random = !out->is_public && out->raft.count == 0;
     if (out->is_public) add_secret(out, TEXT("no secret was set"));
     if (!out->is_random) return;
-    char random_secret[2 * RANDOM_BYTES + 1];
-    make_secret(random_secret);
+    char random_secret[API_SECRET_BYTES];
+    api_generate_secret(random_secret);
     add_secret(out, text_of(random_secret));
     explicit_bzero(random_secret, sizeof random_secret);
 }
 
+bool cluster_secret_can_be_shared(const struct cluster_secret *secret)
+{
+    return !secret->is_random && !secret->omits_admin_key;
+}
+
 int cluster_secret_check_shared(const struct cluster_secret *secret, struct text_builder *why)
 {
-    if (!secret->is_random && !secret->omits_admin_key) return 0;
+    if (cluster_secret_can_be_shared(secret)) return 0;
     text_append_cstr(
         why, secret->omits_admin_key
                  ? "with several coordinators, hashed or expiring admin keys require --cluster-secret-file"
@@ -85,10 +79,10 @@ bool cluster_secret_includes(const struct cluster_secret *all, const struct clus
  * creates the file and the others read its complete content. */
 static int make_file(const char *path, struct text_builder *why)
 {
-    char text[2 * RANDOM_BYTES + 2];
+    char text[API_SECRET_BYTES + 1];
     struct text_builder temp_path = {0};
-    make_secret(text);
-    text[2 * RANDOM_BYTES] = '\n';
+    api_generate_secret(text);
+    text[API_SECRET_BYTES - 1] = '\n';
     text_append_format(&temp_path, "%s.%ld", path, (long)getpid());
     int file = open(text_builder_cstr(&temp_path), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     bool is_written = file >= 0 && write(file, text, sizeof text - 1) == (ssize_t)(sizeof text - 1) && fsync(file) == 0;

@@ -27,7 +27,8 @@ void cluster_secret_derive(struct cluster_secret *out, const struct auth_keys *k
 /* Both functions block on file I/O. On error, they append a message to `why` that contains no secret. */
 MUST_CHECK int cluster_secret_read(struct cluster_secret *out, const char *path, struct text_builder *why);
 MUST_CHECK int cluster_secret_read_or_create(struct cluster_secret *out, const char *path, struct text_builder *why);
-/* Returns ERR_INVALID with a message in `why` if the secret is unsuitable for several coordinators. */
+bool cluster_secret_can_be_shared(const struct cluster_secret *secret); /* True if it suits several coordinators. */
+/* Like cluster_secret_can_be_shared, but returns ERR_INVALID with a message in `why`. */
 MUST_CHECK int cluster_secret_check_shared(const struct cluster_secret *secret, struct text_builder *why);
 bool cluster_secret_includes(const struct cluster_secret *all, const struct cluster_secret *part);
 void cluster_secret_wipe(struct cluster_secret *secret);

@@ -457,8 +457,7 @@ static int open_api(struct node *node, struct text_builder *why)
 static void warn_about_config(const struct node *node)
 {
     const struct coordinator_options *o = node->config.options;
-    bool is_loopback = strncmp(o->bind, "127.", 4) == 0 || strcmp(o->bind, "::1") == 0;
-    bool is_open = !is_loopback && node->config.tls.server.ca == NULL;
+    bool is_open = !url_host_is_loopback(o->bind) && node->config.tls.server.ca == NULL;
     if (node->backend.keys.count == 0 && is_open)
         log_event(EVENT_CONFIG_WARNING, "cause=%s",
                   log_quote("no API key is set, so anyone who can reach the port has admin access"));

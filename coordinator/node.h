@@ -9,15 +9,13 @@ struct coordinator_options {
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
 #include "coordinator/options.def"
 #undef X
-    bool is_local; /* Set by `perun run` only. Programs may use console and file sinks. */
-    bool is_lone_site; /* Set by `perun run` only, unless the site can grow. See liveness_options. */
-    const struct workdir *sink_files; /* Set by `perun run` only. The files that file sinks may write. */
-    const char *file_record; /* Set by `perun run` only. The path for api/file_conditions.h. */
-    /* Set by `perun run` only. The key that marks the edits from its files in the audit log, also without other keys.
-     */
-    const char *files_key;
-    /* Set by `perun run` only. These keys are valid in addition to the configured ones, if there are any. */
-    const struct api_key *internal_keys;
+    /* Only `perun run` sets the remaining fields. */
+    bool is_local; /* Programs may use console and file sinks. */
+    bool is_lone_site; /* True unless the site can grow. See liveness_options. */
+    const struct workdir *sink_files; /* The files that file sinks may write. */
+    const char *file_record; /* The path for api/file_conditions.h. */
+    const char *files_key; /* The API key with which the site applies its files. The audit log marks these edits. */
+    const struct api_key *internal_keys; /* Valid in addition to the configured keys, if there are any. */
     size_t internal_keys_count;
 };
 

@@ -28,7 +28,7 @@ struct node_hash { /* Hash of this node's replicated state at a marker entry in 
 struct node_keys { /* The state of node_keys.c. The keys themselves are in the backend. */
     struct text_builder error; /* The reason why the key file is not in effect, or empty. */
     struct cluster_secret derived; /* The secret that the current keys would give. */
-    size_t expired_count; /* At the last check of the sessions. */
+    size_t expired_count; /* The number of expired keys at the last check of the sessions. */
     uint64_t error_since_ms, expiring_since_ms, changed_since_ms; /* The start of each condition, or 0. */
 };
 

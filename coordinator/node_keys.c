@@ -75,7 +75,7 @@ static const char *restart_problem(struct node *node)
 {
     const struct cluster_secret *derived = &node->keys.derived, *used = &node->config.secret;
     if (node->config.options->cluster_secret_file != NULL || !has_other_coordinators(node)) return NULL;
-    if (derived->omits_admin_key || derived->is_random)
+    if (!cluster_secret_can_be_shared(derived))
         return "a restart would change the cluster secret, and is refused without --cluster-secret-file because admin "
                "keys are hashed, expiring or missing";
     if (cluster_secret_includes(derived, used) && cluster_secret_includes(used, derived)) return NULL;
@@ -126,13 +126,9 @@ static const struct api_key *find_same(const struct auth_keys *keys, const struc
 
 static void append_rights(struct text_builder *out, const struct api_key *key)
 {
-    static const char *const roles[] = {[API_ROLE_WORKER] = "worker",
-                                        [API_ROLE_VIEWER] = "viewer",
-                                        [API_ROLE_OPERATOR] = "operator",
-                                        [API_ROLE_ADMIN] = "admin"};
     char at[CLOCK_RFC3339_BYTES];
     clock_format_rfc3339((int64_t)key->expires_ms, at);
-    text_append_cstr(out, roles[key->role]);
+    text_append_cstr(out, api_role_name(key->role));
     if (key->workers != NULL) text_append_format(out, " %s", key->workers);
     if (key->expires_ms != 0) text_append_format(out, " until %s", at);
 }
@@ -200,7 +196,7 @@ static void reload_secret(struct node *node)
         bool is_read = cluster_secret_read(&node->config.secret, path, &why) == 0;
         audit_log_keys("keys_reload", path, is_read, is_read ? NULL : text_builder_cstr(&why));
         if (!is_read) log_warning(text_builder_view(&why));
-    } else if (!has_other_coordinators(node) || !(derived->omits_admin_key || derived->is_random)) {
+    } else if (!has_other_coordinators(node) || cluster_secret_can_be_shared(derived)) {
         node->config.secret = *derived;
     }
     node->backend.peer_keys = node->config.secret.http;

@@ -485,13 +485,12 @@ static void open_agent(struct node *node)
 static void warn_if_unauthenticated(const struct node *node)
 {
     const struct worker_options *o = node->options;
-    bool is_loopback = text_starts_with(text_of(o->bind), "127.") || strcmp(o->bind, "::1") == 0;
     if (node->tls.server.ca != NULL) return;
     if (is_set(o->tls_cert) && is_set(o->tls_ca_cert) && !is_set(o->tls_client_auth))
         log_event(
             EVENT_CONFIG_WARNING, "cause=%s",
             log_quote("the worker API requires no client certificates; set --tls-client-auth to required or none"));
-    if (!is_set(o->api_key) && !is_loopback)
+    if (!is_set(o->api_key) && !url_host_is_loopback(o->bind))
         log_event(EVENT_CONFIG_WARNING, "cause=%s",
                   log_quote("--api-key is not set, so every client has admin access"));
 }

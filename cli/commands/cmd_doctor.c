@@ -237,8 +237,7 @@ static void check_members(struct doctor *d, const struct json *members)
 static bool is_loopback(const char *address)
 {
     struct url url;
-    if (url_parse(&url, address, URL_HTTP, NULL) != 0) return false;
-    return strncmp(url.host, "127.", 4) == 0 || strcmp(url.host, "::1") == 0 || strcmp(url.host, "localhost") == 0;
+    return url_parse(&url, address, URL_HTTP, NULL) == 0 && url_host_is_loopback(url.host);
 }
 
 /* Checks whether an API that is exposed to other hosts accepts a request without an API key. */

@@ -28,6 +28,5 @@ void program_file_compile(struct program_file *out, const char *name, struct tex
 void program_file_free(struct program_file *file);
 /* Prints the diagnostics with their source lines on standard error. */
 void program_file_print(const struct program_file *file);
-/* Appends some of the file's diagnostics. Their excerpts hide secrets, because they often end up in the log of a build.
- */
+/* Appends the diagnostics in `list`. Their excerpts hide secrets, because they often end up in a build log. */
 void program_file_describe(struct text_builder *out, const struct program_file *file, const struct diag_list *list);

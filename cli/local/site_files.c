@@ -28,8 +28,8 @@ static void add_data(struct site_files *files, const char *path)
     (void)input_set_add(&files->existing, path);
 }
 
-/* Returns true at the first visit of a name in a folder. Links in two folders to one program refer to different files.
- */
+/* Returns true at the first visit of a name in a folder. A program that is linked into two folders is visited twice,
+ * because its relative paths then refer to different files. */
 static bool add_file(struct site_files *files, const char *path)
 {
     OWNED(text_builder) key = {0};

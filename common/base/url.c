@@ -200,6 +200,12 @@ void url_append_masked(struct text_builder *out, struct text source)
 }
 
 /* ---- Addresses ---- */
+bool url_host_is_loopback(const char *host)
+{
+    struct text name = text_of(host);
+    if (text_starts_with(name, "127.")) return strspn(host, "0123456789.") == name.length;
+    return text_is(name, "::1") || text_is(name, "localhost");
+}
 void url_append_address(struct text_builder *out, const char *host, unsigned port)
 {
     text_append_format(out, strchr(host, ':') != NULL ? "[%s]:%u" : "%s:%u", host, port);

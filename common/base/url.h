@@ -39,6 +39,9 @@ MUST_CHECK int url_parse_with_user(struct url *out, const char *source, unsigned
 /* True for an http or https base URL, which has no path apart from an optional trailing "/". */
 bool url_is_address(const char *source);
 
+/* True for "localhost" and for a loopback IP address without brackets. Accepts NULL. */
+bool url_host_is_loopback(const char *host);
+
 /* Returns the next secret in a URL or a request target (/path?query), or an empty slice. Secrets are the password, each
  * query value, and the path of an http or https URL, which is the credential of many webhooks. `from` is 0 or the
  * offset of the end of the previous secret. */

@@ -76,7 +76,7 @@ static int fail(struct text_builder *why, int rc, const char *reason)
     return rc;
 }
 
-/* Another name of a file can be anywhere, and a pipe or a device passes the results to something else. */
+/* A hard link can lead out of the directory, and a pipe or a device passes the results to another program. */
 static int check_status(const struct stat *status, struct text_builder *why)
 {
     if (!S_ISREG(status->st_mode)) return fail(why, ERR_FORBIDDEN, "it is not a regular file; choose another path");

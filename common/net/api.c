@@ -3,6 +3,7 @@
 
 #include <inttypes.h>
 #include <openssl/evp.h>
+#include <openssl/rand.h>
 #include <stdio.h>
 
 #include "common/base/bytes.h"
@@ -110,6 +111,20 @@ int api_query_check(const struct http_request *request, const struct api_route *
 }
 
 /* ---- Keys ---- */
+void api_generate_secret(char out[API_SECRET_BYTES])
+{
+    uint8_t random[API_SECRET_BYTES / 2];
+    INVARIANT(RAND_bytes(random, sizeof random) == 1);
+    bytes_hex(out, random, sizeof random);
+    explicit_bzero(random, sizeof random);
+}
+
+struct text api_presented_key(const struct http_request *request)
+{
+    struct text key;
+    return http_request_header(request, "x-api-key", &key) ? key : TEXT("");
+}
+
 void api_key_hash(struct text key, char out[API_KEY_HASH_BYTES])
 {
     uint8_t hash[API_KEY_HASH_BYTES / 2];
@@ -164,20 +179,28 @@ void api_add_worker_key(struct tls_keys *keys, const char *api_key, const char *
     tls_keys_add(keys, text_of(api_key), text_builder_cstr(&purpose));
 }
 
+static const struct { /* The first name of a role is its standard name. */
+    const char *name;
+    enum api_role role;
+} role_names[] = {
+    {"worker", API_ROLE_WORKER},    {"viewer", API_ROLE_VIEWER},     {"read", API_ROLE_VIEWER},
+    {"readonly", API_ROLE_VIEWER},  {"operator", API_ROLE_OPERATOR}, {"write", API_ROLE_OPERATOR},
+    {"deploy", API_ROLE_OPERATOR},  {"admin", API_ROLE_ADMIN},       {"root", API_ROLE_ADMIN},
+    {"superadmin", API_ROLE_ADMIN},
+};
+
+const char *api_role_name(enum api_role role)
+{
+    size_t i = 0;
+    while (role_names[i].role != role) INVARIANT(++i < ARRAY_COUNT(role_names));
+    return role_names[i].name;
+}
+
 bool api_role_parse(const char *name, enum api_role *out)
 {
-    static const struct {
-        const char *name;
-        enum api_role role;
-    } names[] = {
-        {"worker", API_ROLE_WORKER},    {"viewer", API_ROLE_VIEWER},     {"read", API_ROLE_VIEWER},
-        {"readonly", API_ROLE_VIEWER},  {"operator", API_ROLE_OPERATOR}, {"write", API_ROLE_OPERATOR},
-        {"deploy", API_ROLE_OPERATOR},  {"admin", API_ROLE_ADMIN},       {"root", API_ROLE_ADMIN},
-        {"superadmin", API_ROLE_ADMIN},
-    };
-    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
-        if (!text_is(text_of(name), names[i].name)) continue;
-        *out = names[i].role;
+    for (size_t i = 0; i < ARRAY_COUNT(role_names); i++) {
+        if (!text_is(text_of(name), role_names[i].name)) continue;
+        *out = role_names[i].role;
         return true;
     }
     return false;

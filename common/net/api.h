@@ -59,6 +59,11 @@ struct api_key {
      * roles. */
     const char *workers;
 };
+#define API_SECRET_BYTES 65u /* 256 bits in hexadecimal, plus the terminator. */
+void api_generate_secret(char out[API_SECRET_BYTES]); /* Generates a random key, token or cluster secret. */
+/* Returns the x-api-key header, or an empty string. The result is NUL-terminated and borrowed from the request. */
+struct text api_presented_key(const struct http_request *request);
+const char *api_role_name(enum api_role role); /* `role` must not be API_ROLE_NONE. */
 void api_key_hash(struct text key, char out[API_KEY_HASH_BYTES]);
 bool api_key_is_expired(const struct api_key *key); /* Reads the clock, so a corrected clock restores the key. */
 /* Returns the key that equals `presented`, even if expired, or NULL. All keys are compared, each in constant time. */

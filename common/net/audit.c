@@ -9,7 +9,7 @@
 #include "common/net/audit_summary.h"
 #include "common/net/internal.h"
 
-#define NAME_BYTES_MAX 160u /* Of one encoded part. Three parts fit in a log field. */
+#define NAME_BYTES_MAX 160u /* The limit for one encoded part. Three parts fit in a log field. */
 #define PATH_BYTES_MAX 400u /* No further segment is added to an encoded path of this length. */
 
 struct audit { /* Exists only while its summary has entries, so an idle process has no timer. */

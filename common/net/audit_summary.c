@@ -35,8 +35,7 @@ static void append_key(struct text_builder *key, const struct event *event, unsi
     }
 }
 
-/* Finds or creates the entry for the fields in `mask`. Returns NULL if it is new and the map has `count_max` entries.
- */
+/* Finds or creates the entry for the fields in `mask`. Returns NULL if that would exceed `count_max` entries. */
 static struct entry *entry_for(struct map *map, const struct event *event, unsigned mask, size_t count_max)
 {
     OWNED(text_builder) key = {0};
@@ -70,12 +69,13 @@ static void add_shared_count(struct audit_summary *summary, const struct event *
     add_count(entry_for(&summary->others, event, 1u << FIELD_RESULT, SIZE_MAX), event, count);
 }
 
-static bool take_keyless_line(struct audit_summary *summary, bool is_first, uint64_t now_ms)
+static bool take_anonymous_line(struct audit_summary *summary, bool is_first, uint64_t now_ms)
 {
-    uint64_t full_ms = (summary->keyless_full_ms > now_ms ? summary->keyless_full_ms : now_ms) + AUDIT_KEYLESS_LINE_MS;
-    uint64_t lines = is_first ? AUDIT_KEYLESS_BURST : AUDIT_KEYLESS_BURST / 2;
-    if (full_ms - now_ms > lines * AUDIT_KEYLESS_LINE_MS) return false;
-    summary->keyless_full_ms = full_ms;
+    uint64_t full_ms =
+        (summary->anonymous_full_ms > now_ms ? summary->anonymous_full_ms : now_ms) + AUDIT_ANONYMOUS_LINE_MS;
+    uint64_t lines = is_first ? AUDIT_ANONYMOUS_BURST : AUDIT_ANONYMOUS_BURST / 2;
+    if (full_ms - now_ms > lines * AUDIT_ANONYMOUS_LINE_MS) return false;
+    summary->anonymous_full_ms = full_ms;
     return true;
 }
 
@@ -94,11 +94,11 @@ static bool add_success(struct audit_summary *summary, const struct event *event
 static bool add_failure(struct audit_summary *summary, const struct event *event, uint64_t now_ms)
 {
     OWNED(text_builder) key = {0};
-    bool is_keyless = strcmp(event->fields[FIELD_ACTOR], AUDIT_ANONYMOUS) == 0;
-    unsigned mask = 1u << FIELD_RESULT | 1u << (is_keyless ? FIELD_ADDRESS : FIELD_ACTOR);
+    bool is_anonymous = strcmp(event->fields[FIELD_ACTOR], AUDIT_ANONYMOUS) == 0;
+    unsigned mask = 1u << FIELD_RESULT | 1u << (is_anonymous ? FIELD_ADDRESS : FIELD_ACTOR);
     /* The key file limits the number of names. */
-    struct entry *entry = is_keyless ? entry_for(&summary->keyless, event, mask, AUDIT_ENTRIES_MAX)
-                                     : entry_for(&summary->others, event, mask, SIZE_MAX);
+    struct entry *entry = is_anonymous ? entry_for(&summary->anonymous, event, mask, AUDIT_ENTRIES_MAX)
+                                       : entry_for(&summary->others, event, mask, SIZE_MAX);
     if (entry == NULL) {
         add_shared_count(summary, event, 1);
         return false;
@@ -109,7 +109,7 @@ static bool add_failure(struct audit_summary *summary, const struct event *event
     for (uint32_t i = 0; i < entry->lines_count; i++) has_line &= entry->lines[i] != hash;
     /* An entry keeps its strings after a flush, so a result shows that the address has been counted before. */
     bool is_first = entry->lines_count == 0 && entry->counted.fields[FIELD_RESULT] == NULL;
-    has_line = has_line && (!is_keyless || take_keyless_line(summary, is_first, now_ms));
+    has_line = has_line && (!is_anonymous || take_anonymous_line(summary, is_first, now_ms));
     if (has_line)
         entry->lines[entry->lines_count++] = hash;
     else
@@ -152,17 +152,17 @@ static int compare_loudest(const void *left, const void *right)
 }
 
 /* Half of the addresses with their own summary are the quietest, and half are the loudest. */
-static void report_keyless(struct audit_summary *summary, void (*report)(const struct audit_record *record))
+static void report_anonymous(struct audit_summary *summary, void (*report)(const struct audit_record *record))
 {
-    struct entry **sorted = mem_zalloc((summary->keyless.count + 1) * sizeof(struct entry *));
+    struct entry **sorted = mem_zalloc((summary->anonymous.count + 1) * sizeof(struct entry *));
     size_t count = 0;
-    MAP_EACH (item, &summary->keyless)
+    MAP_EACH (item, &summary->anonymous)
         if (((struct entry *)item->value)->count > 0) sorted[count++] = item->value;
     qsort(sorted, count, sizeof(struct entry *), compare_quietest);
-    size_t half = AUDIT_KEYLESS_SUMMARIES / 2;
+    size_t half = AUDIT_ANONYMOUS_SUMMARIES / 2;
     if (count > half) qsort(sorted + half, count - half, sizeof(struct entry *), compare_loudest);
     for (size_t i = 0; i < count; i++) {
-        if (i < AUDIT_KEYLESS_SUMMARIES)
+        if (i < AUDIT_ANONYMOUS_SUMMARIES)
             report_entry(sorted[i], report);
         else
             add_shared_count(summary, &sorted[i]->counted, sorted[i]->count);
@@ -186,24 +186,24 @@ static void start_period(struct map *map)
 
 void audit_summary_flush(struct audit_summary *summary, void (*report)(const struct audit_record *record))
 {
-    report_keyless(summary, report);
+    report_anonymous(summary, report);
     MAP_EACH (item, &summary->others)
         if (((struct entry *)item->value)->count > 0) report_entry(item->value, report);
-    start_period(&summary->keyless);
+    start_period(&summary->anonymous);
     start_period(&summary->others);
 }
 
 bool audit_summary_is_empty(const struct audit_summary *summary)
 {
-    return summary->keyless.count == 0 && summary->others.count == 0;
+    return summary->anonymous.count == 0 && summary->others.count == 0;
 }
 
 void audit_summary_free(struct audit_summary *summary)
 {
     while (!audit_summary_is_empty(summary)) {
-        start_period(&summary->keyless);
+        start_period(&summary->anonymous);
         start_period(&summary->others);
     }
-    map_free(&summary->keyless);
+    map_free(&summary->anonymous);
     map_free(&summary->others);
 }

@@ -15,14 +15,14 @@
 #define AUDIT_ENTRIES_MAX 4096u /* For each of the two maps. */
 #define AUDIT_READ_LINES 5u /* Lines for equal events of AUDIT_READ before they are counted. */
 #define AUDIT_CLIENT_LINES 8u /* Lines for the different refusals of one client in a period. */
-#define AUDIT_KEYLESS_BURST 16u /* The shared allowance, of which half is reserved. */
-#define AUDIT_KEYLESS_LINE_MS 6000u /* The allowance grows by one line in this time. */
-#define AUDIT_KEYLESS_SUMMARIES 6u /* Addresses with their own summary in a period. The others share one. */
+#define AUDIT_ANONYMOUS_BURST 16u /* The shared allowance, of which half is reserved. */
+#define AUDIT_ANONYMOUS_LINE_MS 6000u /* The allowance grows by one line in this time. */
+#define AUDIT_ANONYMOUS_SUMMARIES 6u /* Addresses with their own summary in a period. The others share one. */
 
 struct audit_summary { /* A zeroed struct is empty. */
-    struct map keyless; /* The entries of addresses without a key. */
+    struct map anonymous; /* The entries of addresses without a valid key. */
     struct map others;
-    uint64_t keyless_full_ms; /* The time at which the shared allowance is complete again. */
+    uint64_t anonymous_full_ms; /* The time at which the shared allowance is complete again. */
 };
 
 /* Returns true if the caller must log the record now. Otherwise the record has been counted. `now_ms` is monotonic. Do

@@ -11,7 +11,7 @@
 
 #define HTTP_STALL_MS 10000u /* A client that reads none of its pending output for this long is disconnected. */
 #define HTTP_INPUT_BYTES_MAX 65536u /* Read-ahead limit while a request is being handled. */
-#define HTTP_GUESTS_BYTES_MAX (32u << 20) /* Memory of all guest connections. See http_request_trust. */
+#define HTTP_GUESTS_BYTES_MAX (32u << 20) /* Memory of all guests, the connections that have not authenticated. */
 #define HTTP_OUTPUT_BYTES_MAX 65536u /* Pipelined requests wait while this much output is unsent. */
 
 struct http_server {
@@ -26,7 +26,7 @@ struct http_server {
     struct list connections; /* List of struct http_connection. */
     struct list sockets; /* List of struct websocket, linked by server_node. */
     struct list guests; /* Guest connections that have not been evicted, oldest first, linked by guest_node. */
-    size_t guests_bytes; /* Their memory. */
+    size_t guests_bytes; /* The memory of the connections in `guests`. */
     size_t evicted_bytes; /* The memory of evicted connections, which end in the next loop iteration. */
     uint32_t count; /* Number of HTTP connections plus WebSockets. */
     void (*done)(void *arg);

@@ -7,24 +7,16 @@
 #include <openssl/crypto.h>
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
-#include <openssl/rand.h>
 
 #include "common/base/bytes.h"
 
-void ticket_new_token(char out[TICKET_BYTES])
-{
-    unsigned char random[TICKET_BYTES / 2];
-    INVARIANT(RAND_bytes(random, sizeof random) == 1);
-    bytes_hex(out, random, sizeof random);
-}
-
-void ticket_for_state(char out[TICKET_BYTES], const char *key, const char *pipeline_id, uint64_t epoch,
+void ticket_for_state(char out[TICKET_BYTES], const char *token, const char *pipeline_id, uint64_t epoch,
                       uint64_t for_epoch)
 {
     OWNED(text_builder) subject = {0};
     unsigned char digest[32];
     unsigned length = sizeof digest;
-    struct text secret = text_of(key == NULL ? "" : key);
+    struct text secret = text_of(token == NULL ? "" : token);
     text_append_format(&subject, "state %s %" PRIu64 " %" PRIu64, pipeline_id, epoch, for_epoch);
     INVARIANT(HMAC(EVP_sha256(), secret.data, (int)secret.length, (const unsigned char *)subject.data, subject.length,
                    digest, &length) != NULL);

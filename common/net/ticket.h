@@ -12,11 +12,9 @@
 
 #define TICKET_BYTES 65 /* HMAC-SHA256 in hexadecimal, plus the terminator. */
 
-#define TOKEN_HEADER "x-perun-token" /* Shows a worker that a request comes from a coordinator. */
+#define TOKEN_HEADER "x-perun-token" /* Proves to a worker that a request comes from a coordinator. */
 
-void ticket_new_token(char out[TICKET_BYTES]);
-/* Creates the ticket to pass the state of `pipeline_id` from `epoch` to `for_epoch`. A NULL key is
- * treated as "". */
-void ticket_for_state(char out[TICKET_BYTES], const char *key, const char *pipeline_id, uint64_t epoch,
+/* Creates the ticket to pass the state of `pipeline_id` from `epoch` to `for_epoch`. A NULL token is treated as "". */
+void ticket_for_state(char out[TICKET_BYTES], const char *token, const char *pipeline_id, uint64_t epoch,
                       uint64_t for_epoch);
-bool ticket_matches(const char *ticket, struct text presented); /* Takes constant time. Also for tokens. */
+bool ticket_matches(const char *ticket, struct text presented); /* Compares in constant time. */

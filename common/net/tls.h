@@ -37,8 +37,7 @@ uint64_t tls_context_expires_ms(struct tls_context *context);
  * If `host` is NULL, any subject alternative name is enough. */
 bool tls_is_server_certificate(const char *path, const char *host);
 
-/* Appends the first DNS name without a wildcard that the certificate in this file covers. Returns false if it has none.
- */
+/* Appends the certificate's first DNS name that has no wildcard. Returns false if there is none. */
 bool tls_append_certificate_name(const char *path, struct text_builder *out);
 /* Makes the contexts that use this certificate file accept a peer with the same certificate, whatever its issuer,
  * names, purpose and expiry. Only the holder of the private key can be such a peer. Call it before starting threads.

@@ -103,7 +103,7 @@ static bool may_act_as_worker(const struct request *req)
 }
 
 /* The cluster secret opens peer routes only. A forwarded request is authorized by its client's key. */
-static bool is_peer(const struct request *req)
+static bool is_coordinator_call(const struct request *req)
 {
     return req->handler != NULL && (req->handler->flags & ROUTE_PEER) != 0 && http_request_is_from_peer(req->received);
 }
@@ -111,10 +111,9 @@ static bool is_peer(const struct request *req)
 static void find_actor(struct request *req)
 {
     const struct auth_keys *keys = &req->backend->keys;
-    struct text key = {0};
+    struct text key = api_presented_key(req->received);
     const char *actor = "coordinator";
-    (void)http_request_header(req->received, "x-api-key", &key);
-    req->role = is_peer(req) ? API_ROLE_ADMIN : api_role_of(keys->items, keys->count, key, &actor);
+    req->role = is_coordinator_call(req) ? API_ROLE_ADMIN : api_role_of(keys->items, keys->count, key, &actor);
     (void)snprintf(req->actor, sizeof req->actor, "%s", actor);
     if (req->role != API_ROLE_NONE) http_request_trust(req->http);
 }
@@ -128,11 +127,10 @@ bool api_accepts_peers(struct request *req)
 
 static bool is_key_ok(struct request *req)
 {
-    struct text key = {0};
-    (void)http_request_header(req->received, "x-api-key", &key);
-    if (is_peer(req) && !api_accepts_peers(req)) return false;
+    struct text key = api_presented_key(req->received);
+    if (is_coordinator_call(req) && !api_accepts_peers(req)) return false;
     if (req->route->role == API_ROLE_NONE) return true;
-    if ((req->handler->flags & ROUTE_PEER) != 0 && !is_peer(req)) {
+    if ((req->handler->flags & ROUTE_PEER) != 0 && !is_coordinator_call(req)) {
         request_fail(req, 403, "forbidden", "This path is for coordinators of this cluster only");
         return false;
     }

@@ -89,7 +89,7 @@ bool api_is_idle(const struct api *api);
 bool api_read_body(struct request *req);
 /* Sends new history events to the clients of /events/stream. */
 void api_events_stream_wake(struct api *api);
-enum api_streams { API_STREAMS_ALL, API_STREAMS_REVOKED /* Those whose key has lost its role. */ };
+enum api_streams { API_STREAMS_ALL, API_STREAMS_REVOKED }; /* A stream is revoked if its key has lost its role. */
 /* Ends event streams, traces, tails, downloads and backtests. Clients with a valid key reconnect. */
 void api_end_streams(struct api *api, enum api_streams which);
 /* Returns true unless backend.peer_refusal is set. Otherwise responds with 403. */

@@ -11,13 +11,6 @@
 
 #define JOIN_RETRY_MS 50u
 
-/* Returns the API key, borrowed from the request, or "" if there is none. */
-static struct text key_of(const struct request *req)
-{
-    struct text key;
-    return http_request_header(req->received, "x-api-key", &key) ? key : TEXT("");
-}
-
 static void fail_leaderless(struct request *req)
 {
     request_fail(req, 421, "not_leader", "This coordinator has no leader. Try another coordinator");
@@ -37,7 +30,7 @@ void api_ws(struct request *req)
         struct http_request *http = req->http;
         req->http = NULL;
         http_request_set_user(http, NULL);
-        ws_hub_accept(req->api->hub, http, key_of(req));
+        ws_hub_accept(req->api->hub, http, api_presented_key(req->received));
         request_free(req);
     }
 }
@@ -133,7 +126,7 @@ void api_worker_register(struct request *req)
         fail_worker(req, "invalid_request", &why);
         return;
     }
-    join_set_key(identity, key_of(req).data);
+    join_set_key(identity, api_presented_key(req->received).data);
     if (identity->incarnation == 0) identity->incarnation = clock_wall_ms();
     const char *code = ws_hub_refusal(req->api->hub, identity, &why);
     if (code != NULL) {
@@ -199,7 +192,7 @@ void api_worker_heartbeat(struct request *req)
     OWNED(text_builder) why = {0};
     struct wire_heartbeat heartbeat;
     const struct worker *known = control_worker(backend_control(req->backend), req->args[0]);
-    const char *code = auth_worker_refusal(&req->backend->keys, key_of(req), req->args[0],
+    const char *code = auth_worker_refusal(&req->backend->keys, api_presented_key(req->received), req->args[0],
                                            known == NULL ? NULL : known->api_key, &why);
     if (code == NULL && wire_heartbeat_read(&heartbeat, &arena, req->body, &why) != 0) code = "invalid_request";
     if (code != NULL) {

@@ -10,8 +10,7 @@
 static void put_short_keys(struct json_writer *w, const struct request *req)
 {
     const struct auth_keys *keys = &req->backend->keys;
-    struct text presented = {0};
-    (void)http_request_header(req->received, "x-api-key", &presented);
+    struct text presented = api_presented_key(req->received);
     const struct api_key *own = api_key_find(keys->items, keys->count, presented);
     json_field_array(w, "short_keys");
     for (size_t i = 0; i < keys->count; i++) {

@@ -246,9 +246,8 @@ void api_events_stream_wake(struct api *api)
 
 static bool has_lost_role(const struct request *req)
 {
-    struct text key = {0};
+    struct text key = api_presented_key(req->received);
     const char *actor;
-    (void)http_request_header(req->received, "x-api-key", &key);
     return api_role_of(req->backend->keys.items, req->backend->keys.count, key, &actor) < req->role;
 }
 

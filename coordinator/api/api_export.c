@@ -160,8 +160,7 @@ static bool is_from_assigned_worker(const struct request *req, const struct inst
 {
     OWNED(text_builder) why = {0};
     const struct worker *worker = instance_next(instance)->worker;
-    struct text key = TEXT("");
-    (void)http_request_header(req->received, "x-api-key", &key);
+    struct text key = api_presented_key(req->received);
     return worker != NULL && auth_worker_refusal(&req->backend->keys, key, worker->id, worker->api_key, &why) == NULL;
 }
 

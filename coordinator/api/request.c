@@ -66,7 +66,6 @@ struct request *request_new(struct api *api, struct http_request *http)
     list_init(&req->wait_node);
     list_append(&api->requests, &req->node);
     api_request_id(req->received, &api->rng, req->request_id);
-    (void)snprintf(req->actor, sizeof req->actor, "anonymous");
     req->address = request_copy(req, client_address(req));
     http_request_set_user(http, req);
     struct text node;

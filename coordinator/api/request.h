@@ -93,8 +93,7 @@ struct request {
     enum api_role role;
     char actor[LIMIT_NAME_BYTES_MAX + 16];
     const char *address; /* The client's IP address, also if the request was forwarded. */
-    enum audit_class
-        audit_class; /* The class of the route, or AUDIT_NONE if this request changes and reveals nothing. */
+    enum audit_class audit_class; /* That of the route, or AUDIT_NONE if the request changes and reveals nothing. */
     bool is_audited; /* This node or the leader has passed the request to the audit log. */
     struct json *body; /* Owned. NULL if the request has no body. */
     struct request_key key;

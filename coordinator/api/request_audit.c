@@ -50,9 +50,8 @@ static const char *result_of(struct request *req, unsigned status, struct text b
 
 static bool is_from_files(const struct request *req)
 {
-    struct text key;
-    return req->api->files_key != NULL && http_request_header(req->received, "x-api-key", &key) &&
-           text_equal_constant_time(text_of(req->api->files_key), key);
+    const char *key = req->api->files_key;
+    return key != NULL && text_equal_constant_time(text_of(key), api_presented_key(req->received));
 }
 
 void request_audit(struct request *req, unsigned status, struct text body)

@@ -24,8 +24,8 @@ enum severity view_connector_conditions(struct json_writer *w, const struct cont
 enum severity view_file_conditions(struct json_writer *w, const struct api *api);
 void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms);
 void view_event(struct json_writer *w, const struct history_event *event);
-void view_topology(struct json_writer *w, const struct control *control,
-                   const struct api *api); /* `api` may be NULL. */
+/* Omits the conditions of files if `api` is NULL. */
+void view_topology(struct json_writer *w, const struct control *control, const struct api *api);
 void view_scaling_policy(struct json_writer *w, const struct scaling_policy *policy);
 /* Writes {"name":"grp","current":3,"versions":[...]}, with the newest version first. */
 void view_history(struct json_writer *w, const struct group *group);

@@ -46,7 +46,7 @@ static bool is_key_name(const char *name)
 }
 
 /* Sets the key and the hash. */
-static const char *secret_problem(const struct auth_keys *keys, const struct json *entry, struct api_key *out)
+static const char *key_problem(const struct auth_keys *keys, const struct json *entry, struct api_key *out)
 {
     const char *hash = json_text_or(entry, "sha256", "");
     char empty_hash[API_KEY_HASH_BYTES];
@@ -85,7 +85,7 @@ static const char *entry_problem(const struct auth_keys *keys, const struct json
     bool has_name = json_kind(json_get(entry, "name")) != JSON_NULL;
     *out = (struct api_key){.name = json_text_or(entry, "name", has_name ? "" : role),
                             .workers = json_text_or(entry, "workers", NULL)};
-    const char *problem = secret_problem(keys, entry, out);
+    const char *problem = key_problem(keys, entry, out);
     if (problem != NULL) return problem;
     if (role == NULL || !api_role_parse(role, &out->role))
         return "needs a \"role\" of worker, viewer, operator or admin";

@@ -157,7 +157,7 @@ static bool has_token(const struct call *call)
 {
     struct text token = TEXT("");
     (void)http_request_header(call->http, TOKEN_HEADER, &token);
-    return call->api->token[0] != '\0' && ticket_matches(call->api->token, token);
+    return call->api->token[0] != '\0' && text_equal_constant_time(text_of(call->api->token), token);
 }
 /* Checks the API key. On failure, responds with 401 and returns false. */
 static bool call_check_key(struct call *call)
@@ -243,8 +243,7 @@ static struct call *call_new(struct worker_api *api, struct http_request *reques
     api_headers_add(&call->headers, "x-perun-node", api->worker_id);
     list_append(&api->calls, &call->node);
     http_request_set_user(request, call);
-    struct text key;
-    (void)http_request_header(request, "x-api-key", &key);
+    struct text key = api_presented_key(request);
     call->role = api_role_of(&api->key, api->keys_count, key, &call->actor);
     if (has_token(call)) call->actor = "coordinator";
     if (call->role != API_ROLE_NONE) http_request_trust(request);
@@ -342,7 +341,7 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
         api->keys_count = 1;
         api_add_worker_key(&api->peer_keys, options->api_key, api->worker_id);
     }
-    if (api->keys_count > 0 || options->is_local) ticket_new_token(api->token);
+    if (api->keys_count > 0 || options->is_local) api_generate_secret(api->token);
     api->sites = options->sites;
     api->sites.has_keys = api->keys_count > 0;
     rate_limit_init(&api->rate_limit, options->rate_limit);

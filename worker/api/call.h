@@ -30,7 +30,7 @@ struct worker_api {
     struct api_key key;
     size_t keys_count; /* 0 or 1 */
     struct tls_keys peer_keys; /* The pre-shared key for calls from coordinators. Empty without an API key. */
-    char token[TICKET_BYTES]; /* Empty without an API key, except in `perun run`. */
+    char token[API_SECRET_BYTES]; /* Empty without an API key, except in `perun run`. */
     struct site_policy sites;
     bool is_stopping;
     uint64_t opened_ms;

@@ -81,13 +81,13 @@ TEST(a_new_address_is_logged_during_a_flood_from_many_addresses)
     for (unsigned i = 0; i < 3000; i++) (void)add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, i % 1000, i, 0);
     CHECK(!add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, 5000, 1, 0));
     for (unsigned i = 0; i < 3000; i++)
-        CHECK(!add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, i % 1000, i, AUDIT_KEYLESS_LINE_MS));
-    CHECK(add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, 5001, 1, AUDIT_KEYLESS_LINE_MS));
+        CHECK(!add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, i % 1000, i, AUDIT_ANONYMOUS_LINE_MS));
+    CHECK(add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, 5001, 1, AUDIT_ANONYMOUS_LINE_MS));
     for (unsigned i = 0; i < 94; i++)
-        CHECK(!add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, 777, 1, AUDIT_KEYLESS_LINE_MS));
+        CHECK(!add(&summary, AUDIT_REFUSAL, AUDIT_ANONYMOUS, 777, 1, AUDIT_ANONYMOUS_LINE_MS));
     const char *lines = flush(&summary);
     CHECK(strstr(lines, "get o1 anonymous h5000 1\n") != NULL && strstr(lines, "get * anonymous h777 100\n") != NULL);
-    CHECK_INT(reported_lines, AUDIT_KEYLESS_SUMMARIES + 1);
+    CHECK_INT(reported_lines, AUDIT_ANONYMOUS_SUMMARIES + 1);
     finish(&summary);
 }
 
@@ -103,7 +103,7 @@ TEST(an_endless_flood_has_bounded_memory_and_lines_and_exact_counts)
         bool has_line = add(&summary, AUDIT_REFUSAL, actor, rng_next(&rng) % 20000, rng_next(&rng), now_ms);
         logged += has_line;
         lines[now_ms / 1000] += has_line;
-        CHECK(summary.keyless.count <= AUDIT_ENTRIES_MAX && summary.others.count <= 2);
+        CHECK(summary.anonymous.count <= AUDIT_ENTRIES_MAX && summary.others.count <= 2);
         if (now_ms % AUDIT_PERIOD_MS != 0 && now_ms != SECONDS * 1000) continue;
         (void)flush(&summary);
         logged += reported_events;
