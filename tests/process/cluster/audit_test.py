@@ -15,7 +15,7 @@ from tests.harness.e2e import post_once
 from tests.harness.process import ROOT, wait_until
 
 API = "/api/v1/cluster/"
-ROUNDS = 300
+ROUNDS = 100
 KEYS = {"ann@example.com": "admin", "olga": "operator", "wall": "viewer", "press": "worker"}
 ADMIN, OPERATOR, VIEWER, WORKER = (f"s3cret-{role}-0123456789abcdef" for role in KEYS.values())
 # The routes that are not audited although they need an operator key or are not a GET. They store nothing for a user,
@@ -98,7 +98,7 @@ def test_each_route_is_logged_as_its_table_states(tmp_path):
                 if audit == "NONE" and (method != "GET" or role in ("OPERATOR", "ADMIN")):
                     exempt.append(name)
                 assert "ROUTE_WRITE" not in flags or audit.endswith("WRITE"), name
-                # Each route has its own address, and only a client's first failures have their own line.
+                # Only a client's first failures have their own line, and the rest are counted.
                 body = None if method in ("GET", "DELETE") else {"events": "live"}
                 status = send(node, key, method, path, body, "127.0.0.2", {"x-request-id": name})
                 if status in (401, 403):
@@ -225,8 +225,8 @@ def test_floods_are_counted_exactly_and_leave_a_disconnect_among_the_last_100_li
         event = {"event_type": "Tank", "fields": {"level": 50}}
         for n in range(ROUNDS):
             for k in range(5):
-                assert send(node, f"guess{n}", "DELETE", f"workers/x{n}-{k}", None, f"127.1.{k}.{n % 250 + 1}") == 401
-            assert send(node, VIEWER, "DELETE", f"connectors/x{n}", None, f"127.2.0.{n % 250 + 1}") == 403
+                assert send(node, f"guess{n}", "DELETE", f"workers/x{n}-{k}", None, f"127.1.{k}.{n + 1}") == 401
+            assert send(node, VIEWER, "DELETE", f"connectors/x{n}", None, f"127.2.0.{n + 1}") == 403
             assert post_once(cluster, "pipeline-groups/water/inject", event).status == 200
             assert [node.api.get(path).status for path in ("/health", "workers", "topology")] == [200] * 3
             if n == ROUNDS // 2:

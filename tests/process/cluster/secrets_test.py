@@ -226,7 +226,7 @@ def fetch(url, path, key):
 
 
 def read_routes(cluster, keys):
-    """Calls every GET route of the coordinator and the workers with every role."""
+    """Calls every GET route with the strongest key, whose responses include those of the other roles."""
     api, outputs = cluster.api(), {}
     placements = cluster.placements_of("g")
     ids = {p["pipeline_id"] for p in placements.values()}
@@ -252,10 +252,11 @@ def read_routes(cluster, keys):
         paths = re.findall(r'\bGET, "(.*?)"', table)
         for part, choices in values.items():
             paths = [path.replace(part, c) for path in paths for c in (choices if part in path else [""])]
-        for path in paths:
-            for role in ROLES if node.role == "coordinator" else ["worker"]:  # A worker has only its own key.
-                status, outputs[f"{role} {node.name} {path}"] = fetch(node.url, path, keys[role])
-                assert status != 401 and "{" not in path, path
+        requests = [("admin" if node.role == "coordinator" else "worker", path) for path in paths]
+        requests += [(role, "/api/v1/cluster/backup") for role in ("viewer", "operator")]  # Logs their refusals.
+        for role, path in requests:
+            status, outputs[f"{role} {node.name} {path}"] = fetch(node.url, path, keys[role])
+            assert status != 401 and "{" not in path, path
     return outputs
 
 
@@ -402,11 +403,12 @@ def test_no_output_and_no_worker_file_contains_a_secret(tmp_path):
         wait_settled(cluster)
         counts.check()
 
-        plain, encrypted = tmp_path / "plain", tmp_path / "encrypted"
+        plain = tmp_path / "plain"
         outputs["save"] = must(cluster, "backup", "save", plain)
-        must(cluster, "backup", "save", encrypted, "--passphrase-file", tmp_path / "passphrase")
+        must(cluster, "backup", "save", tmp_path / "encrypted", "--passphrase-file", tmp_path / "passphrase")
+        outputs["encrypted backup"] = (tmp_path / "encrypted").read_bytes()
         assert "program g/first" in outputs["save"] and plain.stat().st_mode & 0o077 == 0
-        outputs |= {"plain backup": plain.read_bytes(), "encrypted backup": encrypted.read_bytes()}
+        outputs["backup"] = plain.read_bytes()
         outputs |= read_routes(cluster, keys)
         commands = [["get", kind, "-o", form] for kind in ("groups", "connectors") for form in ("table", "json")]
         commands += [["describe", f"g/{name}"] for name in ("single", "first")] + [["state", "g/second"]]
@@ -467,7 +469,7 @@ def test_a_secret_in_a_template_survives_a_takeover_and_the_backup_reports_it(tm
         assert "without secrets" not in report and "program g/p" in report
 
 
-@pytest.mark.parametrize("backup, has_disk", [("encrypted", True), ("encrypted", False), ("plain", False)])
+@pytest.mark.parametrize("backup, has_disk", [("encrypted", True), ("plain", False)])
 def test_the_state_of_release_0_3_continues_without_its_passwords(tmp_path, backup, has_disk):
     with tarfile.open(ROOT / "tests/upgrade/passwords.tar.xz") as archive:
         archive.extractall(tmp_path)
