@@ -408,7 +408,7 @@ def test_control_characters_are_escaped_on_a_terminal(single, tmp_path):
         assert words + escaped in trace.stdout.read()
     source.close()
     single.api().delete("connectors/a%E2%80%AEb")
-    single.coordinators[0].process.wait_line(r"a\u202eb")
+    single.coordinators[0].process.wait_line("object=a%E2%80%AEb")
 
 
 def test_output_adapts_to_a_narrow_terminal(single):
