@@ -200,7 +200,8 @@ int machine_save(const struct machine *machine, const char *folder, struct text_
 
 int machine_create(const struct machine *machine, const char *folder, struct text_builder *why)
 {
-    if (mkdir(folder, 0700) != 0 && errno != EEXIST) {
+    struct stat status;
+    if (mkdir(folder, 0700) != 0 && (errno != EEXIST || lstat(folder, &status) != 0 || status.st_uid != geteuid())) {
         text_append_format(why, "cannot create %s: %s", folder, strerror(errno));
         return ERR_IO;
     }

@@ -94,6 +94,25 @@ static bool create_state_dir(const char *path)
     return false;
 }
 
+/* In a directory such as /tmp, another user can create `path` in advance, and then read or replace the site's keys. */
+static bool check_owner(const char *path)
+{
+    struct stat own, parent;
+    char *entry = mem_strdup(path);
+    for (size_t end = strlen(entry); end > 1 && entry[end - 1] == '/';) entry[--end] = '\0';
+    char *folder = input_folder_of(entry);
+    bool is_planted = lstat(entry, &own) == 0 && stat(folder, &parent) == 0 && (parent.st_mode & S_IWOTH) != 0 &&
+                      own.st_uid != geteuid() && own.st_uid != parent.st_uid;
+    if (is_planted)
+        fprintf(stderr,
+                "perun run: %s belongs to another user, and every user can write to %s; run as its owner, or pass "
+                "another --state-dir\n",
+                entry, folder);
+    free(folder);
+    free(entry);
+    return !is_planted;
+}
+
 void run_find_state_dir(struct site *site)
 {
     OWNED(text_builder) data = {0};
@@ -118,9 +137,11 @@ bool run_claim(struct site *site)
     if (exists ? !lock_state_dir(state_dir) || !check_ports(site)
                : !check_ports(site) || !create_state_dir(state_dir) || !lock_state_dir(state_dir))
         return false;
-    if (!site->is_cluster || run_machine_establish(&site->machine)) return true;
     char *parent = input_folder_of(state_dir);
-    if (!exists && rmdir(state_dir) == 0 && site->options->state_dir == NULL && !site->is_folder) (void)rmdir(parent);
+    bool has_hidden_parent = site->options->state_dir == NULL && !site->is_folder;
+    bool is_claimed = (!has_hidden_parent || check_owner(parent)) && check_owner(state_dir) &&
+                      (!site->is_cluster || run_machine_establish(&site->machine));
+    if (!is_claimed && !exists && rmdir(state_dir) == 0 && has_hidden_parent) (void)rmdir(parent);
     free(parent);
-    return false;
+    return is_claimed;
 }
