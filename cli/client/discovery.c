@@ -3,6 +3,7 @@
 
 #include <arpa/inet.h>
 #include <fcntl.h>
+#include <netinet/tcp.h>
 #include <pwd.h>
 #include <sys/file.h>
 #include <sys/stat.h>
@@ -119,15 +120,20 @@ static void load(void)
     free(state_dir);
 }
 
-static bool is_default_port_open(void)
+/* True if this user or root listens at the default address. Any other user could do so to capture the requests. */
+static bool has_own_default_server(void)
 {
-    struct sockaddr_in address = {
-        .sin_family = AF_INET, .sin_port = htons(DEFAULT_PORT), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    (void)setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &(struct timeval){.tv_sec = 1}, sizeof(struct timeval));
-    bool is_open = connect(fd, (void *)&address, sizeof address) == 0;
-    (void)close(fd);
-    return is_open;
+    char line[256];
+    unsigned address, port, state, owner;
+    bool is_found = false;
+    FILE *sockets = fopen("/proc/net/tcp", "re");
+    if (sockets == NULL) return false;
+    while (!is_found && fgets(line, sizeof line, sockets) != NULL)
+        is_found = sscanf(line, "%*s %x:%x %*s %x %*s %*s %*s %u", &address, &port, &state, &owner) == 4 &&
+                   state == TCP_LISTEN && port == DEFAULT_PORT &&
+                   (address == htonl(INADDR_LOOPBACK) || address == INADDR_ANY) && (owner == geteuid() || owner == 0);
+    (void)fclose(sockets);
+    return is_found;
 }
 
 static bool is_machine(const char *server)
@@ -146,12 +152,13 @@ void discovery_fill(struct client_options *options)
     if (options->servers.count == 1 && strcmp(options->servers.items[0], "auto") == 0) {
         if (local.error.length > 0) fprintf(stderr, "perun: warning: %s\n", local.error.data);
         /* Commands that are meant for a trial site at the default address must not reach the cluster. */
-        bool uses_site = local.servers.count > 0 && (local.precedes_default || !is_default_port_open());
+        bool uses_site = local.servers.count > 0 && (local.precedes_default || !has_own_default_server());
         options->servers = uses_site ? local.servers : (struct option_list){default_urls, 1};
     }
     if (local.servers.count == 0) return;
     for (size_t i = 0; i < options->servers.count; i++)
         if (!is_machine(options->servers.items[i])) return;
-    if (options->api_key == NULL) options->api_key = local.machine.files[MACHINE_ADMIN_KEY];
     if (options->tls_ca_cert == NULL) options->tls_ca_cert = local.ca_file;
+    if (options->api_key == NULL && input_is_same_file(options->tls_ca_cert, local.ca_file))
+        options->api_key = local.machine.files[MACHINE_ADMIN_KEY];
 }
