@@ -96,6 +96,7 @@ void certificates_create_ca(struct text_builder *cert, struct text_builder *key)
               X509_time_adj_ex(X509_getm_notAfter(ca.cert), VALID_DAYS, 0, NULL) != NULL);
     add_extension(ca.cert, ca.cert, NID_basic_constraints, "critical,CA:TRUE,pathlen:0");
     add_extension(ca.cert, ca.cert, NID_key_usage, "critical,keyCertSign");
+    add_extension(ca.cert, ca.cert, NID_ext_key_usage, "serverAuth,clientAuth"); /* Rules out code and mail signing. */
     finish(&ca, &ca, cert, key);
 }
 

@@ -20,7 +20,7 @@ class GrownSite(contextlib.ExitStack):
         self.binary = binary()
         guide = (ROOT / "docs/operations/grow.md").read_text().replace("10.0.0.", "127.0.0.")
         blocks = re.findall(r"```sh\n(.*?)```", guide, re.S)
-        self.advertise, self.invite, self.join, self.check, self.replace, self.rejoin, self.apply = blocks
+        self.advertise, self.invite, self.join, self.check, self.replace, self.rejoin, self.apply, self.rekey = blocks
 
     def home(self, number):
         home = self.folder if number == 1 else self.folder / f"m{number}"

@@ -160,7 +160,13 @@ TESTED_BY = {
     ),
     "docs/operations/cluster.md": dict.fromkeys(["Start a cluster", "Add or remove coordinators"], THIS_FILE),
     "docs/operations/grow.md": dict.fromkeys(
-        ["Prepare the first machine", "Add two machines", "Check the cluster", "Replace a dead machine"],
+        [
+            "Prepare the first machine",
+            "Add two machines",
+            "Check the cluster",
+            "Replace a dead machine",
+            "Change the keys",
+        ],
         "tests/process/docs/grow_test.py",
     ),
     "docs/operations/upgrade.md": dict.fromkeys(

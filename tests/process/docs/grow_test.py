@@ -1,10 +1,14 @@
 """Follows docs/operations/grow.md under load, and makes the mistakes that the guide invites."""
 import json
+import os
 import shutil
 import socket
+import subprocess
+import sys
 
 import pytest
 
+from tests.harness.certificates import client_context
 from tests.harness.cluster import Broker
 from tests.harness.grown_site import GrownSite
 from tests.harness.http import Api
@@ -18,6 +22,13 @@ TICKS = """connector out = file(path: "ticks.ndjson")
 connector hook = http(url: "http://localhost:9/", token: "env:PERUN_SECRET_HOOK")
 stream Ticks = timer(1s).aggregate(n: count()).emit(n: n).to(out)
 stream Never = timer(1h).emit(n: 1).to(hook)
+"""
+NOBODY = 65534
+SQUATTER = """import os, socket, subprocess, sys
+os.seteuid(int(sys.argv[1]))
+listener = socket.create_server(("127.0.0.1", 9100))
+os.seteuid(0)
+subprocess.run("ip link set lo up; perun get workers --timeout 0.2", shell=True)
 """
 
 
@@ -168,3 +179,55 @@ def test_own_keys_file_sinks_and_the_only_copy(grown, tmp_path):
     wait_until(lambda: grown.api.get("workers/w1").json["status"] == "unhealthy", what="the loss of w1")
     assert "only copy of the state of site/ticks" in grown.shell(grown.replace, on=2, status=1)
     assert len(listed(grown, "members", "node_id")) == 3
+
+
+def test_a_change_of_keys_locks_out_a_join_file(grown, tmp_path):
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/count.vpl").write_text("stream Count = timer(1s).aggregate(n: count())\n")
+    first = grown.start_first()
+    grown.shell(grown.invite)
+    second = grown.start_joined(2)
+    grown.shell(f"perun drain {listed(grown, 'workers', 'id')[0]}")
+    assert second.terminate() == 0 and first.terminate() == 0
+    grown.shell(grown.rekey)
+    grown.start_first()
+    identity, leaked = tmp_path / "site/.perun/cluster", grown.home(2) / ".perun/m2.join/cluster"
+    api = Api(
+        f"https://127.0.0.1:{grown.port}", (identity / "admin.key").read_text().strip(), tls=client_context(identity)
+    )
+    for name in "admin.key", "apply.key", "worker.key":
+        assert Api(api.url, (leaked / name).read_text().strip(), tls=api.tls).get("workers").status == 401
+    assert "belong to another cluster" in grown.shell("perun run --join m3.join", status=1)
+    # The client does not send its key to a server that another CA vouches for.
+    shutil.copy(identity / "ca.crt", tmp_path)
+    assert "API key" in grown.shell("perun get workers --tls-ca-cert ca.crt", status=1)
+
+    wait_until(lambda: api.get("workers").json["workers"][0]["status"] == "unhealthy", what="the loss of the worker")
+    grown.shell("perun invite --replace 127.0.0.2 > m2.join")
+    (tmp_path / "m2.join").chmod(0o644)
+    shutil.rmtree(grown.home(2) / ".perun")
+    assert any("every user can read m2.join" in line for line in grown.start_joined(2).lines)
+    assert not grown.has_lost_state()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="acting as another user requires root")
+def test_another_user_cannot_capture_keys_or_requests(grown, tmp_path):
+    (tmp_path / "site").mkdir()
+    grown.start_first()
+    grown.shell(grown.invite)
+    tmp_path.chmod(0o1777)
+    for planted, flags, error in [
+        (".perun", "", "belongs to another user"),
+        ("state", "--state-dir state/", "belongs to another user"),
+        ("cluster.new", "--state-dir .", "cannot create"),
+    ]:
+        (tmp_path / planted).mkdir()
+        os.chown(tmp_path / planted, NOBODY, NOBODY)
+        assert error in grown.shell(f"timeout 20 perun run --join m2.join {flags}", status=1)
+        assert list((tmp_path / planted).glob("*")) == []
+
+    if subprocess.run(["unshare", "--net", "true"], check=False).returncode != 0:
+        pytest.skip("network namespaces are not permitted")
+    (tmp_path / "squat.py").write_text(SQUATTER)
+    assert "http://127.0.0.1:9100" in grown.shell(f"unshare --net {sys.executable} squat.py 0")
+    assert f"https://127.0.0.1:{grown.port}" in grown.shell(f"unshare --net {sys.executable} squat.py {NOBODY}")
