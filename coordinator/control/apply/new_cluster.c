@@ -63,6 +63,16 @@ void control_assume_lost_progress(struct control *c)
     }
 }
 
+void control_assume_complete_log(struct control *c)
+{
+    MAP_EACH (entry, &c->instances) {
+        struct instance *instance = entry->value;
+        if (instance->copies.primary.worker == NULL) continue;
+        mem_replace(&instance->copies.adopted.worker, instance->copies.primary.worker);
+        instance->copies.adopted.epoch = instance->last_epoch;
+    }
+}
+
 void control_move_to_new_cluster(struct control *c, const char *cluster_id, uint64_t now_ms)
 {
     const struct command now = {.at_ms = now_ms};

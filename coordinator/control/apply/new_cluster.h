@@ -9,3 +9,6 @@ void control_move_to_new_cluster(struct control *c, const char *cluster_id, uint
 /* Call first if log entries were lost, in which the instances may have started or been updated. A new instance then
  * waits for a copy of its state instead of starting empty, and no instance returns to the version before an update. */
 void control_assume_lost_progress(struct control *c);
+/* Call before control_move_to_new_cluster if the log is complete. The copy of a last primary then needs no standby's
+ * copy to confirm it. */
+void control_assume_complete_log(struct control *c);

@@ -33,6 +33,7 @@ bool restored_adopt_id(struct change *change, struct instance *instance, const c
     holders_forget_listings(instance);
     /* The epochs and the state in the backup belong to the other id. */
     instance->copies.backup = (struct backup_copy){0};
+    mem_free_at(&instance->copies.adopted.worker);
     instance->copies.generation = instance->copies.released_in_memory = instance->copies.released_on_disk = 0;
     return true;
 }
@@ -111,4 +112,5 @@ void restored_finish(struct change *change, struct instance *instance)
         is_settled(instance->group))
         resize(change, instance, replicas);
     mem_free_at(&instance->copies.restored_from);
+    mem_free_at(&instance->copies.adopted.worker);
 }

@@ -108,7 +108,11 @@ const struct holder *copies_restored_primary(const struct control *c, const stru
         else
             witnesses++;
     }
-    return witnesses > 0 && primary != NULL && primary->generation >= copies->generation ? primary : NULL;
+    if (primary == NULL) return NULL;
+    /* An adopted log is a witness too, if the copy is that of its last primary and has not run since. */
+    witnesses += copy_role_is(&copies->adopted, primary->worker) && newest >= copies->primary.epoch &&
+                 newest <= copies->adopted.epoch;
+    return witnesses > 0 && primary->generation >= copies->generation ? primary : NULL;
 }
 
 bool copies_await_first_replica(const struct instance *instance)

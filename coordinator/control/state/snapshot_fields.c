@@ -262,7 +262,8 @@ static const struct fields *condition_fields(void)
         BOOL_FIELD(copies.lacks_share), TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker), \
         U64_FIELD(copies.promoted_epoch), U64_FIELD(copies.stateless_epoch), U32_FIELD(copies.backup.parts), \
         U64_FIELD(copies.backup.epoch), U64_FIELD(copies.backup.index), U64_FIELD(copies.backup.taken_at_ms), \
-        BOOL_FIELD(copies.backup.is_chosen), BOOL_FIELD(copies.has_gap)
+        BOOL_FIELD(copies.backup.is_chosen), BOOL_FIELD(copies.has_gap), TEXT_FIELD(copies.adopted.worker), \
+        U64_FIELD(copies.adopted.epoch)
 
 #define TARGET_FIELDS ENUM_FIELD(target_sync, target_sync), BOOL_FIELD(target_was_standby)
 

@@ -216,6 +216,7 @@ struct copies {
     uint64_t released_in_memory, released_on_disk;
     char *damage; /* Why an in-sync copy was found unusable since the instance last ran, or NULL. */
     char *restored_from; /* The cluster whose backup was restored, until a copy is chosen. Otherwise NULL. */
+    struct copy_role adopted; /* The last primary and the last epoch in an adopted log, until a copy is chosen. */
     struct backup_copy backup; /* Zeroed once the instance has a primary again. */
     bool has_gap; /* A reset has chosen an empty or old state, and the instance has not run since. */
     bool had_one_worker; /* The restored cluster had one worker, so no standby's copy is expected. */

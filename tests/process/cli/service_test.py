@@ -11,7 +11,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import on_small_disk, wait_until
 from tests.harness.site import Site
-from tests.harness.stateful import PROGRAM, RATE, Results, cut_power, differences, finish
+from tests.harness.stateful import PROGRAM, RATE, Results, cut_power, deploy, differences, finish, pair, with_state_dirs
 from tests.process.cli import run_test
 from tests.process.cli.run_test import contents, crash, perun
 
@@ -63,6 +63,31 @@ def test_a_site_is_exact_across_sigterm_to_every_process_and_copies(tmp_path, pl
         expected = finish(source, results)
         assert differences(results.results, expected) == []
         assert conditions(site.api, "state_lost") == [] and problems(site) == []
+
+
+@pytest.mark.parametrize("loses_last_disk", [False, True])
+def test_a_copied_coordinator_continues_from_a_primary_that_had_no_standby(tmp_path, loses_last_disk):
+    """The workers stop one after another, so only the last one has the newest state."""
+    with with_state_dirs(Cluster(coordinators=1, workers=2), tmp_path) as cluster:
+        coordinator = cluster.coordinators[0]
+        deploy(cluster, params={"qos": "2"})
+        first, last = pair(cluster)
+        results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"]).start(RATE // 10)
+        for node in first, last:
+            assert results.wait_distinct(results.distinct() + 3) and node.process.terminate() == 0
+        assert coordinator.process.terminate() == 0
+        coordinator.data_dir = shutil.copytree(coordinator.data_dir, tmp_path / "copy")
+        if loses_last_disk:
+            shutil.rmtree(tmp_path / last.id)
+            coordinator.flags += ["--state-wait", "1"]
+        for node in coordinator, first, last:
+            node.start()
+        cluster.wait_standbys("g")
+        assert bool(cluster.events_of("state_lost")) == loses_last_disk
+        if loses_last_disk:
+            source.close(), results.close()
+        else:
+            assert differences(results.results, finish(source, results)) == []
 
 
 def test_a_copy_from_before_the_cluster_grew_is_refused():
