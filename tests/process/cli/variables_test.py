@@ -76,6 +76,14 @@ def test_errors_name_the_field_and_the_fix(cluster):
         assert "in quotes" in perun(cluster, "apply", "-", stdin=unquoted).stderr
 
 
+def test_init_writes_its_broker_literally(cluster, tmp_path):
+    url = "ws://127.0.0.1:1/${PATH}"
+    assert perun(cluster, "init", tmp_path / "site", "--broker", url).returncode == 0
+    spec = (tmp_path / "site/connectors.yaml").read_text().replace("plant", "literal")
+    assert perun(cluster, "apply", "--skip-check", "-", stdin=spec).returncode == 0
+    assert url in cluster.api().get("connectors/literal").json["params"].values()
+
+
 @pytest.fixture
 def folder(tmp_path):
     (tmp_path / "site").mkdir()
