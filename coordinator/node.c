@@ -224,6 +224,7 @@ static void on_tick(void *arg)
         api_scaling_tick(node->api, now);
         log_missing_leader(node);
         node_keys_poll(node);
+        node_conditions_update(node);
     }
     bool is_idle = node->liveness.ping_factor > 1 && now - node->last_event_ms >= IDLE_AFTER_MS;
     start_ticks(node, is_idle ? IDLE_TICK_MS : TICK_MS);
@@ -308,12 +309,14 @@ static void stop(struct node *node)
 static void on_signal(void *arg, int signal_number)
 {
     struct node *node = arg;
-    if (signal_number == SIGHUP)
+    if (signal_number == SIGHUP) {
         node_keys_reload(node);
-    else if (node->is_stopping)
+        node_conditions_update(node);
+    } else if (node->is_stopping) {
         _exit(1);
-    else
+    } else {
         stop(node);
+    }
 }
 
 /* ---- Startup ---- */
@@ -342,7 +345,7 @@ static void open_liveness(struct node *node)
                                              .grace_ms = (uint32_t)seconds_ms(node->config.grace_s),
                                              .node_silence_ms = 3 * GOSSIP_INTERVAL_MS,
                                              .orphan_ms = (uint32_t)o->raft_election_ms,
-                                             .is_site = o->is_lone_site});
+                                             .is_lone_site = o->is_lone_site});
 }
 
 /* Without a cluster secret, anyone can derive the Raft key. A coordinator with mTLS then requires certificates. */
@@ -490,6 +493,7 @@ static void start_serving(struct node *node)
     start_ticks(node, TICK_MS);
     warn_about_config(node);
     node_keys_poll(node);
+    node_conditions_update(node);
     log_event(EVENT_LISTENING, "url=%s node=%u", node->backend.own_url, node->config.id);
     if (node->config.secret.is_new && !node->config.is_joining) log_join_command(node);
     service_notify_ready();
@@ -553,6 +557,7 @@ void node_free(struct node *node)
     api_free(node->api);
     leader_rpc_free(node->leader_rpc);
     node_keys_free(node);
+    text_builder_free(&node->backend.own_conditions);
     directory_watch_free(&node->data_dir);
     free(node->backend.own_url);
     liveness_free(&node->liveness);
@@ -598,7 +603,7 @@ int coordinator_main(const struct coordinator_options *options)
     configure_log(&node.config);
     raise_priority();
     (void)mallopt(M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX);
-    if (options->is_local) compile_allow_local_sinks(options->sink_files);
+    if (options->is_in_site) compile_allow_local_sinks(options->sink_files);
     log_event(EVENT_STARTED, "role=coordinator version=%s commit=%s", version_text(), version_commit());
     int rc = options->join.count > 0 ? join_cluster(&node.config, &why) : 0;
     if (rc != 0) {

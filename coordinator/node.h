@@ -10,8 +10,8 @@ struct coordinator_options {
 #include "coordinator/options.def"
 #undef X
     /* Only `perun run` sets the remaining fields. */
-    bool is_local; /* Programs may use console and file sinks. */
-    bool is_lone_site; /* True unless the site can grow. See liveness_options. */
+    bool is_in_site; /* True for every site. Programs may use console and file sinks. */
+    bool is_lone_site; /* The site has neither --advertise nor --join. See liveness_options. */
     const struct workdir *sink_files; /* The files that file sinks may write. */
     const char *file_record; /* The path for api/file_conditions.h. */
     const char *files_key; /* The API key with which the site applies its files. The audit log marks these edits. */
@@ -26,11 +26,14 @@ extern const size_t coordinator_option_count;
 
 /* Returns false if a version with another format wrote the data directory. It then prints an error, with the upgrade
  * steps for a cluster or for the site of `perun run`. Changes nothing. */
-MUST_CHECK bool coordinator_check_data_dir(const char *data_dir, bool is_site);
+MUST_CHECK bool coordinator_check_data_dir(const char *data_dir, bool is_lone_site);
 /* Returns the node id that the data directory has, or 0 if it is unused. The coordinator may be running. */
 uint32_t coordinator_stored_id(const char *data_dir);
 /* Returns the number of members in the data directory of a stopped coordinator, or 0 if it is unknown. */
 uint32_t coordinator_stored_members(const char *data_dir);
+/* Listens briefly on `raft_bind` (IP:PORT, or NULL), because a cluster keeps connecting to a member that is down.
+ * Returns true if a connection arrives, and appends its IP address to *caller. */
+bool coordinator_is_awaited(const char *raft_bind, struct text_builder *caller);
 /* Checks the key file and the TLS files in `options`. On error, appends the reason to `why`. */
 MUST_CHECK int coordinator_check_credentials(const struct coordinator_options *options, struct text_builder *why);
 /* Runs a coordinator until a signal stops it. Returns the exit status, which is 0 after a graceful shutdown, 1 if

@@ -29,7 +29,10 @@ struct node_keys { /* The state of node_keys.c. The keys themselves are in the b
     struct text_builder error; /* The reason why the key file is not in effect, or empty. */
     struct cluster_secret derived; /* The secret that the current keys would give. */
     size_t expired_count; /* The number of expired keys at the last check of the sessions. */
-    uint64_t error_since_ms, expiring_since_ms, changed_since_ms; /* The start of each condition, or 0. */
+};
+
+struct node_conditions { /* The start of each condition, or 0. */
+    uint64_t error_since_ms, expiring_since_ms, changed_since_ms, moved_since_ms;
 };
 
 struct node {
@@ -40,7 +43,7 @@ struct node {
     struct node_hash hash;
     struct node_keys keys;
     struct directory_watch data_dir;
-    uint64_t moved_since_ms; /* 0 while the data directory is at its path. */
+    struct node_conditions conditions;
     struct liveness liveness;
     struct telemetry telemetry;
     struct replog *log; /* NULL once closing has started. */
@@ -86,10 +89,11 @@ void node_wake(struct node *node); /* Makes all components re-evaluate the state
 void node_duties(struct node *node);
 /* Call after opening the Raft log. Fails if the keys cannot give a secret that the other members share. */
 MUST_CHECK int node_keys_open(struct node *node, struct text_builder *why);
-/* Applies changes of the key file and expiries, and checks the data directory. Call about once a second. */
-void node_keys_poll(struct node *node);
+void node_keys_poll(struct node *node); /* Applies changes of the key file and expiries. Call about once a second. */
 void node_keys_reload(struct node *node); /* Handles SIGHUP. Also reloads the cluster secret and ends all streams. */
 void node_keys_free(struct node *node);
+bool node_has_other_coordinators(struct node *node); /* According to the options, the log or the transport. */
+void node_conditions_update(struct node *node); /* Call after node_keys_poll and node_keys_reload. */
 void node_state_check_applied(struct node *node, uint64_t index); /* Call after applying each log entry. */
 /* Returns the next state check command for the leader to propose, or NULL if none is due. */
 struct command *node_state_check_next(const struct node *node);

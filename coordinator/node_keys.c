@@ -3,15 +3,12 @@
  * The file is compared by its content, which detects every way of replacing it. Only SIGHUP changes the cluster secret,
  * because coordinators that notice a new key file at different times could otherwise lose their quorum. */
 #include "common/base/clock.h"
-#include "common/base/condition.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/net/audit.h"
 #include "coordinator/node_internal.h"
 
-#define EXPIRY_WARNING_MS (30 * CLOCK_DAY_MS)
-
-static bool has_other_coordinators(struct node *node)
+bool node_has_other_coordinators(struct node *node)
 {
     struct replog_peer_status peers[LIMIT_RAFT_NODES_MAX];
     return node_config_has_peers(node->config.options) || node->control->members_count > 1 ||
@@ -31,83 +28,11 @@ static void log_unknown_fields(const struct auth_keys *keys)
     while (text_cut(rest, '\n', &line, &rest)) log_warning(line);
 }
 
-/* ---- Health ---- */
-/* Adds the condition unless `cause` is empty, and logs it when it appears. */
-static void put_condition(struct node *node, struct json_writer *w, enum condition_type type, struct text cause,
-                          uint64_t *since_ms)
-{
-    OWNED(text_builder) text = {0};
-    if (cause.length == 0) {
-        *since_ms = 0;
-        return;
-    }
-    bool is_move = type == CONDITION_DIRECTORY_MOVED;
-    if (*since_ms == 0 && is_move)
-        log_event(EVENT_DIRECTORY_MOVED, "cause=%s", log_quote(cause.data));
-    else if (*since_ms == 0 && type != CONDITION_KEYS_NEED_ATTENTION)
-        log_warning(cause);
-    if (*since_ms == 0) *since_ms = clock_wall_ms();
-    if (has_other_coordinators(node)) text_append_format(&text, "coordinator %u: ", node->config.id);
-    text_append(&text, cause);
-    json_begin_object(w);
-    json_field_cstr(w, "condition", condition_def(type).key);
-    json_field_cstr(w, "file", is_move ? node->data_dir.path : node->config.options->api_keys);
-    json_field_text(w, "cause", text_prefix(text_builder_view(&text), CONDITION_TEXT_BYTES_MAX));
-    json_field_u64(w, "since_ms", *since_ms);
-    json_end_object(w);
-}
-
-/* Lists the keys that will expire before those that have, because the text may be truncated. */
-static void append_expiring(const struct auth_keys *keys, bool is_expired, struct text_builder *out)
-{
-    for (const struct api_key *key = keys->items; key < keys->items + keys->count; key++) {
-        char at[CLOCK_RFC3339_BYTES];
-        if (key->expires_ms == 0 || key->expires_ms > clock_wall_ms() + EXPIRY_WARNING_MS ||
-            api_key_is_expired(key) != is_expired)
-            continue;
-        clock_format_rfc3339((int64_t)key->expires_ms, at);
-        text_append_format(out, "%skey '%s' %s at %s", out->length == 0 ? "" : ", ", key->name,
-                           is_expired ? "expired" : "expires", at);
-    }
-}
-
-static const char *restart_problem(struct node *node)
-{
-    const struct cluster_secret *derived = &node->keys.derived, *used = &node->config.secret;
-    if (node->config.options->cluster_secret_file != NULL || !has_other_coordinators(node)) return NULL;
-    if (!cluster_secret_can_be_shared(derived))
-        return "a restart would change the cluster secret, and is refused without --cluster-secret-file because admin "
-               "keys are hashed, expiring or missing";
-    if (cluster_secret_includes(derived, used) && cluster_secret_includes(used, derived)) return NULL;
-    return "the admin keys have changed, so a restart would change the cluster secret. Set --cluster-secret-file";
-}
-
-static void update_conditions(struct node *node)
-{
-    struct node_keys *keys = &node->keys;
-    OWNED(text_builder) expiring = {0}, move = {0};
-    const char *problem = node->config.options->api_keys == NULL ? NULL : restart_problem(node);
-    if (directory_watch_is_moved(&node->data_dir))
-        directory_watch_describe(&node->data_dir, &move);
-    else if (node->moved_since_ms != 0)
-        log_event(EVENT_DIRECTORY_RETURNED, "directory=%s", log_quote(node->data_dir.path));
-    struct json_writer w = json_writer_of(&node->backend.own_conditions);
-    append_expiring(&node->backend.keys, false, &expiring);
-    append_expiring(&node->backend.keys, true, &expiring);
-    text_builder_clear(w.out);
-    json_begin_array(&w);
-    put_condition(node, &w, CONDITION_KEYS_NEED_ATTENTION, text_builder_view(&keys->error), &keys->error_since_ms);
-    put_condition(node, &w, CONDITION_KEYS_EXPIRING, text_builder_view(&expiring), &keys->expiring_since_ms);
-    put_condition(node, &w, CONDITION_KEYS_CHANGE_SECRET, text_of(problem), &keys->changed_since_ms);
-    put_condition(node, &w, CONDITION_DIRECTORY_MOVED, text_builder_view(&move), &node->moved_since_ms);
-    json_end_array(&w);
-}
-
 /* A single coordinator needs no peers, so it does not let the holder of a removed admin key act as one. */
 static const char *peer_refusal(struct node *node)
 {
     const struct cluster_secret *derived = &node->keys.derived, *used = &node->config.secret;
-    if (node->config.options->cluster_secret_file != NULL || has_other_coordinators(node)) return NULL;
+    if (node->config.options->cluster_secret_file != NULL || node_has_other_coordinators(node)) return NULL;
     if (derived->omits_admin_key)
         return "its admin keys are hashed or expire, so a cluster requires --cluster-secret-file. Restart it with that "
                "flag, and copy the generated file to the other coordinators";
@@ -196,7 +121,7 @@ static void reload_secret(struct node *node)
         bool is_read = cluster_secret_read(&node->config.secret, path, &why) == 0;
         audit_log_keys("keys_reload", path, is_read, is_read ? NULL : text_builder_cstr(&why));
         if (!is_read) log_warning(text_builder_view(&why));
-    } else if (!has_other_coordinators(node) || cluster_secret_can_be_shared(derived)) {
+    } else if (!node_has_other_coordinators(node) || cluster_secret_can_be_shared(derived)) {
         node->config.secret = *derived;
     }
     node->backend.peer_keys = node->config.secret.http;
@@ -208,16 +133,14 @@ int node_keys_open(struct node *node, struct text_builder *why)
     cluster_secret_derive(&node->keys.derived, &node->backend.keys);
     log_unknown_fields(&node->backend.keys);
     /* The options do not show that other coordinators have joined this one. */
-    return has_other_coordinators(node) ? cluster_secret_check_shared(&node->config.secret, why) : 0;
+    return node_has_other_coordinators(node) ? cluster_secret_check_shared(&node->config.secret, why) : 0;
 }
 
 void node_keys_poll(struct node *node)
 {
-    if (node->config.options->api_keys != NULL) {
-        reload_file(node, false);
-        check_keys(node);
-    }
-    update_conditions(node);
+    if (node->config.options->api_keys == NULL) return;
+    reload_file(node, false);
+    check_keys(node);
 }
 
 void node_keys_reload(struct node *node)
@@ -226,14 +149,12 @@ void node_keys_reload(struct node *node)
     if (has_file) reload_file(node, true);
     reload_secret(node);
     if (has_file) check_keys(node);
-    update_conditions(node);
     api_end_streams(node->api, API_STREAMS_ALL);
 }
 
 void node_keys_free(struct node *node)
 {
     auth_keys_free(&node->backend.keys);
-    text_builder_free(&node->backend.own_conditions);
     text_builder_free(&node->keys.error);
     cluster_secret_wipe(&node->keys.derived);
 }

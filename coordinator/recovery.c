@@ -21,7 +21,7 @@
 #include "coordinator/control/state/snapshot.h"
 #include "raft/replog.h"
 
-#define PEER_WAIT_MS 1000 /* Several times the interval at which a member reconnects to another. */
+#define PEER_WAIT_MS 1500 /* Several times the interval at which a member reconnects to another. */
 #define SHELL_SAFE "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789+,-./:=@_"
 
 /* ---- Advice ---- */
@@ -51,9 +51,9 @@ uint32_t coordinator_stored_members(const char *data_dir)
 void recovery_print_advice(const struct coordinator_options *options)
 {
     uint32_t members = coordinator_stored_members(options->data_dir);
-    if (members == 1 || (options->is_local && options->join.count == 0))
+    if (members == 1 || (options->is_in_site && options->join.count == 0))
         fprintf(stderr, "To recover, run this command, and then start the %s again:\n",
-                options->is_local ? "site" : "coordinator");
+                options->is_in_site ? "site" : "coordinator");
     else
         fprintf(stderr,
                 "%s, move the data directory away. Then start this coordinator with --raft-peers or --join, so that "
@@ -184,30 +184,37 @@ static int recover(const char *data_dir, const char *raft_address, const struct 
                    : replog_recover(data_dir, raft_address, bytes_buffer_view(&state), control->applied_index, why);
 }
 
-/* The members of a cluster keep connecting to the Raft port of one that is down. */
-static bool is_awaited_by_peer(const char *raft_bind)
+bool coordinator_is_awaited(const char *raft_bind, struct text_builder *caller)
 {
     char host[URL_HOST_BYTES], service[8];
     uint16_t port;
+    struct sockaddr_storage peer;
+    socklen_t length = sizeof peer;
     struct addrinfo hints = {.ai_flags = AI_NUMERICHOST, .ai_socktype = SOCK_STREAM}, *address;
     if (raft_bind == NULL || url_split_address(raft_bind, host, &port) != 0) return false;
     (void)snprintf(service, sizeof service, "%u", port);
     if (getaddrinfo(host, service, &hints, &address) != 0) return false;
-    int fd = socket(address->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    bool is_awaited = setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)) == 0 &&
-                      bind(fd, address->ai_addr, address->ai_addrlen) == 0 && listen(fd, 1) == 0 &&
-                      poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, PEER_WAIT_MS) > 0;
+    int fd = socket(address->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0), accepted = -1;
+    if (setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)) == 0 &&
+        bind(fd, address->ai_addr, address->ai_addrlen) == 0 && listen(fd, 1) == 0 &&
+        poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, PEER_WAIT_MS) > 0)
+        accepted = accept4(fd, (void *)&peer, &length, SOCK_CLOEXEC);
     (void)close(fd);
     freeaddrinfo(address);
-    return is_awaited;
+    if (accepted < 0) return false;
+    (void)close(accepted);
+    bool has_name = getnameinfo((void *)&peer, length, host, sizeof host, NULL, 0, NI_NUMERICHOST) == 0;
+    text_append_cstr(caller, has_name ? host : "another machine");
+    return true;
 }
 
 /* A copy cannot show whether its cluster has grown since. The new cluster never exchanges entries with that one, but
  * both would run the same pipelines. */
 static int check_alone(const struct node_config *config, struct text_builder *why)
 {
+    OWNED(text_builder) caller = {0};
     bool has_peers = node_config_has_peers(config->options);
-    if (!has_peers && !is_awaited_by_peer(config->raft_bind)) return 0;
+    if (!has_peers && !coordinator_is_awaited(config->raft_bind, &caller)) return 0;
     text_append_format(why,
                        "the data directory %s is a copy of a single coordinator's, but %s. If the cluster has grown "
                        "since the copy was made, move the directory away and start this coordinator with --join. "

@@ -1,4 +1,4 @@
-/* Handles a data directory that cannot be opened as it is. recovery.c also implements coordinator_recover (node.h). */
+/* Handles a data directory that cannot be opened as it is. recovery.c also implements parts of node.h. */
 #pragma once
 
 #include "coordinator/node_config.h"

@@ -39,7 +39,7 @@ static void print_site_steps(const char *data_dir)
             data_dir, data_dir, data_dir);
 }
 
-bool coordinator_check_data_dir(const char *data_dir, bool is_site)
+bool coordinator_check_data_dir(const char *data_dir, bool is_lone_site)
 {
     OWNED(text_builder) why = {0}, path = {0};
     int rc = replog_check_format(data_dir, &why);
@@ -49,7 +49,7 @@ bool coordinator_check_data_dir(const char *data_dir, bool is_site)
     text_append_cstr(&path, data_dir);
     while (text_ends_with(text_builder_view(&path), "/")) path.data[--path.length] = '\0';
     fputs("To upgrade with a backup:\n", stderr);
-    (is_site ? print_site_steps : print_cluster_steps)(text_builder_cstr(&path));
+    (is_lone_site ? print_site_steps : print_cluster_steps)(text_builder_cstr(&path));
     fputs("See docs/operations/upgrade.md for the details.\n", stderr);
     return false;
 }

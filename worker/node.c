@@ -17,6 +17,7 @@
 #include "common/base/service.h"
 #include "common/base/url.h"
 #include "common/base/version.h"
+#include "worker/buffer/state_dir.h"
 #include "worker/node_internal.h"
 
 #define EXIT_CANNOT_START 1
@@ -139,7 +140,7 @@ static int read_labels(struct node *node)
 
 static int configure_log(const struct node *node)
 {
-    struct log_options log = {.node = node->worker_id, .fd = node->options->is_local ? STDERR_FILENO : STDOUT_FILENO};
+    struct log_options log = {.node = node->worker_id, .fd = node->options->is_in_site ? STDERR_FILENO : STDOUT_FILENO};
     if (!log_format_parse(node->options->log_format, &log.format))
         return usage("--log-format must be text or json", node->options->log_format);
     if (!log_level_parse(node->options->log_level, &log.level))
@@ -393,7 +394,7 @@ static int open_host(struct node *node)
                                    .secrets_dir = node->options->secrets_dir,
                                    .state_dir = node->state_dir,
                                    .watches_drops = !node->options->no_broker_stats,
-                                   .is_local = node->options->is_local,
+                                   .is_in_site = node->options->is_in_site,
                                    .keeps_client_ids = node->options->keeps_client_ids,
                                    .is_state_synced = node->options->state_sync,
                                    .sync_interval_ms = (uint32_t)node->options->state_sync_interval_ms,
@@ -423,7 +424,7 @@ static int open_api(struct node *node)
     node->backend = node_backend(node);
     struct worker_api_options options = {.worker_id = node->worker_id,
                                          .api_key = node->options->api_key,
-                                         .is_local = node->options->is_local,
+                                         .is_in_site = node->options->is_in_site,
                                          .sites = {.hosts = node->options->allow_host,
                                                    .origins = node->options->allow_origin,
                                                    .advertised = {node->options->advertise_address}},
@@ -557,9 +558,9 @@ int worker_main(const struct worker_options *options)
     struct node *node = worker_node_new(options);
     int exit_code = worker_node_open(node);
     if (exit_code == 0) {
-        host_watch_state_dir(node->state_dir);
+        state_dir_watch(node->state_dir);
         net_loop_run(node->loop);
-        host_watch_state_dir(NULL);
+        state_dir_watch(NULL);
         exit_code = node->exit_code;
     }
     worker_node_free(node);

@@ -11,7 +11,7 @@ struct worker_options { /* Generated from options.def and filled in by the optio
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
 #include "worker/options.def"
 #undef X
-    bool is_local, keeps_client_ids; /* Set by `perun run` only. See host_options. */
+    bool is_in_site, keeps_client_ids; /* Set by `perun run` only. See host_options. */
     const struct workdir *sink_files; /* Set by `perun run` only. The files that file sinks may write. */
 };
 

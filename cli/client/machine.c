@@ -46,11 +46,6 @@ char *machine_parse_address(const char *text)
     return address;
 }
 
-bool machine_is_loopback(const char *host)
-{
-    return text_starts_with(text_of(host), "127.") || strcmp(host, "::1") == 0 || strcmp(host, "localhost") == 0;
-}
-
 bool machine_has_url(const char *address, const char *url)
 {
     struct url parsed;

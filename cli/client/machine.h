@@ -39,7 +39,6 @@ struct machine { /* Owns its strings. A zeroed struct is empty. */
  * for an address that cannot identify a machine. */
 char *machine_parse_address(const char *text);
 #define MACHINE_ADDRESS_SYNTAX "the IP address or host name of one machine, without a port"
-bool machine_is_loopback(const char *host);
 bool machine_has_url(const char *address, const char *url); /* True if the host of `url` is `address`. */
 void machine_append_url(struct text_builder *out, const char *address, unsigned port);
 void machine_list_servers(const struct machine *machine, struct option_list *out); /* Its own URL is the first. */

@@ -8,6 +8,8 @@
 #include "cli/local/join_file.h"
 #include "cli/local/local_needs.h"
 #include "common/base/mem.h"
+#include "common/base/url.h"
+#include "common/net/api.h"
 
 #define WORKER_ID_ADDRESS_BYTES_MAX 48
 #define WORKER_ID_SUFFIX_DIGITS 4
@@ -122,8 +124,8 @@ static int remove_machine(struct invitation *invitation)
 static char *make_worker_id(const char *address)
 {
     struct text_builder id = {0};
-    char random[2 * RUN_KEY_BYTES + 1];
-    run_make_key(random);
+    char random[API_SECRET_BYTES];
+    api_generate_secret(random);
     text_append_format(&id, "w-%.*s-%.*s", WORKER_ID_ADDRESS_BYTES_MAX, address, WORKER_ID_SUFFIX_DIGITS, random);
     for (char *colon = id.data; (colon = strchr(colon, ':')) != NULL;) *colon = '_';
     return text_builder_take(&id);
@@ -236,7 +238,7 @@ static int run(const struct invite_options *options, const struct option_rest *r
         return command_usage("invite", "the join file is secret, so it is not printed on a terminal; add: > FILE");
     int exit_code = load_own_machine(&invitation, options->state_dir, has_path ? rest->positional[0] : NULL);
     if (exit_code != EXIT_OK) return exit_code;
-    if (machine_is_loopback(invitation.address) != machine_is_loopback(invitation.own.address))
+    if (url_host_is_loopback(invitation.address) != url_host_is_loopback(invitation.own.address))
         return FAIL("%s and %s cannot reach each other, because only one is a loopback address", invitation.own.address,
                     invitation.address);
     return connect_and_invite(&invitation);

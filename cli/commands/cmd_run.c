@@ -15,6 +15,8 @@
 #include "common/base/mem.h"
 #include "common/base/service.h"
 #include "common/base/state_budget.h"
+#include "common/base/url.h"
+#include "common/net/api.h"
 #include "common/net/tls.h"
 #include "coordinator/node.h"
 
@@ -116,8 +118,8 @@ static bool supervise(struct site *site)
 
 static char *make_key(const struct site *site, enum machine_file stored)
 {
-    char key[2 * RUN_KEY_BYTES + 1];
-    run_make_key(key);
+    char key[API_SECRET_BYTES];
+    api_generate_secret(key);
     return mem_strdup(site->is_cluster ? site->machine.identity.files[stored] : key);
 }
 
@@ -226,7 +228,7 @@ static const char *settle_lone_site(struct run_options *o)
 {
     if (o->port == RUN_PORT_UNSET) o->port = RUN_DEFAULT_PORT;
     if (o->bind == NULL) o->bind = mem_strdup("127.0.0.1");
-    if (machine_is_loopback(o->bind) || run_has_keys(o)) return NULL;
+    if (url_host_is_loopback(o->bind) || run_has_keys(o)) return NULL;
     return "--bind requires --api-key or --api-keys, because every client on the network could otherwise change the "
            "rules";
 }

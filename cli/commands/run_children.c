@@ -94,7 +94,7 @@ int run_coordinator(void *arg)
         {.key = site->apply_key, .name = "perun-run", .role = API_ROLE_ADMIN},
         {.key = site->machine.identity.files[MACHINE_ADMIN_KEY], .name = "admin", .role = API_ROLE_ADMIN}};
     bool needs_admin_key = site->is_cluster && run_has_keys(o);
-    struct coordinator_options options = {.is_local = true,
+    struct coordinator_options options = {.is_in_site = true,
                                           .is_lone_site = !site->is_cluster,
                                           .file_record = site->has_files ? site->file_record.data : NULL,
                                           .files_key = site->apply_key,
@@ -145,15 +145,14 @@ static void add_worker_port(const struct site *site, struct arguments *arguments
 int run_worker(void *arg)
 {
     struct site *site = arg;
-    struct worker_options options = {.is_local = true,
+    struct worker_options options = {.is_in_site = true,
                                      .keeps_client_ids =
                                          site->is_cluster ? site->machine.identity.keeps_client_ids : site->is_program};
     OWNED(arguments) arguments = {0};
     /* The worker of a replaced machine must not register again. */
     if (site->is_cluster && WIFEXITED(site->worker.status) && WEXITSTATUS(site->worker.status) == EXIT_SUPERSEDED)
         run_machine_stop_if_removed(&site->machine);
-    /* A worker without sink_files reports the lack, so that pipelines with file sinks are not moved to it. */
-    if (site->has_files || site->options->workdir != NULL) options.sink_files = &site->guard.workdir;
+    options.sink_files = &site->guard.workdir;
     append_peers(site, &site->url);
     text_append_cstr(&site->state_dir, "/worker");
     arguments_add(&arguments, "--state-dir=", text_builder_cstr(&site->state_dir));

@@ -28,7 +28,7 @@ static void set_urls(struct site *site, const char *host)
     OWNED(text_builder) name = {0};
     bool has_name = o->tls_cert != NULL && !tls_is_server_certificate(o->tls_cert, host) &&
                     tls_append_certificate_name(o->tls_cert, &name) &&
-                    (!machine_is_loopback(o->bind) || text_is(text_builder_view(&name), "localhost"));
+                    (!url_host_is_loopback(o->bind) || text_is(text_builder_view(&name), "localhost"));
     text_append_cstr(&site->url, o->tls_cert == NULL ? "http://" : "https://");
     text_append(&site->public_url, text_builder_view(&site->url));
     url_append_address(&site->url, host, site->port);

@@ -3,8 +3,6 @@
 
 #include <errno.h>
 #include <netdb.h>
-#include <openssl/rand.h>
-#include <poll.h>
 #include <signal.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
@@ -15,16 +13,16 @@
 #include "cli/local/certificates.h"
 #include "cli/local/join_file.h"
 #include "cli/local/supervisor.h"
-#include "common/base/bytes.h"
 #include "common/base/clock.h"
 #include "common/base/directory_watch.h"
 #include "common/base/file.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/base/url.h"
+#include "common/net/api.h"
 #include "common/net/tls.h"
 #include "coordinator/node.h"
 
-#define CALLER_WAIT_MS 1500 /* Coordinators dial an unreachable member several times within this period. */
 #define STOPPED_WAIT_MS 3000u /* The cluster notices within this period that a machine has stopped. */
 #define JOIN_TIMEOUT_S 10
 #define POLL_TIMEOUT_S 2
@@ -54,13 +52,6 @@ char *run_default_state_dir(const char *path)
     else
         text_append_format(&out, "%.*s.perun/%s", (int)(file - path), path, file);
     return text_builder_take(&out);
-}
-
-void run_make_key(char out[2 * RUN_KEY_BYTES + 1])
-{
-    uint8_t random[RUN_KEY_BYTES];
-    INVARIANT(RAND_bytes(random, sizeof random) == 1);
-    bytes_hex(out, random, sizeof random);
 }
 
 void run_machine_free(struct run_machine *machine)
@@ -128,7 +119,7 @@ static bool create_identity(struct run_machine *m, const struct run_machine_flag
     m->identity.files[MACHINE_CA_CERT] = text_builder_take(&cert);
     m->identity.files[MACHINE_CA_KEY] = text_builder_take(&key);
     for (size_t i = MACHINE_SECRET; i < MACHINE_FILES; i++)
-        run_make_key(m->identity.files[i] = mem_zalloc(2 * RUN_KEY_BYTES + 1));
+        api_generate_secret(m->identity.files[i] = mem_zalloc(API_SECRET_BYTES));
     return true;
 }
 
@@ -166,7 +157,7 @@ static bool set_bind(struct machine *identity, const struct run_machine_flags *f
     char host[NI_MAXHOST] = "";
     mem_replace(&identity->bind, flags->bind);
     if (flags->bind != NULL)
-        return !machine_is_loopback(flags->bind) || strcmp(flags->bind, identity->address) == 0 ||
+        return !url_host_is_loopback(flags->bind) || strcmp(flags->bind, identity->address) == 0 ||
                fail("other machines cannot reach %s with --bind %s; omit that flag", identity->address, flags->bind);
     int rc = getaddrinfo(identity->address, NULL, &(struct addrinfo){.ai_socktype = SOCK_STREAM}, &found);
     if (rc != 0) return fail("cannot resolve %s: %s", identity->address, gai_strerror(rc));
@@ -321,29 +312,15 @@ static bool check_in_child(bool (*check)(struct run_machine *, char *), struct r
     return status == 0;
 }
 
-/* A cluster keeps dialling the Raft port of a member that has lost its disk. A new site in that member's place would
- * run every rule a second time. */
+/* A new site in the place of a member that has lost its disk would run every rule a second time. */
 static bool is_unclaimed(const struct machine *identity)
 {
-    struct addrinfo *own = NULL;
-    struct sockaddr_storage caller;
-    socklen_t length = sizeof caller;
-    char port[8], host[NI_MAXHOST] = "";
-    snprintf(port, sizeof port, "%u", identity->port + 1);
-    if (getaddrinfo(identity->bind, port, &(struct addrinfo){.ai_flags = AI_NUMERICHOST}, &own) != 0) return true;
-    int fd = socket(own->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0), accepted = -1;
-    if (setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)) == 0 &&
-        bind(fd, own->ai_addr, own->ai_addrlen) == 0 && listen(fd, 1) == 0 &&
-        poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, CALLER_WAIT_MS) == 1)
-        accepted = accept4(fd, (void *)&caller, &length, SOCK_CLOEXEC);
-    (void)close(fd);
-    freeaddrinfo(own);
-    if (accepted < 0) return true;
-    (void)close(accepted);
-    (void)getnameinfo((void *)&caller, length, host, sizeof host, NULL, 0, NI_NUMERICHOST);
+    OWNED(text_builder) raft_bind = {0}, caller = {0};
+    url_append_address(&raft_bind, identity->bind, identity->port + 1);
+    if (!coordinator_is_awaited(raft_bind.data, &caller)) return true;
     return fail("%s still counts %s as a machine of its site, and a new site would run the rules twice; run 'perun "
                 "invite --replace %s' there, and start this machine with --join",
-                host, identity->address, identity->address);
+                caller.data, identity->address, identity->address);
 }
 
 /* ---- Storing the identity ---- */

@@ -7,7 +7,6 @@
 #define RUN_PORT_UNSET UINT64_MAX
 #define RUN_DEFAULT_PORT 9100u
 #define RUN_FIRST_WORKER_ID "w1"
-#define RUN_KEY_BYTES 32u
 
 struct run_machine_flags { /* The strings are borrowed, and NULL if the flag is not set. */
     const char *state_dir, *advertise, *join, *bind;
@@ -24,7 +23,6 @@ struct run_machine { /* Owns its strings. */
 /* Each folder and each file has its own state, so that running one never resumes the rules of another. The caller frees
  * the result. */
 char *run_default_state_dir(const char *path);
-void run_make_key(char out[2 * RUN_KEY_BYTES + 1]);
 /* Decides the identity from the state directory and the flags. Changes nothing. The caller frees *out in either case.
  */
 MUST_CHECK bool run_machine_plan(struct run_machine *out, const struct run_machine_flags *flags);

@@ -6,6 +6,7 @@
 #include "cli/local/deployed_program.h"
 #include "common/base/mem.h"
 #include "common/base/tzdata.h"
+#include "common/base/url.h"
 #include "common/catalog/connector_params.h"
 
 /* `item` is a host, a host with a port, or a URL. */
@@ -20,7 +21,7 @@ static bool is_loopback_item(struct text item)
     char end = text_consume(&host, '[') ? ']' : ':';
     (void)text_cut(host, end, &host, &after);
     char *copy = mem_strndup(host.data, host.length), *canonical = machine_parse_address(copy);
-    bool is_loopback = text_is(host, "0.0.0.0") || (canonical != NULL && machine_is_loopback(canonical));
+    bool is_loopback = text_is(host, "0.0.0.0") || (canonical != NULL && url_host_is_loopback(canonical));
     free(copy);
     free(canonical);
     return is_loopback;

@@ -1,7 +1,7 @@
 /* The health conditions of files. They are not replicated.
  * - `perun run` records those of its rules in a file (cli/local/file_record.h), which is read for each request.
- * - Each coordinator reports those of its key file and data directory (coordinator/node_keys.c), and sends them
- *   to the others. */
+ * - Each coordinator reports those of its key file and data directory (coordinator/node_conditions.c), and sends
+ *   them to the others. */
 #pragma once
 
 #include "common/base/arena.h"

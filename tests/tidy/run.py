@@ -147,6 +147,7 @@ LAYERS = {
     ],
     "worker": [
         "worker/api",
+        "worker/buffer",
         "worker/host",
         "worker/agent",
         "common/engine",

@@ -341,7 +341,7 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
         api->keys_count = 1;
         api_add_worker_key(&api->peer_keys, options->api_key, api->worker_id);
     }
-    if (api->keys_count > 0 || options->is_local) api_generate_secret(api->token);
+    if (api->keys_count > 0 || options->is_in_site) api_generate_secret(api->token);
     api->sites = options->sites;
     api->sites.has_keys = api->keys_count > 0;
     rate_limit_init(&api->rate_limit, options->rate_limit);

@@ -114,10 +114,6 @@ static int host_find_copies(struct host *host)
     log_event(EVENT_START_FAILED, "part=%s cause=%s", host->state_dir, log_quote(cause));
     return ERR_IO;
 }
-void host_watch_state_dir(const char *path)
-{
-    state_dir_watch(path);
-}
 int host_open(struct host **out, uv_loop_t *control_loop, const struct host_options *options)
 {
     struct host *host = mem_zalloc(sizeof *host);
@@ -128,7 +124,7 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     host->secrets_dir = mem_strdup(options->secrets_dir == NULL ? "" : options->secrets_dir);
     host->state_dir = options->state_dir == NULL ? NULL : mem_strdup(options->state_dir);
     host->is_state_synced = options->is_state_synced;
-    host->is_local = options->is_local;
+    host->is_in_site = options->is_in_site;
     host->keeps_client_ids = options->keeps_client_ids;
     host->peers = options->peers;
     host->link = options->link;

@@ -61,7 +61,7 @@ struct host_options {
      * completes. */
     const struct tls_files *peers;
     bool watches_drops; /* Report the messages that brokers drop. */
-    bool is_local; /* Set by `perun run`. Allows console and file sinks, and prints terminal streams. */
+    bool is_in_site; /* Set by `perun run`. Allows console and file sinks, and prints terminal streams. */
     bool keeps_client_ids; /* Use a connector's client_id unchanged, which is safe only for a single pipeline. */
     struct metrics *metrics; /* Borrowed until host_close completes. NULL disables metrics. */
     struct host_events events; /* Borrowed until host_close completes. */
@@ -75,8 +75,6 @@ void host_warm_up(struct host *host);
 /* Stops all pipelines, joins the threads, frees the host and then calls `done` on the control loop. Broker sessions are
  * preserved. */
 void host_close(struct host *host, void (*done)(void *arg), void *arg);
-/* Makes the process follow its state directory if that is moved. Borrows `path`. Call with NULL after host_close. */
-void host_watch_state_dir(const char *path);
 
 /* Starts a pipeline. A higher epoch replaces the running instance, and the same epoch acts like host_confirm. Returns
  * ERR_STALE for a lower or stopped epoch, ERR_TOO_BIG for an oversized program and ERR_CLOSED during shutdown. Other

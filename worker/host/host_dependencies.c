@@ -64,20 +64,18 @@ static void add_params(struct dependencies *all, const struct run_assignment *sp
     }
 }
 
-static int lack_workdir(struct text_builder *why)
+static int refuse_file_sink(struct text_builder *why)
 {
     text_append_cstr(why, "its machine was started without --workdir");
     return ERR_FORBIDDEN;
 }
 
-static void add_channels(struct dependencies *all, const struct instance *instance)
+static void add_libraries(struct dependencies *all, const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = instance->channels[i];
         if (channel->class->load_library != NULL && channel->first == i && !channel->is_retired)
             add(all, (struct dependency){.connector = text_of(channel->name), .provide = channel->class->load_library});
-        if (all->host->workdir == NULL && strcmp(channel->class->type, "file") == 0 && !channel->is_retired)
-            add(all, (struct dependency){.connector = text_of(channel->name), .provide = lack_workdir});
     }
 }
 
@@ -119,7 +117,10 @@ struct dependencies *dependencies_check(struct host *host, const struct run_assi
     struct dependencies *all = mem_zalloc(sizeof *all);
     all->host = host;
     add_params(all, spec, instance->program);
-    add_channels(all, instance);
+    add_libraries(all, instance);
+    /* The results of a file sink can wait, so the lack of --workdir does not fail the check of an edit. */
+    const struct channel *sink = spec->is_paused ? instance_refused_file_sink(instance) : NULL;
+    if (sink != NULL) add(all, (struct dependency){.connector = text_of(sink->name), .provide = refuse_file_sink});
     check(all);
     return all;
 }

@@ -57,7 +57,7 @@ struct host {
     struct map conditions; /* See host_conditions.c. */
     struct list conditions_queue;
     uint64_t conditions_seq;
-    bool is_local, keeps_client_ids, is_state_synced;
+    bool is_in_site, keeps_client_ids, is_state_synced;
     const struct tls_files *peers;
     enum host_link link;
     uint32_t silence_ms;
@@ -210,7 +210,7 @@ static inline struct instance_spec host_instance_spec(const struct host *host, c
                                   .state_dir = host->state_dir,
                                   .is_state_synced = host->is_state_synced,
                                   .peers = host->peers,
-                                  .is_local = host->is_local,
+                                  .is_in_site = host->is_in_site,
                                   .keeps_client_ids = host->keeps_client_ids};
 }
 

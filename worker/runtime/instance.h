@@ -220,7 +220,7 @@ struct instance_spec { /* The pointers after `spec` are borrowed for the lifetim
     bool is_state_synced;
     const char *state_dir;
     const struct tls_files *peers;
-    bool is_local, keeps_client_ids; /* See host_options. */
+    bool is_in_site, keeps_client_ids; /* See host_options. */
     bool is_replay; /* The instance never connects, so a reference that cannot be resolved is not an error. */
 };
 /* Compiles the program, resolves parameters and assigns connectors to channels. The caller owns *out. On error, *why
@@ -234,6 +234,8 @@ bool instance_is_recorded(const struct instance *instance, const struct run_assi
 /* Gives the instance a journal and a standby even if its program is stateless. Its state then consists of the pending
  * outputs and the progress of its sources. Call before loading a snapshot. */
 void instance_make_stateful(struct instance *instance);
+/* Returns a file sink of the instance if the worker has no --workdir. Otherwise returns NULL. */
+const struct channel *instance_refused_file_sink(const struct instance *instance);
 /* True if the instance has queues, so that instance_edit can replace it and keep its feed. */
 bool instance_is_editable(const struct instance *instance);
 /* Returns the id and the filters of the channel. Call it only before the instance opens. */

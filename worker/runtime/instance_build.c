@@ -63,7 +63,7 @@ static int make_program(struct build_context *build)
     const struct run_assignment *spec = build->spec->spec;
     OWNED(diag_list) diagnostics = {0};
     struct vpl_connector *connectors = vpl_connectors_of(spec);
-    struct vpl_options options = {.mode = build->spec->is_local ? VPL_RUN : VPL_DEPLOY,
+    struct vpl_options options = {.mode = build->spec->is_in_site ? VPL_RUN : VPL_DEPLOY,
                                   .connectors = connectors,
                                   .connectors_count = spec->connectors_count,
                                   .bundle = spec->files,
@@ -204,7 +204,7 @@ static int make_channel(struct build_context *build, struct text name, struct te
         rc = ERR_UNSUPPORTED;
     }
     if (rc == 0 &&
-        (class == NULL || (connector_has_capability(type, NULL, CONNECTOR_LOCAL) && !build->spec->is_local))) {
+        (class == NULL || (connector_has_capability(type, NULL, CONNECTOR_LOCAL) && !build->spec->is_in_site))) {
         text_append_format(build->why, "type %.*s is not supported here; known types: ", TEXT_ARGS(type));
         connector_append_types(build->why);
         rc = ERR_UNSUPPORTED;
@@ -605,7 +605,7 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->partition_key = spec->partition_key == NULL ? NULL : mem_strdup(spec->partition_key);
     if (spec->partition_key != NULL) instance->partition_replicas = spec->replicas > 1 ? spec->replicas : 1;
     instance->epoch = spec->epoch;
-    instance->prints_terminal_streams = from->is_local;
+    instance->prints_terminal_streams = from->is_in_site;
     instance->keeps_client_ids = from->keeps_client_ids;
     instance->is_carrier = run_is_carrier(spec);
     instance->is_member = run_is_member(spec);
@@ -623,12 +623,14 @@ static void configure_journal(struct instance *instance, const struct instance_s
     instance->is_state_dir_missing =
         is_requested && from->state_dir == NULL && instance->is_stateful && !instance->is_member;
 }
-static bool lacks_workdir(const struct instance *instance)
+const struct channel *instance_refused_file_sink(const struct instance *instance)
 {
-    bool has_file_sink = false;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        has_file_sink |= strcmp(instance->channels[i]->class->type, "file") == 0;
-    return has_file_sink && (instance->workdir == NULL || instance->workdir->path == NULL);
+    if (instance->workdir != NULL && instance->workdir->path != NULL) return NULL;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = instance->channels[i];
+        if (strcmp(channel->class->type, "file") == 0 && !channel->is_retired) return channel;
+    }
+    return NULL;
 }
 /* A log retains its own records, so its pipeline waits instead of discarding. */
 static void make_queues(struct instance *instance, const struct run_assignment *spec)
@@ -646,7 +648,7 @@ static void make_queues(struct instance *instance, const struct run_assignment *
     /* The broker's queue is too small for a pause, so even a direct pipeline then needs an input backlog. */
     if (spec->is_group_paused && instance->reads_ahead) instance_make_stateful(instance);
     /* Without a queue, a file sink that may not write would stop the inputs and the other sinks. */
-    if (lacks_workdir(instance)) instance_make_stateful(instance);
+    if (instance_refused_file_sink(instance) != NULL) instance_make_stateful(instance);
 }
 void instance_make_stateful(struct instance *instance)
 {

@@ -102,7 +102,7 @@ static bool is_alone(const struct control *c)
 
 void liveness_fit_pings(struct liveness *l, const struct control *c, uint32_t connections, uint64_t now_ms)
 {
-    uint32_t factor = l->options.is_site && connections <= 1 && is_alone(c) ? LIVENESS_ALONE_PING_FACTOR : 1;
+    uint32_t factor = l->options.is_lone_site && connections <= 1 && is_alone(c) ? LIVENESS_ALONE_PING_FACTOR : 1;
     bool is_shorter = factor < l->ping_factor;
     l->ping_factor = factor;
     if (!is_shorter) return;
@@ -351,7 +351,7 @@ void liveness_sync(struct liveness *l, const struct control *c, uint64_t now_ms)
         if (worker->session == 0 || find(l, worker->session) != NULL) continue;
         find_or_add(l, worker->id, worker->session, worker->coordinator, now_ms)->transport = worker->transport;
         /* The worker of a killed site is gone, and its successor must not wait for the grace period. */
-        if (l->options.is_site && worker->coordinator == l->options.self && worker->transport == TRANSPORT_WS)
+        if (l->options.is_lone_site && worker->coordinator == l->options.self && worker->transport == TRANSPORT_WS)
             liveness_closed(l, worker->id, worker->session, worker->coordinator, WORKER_REASON_COORDINATOR_GONE,
                             now_ms);
     }

@@ -20,7 +20,7 @@ struct liveness_options {
     uint32_t grace_ms; /* --reconnect-grace */
     uint32_t node_silence_ms; /* A coordinator is considered down after this long without gossip (3 intervals). */
     uint32_t orphan_ms; /* A worker is probed after this long without a message from it or from its coordinator. */
-    bool is_site; /* The coordinator belongs to `perun run` without --advertise or --join. */
+    bool is_lone_site; /* The coordinator belongs to `perun run` without --advertise or --join. */
 };
 
 enum liveness_holding {

@@ -63,7 +63,7 @@ TEST(only_a_site_that_cannot_fail_over_has_the_longer_timeout)
     map_put_cstr(&c.workers, "w1", &s.worker);
     map_put_cstr(&c.workers, "w2", &second);
     CHECK_INT(fitted_timeout_ms(&s, &c, 1, 1000), 1000);
-    s.l.options.is_site = true;
+    s.l.options.is_lone_site = true;
     CHECK_INT(fitted_timeout_ms(&s, &c, 1, 1000), 10000);
     CHECK_STR(loss_cause(&s, 10999), "");
     CHECK_STR(loss_cause(&s, 11000), "pong_timeout");
@@ -84,15 +84,15 @@ TEST(only_a_site_that_cannot_fail_over_has_the_longer_timeout)
 
 TEST(only_a_restarted_site_gives_its_previous_worker_no_grace_period)
 {
-    for (int is_site = 0; is_site < 2; is_site++) {
+    for (int is_lone_site = 0; is_lone_site < 2; is_lone_site++) {
         struct fixture s;
         struct control c = {0};
         fixture_init(&s, 1, TRANSPORT_WS);
-        s.l.options.is_site = is_site;
+        s.l.options.is_lone_site = is_lone_site;
         s.worker.session = 8; /* This process has never seen the session. */
         map_put_cstr(&c.workers, "w1", &s.worker);
         liveness_sync(&s.l, &c, 1000);
-        CHECK_STR(loss_cause(&s, 1000), is_site ? "coordinator_gone" : "");
+        CHECK_STR(loss_cause(&s, 1000), is_lone_site ? "coordinator_gone" : "");
         map_free(&c.workers);
         liveness_free(&s.l);
     }

@@ -1,0 +1,78 @@
+/* Reports the health conditions of this coordinator's key file and data directory (api/file_conditions.h). */
+#include "common/base/clock.h"
+#include "common/base/condition.h"
+#include "common/base/log.h"
+#include "coordinator/node_internal.h"
+
+#define EXPIRY_WARNING_MS (30 * CLOCK_DAY_MS)
+
+/* Adds the condition unless `cause` is empty, and logs it when it appears. `cause` must be NUL-terminated. */
+static void put_condition(struct node *node, struct json_writer *w, enum condition_type type, struct text cause,
+                          uint64_t *since_ms)
+{
+    OWNED(text_builder) text = {0};
+    if (cause.length == 0) {
+        *since_ms = 0;
+        return;
+    }
+    bool is_move = type == CONDITION_DIRECTORY_MOVED;
+    if (*since_ms == 0 && is_move)
+        log_event(EVENT_DIRECTORY_MOVED, "cause=%s", log_quote(cause.data));
+    else if (*since_ms == 0 && type != CONDITION_KEYS_NEED_ATTENTION)
+        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(cause.data));
+    if (*since_ms == 0) *since_ms = clock_wall_ms();
+    if (node_has_other_coordinators(node)) text_append_format(&text, "coordinator %u: ", node->config.id);
+    text_append(&text, cause);
+    json_begin_object(w);
+    json_field_cstr(w, "condition", condition_def(type).key);
+    json_field_cstr(w, "file", is_move ? node->data_dir.path : node->config.options->api_keys);
+    json_field_text(w, "cause", text_prefix(text_builder_view(&text), CONDITION_TEXT_BYTES_MAX));
+    json_field_u64(w, "since_ms", *since_ms);
+    json_end_object(w);
+}
+
+/* Lists the keys that will expire before those that have, because the text may be truncated. */
+static void append_expiring(const struct auth_keys *keys, bool is_expired, struct text_builder *out)
+{
+    for (const struct api_key *key = keys->items; key < keys->items + keys->count; key++) {
+        char at[CLOCK_RFC3339_BYTES];
+        if (key->expires_ms == 0 || key->expires_ms > clock_wall_ms() + EXPIRY_WARNING_MS ||
+            api_key_is_expired(key) != is_expired)
+            continue;
+        clock_format_rfc3339((int64_t)key->expires_ms, at);
+        text_append_format(out, "%skey '%s' %s at %s", out->length == 0 ? "" : ", ", key->name,
+                           is_expired ? "expired" : "expires", at);
+    }
+}
+
+static const char *restart_problem(struct node *node)
+{
+    const struct cluster_secret *derived = &node->keys.derived, *used = &node->config.secret;
+    if (node->config.options->cluster_secret_file != NULL || !node_has_other_coordinators(node)) return NULL;
+    if (!cluster_secret_can_be_shared(derived))
+        return "a restart would change the cluster secret, and is refused without --cluster-secret-file because admin "
+               "keys are hashed, expiring or missing";
+    if (cluster_secret_includes(derived, used) && cluster_secret_includes(used, derived)) return NULL;
+    return "the admin keys have changed, so a restart would change the cluster secret. Set --cluster-secret-file";
+}
+
+void node_conditions_update(struct node *node)
+{
+    struct node_conditions *c = &node->conditions;
+    OWNED(text_builder) expiring = {0}, move = {0};
+    const char *problem = node->config.options->api_keys == NULL ? NULL : restart_problem(node);
+    if (directory_watch_is_moved(&node->data_dir))
+        directory_watch_describe(&node->data_dir, &move);
+    else if (c->moved_since_ms != 0)
+        log_event(EVENT_DIRECTORY_RETURNED, "directory=%s", log_quote(node->data_dir.path));
+    struct json_writer w = json_writer_of(&node->backend.own_conditions);
+    append_expiring(&node->backend.keys, false, &expiring);
+    append_expiring(&node->backend.keys, true, &expiring);
+    text_builder_clear(w.out);
+    json_begin_array(&w);
+    put_condition(node, &w, CONDITION_KEYS_NEED_ATTENTION, text_builder_view(&node->keys.error), &c->error_since_ms);
+    put_condition(node, &w, CONDITION_KEYS_EXPIRING, text_builder_view(&expiring), &c->expiring_since_ms);
+    put_condition(node, &w, CONDITION_KEYS_CHANGE_SECRET, text_of(problem), &c->changed_since_ms);
+    put_condition(node, &w, CONDITION_DIRECTORY_MOVED, text_builder_view(&move), &c->moved_since_ms);
+    json_end_array(&w);
+}
