@@ -558,6 +558,7 @@ void node_free(struct node *node)
     leader_rpc_free(node->leader_rpc);
     node_keys_free(node);
     text_builder_free(&node->backend.own_conditions);
+    text_builder_free(&node->backend.shared_conditions);
     directory_watch_free(&node->data_dir);
     free(node->backend.own_url);
     liveness_free(&node->liveness);

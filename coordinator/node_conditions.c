@@ -2,6 +2,7 @@
 #include "common/base/clock.h"
 #include "common/base/condition.h"
 #include "common/base/log.h"
+#include "coordinator/api/file_conditions.h"
 #include "coordinator/node_internal.h"
 
 #define EXPIRY_WARNING_MS (30 * CLOCK_DAY_MS)
@@ -75,4 +76,5 @@ void node_conditions_update(struct node *node)
     put_condition(node, &w, CONDITION_KEYS_CHANGE_SECRET, text_of(problem), &c->changed_since_ms);
     put_condition(node, &w, CONDITION_DIRECTORY_MOVED, text_builder_view(&move), &c->moved_since_ms);
     json_end_array(&w);
+    if (node_has_other_coordinators(node)) file_conditions_share(node->api, &node->backend.shared_conditions);
 }

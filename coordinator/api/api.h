@@ -43,7 +43,7 @@ struct api {
     bool is_fetching_members; /* A request for the leader's member list is in flight on behalf of event streams. */
     uint32_t streams_count; /* Number of requests with is_stream set. */
     struct {
-        struct text_builder own_conditions; /* See backend.own_conditions. */
+        struct text_builder own_conditions; /* See backend.shared_conditions. */
         uint64_t received_ms; /* Monotonic time. */
     } peers[LIMIT_RAFT_NODES_MAX + 1]; /* From the gossip of the other coordinators, by node id. */
     struct reconciliation reconciled; /* Result of the latest planner run. */

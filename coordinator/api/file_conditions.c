@@ -9,6 +9,7 @@
 #include "coordinator/sessions/gossip.h"
 
 #define PEER_SILENCE_MS (5 * GOSSIP_INTERVAL_MS) /* The conditions of a silent coordinator are dropped. */
+#define SHARED_PER_TYPE_MAX 20u /* Gossip is also the heartbeat, so it must stay small. */
 
 static const char *copy_field(struct file_conditions *out, const struct json *object, const char *name)
 {
@@ -32,17 +33,44 @@ static void add_conditions(struct file_conditions *out, const struct text_builde
     json_free(root);
 }
 
-struct file_conditions file_conditions_read(const struct api *api)
+static struct file_conditions read_own(const struct api *api)
 {
     OWNED(text_builder) record = {0}, why = {0};
     struct file_conditions out = {0};
     add_conditions(&out, &api->backend->own_conditions, NULL);
-    for (size_t i = 0; i < ARRAY_COUNT(api->peers); i++)
-        if (clock_monotonic_ms() - api->peers[i].received_ms < PEER_SILENCE_MS)
-            add_conditions(&out, &api->peers[i].own_conditions, NULL);
     if (api->file_record != NULL && file_load(api->file_record, LIMIT_FILE_RECORD_BYTES_MAX, &record, &why) == 0)
         add_conditions(&out, &record, "objects");
     return out;
+}
+
+struct file_conditions file_conditions_read(const struct api *api)
+{
+    struct file_conditions out = read_own(api);
+    for (size_t i = 0; i < ARRAY_COUNT(api->peers); i++)
+        if (clock_monotonic_ms() - api->peers[i].received_ms < PEER_SILENCE_MS)
+            add_conditions(&out, &api->peers[i].own_conditions, NULL);
+    return out;
+}
+
+void file_conditions_share(const struct api *api, struct text_builder *out)
+{
+    OWNED(file_conditions) own = read_own(api);
+    uint32_t counts[CONDITION_TYPES] = {0};
+    struct json_writer w = json_writer_of(out);
+    text_builder_clear(out);
+    json_begin_array(&w);
+    for (uint32_t i = 0; i < own.count; i++) {
+        const struct file_condition *c = &own.items[i];
+        if (++counts[c->type] > SHARED_PER_TYPE_MAX) continue;
+        json_begin_object(&w);
+        json_field_cstr(&w, "condition", condition_def(c->type).key);
+        json_field_cstr(&w, "file", c->file);
+        json_field_cstr(&w, "cause", c->cause);
+        json_field_cstr(&w, "fix", c->fix);
+        json_field_u64(&w, "since_ms", c->since_ms);
+        json_end_object(&w);
+    }
+    json_end_array(&w);
 }
 
 void file_conditions_free(struct file_conditions *conditions)

@@ -64,6 +64,7 @@ struct backend {
     const char *data_dir; /* NULL for an ephemeral coordinator. */
     struct auth_keys keys; /* API keys of clients and workers. */
     struct text_builder own_conditions; /* A JSON array for api/file_conditions.h. */
+    struct text_builder shared_conditions; /* For gossip. See file_conditions_share. */
     struct tls_keys peer_keys; /* Pre-shared keys for calls between coordinators. */
     const char *peer_refusal; /* The reason why this node accepts no other coordinators, or NULL. Static. */
     /* Makes all components re-evaluate the state in the next loop iteration. */

@@ -77,8 +77,8 @@ static void write_message(const struct backend *backend, struct text_builder *ou
     json_field_cstr(&w, "url", backend->own_url);
     json_field_cstr(&w, "version", version_text());
     json_field_u64(&w, "uptime_ms", now - backend->started_ms);
-    if (backend->own_conditions.length > strlen("[]"))
-        json_field_raw(&w, "own_conditions", text_builder_view(&backend->own_conditions));
+    if (backend->shared_conditions.length > strlen("[]"))
+        json_field_raw(&w, "own_conditions", text_builder_view(&backend->shared_conditions));
     put_sessions(&w, backend, now);
     put_unreachable(&w, backend->liveness(backend->self), now);
     json_end_object(&w);

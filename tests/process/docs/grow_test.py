@@ -76,6 +76,10 @@ def test_a_site_grows_to_three_machines_and_replaces_the_first(grown, tmp_path):
     grown.shell("perun leader transfer 2")
     (tmp_path / "site/copy.vpl").write_text(program.replace("in/", "other/"))
     wait_until(lambda: "site/copy" in grown.shell("perun get pipelines | tr -s ' ' /"), what="the new rule")
+    (tmp_path / "site/broken.vpl").write_text("stream")
+    wait_until(lambda: "site/broken.vpl" in grown.shell("perun doctor || true", on=2), what="the file's condition")
+    (tmp_path / "site/broken.vpl").unlink()
+    wait_until(lambda: "broken.vpl" not in grown.shell("perun doctor || true", on=2), what="the condition's end")
     grown.wait_redundant()
     first.wait_line("3 machines")
 
