@@ -180,7 +180,7 @@ static int invite(struct invitation *invitation)
     protect_output();
     size_t count = write_join_file(invitation);
     fprintf(stderr, "Copy the join file to %s, keep it secret, and run there: perun run --join FILE\n", address);
-    if (count == 2) fputs("With two machines, neither may fail. Invite a third one.\n", stderr);
+    if (count == 2) fputs("While the site has two machines, neither may fail. It needs three.\n", stderr);
     return EXIT_OK;
 }
 

@@ -387,7 +387,8 @@ static void describe_members(const struct observer *o, struct text_builder *out)
     for (const struct json *member = first_member(o); member != NULL; member = json_next(member)) {
         if (strcmp(json_text_or(member, "role", ""), "voter") != 0) continue;
         voters++;
-        if (strcmp(json_text_or(member, "status", ""), "UNREACHABLE") == 0)
+        /* Right after a start, the leader has not heard from this machine yet. */
+        if (member != own_member(o) && strcmp(json_text_or(member, "status", ""), "UNREACHABLE") == 0)
             text_append_format(out, "%s%s", out->length == 0 ? "warning: unreachable machines: " : ", ",
                                json_text_or(member, "address", ""));
     }
