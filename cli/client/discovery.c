@@ -90,6 +90,13 @@ bool discovery_register(const char *state_dir)
     return is_found(state_dir);
 }
 
+char *discovery_link_to(const char *state_dir)
+{
+    char *link = link_path();
+    if (link != NULL && !input_is_same_file(link, state_dir)) mem_replace(&link, NULL);
+    return link;
+}
+
 /* ---- The client's options ---- */
 
 static struct {

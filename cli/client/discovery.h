@@ -13,6 +13,8 @@
 char *discovery_find_state_dir(void);
 /* Points the user's link to `state_dir`. Returns false if client commands will not find that directory. */
 bool discovery_register(const char *state_dir);
+/* Returns the path of the user's link if it points to `state_dir`, and otherwise NULL. The caller frees it. */
+char *discovery_link_to(const char *state_dir);
 /* Resolves the server "auto". Sets a missing key and CA only if all servers are machines of the site, and the key only
  * with the site's CA. The values that it sets last until the process exits, and must not be freed. */
 void discovery_fill(struct client_options *options);

@@ -8,6 +8,7 @@
 #include <unistd.h>
 #include <uv.h>
 
+#include "cli/client/discovery.h"
 #include "cli/commands/run_site.h"
 #include "cli/core/input.h"
 #include "common/base/clock.h"
@@ -126,6 +127,19 @@ void run_find_state_dir(struct site *site)
     site->is_new = access(text_builder_cstr(&data), F_OK) != 0;
 }
 
+/* A machine can restart without --advertise. If it has lost its state directory, only the link shows what it was. */
+static bool may_run_alone(const struct site *site)
+{
+    char *link = site->is_new ? discovery_link_to(site->state_dir.data) : NULL;
+    if (link == NULL) return true;
+    fprintf(stderr,
+            "perun run: %s held a machine of a cluster, and a new site would run the rules twice; move the state back, "
+            "or use 'perun invite --replace' on another machine. If there is no other machine, delete %s\n",
+            site->state_dir.data, link);
+    free(link);
+    return false;
+}
+
 bool run_claim(struct site *site)
 {
     const char *state_dir = text_builder_cstr(&site->state_dir);
@@ -140,7 +154,7 @@ bool run_claim(struct site *site)
     char *parent = input_folder_of(state_dir);
     bool has_hidden_parent = site->options->state_dir == NULL && !site->is_folder;
     bool is_claimed = (!has_hidden_parent || check_owner(parent)) && check_owner(state_dir) &&
-                      (!site->is_cluster || run_machine_establish(&site->machine));
+                      (site->is_cluster ? run_machine_establish(&site->machine) : may_run_alone(site));
     if (!is_claimed && !exists && rmdir(state_dir) == 0 && has_hidden_parent) (void)rmdir(parent);
     free(parent);
     return is_claimed;

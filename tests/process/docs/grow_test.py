@@ -89,6 +89,9 @@ def test_a_site_grows_to_three_machines_and_replaces_the_first(grown, tmp_path):
     assert "expect this one at the address 127.0.0.1" in grown.shell("perun run site --advertise 127.0.0.9", status=1)
     emptied = f"{grown.advertise.strip()} --port {grown.port} --state-dir empty"
     assert "invite --replace 127.0.0.1" in grown.shell(emptied, status=1) and not (tmp_path / "empty").exists()
+    (tmp_path / "site/.perun").rename(tmp_path / "disk")
+    assert "rules twice" in grown.shell("perun run site --port 0", status=1) and not (tmp_path / "site/.perun").exists()
+    (tmp_path / "disk").rename(tmp_path / "site/.perun")
 
     wait_until(lambda: grown.api.get("workers/w1").json["status"] == "unhealthy", what="the loss of w1")
     grown.shell(grown.replace, on=2)
