@@ -170,10 +170,9 @@ static int recover(const char *data_dir, const char *raft_address, const struct 
         char id[RNG_UUID_BYTES];
         rng_init(&rng, rng_seed_from_system());
         rng_uuid(&rng, id);
-        if (found->is_complete)
-            control_assume_complete_log(control);
-        else
-            control_assume_lost_progress(control);
+        if (!found->is_complete) control_assume_lost_progress(control);
+        /* The log of one of several members can lack entries that the others have committed. */
+        if (found->is_complete && found->members == 1) control_assume_complete_log(control);
         /* Without members, this is a restored backup that has never run. Another move would discard its states. */
         if (!found->is_complete || control->members_count > 0)
             control_move_to_new_cluster(control, id, clock_wall_ms());
