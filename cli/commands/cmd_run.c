@@ -58,7 +58,8 @@ static void print_banner(struct site *site)
         fprintf(stderr, "For other commands: export PERUN_SERVER=%s\n", url);
     if (site->is_cluster && !discovery_register(site->state_dir.data))
         fprintf(stderr, "For other commands: export PERUN_STATE_DIR=%s\n", site->state_dir.data);
-    fprintf(stderr, "State: %s (%s)\n", text_builder_cstr(&site->state_dir), site->is_new ? "new" : "resumed");
+    fprintf(stderr, "State: %s (%s)\n", text_builder_cstr(&site->state_dir),
+            site->is_new ? "new and empty" : "resumed");
     OWNED(text_builder) worker = {0};
     text_append_format(&worker, "%s/worker", text_builder_cstr(&site->state_dir));
     if (site->machine.identity.peers.count == 0 && site->is_new == (access(worker.data, F_OK) == 0))

@@ -102,7 +102,7 @@ def test_starter_folder_passes_its_test_and_raises_an_alarm(tmp_path, plant):
         assert [line for line in site.lines if " info: " not in line] == [
             f"Dashboard: {site.url}",
             f"For other commands: export PERUN_SERVER={site.url}",
-            "State: site/.perun (new)",
+            "State: site/.perun (new and empty)",
             "connector plant: created",
             "group site: created, running",
             "  pipeline too-hot: created",
