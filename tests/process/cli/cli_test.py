@@ -683,7 +683,7 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "state filters",
             "rebalance",
         ]
-        local = {"run", "init", "check", "test", "simulate", "coordinator", "worker", "completion"}
+        local = {"run", "init", "invite", "check", "test", "simulate", "coordinator", "worker", "completion"}
         assert {line.split()[0] for line in read_only + others} == set(listed_commands()) - local
         for line in read_only + others:
             argv = [str(tmp_path / word) if word in ("g.json", "p.vpl", "copy") else word for word in line.split()]

@@ -41,3 +41,10 @@ TEST(truncated_json_lines_are_valid)
     log_configure(&(struct log_options){.level = LOG_INFO, .fd = STDERR_FILENO});
     CHECK(close(ends[0]) == 0 && close(ends[1]) == 0);
 }
+
+TEST(quoted_values_have_no_control_characters)
+{
+    const char reordering[] = {'a', '\xe2', '\x80', '\xae', 'b', '\0'}; /* U+202E reverses the text in a terminal. */
+    CHECK_STR(log_quote(reordering), "\"a\\u202eb\"");
+    CHECK_STR(log_quote("a\nb"), "\"a\\nb\"");
+}
