@@ -447,5 +447,6 @@ def test_pipeline_keeps_the_replicas_of_a_later_rescale(counts, is_killed):
         events.publish(rescaling.SENSORS)
         for worker in killed:
             worker.start()
+        # Workers that keep running can deliver all results before the restored cluster has adopted their copies.
+        wait_until(lambda: placement_field(cluster, "pipeline_id") == ids, 60, "the ids of the later replicas")
         rescaling.check_exact(cluster, sums, events)
-        assert placement_field(cluster, "pipeline_id") == ids
