@@ -57,6 +57,33 @@ Each failure links to its runbook, which explains the impact, the diagnosis and 
 |---|---|---|
 """
 RESULTS = """
+## Kubernetes
+
+On 2026-12-31, the Helm chart ran through 16 drills on a real kubelet (Kubernetes 1.34), at commit ae168c49. A stateful
+rule received traffic throughout, and its results were compared with plain Python. No result was missing, duplicated or
+wrong, and no container restarted. These drills are not part of the test suite.
+
+| Drills | Longest pause in the results |
+|---|---|
+| Install, run `perun doctor` through a forwarded port, upgrade the release | 0.3 s |
+| Delete the pod of the primary or the leader, replace the leader's volume | 0.4 s |
+| Restart all workers or all coordinators, one at a time | 0.6 s |
+| Scale the coordinators to five and back, and the workers to one and back | 0.6 s |
+| Change the API keys and the cluster secret | 0.9 s |
+| Evict pods under the disruption budgets | 1.9 s |
+| Delete all pods, or uninstall and install the release | 36 s |
+
+Scaling down to three coordinators failed at first, because the second `perun members remove` reached the coordinator
+that had just been removed. The guide now waits between the two commands. That drill, and the five that had not run yet,
+passed on a new cluster.
+
+The test had these limits:
+
+- The cluster had one node under software emulation, so the loss of a node was not tested.
+- The timeouts of perun and of the probes were longer than the defaults. The pauses therefore say nothing about real
+  failover times.
+- NetworkPolicies were not enforced, and the only connector was MQTT.
+
 ## Results by drill
 
 - Durations are given as median / 99th percentile / maximum. Some drills use longer failure detection timeouts than
