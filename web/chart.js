@@ -1,8 +1,15 @@
 // Time series charts, drawn by dygraphs. The library inserts its labels as HTML, so it receives only numbers. This
 // module renders the legend, which contains names chosen by devices.
-import { html, render, clock, number, $ } from './dom.js';
+import { html, render, clock, compareNames, number, $ } from './dom.js';
 
 export const SERIES_MAX = 8; // The number of series colors in app.css.
+const DOTS_MAX = 160, // With more values than this, only lines are drawn.
+  MARKER_PX = 5;
+// The kinds of markers. `tip` is the vertical direction in which the triangle points.
+const MARKERS = {
+  raise: { label: 'Raised', tip: -1, dashes: [] },
+  clear: { label: 'Cleared', tip: 1, dashes: [3, 3] },
+};
 
 let library = null;
 const loadLibrary = () =>
@@ -17,11 +24,28 @@ const AXES = {
   y: { axisLabelWidth: 48, pixelsPerLabel: 24, axisLabelFormatter: value => number(value) },
 };
 
+// Converts points { name, time, value } to the `series`, `rows` and `hasDots` of draw(), with one series per name.
+// `time` is in Unix milliseconds. Only the first SERIES_MAX names are plotted, so further points never change the
+// selection or the colors. `namesCount` includes the other names.
+export function toSeries(points) {
+  const byName = Map.groupBy(points, p => p.name),
+    series = [...byName.keys()].slice(0, SERIES_MAX).map((name, color) => ({ name, color }));
+  series.sort((a, b) => compareNames(a.name, b.name));
+  const rows = series.flatMap(({ name }) =>
+    byName.get(name).map(p => [new Date(p.time), ...series.map(s => (s.name === name ? p.value : null))]),
+  );
+  rows.sort((a, b) => a[0] - b[0]);
+  return { series, rows, hasDots: rows.length <= DOTS_MAX, namesCount: byName.size };
+}
+// The options of a chart that draws the result of toSeries().
+export const SERIES_OPTIONS = { connectSeparatedPoints: true, yRangePad: 14 };
+
 // Mounts a chart. `options` are dygraphs options. Returns { draw, close }. draw() takes:
 // - `series`: up to SERIES_MAX objects { name, color }, where `color` is an index into the palette.
 // - `rows`: [Date, value of each series], ordered by time. A missing value is null.
 // - `range`: [from, to] of the time axis, in milliseconds.
-// - `hasMarkers`: true to draw a dot for each value.
+// - `hasDots`: true to draw a dot for each value.
+// - `markers`: optional objects { time, kind }, drawn as vertical lines. `kind` is "raise" or "clear".
 export function chart(root, label, options) {
   render(root, html`<ul class="series"></ul><div class="plot" role="img" aria-label="${label}"><div></div></div>`);
   const legend = $('.series', root),
@@ -36,7 +60,25 @@ export function chart(root, label, options) {
     const valueOf = i => data.rows.findLast(row => row[i] !== null && row[0] <= (pointerMs ?? Infinity))?.[i];
     const entry = (s, i) =>
       html`<li><i class="series-${s.color}"></i><span>${s.name}</span><b>${number(valueOf(i + 1))}</b></li>`;
-    render(legend, html`${data.series.map(entry)}<li class="n">${pointerMs === null ? '' : clock(pointerMs)}</li>`);
+    const markerEntry = ([kind, { label }]) =>
+      data.markers?.some(m => m.kind === kind) ? html`<li class="marker-${kind}"><em>${label}</em></li>` : '';
+    render(
+      legend,
+      html`${data.series.map(entry)}${Object.entries(MARKERS).map(markerEntry)}<li
+      class="n">${pointerMs === null ? '' : clock(pointerMs)}</li>`,
+    );
+  };
+  const drawMarkers = (pen, { y, h }, view) => {
+    pen.save();
+    for (const { time, kind } of data.markers ?? []) {
+      const { tip, dashes } = MARKERS[kind],
+        x = Math.round(view.toDomXCoord(time)) + 0.5;
+      pen.fillStyle = pen.strokeStyle = getComputedStyle($(`.marker-${kind}`, legend)).color;
+      pen.setLineDash(dashes);
+      pen.stroke(new Path2D(`M${x} ${y + 2 * MARKER_PX}V${y + h}`));
+      pen.fill(new Path2D(`M${x} ${y + MARKER_PX * (1 + tip)}l${MARKER_PX} ${-2 * tip * MARKER_PX}h${-2 * MARKER_PX}z`));
+    }
+    pen.restore();
   };
   const movePointer = ms => {
     pointerMs = ms;
@@ -54,7 +96,7 @@ export function chart(root, label, options) {
       gridLineColor: lineColor,
       axisLineColor: lineColor,
       dateWindow: data.range,
-      drawPoints: Boolean(data.hasMarkers),
+      drawPoints: Boolean(data.hasDots),
     };
     if (graph) {
       graph.resize();
@@ -68,6 +110,7 @@ export function chart(root, label, options) {
       pointSize: 2.5,
       gridLineWidth: 1,
       interactionModel: {},
+      underlayCallback: drawMarkers,
       highlightCallback: (_, ms) => movePointer(ms),
       unhighlightCallback: () => movePointer(null),
       ...options,

@@ -1,15 +1,14 @@
 // Results tab of a pipeline. Plots the numeric fields of its outputs per key, and lists recent outputs and errors.
 import { html, icon, render, clock, count, plural, now, options, $ } from './dom.js';
-import { compareNames, debounced, display, segments } from './dom.js';
+import { debounced, display, segments } from './dom.js';
 import { follow } from './api.js';
 import { baseOf, state, watch } from './store.js';
-import { chart, SERIES_MAX } from './chart.js';
+import { chart, toSeries, SERIES_MAX, SERIES_OPTIONS } from './chart.js';
 import { mountRates } from './rates.js';
 import { flatten, payloadText } from './samples.js';
 import { describeOutcome } from './trace.js';
 
 const POINTS_MAX = 5000,
-  MARKERS_MAX = 160, // With more values than this, only lines are drawn.
   SPAN_MS_MIN = 10000,
   LISTED_MAX = 50,
   FIELDS_MAX = 50,
@@ -34,21 +33,10 @@ function tabulate(points, field, split) {
   const plotted = points.filter(p => Number.isFinite(p.fields.get(field))),
     hasStreams = plotted.some(p => p.stream !== plotted[0].stream);
   const nameOf = p => (hasStreams ? `${p.stream}: ` : '') + (split ? display(p.fields.get(split)) : p.key);
-  const byName = Map.groupBy(plotted, nameOf),
-    names = [...byName.keys()].sort(compareNames).slice(0, SERIES_MAX);
-  const rows = names.flatMap((name, column) =>
-    byName.get(name).map(p => [p.time, ...names.map((_, i) => (i === column ? p.fields.get(field) : null))]),
-  );
-  rows.sort((a, b) => a[0] - b[0]);
-  const from = Number(rows[0]?.[0]),
-    span = Math.max(SPAN_MS_MIN, rows.at(-1)?.[0] - from);
-  return {
-    series: names.map((name, color) => ({ name, color })),
-    rows,
-    range: [from - span * 0.01, from + span * 1.01],
-    hasMarkers: rows.length <= MARKERS_MAX,
-    keysCount: byName.size,
-  };
+  const data = toSeries(plotted.map(p => ({ name: nameOf(p), time: p.time, value: p.fields.get(field) })));
+  const from = Number(data.rows[0]?.[0]),
+    span = Math.max(SPAN_MS_MIN, data.rows.at(-1)?.[0] - from);
+  return { ...data, range: [from - span * 0.01, from + span * 1.01] };
 }
 
 // Lets a long JSON payload wrap between its fields.
@@ -78,7 +66,7 @@ export function mountResults(root, group, name) {
   const path = `/pipelines/${segments(group, name)}`,
     pipeline = () => state.byId.get(`${group}/${name}`),
     failedInputs = () => pipeline()?.errors + pipeline()?.rejected || 0,
-    plot = chart($('#plot'), 'Results over time', { connectSeparatedPoints: true, yRangePad: 10 });
+    plot = chart($('#plot'), 'Results over time', SERIES_OPTIONS);
   const chosen = { field: '', split: '' },
     errors = [];
   let tail = null, // The outputs that were received for the current key filter.
@@ -102,7 +90,7 @@ export function mountResults(root, group, name) {
     );
     $('#plot').hidden = !field;
     $('#plot-note').className = field ? 'note' : 'placeholder';
-    $('#plot-note').textContent = problem || describePlot(data.keysCount);
+    $('#plot-note').textContent = problem || describePlot(data.namesCount);
     plot.draw(data);
   };
   const describePlot = keysCount => {
@@ -131,7 +119,7 @@ export function mountResults(root, group, name) {
       if (o.number <= tail.numbers.get(o.buffer)) return; // A reconnect repeats the recent outputs.
       tail.numbers.set(o.buffer, o.number);
       const key = o.key === null ? o.topic || o.stream : display(o.key);
-      tail.points.push({ time: new Date(Date.parse(o.time) || o.at), stream: o.stream, key, fields: flatten(o.fields) });
+      tail.points.push({ time: Date.parse(o.time) || Date.parse(o.at), stream: o.stream, key, fields: flatten(o.fields) });
       if (tail.points.length > POINTS_MAX) tail.points.shift();
       tail.seen++;
       if (o.key !== null) $('#key').hidden = false;
