@@ -60,7 +60,6 @@ nav:
       - operations/backup.md
       - operations/upgrade.md
       - operations/monitoring.md
-      - operations/troubleshooting.md
       - operations/runbooks.md
       - operations/readiness.md
   - Reference:

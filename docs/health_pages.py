@@ -12,20 +12,6 @@ CONDITIONS = [Condition(*row) for row in read_table(SOURCE)]
 Cause = collections.namedtuple("Cause", "constant key condition kind unit problem fix")
 CAUSES = [Cause(*row) for row in macro_calls(read_source(SOURCE), "CAUSE")]
 ALERTS = [condition for condition in CONDITIONS if condition.alert]
-DRILLS = {
-    "quarantined": "`D-W11`",
-    "waiting_for_state": "`D-M02`",
-    "not_running": "`D-B06`, `D-W12`",
-    "connector_down": "`D-B01`, `D-B02`, `D-B03`",
-    "sink_backlog": "`tests/process/health/backlog_test.py`",
-    "inputs_rejected": "`D-B05`",
-    "standby_missing": "`D-M01`, `D-M02`",
-    "standby_blocked": "`tests/process/state/standby_dependencies_test.py`",
-    "file_not_applied": "`tests/process/cli/run_test.py`",
-    "keys_need_attention": "`tests/process/cluster/keys_test.py`",
-    "state_lost": "`D-M02`",
-    "inputs_lost": "`D-B04`, `D-B02`",
-}
 
 
 def sentence(text):
@@ -76,21 +62,26 @@ def list_item(text, indent=""):
 
 
 def runbook(c):
-    has_loss = any(cause.kind == "LOSS" for cause in causes_of(c))
-    clearing = " Run `perun acknowledge GROUP/PIPELINE` to clear a loss." if has_loss else ""
-    items = {
-        "Impact": sentence(c.impact),
-        "Diagnosis": f"`perun get conditions` shows the details of `{c.name}`.",
-        "First step": first_step(c) + (" Other causes need other steps:" if causes_of(c)[1:] else ""),
-        "Follow-up": c.notes + clearing,
-        "Drill": DRILLS.get(c.name, "`tests/process/health/health_test.py`"),
-    }
-    lines = []
-    for title, text in items.items():
-        lines.append(list_item(f"**{title}:** {text}"))
-        if title == "First step":
-            lines += [list_item(f"{sentence(other.problem)} {first_step(other)}", "  ") for other in causes_of(c)[1:]]
-    return f"\n## {c.alert}\n\n{sentence(c.problem)}\n\n" + "".join(lines)
+    others = [list_item(f"{sentence(other.problem)} {first_step(other)}", "  ") for other in causes_of(c)[1:]]
+    return "".join(
+        [
+            f"\n### {c.alert}\n\n{sentence(c.problem)[:-1]} (`{c.name}`).\n\n",
+            list_item(f"**Impact:** {sentence(c.impact)}"),
+            list_item(f"**First step:** {first_step(c)}" + (" Other causes:" if others else "")),
+            *others,
+            list_item(f"**Follow-up:** {c.notes}"),
+        ]
+    )
+
+
+def symptom(c):
+    return "has lost data" if c.kind == "LOSS" else f"is {c.severity.lower()}"
+
+
+def runbooks():
+    for title in dict.fromkeys(map(symptom, ALERTS)):
+        yield f"\n## A pipeline {title}\n"
+        yield from (runbook(c) for c in ALERTS if symptom(c) == title)
 
 
 def document(name, marker, parts):
@@ -102,6 +93,6 @@ def documents():
     header = "\n| Type | Severity | Causes and their kinds |\n|---|---|---|\n"
     return [
         document("docs/reference/conditions.md", f"<!-- {NOTICE} -->\n", [header, *map(table_row, CONDITIONS)]),
-        document("docs/operations/runbooks.md", f"<!-- {NOTICE} -->\n", map(runbook, ALERTS)),
+        document("docs/operations/runbooks.md", f"<!-- {NOTICE} -->\n", runbooks()),
         document("docker/monitoring/rules.yml", f"# {NOTICE}\n", map(alert_rule, ALERTS)),
     ]

@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from tests.api.metrics_test import COORDINATOR, WORKER, expected
+from tests.drills.readiness import EVIDENCE
 from tests.harness.process import ROOT
 
 MONITORING = ROOT / "docker/monitoring"
@@ -85,29 +86,23 @@ def test_all_rules_are_parsed():
     assert len(rules()) == len(re.findall(r"^\s+- (?:record|alert):", (MONITORING / "rules.yml").read_text(), re.M)) > 5
 
 
-RUNBOOK = ["Impact", "Diagnosis", "First step", "Follow-up", "Caution", "Drill"]
-GENERATED_RUNBOOK = [item for item in RUNBOOK if item != "Caution"]
-
-
 def test_each_alert_has_a_runbook_in_the_standard_format():
-    """Each runbook must also belong to an alert and refer to an existing drill or test."""
+    """Each runbook must also belong to an alert, and the drills and tests that prove it must exist."""
     text = (MONITORING / "rules.yml").read_text()
     linked = dict(
         re.findall(r"- alert: (\w+)\n(?:(?!\s+- ).*\n)*?\s+runbook: docs/operations/runbooks\.md#(\w+)\n", text)
     )
     alerts = re.findall(r"- alert: (\w+)", text)
     sections = dict(
-        re.findall(
-            r"^## (\w+)\n(.*?)(?=^## |^<!--|\Z)", (ROOT / "docs/operations/runbooks.md").read_text(), re.M | re.S
-        )
+        re.findall(r"^### (Perun\w+)\n(.*?)(?=^##|\Z)", (ROOT / "docs/operations/runbooks.md").read_text(), re.M | re.S)
     )
     assert {name: name.lower() for name in alerts} == linked and set(alerts) == set(sections)
     listed = subprocess.run([ROOT / "tests/drills/run", "list"], capture_output=True, text=True, check=True).stdout
     drills = set(re.findall(r"^(\S+) +n +\d", listed, re.M))
     for name, section in sections.items():
-        assert re.findall(r"^- \*\*(.+?):\*\* \S", section, re.M) in (RUNBOOK, GENERATED_RUNBOOK), name
-        proofs = re.findall(r"`(.+?)`", section.rsplit("**Drill:**", 1)[1])
-        assert proofs and all(proof in drills or (ROOT / proof).exists() for proof in proofs), (name, proofs)
+        assert re.findall(r"^- \*\*(.+?):\*\* \S", section, re.M) == ["Impact", "First step", "Follow-up"], name
+    for name, evidence in EVIDENCE.items():
+        assert name in sections and all(proof in drills or (ROOT / proof).exists() for proof in evidence.split()), name
 
 
 def test_alert_summary_includes_the_grouping_labels():

@@ -7,6 +7,31 @@ import re
 from tests.harness.process import ROOT
 
 PAGE, RUNBOOKS = ROOT / "docs/operations/readiness.md", ROOT / "docs/operations/runbooks.md"
+# The drills or the test that cause the failure of each alert. CONDITIONS_TEST covers the other alerts.
+EVIDENCE = {
+    "PerunNoLeader": "D-C06 D-C01 D-N02",
+    "PerunCoordinatorDown": "D-C01 D-C10 D-N01",
+    "PerunCertificateExpires": "tests/process/cluster/tls_test.py",
+    "PerunLeaderChangesOften": "D-N07 D-C05",
+    "PerunPeerFarBehind": "D-C10",
+    "PerunSlowDisk": "D-C05",
+    "PerunDiskFull": "tests/api/storage_test.py",
+    "PerunWorkerUnhealthy": "D-W02 D-W04 D-W05 D-N06 D-M01",
+    "PerunWorkerFlapping": "D-W08",
+    "PerunPipelineQuarantined": "D-W11",
+    "PerunWaitingForState": "D-M02",
+    "PerunPipelineNotRunning": "D-B06 D-W12",
+    "PerunBrokerUnreachable": "D-B01 D-B02 D-B03",
+    "PerunSinkBacklog": "tests/process/health/backlog_test.py",
+    "PerunDeadLetters": "D-B05",
+    "PerunStandbyMissing": "D-M01 D-M02",
+    "PerunStandbyBlocked": "tests/process/state/standby_dependencies_test.py",
+    "PerunFileNotApplied": "tests/process/cli/run_test.py",
+    "PerunKeysNeedAttention": "tests/process/cluster/keys_test.py",
+    "PerunStateLost": "D-M02",
+    "PerunInputGaps": "D-B04 D-B02",
+}
+CONDITIONS_TEST = "tests/process/health/health_test.py"
 LEVELS = {
     "1: Single failures": "D-W01 D-W02 D-W03 D-W12 D-W14 D-C01 D-B01 D-M01 D-S01 D-S02",
     "2: Hangs, network partitions and resource exhaustion": "D-W04 D-W05 D-W06 D-W07 D-W08 "
@@ -169,12 +194,11 @@ def render(rows):
         passed, verdict = result(ids.split(), rows)
         out += f"| {level} | {passed} of {len(ids.split())} | {verdict} |\n"
     out += FAILURES
-    for alert, what, drills in re.findall(
-        r"^## (\w+)\n\n(.+?)[.:](?:\s).*?^- \*\*Drill:\*\* ([^\n]+)$", RUNBOOKS.read_text(encoding="utf-8"), re.M | re.S
-    ):
-        ids = re.findall(r"`([\w-]+)`", drills)
+    for alert, what in re.findall(r"^### (Perun\w+)\n\n(.+?)(?: \(`\w+`\))?\.\s", RUNBOOKS.read_text("utf-8"), re.M):
+        evidence = EVIDENCE.get(alert, CONDITIONS_TEST).split()
+        ids, drills = [name for name in evidence if "/" not in name], ", ".join(f"`{name}`" for name in evidence)
         verdict = result(ids, rows)[1] if ids else "covered by the test suite"
-        out += f"| [{' '.join(what.split())}](runbooks.md#{alert.lower()}) | {drills} | {verdict} |\n"
+        out += f"| [{what}](runbooks.md#{alert.lower()}) | {drills} | {verdict} |\n"
     return out + RESULTS + "".join(rows[i] + "\n" for ids in LEVELS.values() for i in ids.split() if i in rows)
 
 

@@ -174,7 +174,7 @@ TESTED_BY = {
     ),
     "docs/operations/security.md": dict.fromkeys(["TLS and mTLS", "Connector secrets"], THIS_FILE),
     "docs/operations/monitoring.md": {"Check cluster health": THIS_FILE},
-    "docs/operations/troubleshooting.md": dict.fromkeys(
+    "docs/how-to/inspect.md": dict.fromkeys(
         ["Trace live inputs", "Check the operator counters", "Test a sample message"], THIS_FILE
     ),
     "docs/reference/vpl/diagnostics.md": {"Diagnostics": THIS_FILE},
@@ -423,7 +423,7 @@ def test_doctor_example_matches_output():
 
 def test_trace_and_why_examples_match_output(single, tmp_path):
     """Uses the program from docs/getting-started/first-rule.md."""
-    trace, counts, why = (block for block in BLOCK.findall(section("troubleshooting", "A rule produces no output")))
+    trace, counts, why = BLOCK.findall(read(ROOT / "docs/how-to/inspect.md"))
     program = re.search(r"^```vpl\n(.*?)^```$", (ROOT / "docs/getting-started/first-rule.md").read_text(), re.M | re.S)[
         1
     ]

@@ -14,9 +14,9 @@ from tests.harness.load import Source
 from tests.harness.process import ROOT, free_port, wait_until
 from tests.process.conftest import GRACE
 
-DOCUMENTED_COMMANDS = set(
-    re.findall(r"`(perun [a-z][^`]*)`", " ".join((ROOT / "docs/operations/runbooks.md").read_text().split()))
-)
+RUNBOOKS = (ROOT / "docs/operations/runbooks.md").read_text()
+QUORUM_RECOVERY = (ROOT / "docs/operations/cluster.md").read_text().split("## Recover from a loss of quorum")[1]
+DOCUMENTED_COMMANDS = set(re.findall(r"`(perun [a-z][^`]*)`", " ".join((RUNBOOKS + QUORUM_RECOVERY).split())))
 WINDOW = 'stream W = SensorReading.from(mq, topic: "in/w").window(1000).aggregate(n: count()).to(mq, topic: "out/w")\n'
 
 
