@@ -1,6 +1,6 @@
 /* Reports the health conditions of this coordinator's key file and data directory (api/file_conditions.h). */
 #include "common/base/clock.h"
-#include "common/base/condition.h"
+#include "common/model/condition.h"
 #include "common/base/log.h"
 #include "coordinator/api/file_conditions.h"
 #include "coordinator/node_internal.h"

@@ -13,8 +13,8 @@ def read_enums():
     """Returns the JSON strings of each enum that a schema can refer to."""
     blocks = re.findall(r"\bENUM\(\s*(\w+)\s*\)(.*?)\bEND\(", read_source("coordinator/control/state/state.def"), re.S)
     enums = {name: [value for _, value in macro_calls(body, "VALUE")] for name, body in blocks}
-    run_states = re.search(r"#define RUN_STATES\(X\)(.*)", read_source("common/base/run_state.h"))[1]
-    enums["condition_type"] = [row[1] for row in read_table("common/base/conditions.def")]
+    run_states = re.search(r"#define RUN_STATES\(X\)(.*)", read_source("common/model/run_state.h"))[1]
+    enums["condition_type"] = [row[1] for row in read_table("common/model/conditions.def")]
     return {**enums, "run_state": [value for _, value in macro_calls(run_states)]}
 
 

@@ -1,7 +1,7 @@
 /* Adds the files that a program's `table` declarations name to a request. */
 #pragma once
 
-#include "common/base/file_bundle.h"
+#include "common/model/file_bundle.h"
 #include "common/json/value.h"
 
 /* Writes the field "files", unless it would be empty. It holds the entries of the object `given`, which may be NULL,

@@ -14,7 +14,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/service.h"
-#include "common/base/state_budget.h"
+#include "common/model/state_budget.h"
 #include "common/base/url.h"
 #include "common/net/api.h"
 #include "common/net/tls.h"

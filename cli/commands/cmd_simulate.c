@@ -22,7 +22,7 @@
 #include "common/base/mem.h"
 #include "common/base/payload_text.h"
 #include "common/base/rng.h"
-#include "common/base/state_budget.h"
+#include "common/model/state_budget.h"
 #include "common/json/scan.h"
 #include "common/json/value.h"
 #include "common/base/base64.h"

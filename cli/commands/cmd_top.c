@@ -7,7 +7,7 @@
 #include "cli/monitor/cluster_view.h"
 #include "cli/ui/screen.h"
 #include "common/base/clock.h"
-#include "common/base/condition.h"
+#include "common/model/condition.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 

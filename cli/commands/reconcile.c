@@ -13,7 +13,7 @@
 #include "cli/local/file_record.h"
 #include "cli/local/supervisor.h"
 #include "common/base/clock.h"
-#include "common/base/condition.h"
+#include "common/model/condition.h"
 #include "common/base/file.h"
 #include "common/base/limits.h"
 

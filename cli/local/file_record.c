@@ -1,7 +1,7 @@
 /* Decides whether a file or the cluster wins, and converts the record to and from JSON. */
 #include "cli/local/file_record.h"
 
-#include "common/base/condition.h"
+#include "common/model/condition.h"
 
 #define RECORD_FORMAT 1u
 

@@ -3,7 +3,7 @@
 #pragma once
 
 #include "common/base/arena.h"
-#include "common/base/metadata.h"
+#include "common/model/metadata.h"
 #include "common/vpl/program/program.h"
 
 enum recording_format { RECORDING_NONE, RECORDING_VERBOSE, RECORDING_JSON };

@@ -3,7 +3,7 @@
 
 #include "common/base/arena.h"
 #include "common/base/bytes.h"
-#include "common/base/metadata.h"
+#include "common/model/metadata.h"
 #include "common/base/options.h"
 
 /* A chain of rules is considered an endless loop at either limit. */

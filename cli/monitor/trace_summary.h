@@ -2,7 +2,7 @@
  * no output. Not thread-safe. */
 #pragma once
 
-#include "common/base/outcome.h"
+#include "common/model/outcome.h"
 #include "common/base/map.h"
 #include "common/json/value.h"
 

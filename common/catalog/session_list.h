@@ -14,7 +14,7 @@
  * The functions do no I/O. A NULL list is empty. */
 #pragma once
 
-#include "common/base/connector_def.h"
+#include "common/model/connector_def.h"
 #include "common/json/value.h"
 
 struct session_record { /* Borrows from a list. */

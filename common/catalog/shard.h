@@ -1,5 +1,5 @@
 /* A shard is a part of a pipeline's input. Its name is a topic filter, or has the form "partition % 8 == 3" for the
- * partitions of a log, or "hash #1 of 3 by dev" for a share of the key hashes (common/base/partition.h). No topic
+ * partitions of a log, or "hash #1 of 3 by dev" for a share of the key hashes (common/model/partition.h). No topic
  * filter has one of the last two forms. An instance without a shard has the name NULL. */
 #pragma once
 

@@ -1,6 +1,6 @@
 /* Processes one input message. Matches it to sources, splits it into events, determines their types and delivers them
  * to streams. */
-#include "common/base/partition.h"
+#include "common/model/partition.h"
 #include "common/codec/schema_registry.h"
 #include "common/engine/eviction.h"
 #include "common/engine/formats.h"
@@ -10,7 +10,7 @@
 
 const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = {
 #define X(name, code) name,
-#include "common/base/reject_reasons.def"
+#include "common/model/reject_reasons.def"
 #undef X
 };
 

@@ -2,7 +2,7 @@
 #include "common/engine/pipeline.h"
 
 #include "common/base/mem.h"
-#include "common/base/partition.h"
+#include "common/model/partition.h"
 #include "common/engine/diagnose/blame.h"
 #include "common/engine/formats.h"
 #include "common/engine/operators/alarm.h"

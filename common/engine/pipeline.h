@@ -12,10 +12,10 @@
 #include <stdint.h>
 
 #include "common/base/bytes.h"
-#include "common/base/output_traits.h"
+#include "common/model/output_traits.h"
 #include "common/base/diag.h"
-#include "common/base/partition_report.h"
-#include "common/base/metadata.h"
+#include "common/model/partition_report.h"
+#include "common/model/metadata.h"
 #include "common/base/text.h"
 #include "common/catalog/shard.h"
 

@@ -2,7 +2,7 @@
  * its share, which consists of the cells whose key it owns. */
 #include <stdlib.h>
 
-#include "common/base/partition.h"
+#include "common/model/partition.h"
 #include "common/vpl/program/program_key.h"
 #include "common/engine/operators/retained_event.h"
 #include "common/engine/time/ordering.h"

@@ -4,7 +4,7 @@
  * The decoders, the point clock, the outages, the partitions, the eviction, the gap and the clock steps have further
  * sections. */
 
-#include "common/base/condition.h"
+#include "common/model/condition.h"
 #include "common/base/mem.h"
 #include "common/engine/eviction.h"
 #include "common/engine/formats.h"

@@ -4,7 +4,7 @@
 
 #include "common/base/bytes.h"
 #include "common/base/err.h"
-#include "common/base/metadata.h"
+#include "common/model/metadata.h"
 #include "common/base/text.h"
 
 #define HISTORY_CONTENT_TYPE "application/vnd.perun.history"

@@ -10,7 +10,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "common/base/backlog.h"
+#include "common/model/backlog.h"
 #include "common/base/diag.h"
 #include "common/base/err.h"
 #include "common/base/text.h"

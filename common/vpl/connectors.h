@@ -2,7 +2,7 @@
 #pragma once
 
 #include "common/base/arena.h"
-#include "common/base/connector_def.h"
+#include "common/model/connector_def.h"
 #include "common/base/text.h"
 
 /* `source` is a stored program. The parameters equal those of its struct program_connector. The result points into

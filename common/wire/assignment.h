@@ -8,7 +8,7 @@
 #include <stdint.h>
 
 #include "common/base/arena.h"
-#include "common/base/run_assignment.h"
+#include "common/model/run_assignment.h"
 #include "common/json/value.h"
 
 struct wire_desired { /* All assignments of one worker, or one part of them if they need several messages. */

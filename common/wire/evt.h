@@ -11,7 +11,7 @@
 
 #include "common/base/arena.h"
 #include "common/base/err.h"
-#include "common/base/metadata.h"
+#include "common/model/metadata.h"
 
 struct evt_event { /* A parsed event. Its strings point into the source or the arena. */
     uint32_t line; /* 1-based line number. */

@@ -2,8 +2,8 @@
  * assignment.h for ownership and error codes. */
 #pragma once
 
-#include "common/base/backlog.h"
-#include "common/base/condition.h"
+#include "common/model/backlog.h"
+#include "common/model/condition.h"
 #include "common/wire/assignment.h"
 
 struct wire_connector_health {

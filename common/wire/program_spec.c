@@ -1,7 +1,7 @@
 /* Wraps a program in a pipeline spec, and merges pipeline specs into a group spec. */
 #include "common/wire/program_spec.h"
 
-#include "common/base/file_bundle.h"
+#include "common/model/file_bundle.h"
 
 void program_spec_put_files(struct json_writer *w, const struct json *files)
 {

@@ -4,7 +4,7 @@
 #include <inttypes.h>
 
 #include "common/base/clock.h"
-#include "common/base/state_budget.h"
+#include "common/model/state_budget.h"
 #include "common/history/stream.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/input_history.h"

@@ -6,7 +6,7 @@
 #pragma once
 
 #include "common/base/arena.h"
-#include "common/base/condition.h"
+#include "common/model/condition.h"
 #include "common/base/text.h"
 
 struct api;

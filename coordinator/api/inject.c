@@ -5,7 +5,7 @@
 #include <stdio.h>
 
 #include "common/base/mem.h"
-#include "common/base/partition.h"
+#include "common/model/partition.h"
 #include "common/net/ticket.h"
 #include "coordinator/api/api.h"
 #include "coordinator/control/state/instance_index.h"

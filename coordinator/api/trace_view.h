@@ -2,7 +2,7 @@
  * only borrow their JSON arguments. Times are monotonic milliseconds. */
 #pragma once
 
-#include "common/base/outcome.h"
+#include "common/model/outcome.h"
 #include "common/base/map.h"
 #include "common/json/value.h"
 

@@ -9,7 +9,7 @@
 #include <stdint.h>
 
 #include "common/base/forked_child.h"
-#include "common/base/metadata.h"
+#include "common/model/metadata.h"
 #include "common/net/loop.h"
 #include "coordinator/control/state/command.h"
 #include "coordinator/sessions/auth.h"

@@ -2,7 +2,7 @@
 #include "coordinator/sessions/listings.h"
 
 #include "common/base/clock.h"
-#include "common/base/state_budget.h"
+#include "common/model/state_budget.h"
 #include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/health.h"
 

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "common/base/state_budget.h"
+#include "common/model/state_budget.h"
 #include "common/catalog/shard.h"
 #include "common/net/ticket.h"
 #include "coordinator/control/state/copies.h"

@@ -20,16 +20,17 @@ PAGE_COLUMNS_MAX = 120
 # The folders that each folder may include, in addition to itself.
 LAYERS = {
     "common/base": [],
-    "common/catalog": ["common/json", "common/base"],
+    "common/catalog": ["common/json", "common/model", "common/base"],
     "common/json": ["common/base"],
+    "common/model": ["common/json", "common/base"],
     "common/codec": ["common/json", "common/base"],
-    "common/vpl": ["common/catalog", "common/codec", "common/json", "common/base"],
-    "common/engine": ["common/vpl", "common/catalog", "common/codec", "common/json", "common/base"],
-    "common/history": ["common/engine", "common/vpl", "common/catalog", "common/base"],
-    "common/wire": ["common/json", "common/base"],
+    "common/vpl": ["common/catalog", "common/codec", "common/json", "common/model", "common/base"],
+    "common/engine": ["common/vpl", "common/catalog", "common/codec", "common/json", "common/model", "common/base"],
+    "common/history": ["common/engine", "common/vpl", "common/catalog", "common/model", "common/base"],
+    "common/wire": ["common/json", "common/model", "common/base"],
     "common/net": ["common/json", "common/base"],
     "raft": ["common/net", "common/base"],
-    "coordinator/control": ["common/json", "common/catalog", "common/base"],
+    "coordinator/control": ["common/json", "common/catalog", "common/model", "common/base"],
     "coordinator/sessions": [
         "coordinator/control",
         "raft",
@@ -38,6 +39,7 @@ LAYERS = {
         "common/wire",
         "common/net",
         "common/json",
+        "common/model",
         "common/base",
     ],
     "coordinator/api": [
@@ -49,6 +51,7 @@ LAYERS = {
         "common/net",
         "common/json",
         "common/catalog",
+        "common/model",
         "common/base",
     ],
     "coordinator": [
@@ -61,11 +64,19 @@ LAYERS = {
         "common/net",
         "common/wire",
         "common/json",
+        "common/model",
         "common/base",
     ],
     "worker/agent": ["common/wire", "common/net", "common/json", "common/base"],
-    "worker/connectors/api": ["common/net", "common/json", "common/catalog", "common/base"],
-    "worker/connectors/log": ["worker/connectors/api", "common/catalog", "common/net", "common/json", "common/base"],
+    "worker/connectors/api": ["common/net", "common/json", "common/catalog", "common/model", "common/base"],
+    "worker/connectors/log": [
+        "worker/connectors/api",
+        "common/catalog",
+        "common/net",
+        "common/json",
+        "common/model",
+        "common/base",
+    ],
     "worker/connectors/mqtt": ["worker/connectors/api", "common/catalog", "common/net", "common/json", "common/base"],
     "worker/connectors/paho": [
         "worker/connectors/mqtt",
@@ -91,7 +102,7 @@ LAYERS = {
         "common/json",
         "common/base",
     ],
-    "worker/connectors/postgres": ["worker/connectors/api", "common/json", "common/base"],
+    "worker/connectors/postgres": ["worker/connectors/api", "common/json", "common/model", "common/base"],
     "worker/connectors/file": ["worker/connectors/api", "common/catalog", "common/net", "common/json", "common/base"],
     "worker/connectors": [
         "worker/connectors/file",
@@ -106,7 +117,14 @@ LAYERS = {
         "common/base",
     ],
     "worker/buffer": ["common/base"],
-    "worker/replication": ["worker/buffer", "worker/connectors/api", "common/net", "common/json", "common/base"],
+    "worker/replication": [
+        "worker/buffer",
+        "worker/connectors/api",
+        "common/net",
+        "common/json",
+        "common/model",
+        "common/base",
+    ],
     "worker/runtime": [
         "common/history",
         "worker/replication",
@@ -119,6 +137,7 @@ LAYERS = {
         "common/catalog",
         "common/net",
         "common/json",
+        "common/model",
         "common/base",
     ],
     "worker/host": [
@@ -133,6 +152,7 @@ LAYERS = {
         "common/net",
         "common/json",
         "common/catalog",
+        "common/model",
         "common/base",
     ],
     "worker/api": [
@@ -143,6 +163,7 @@ LAYERS = {
         "common/vpl",
         "common/net",
         "common/json",
+        "common/model",
         "common/base",
     ],
     "worker": [
@@ -156,6 +177,7 @@ LAYERS = {
         "common/vpl",
         "common/catalog",
         "common/json",
+        "common/model",
         "common/base",
     ],
     "cli": [
@@ -169,6 +191,7 @@ LAYERS = {
         "common/wire",
         "common/json",
         "common/catalog",
+        "common/model",
         "common/base",
     ],
 }
@@ -182,6 +205,7 @@ ONLY_FILES = {
     ("worker/runtime", "worker/connectors/log"): {"worker/connectors/log/log_coverage.h"},
     ("worker/api", "worker/host"): {"worker/host/host.h", "worker/host/host_inspect.h"},
     ("common/engine", "common/vpl"): {
+        "common/vpl/program/format_spec.h",
         "common/vpl/program/program.h",
         "common/vpl/program/program_alarm.h",
         "common/vpl/program/program_key.h",
@@ -224,6 +248,7 @@ FOREIGN = {
     "pcre2.h": {"common/base"},
 }
 PURE = [
+    "common/model",
     "common/history",
     "common/catalog",
     "common/codec",

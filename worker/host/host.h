@@ -9,14 +9,14 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "common/base/backlog.h"
-#include "common/base/condition.h"
+#include "common/model/backlog.h"
+#include "common/model/condition.h"
 #include "common/base/arena.h"
 #include "common/base/bytes.h"
 #include "common/base/diag.h"
 #include "common/base/err.h"
 #include "common/base/metrics.h"
-#include "common/base/run_assignment.h"
+#include "common/model/run_assignment.h"
 #include "common/base/text.h"
 #include "common/engine/pipeline.h"
 #include "worker/replication/input_log.h"

@@ -1,7 +1,7 @@
 /* The control loop's part of tracing. It stores a pipeline's most recently traced inputs for clients that poll them. */
 
 #include "common/base/clock.h"
-#include "common/base/outcome.h"
+#include "common/model/outcome.h"
 #include "common/base/mem.h"
 #include "common/json/value.h"
 #include "worker/host/host_internal.h"

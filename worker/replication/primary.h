@@ -7,7 +7,7 @@
  * Data thread only. */
 #pragma once
 
-#include "common/base/run_assignment.h"
+#include "common/model/run_assignment.h"
 #include "worker/replication/replication.h"
 
 enum replication_phase {

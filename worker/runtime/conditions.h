@@ -2,7 +2,7 @@
  * check reports the changes to the control loop. Data thread only. */
 #pragma once
 
-#include "common/base/condition.h"
+#include "common/model/condition.h"
 
 /* The interval is not 1 s, so that the checks do not stay in phase with devices that publish once per second. */
 #define CHECK_MS 900u

@@ -1,8 +1,8 @@
 /* Messages from an instance to the control loop. */
 #pragma once
 
-#include "common/base/backlog.h"
-#include "common/base/condition.h"
+#include "common/model/backlog.h"
+#include "common/model/condition.h"
 #include "worker/connectors/api/connector.h"
 
 struct channel;

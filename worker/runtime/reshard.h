@@ -2,7 +2,7 @@
  * snapshots of its predecessors. These functions require exclusive access to an instance that is not open. */
 #pragma once
 
-#include "common/base/run_assignment.h"
+#include "common/model/run_assignment.h"
 #include "common/engine/pipeline.h"
 
 struct instance;

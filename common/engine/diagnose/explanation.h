@@ -2,7 +2,7 @@
  * by `perun simulate`. An explanation copies the text passed to it and is not thread-safe. */
 #pragma once
 
-#include "common/base/outcome.h"
+#include "common/model/outcome.h"
 #include "common/json/value.h"
 #include "common/engine/pipeline.h"
 

@@ -2,7 +2,7 @@
  * of that table. */
 #include <stdlib.h>
 
-#include "common/base/partition.h"
+#include "common/model/partition.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/operators/row_versions.h"
 

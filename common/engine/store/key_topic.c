@@ -2,7 +2,7 @@
 #include "common/engine/store/key_topic.h"
 
 #include "common/base/mem.h"
-#include "common/base/partition.h"
+#include "common/model/partition.h"
 #include "common/json/value.h"
 
 #define HEADER_PREFIX "header("

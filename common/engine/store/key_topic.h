@@ -6,7 +6,7 @@
  * through buffers and downstream streams like any other topic. */
 #pragma once
 
-#include "common/base/metadata.h"
+#include "common/model/metadata.h"
 #include "common/vpl/program/program_key.h"
 #include "common/engine/store/key.h"
 

@@ -1,7 +1,7 @@
-/* The built-in function format(). See common/base/format_spec.h for the syntax of placeholders. */
+/* The built-in function format(). See common/vpl/program/format_spec.h for the syntax of placeholders. */
 #include <inttypes.h>
 
-#include "common/base/format_spec.h"
+#include "common/vpl/program/format_spec.h"
 #include "common/base/utf8.h"
 #include "common/engine/vm/builtins.h"
 #include "common/engine/value/value_limits.h"

@@ -6,7 +6,7 @@
 
 #include <stdint.h>
 
-#include "common/base/metadata.h"
+#include "common/model/metadata.h"
 #include "common/vpl/program/program.h"
 #include "common/engine/vm/event.h"
 #include "common/engine/value/value.h"

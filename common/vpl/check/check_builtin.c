@@ -1,5 +1,5 @@
 /* Warns about calls of built-in functions that cannot produce the intended result for any event. */
-#include "common/base/format_spec.h"
+#include "common/vpl/program/format_spec.h"
 #include "common/codec/binary.h"
 #include "common/vpl/check/check.h"
 

@@ -3,7 +3,7 @@
  * An instance receives only the messages of its own keys. State is therefore correct only if its key contains an
  * unchanged copy of that key, whatever the name of the copy is. This is a forward dataflow analysis (Kildall, 1973). It
  * describes each value by the paths at which the value is certain to hold the key. */
-#include "common/base/partition.h"
+#include "common/model/partition.h"
 #include "common/vpl/check/check.h"
 
 /* These limits bound the compile time. A copy of the key that lies beyond them is not recognized. */

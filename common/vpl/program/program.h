@@ -11,7 +11,7 @@
 #include "common/base/arena.h"
 #include "common/base/diag.h"
 #include "common/base/err.h"
-#include "common/base/file_bundle.h"
+#include "common/model/file_bundle.h"
 #include "common/base/period.h"
 #include "common/base/text.h"
 #include "common/catalog/connector_type.h"

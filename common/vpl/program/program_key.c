@@ -1,7 +1,7 @@
 /* Locates the partition key and the levels of the topic within the state keys of operators. */
 #include "common/vpl/program/program_key.h"
 
-#include "common/base/partition.h"
+#include "common/model/partition.h"
 
 static bool has_partition_key(const struct program_key_names *names)
 {

@@ -226,7 +226,7 @@ static const struct fields *missing_fields(void)
 static const char *const condition_texts[] = {
 #define X(TYPE, name, ...) name,
 #define CAUSE X
-#include "common/base/conditions.def"
+#include "common/model/conditions.def"
 #undef CAUSE
 #undef X
 };

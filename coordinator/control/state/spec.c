@@ -8,8 +8,8 @@
 #include "common/base/limits.h"
 #include "common/base/map.h"
 #include "common/base/mem.h"
-#include "common/base/partition.h"
-#include "common/base/state_budget.h"
+#include "common/model/partition.h"
+#include "common/model/state_budget.h"
 #include "common/catalog/shard.h"
 #include "common/json/known_fields.h"
 

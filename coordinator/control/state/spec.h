@@ -7,7 +7,7 @@
 
 #include "common/base/arena.h"
 #include "common/base/diag.h"
-#include "common/base/file_bundle.h"
+#include "common/model/file_bundle.h"
 #include "common/json/value.h"
 #include "coordinator/control/state/fields.h"
 

@@ -23,12 +23,12 @@
 #include <stdint.h>
 
 #include "common/base/bytes.h"
-#include "common/base/condition.h"
+#include "common/model/condition.h"
 #include "common/base/limits.h"
 #include "common/base/list.h"
 #include "common/base/map.h"
-#include "common/base/run_assignment.h"
-#include "common/base/run_state.h"
+#include "common/model/run_assignment.h"
+#include "common/model/run_state.h"
 #include "coordinator/control/state/connector_spec.h"
 #include "coordinator/control/state/fields.h"
 #include "coordinator/control/state/program_copy.h"
@@ -46,7 +46,7 @@
     const char *type##_name(enum type value);
 #include "coordinator/control/state/state.def"
 extern const struct names condition_type_names;
-extern const struct names run_state_names; /* Names for the enum in common/base/run_state.h. */
+extern const struct names run_state_names; /* Names for the enum in common/model/run_state.h. */
 
 struct group;
 struct instance;

@@ -1,4 +1,4 @@
-"""Provokes every condition of common/base/conditions.def, finds it in the API, the metrics and `perun doctor`, and sees
+"""Provokes every condition of common/model/conditions.def, finds it in the API, the metrics and `perun doctor`, and sees
 it clear. Many conditions take 10 s to appear, so the scenarios run concurrently."""
 import contextlib
 import http.server
@@ -20,7 +20,7 @@ from tests.harness.payloads import sparkplug
 from tests.harness.preload import failing_sync, faulty_sin, rewindable_clock, slow_disk
 from tests.harness.process import ROOT, Process, free_port, wait_until
 
-TABLE, TEXT = (ROOT / "common/base/conditions.def").read_text(), r'\s+"([^"]*)"'
+TABLE, TEXT = (ROOT / "common/model/conditions.def").read_text(), r'\s+"([^"]*)"'
 CONDITIONS = re.findall(rf"^X\(\w+,{TEXT}, (\w+), \w+,{TEXT},{TEXT},{TEXT}", TABLE, re.M)
 SEVERITIES = {name: severity for name, severity, *_ in CONDITIONS}
 # Scenarios refer to the rows of the table. Users see the name of the condition and the problem of the row.

@@ -10,7 +10,7 @@
 
 #include "common/base/bytes.h"
 #include "common/base/err.h"
-#include "common/base/partition_report.h"
+#include "common/model/partition_report.h"
 #include "common/base/text.h"
 #include "worker/connectors/api/data_thread.h"
 #include "worker/connectors/api/probe.h"

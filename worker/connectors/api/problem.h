@@ -3,7 +3,7 @@
  * data thread, and never call back into the connection. */
 #pragma once
 
-#include "common/base/condition.h"
+#include "common/model/condition.h"
 #include "worker/connectors/api/connector.h"
 
 /* The strings are copied. Viewers can read them, so they must not contain secrets. For event data, see restricted.h. */

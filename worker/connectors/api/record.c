@@ -15,7 +15,7 @@ static const char *const dead_letter_reasons[] = {
     [1] = "late",
     [2] = "output_refused",
 #define X(name, code) [code] = (name),
-#include "common/base/reject_reasons.def"
+#include "common/model/reject_reasons.def"
 #undef X
 };
 

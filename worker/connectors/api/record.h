@@ -5,7 +5,7 @@
 #include <stdint.h>
 
 #include "common/base/bytes.h"
-#include "common/base/output_traits.h"
+#include "common/model/output_traits.h"
 #include "common/base/text.h"
 
 /* The guarantee that a `.from` or `.to` clause requests. The values are those of the `qos` argument in VPL. */

@@ -2,7 +2,7 @@
  * neither delays nor disconnects the reader. */
 #pragma once
 
-#include "common/base/run_assignment.h"
+#include "common/model/run_assignment.h"
 #include "worker/connectors/api/problem.h"
 
 struct log_coverage;

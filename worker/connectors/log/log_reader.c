@@ -4,7 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
-#include "common/base/metadata.h"
+#include "common/model/metadata.h"
 #include "common/catalog/nats_syntax.h"
 #include "common/json/value.h"
 

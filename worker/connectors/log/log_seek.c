@@ -4,7 +4,7 @@
 #include <inttypes.h>
 
 #include "common/base/mem.h"
-#include "common/base/run_assignment.h"
+#include "common/model/run_assignment.h"
 #include "common/catalog/nats_syntax.h"
 
 #define SAMPLE_OFFSETS 100u

@@ -2,7 +2,7 @@
 #include "worker/connectors/log/log_writer.h"
 
 #include "common/base/mem.h"
-#include "common/base/metadata.h"
+#include "common/model/metadata.h"
 #include "common/json/scan.h"
 
 #define BATCH_BYTES_MAX (1u << 20)

@@ -4,7 +4,7 @@
 #include <inttypes.h>
 #include <math.h>
 
-#include "common/base/metadata.h"
+#include "common/model/metadata.h"
 
 #define ESCAPED_NAME_BYTES_MAX 384u /* An identifier of 63 bytes, each written as a \u escape. */
 /* Unix times in seconds from 2001 to 2100. As milliseconds, they would lie in the first weeks of 1970. */

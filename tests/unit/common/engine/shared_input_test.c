@@ -5,7 +5,7 @@
 #define ZLIB_CONST
 #include <zlib.h>
 
-#include "common/base/metadata.h"
+#include "common/model/metadata.h"
 #include "common/base/rng.h"
 #include "common/engine/pipeline.h"
 #include "common/vpl/program/program.h"

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "common/base/partition.h"
+#include "common/model/partition.h"
 #include "coordinator/api/compile.h"
 #include "coordinator/api/inject.h"
 #include "tests/unit/coordinator/api/fixture.h"

@@ -3,7 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "common/base/partition.h"
+#include "common/model/partition.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 

@@ -1,5 +1,5 @@
 /* Parses outcome names and aggregates the reasons why inputs were stopped. */
-#include "common/base/outcome.h"
+#include "common/model/outcome.h"
 
 #include <inttypes.h>
 

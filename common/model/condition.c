@@ -1,5 +1,5 @@
 /* The table of health conditions. */
-#include "common/base/condition.h"
+#include "common/model/condition.h"
 
 static const struct row {
     enum condition_type condition; /* The row that supplies the name, the severity, the alert and the impact. */
@@ -9,7 +9,7 @@ static const struct row {
     {CONDITION_##TYPE, {name, name, SEVERITY_##severity, CONDITION_KIND_##kind, alert, unit, problem, impact, fix}},
 #define CAUSE(TYPE, key, CONDITION, kind, unit, problem, fix) \
     {CONDITION_##CONDITION, {key, NULL, 0, CONDITION_KIND_##kind, NULL, unit, problem, NULL, fix}},
-#include "common/base/conditions.def"
+#include "common/model/conditions.def"
 #undef CAUSE
 #undef X
 };

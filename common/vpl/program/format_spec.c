@@ -1,5 +1,5 @@
 /* Parses the placeholders of format(). The compiler and the engine share this parser. */
-#include "common/base/format_spec.h"
+#include "common/vpl/program/format_spec.h"
 
 /* Consumes and returns the next character if it is in `set`. Otherwise returns 0. */
 static char consume_any(struct text *in, const char *set)

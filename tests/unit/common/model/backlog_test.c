@@ -1,5 +1,5 @@
 /* Tests the estimates and descriptions of backlogs. */
-#include "common/base/backlog.h"
+#include "common/model/backlog.h"
 #include "tests/unit/test.h"
 
 #define MIB (UINT64_C(1) << 20)

@@ -13,7 +13,7 @@
 enum condition_type {
 #define X(TYPE, ...) CONDITION_##TYPE,
 #define CAUSE X
-#include "common/base/conditions.def"
+#include "common/model/conditions.def"
 #undef CAUSE
 #undef X
     CONDITION_TYPES

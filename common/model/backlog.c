@@ -1,5 +1,5 @@
 /* Estimates how a backlog will develop, and describes it. */
-#include "common/base/backlog.h"
+#include "common/model/backlog.h"
 
 #include <inttypes.h>
 

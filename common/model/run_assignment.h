@@ -5,9 +5,9 @@
 
 #include "common/base/arena.h"
 #include "common/base/bytes.h"
-#include "common/base/connector_def.h"
-#include "common/base/file_bundle.h"
-#include "common/base/run_state.h"
+#include "common/model/connector_def.h"
+#include "common/model/file_bundle.h"
+#include "common/model/run_state.h"
 #include "common/base/text.h"
 
 struct run_dead_letter {

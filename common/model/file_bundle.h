@@ -2,7 +2,7 @@
 #pragma once
 
 #include "common/base/arena.h"
-#include "common/base/connector_def.h"
+#include "common/model/connector_def.h"
 #include "common/base/text.h"
 
 struct file_bundle { /* Borrows its memory. A zeroed struct is empty. */
