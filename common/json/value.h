@@ -10,7 +10,6 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "common/model/backlog.h"
 #include "common/base/diag.h"
 #include "common/base/err.h"
 #include "common/base/text.h"
@@ -115,5 +114,3 @@ void json_field_value(struct json_writer *w, const char *key, const struct json 
 /* Writes a compiler diagnostic in the format that all APIs share. Unless `name` is NULL, adds a field with the key
  * `where` and the value `name` to identify the file or pipeline. */
 void json_put_diag(struct json_writer *w, const struct diag *diag, const char *where, const char *name);
-/* Writes the field "backlogs" in the form that the APIs use, unless `count` is 0. */
-void json_field_backlogs(struct json_writer *w, const struct backlog *backlogs, uint32_t count);

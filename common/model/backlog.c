@@ -81,3 +81,36 @@ void backlog_append_summary(struct text_builder *out, const struct backlog *back
     text_append_format(out, "; the buffer is %" PRIu64 "%% full", backlog->buffer_percent);
     if (backlog->full_in_ms > 0) append_amount(out, " and lasts about ", backlog->full_in_ms, durations);
 }
+
+/* ---- JSON ---- */
+
+static void field_estimate(struct json_writer *w, const char *key, uint64_t ms)
+{
+    json_put_key(w, key);
+    if (ms == 0)
+        json_put_null(w);
+    else
+        json_put_u64(w, ms);
+}
+
+void backlog_write_list(struct json_writer *w, const struct backlog *backlogs, uint32_t count)
+{
+    if (count == 0) return;
+    json_field_array(w, "backlogs");
+    for (const struct backlog *backlog = backlogs; backlog < backlogs + count; backlog++) {
+        OWNED(text_builder) summary = {0};
+        backlog_append_summary(&summary, backlog);
+        json_begin_object(w);
+        json_field_cstr(w, "connector", backlog->connector);
+        json_field_u64(w, "records", backlog->records);
+        json_field_u64(w, "bytes", backlog->bytes);
+        json_field_u64(w, "age_ms", backlog->age_ms);
+        json_field_u64(w, "peak_records", backlog->peak_records);
+        json_field_u64(w, "buffer_percent", backlog->buffer_percent);
+        field_estimate(w, "full_in_ms", backlog->full_in_ms);
+        field_estimate(w, "caught_up_in_ms", backlog->caught_up_in_ms);
+        json_field_text(w, "summary", text_builder_view(&summary));
+        json_end_object(w);
+    }
+    json_end_array(w);
+}

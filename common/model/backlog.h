@@ -3,6 +3,7 @@
 #pragma once
 
 #include "common/base/text.h"
+#include "common/json/value.h"
 
 #define BACKLOGS_MAX 64u /* Reported per pipeline. */
 
@@ -38,3 +39,5 @@ void backlog_estimate(struct backlog *backlog, const struct backlog_trend *trend
 /* Appends a description such as "1200 outputs (210 KiB) are queued, the oldest for 3 min; the buffer is 2% full and
  * lasts about 4 h". */
 void backlog_append_summary(struct text_builder *out, const struct backlog *backlog);
+/* Writes the field "backlogs" in the form that the APIs use, unless `count` is 0. */
+void backlog_write_list(struct json_writer *w, const struct backlog *backlogs, uint32_t count);

@@ -105,7 +105,7 @@ static void row_write(struct text_builder *out, const char *worker_id, const str
     json_field_array(&w, "connector_health");
     for (uint32_t i = 0; i < pipeline->health_count; i++) health_write(&w, &pipeline->health[i]);
     json_end_array(&w);
-    json_field_backlogs(&w, pipeline->backlogs, pipeline->backlogs_count);
+    backlog_write_list(&w, pipeline->backlogs, pipeline->backlogs_count);
     json_end_object(&w);
 }
 

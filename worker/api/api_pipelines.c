@@ -18,7 +18,7 @@ static void put_pipeline(struct json_writer *w, const struct host_view *p)
     json_field_cstr(w, "group", p->group);
     json_field_u64(w, "epoch", p->epoch);
     json_field_cstr(w, "error", p->error);
-    json_field_backlogs(w, p->backlogs, p->backlogs_count);
+    backlog_write_list(w, p->backlogs, p->backlogs_count);
     json_end_object(w);
 }
 
