@@ -117,10 +117,10 @@ function(perun_library name folder)
   endif()
 endfunction()
 
-# Embeds api/openapi.json of the calling folder in the binary.
-function(perun_embed_openapi)
+# Embeds api/openapi.json of the calling folder in the C file `source`.
+function(perun_embed_openapi source)
   set(document ${CMAKE_CURRENT_SOURCE_DIR}/api/openapi.json)
-  set_source_files_properties(api/api_openapi.c PROPERTIES
+  set_source_files_properties(${source} PROPERTIES
     OBJECT_DEPENDS ${document} COMPILE_DEFINITIONS "PERUN_OPENAPI=\"${document}\"")
 endfunction()
 

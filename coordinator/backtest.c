@@ -9,7 +9,7 @@
 #include "common/base/rng.h"
 #include "common/engine/diagnose/comparison.h"
 #include "common/history/replay.h"
-#include "coordinator/api/compile.h"
+#include "coordinator/api/compile/compile.h"
 
 #define READ_BYTES (64u << 10)
 #define STEP_MS 60000u /* The longest time by which one program runs ahead of the other. */

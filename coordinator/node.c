@@ -1,5 +1,5 @@
 /* Startup, event handling and shutdown of a coordinator. */
-#include "coordinator/api/compile.h"
+#include "coordinator/api/compile/compile.h"
 #include "coordinator/node.h"
 
 #include <inttypes.h>
@@ -15,7 +15,7 @@
 #include "common/base/service.h"
 #include "common/base/url.h"
 #include "common/base/version.h"
-#include "coordinator/api/cluster_metrics.h"
+#include "coordinator/api/views/cluster_metrics.h"
 #include "coordinator/control/apply/apply.h"
 #include "coordinator/control/state/snapshot.h"
 #include "coordinator/membership.h"

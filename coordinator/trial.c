@@ -2,7 +2,7 @@
 #include "coordinator/trial.h"
 
 #include "common/base/clock.h"
-#include "coordinator/api/compile.h"
+#include "coordinator/api/compile/compile.h"
 #include "common/base/payload_text.h"
 #include "common/engine/diagnose/comparison.h"
 #include "common/engine/diagnose/explanation.h"

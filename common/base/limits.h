@@ -157,7 +157,7 @@
 #define LIMIT_VPL_NESTING_MAX 64u
 /* Programs of other groups that are checked for feedback loops. */
 #define LIMIT_FEEDBACK_PROGRAMS_MAX 256u
-/* Total size of the outlines of those programs (coordinator/api/outline.h). */
+/* Total size of the outlines of those programs (coordinator/api/compile/outline.h). */
 #define LIMIT_FEEDBACK_OUTLINE_BYTES_MAX (512u << 10)
 #define LIMIT_GROUP_OUTLINE_BYTES_MAX (128u << 10) /* Total size of the outlines stored for one group. */
 /* Steps in one search for feedback loops, which compares every sink with every source. */

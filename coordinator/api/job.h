@@ -9,7 +9,7 @@ enum job_kind { JOB_COMPILE, JOB_TRIAL };
 
 struct job_slots {
     bool is_compiling;
-    bool is_backtesting; /* A backtest runs for minutes, so it has a slot of its own (api_backtest.c). */
+    bool is_backtesting; /* A backtest runs for minutes, so it has a slot of its own (routes/backtest.c). */
     const struct job *shared; /* The job in the shared slot, or NULL. */
     uint64_t viewer_start_ms; /* Earliest monotonic time at which the next viewer job may start. */
 };

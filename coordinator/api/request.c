@@ -10,7 +10,7 @@
 #include "common/base/mem.h"
 #include "common/base/restricted.h"
 #include "common/net/http_client.h"
-#include "coordinator/api/api_common.h"
+#include "coordinator/api/handler.h"
 #include "coordinator/control/state/idempotency.h"
 
 #define PROPOSE_RESERVE_MS 200u /* Time reserved before the deadline for reporting that a proposal timed out. */

@@ -123,9 +123,9 @@ struct request {
     struct api_headers headers; /* Response headers. */
     struct request_response deferred;
     struct job *job; /* The request's latest job (job.c), or NULL. */
-    struct compilation *compilation; /* The compilation result of a deployment (api_compile.c), or NULL. */
+    struct compilation *compilation; /* The compiled deployment (routes/group_compile.c), or NULL. */
     struct check_call *checks; /* The calls to the workers that check an edit (check.c), newest first. */
-    bool has_checked_alarms; /* The deleted pipelines that cannot deliver have no active alarm (api_alarms.c). */
+    bool has_checked_alarms; /* The deleted pipelines that cannot deliver have no active alarm (routes/alarms.c). */
     /* In a forked child, receives the response status (an unsigned) followed by the body. NULL in the main process. */
     struct bytes_buffer *sandbox_response;
 };

@@ -25,6 +25,13 @@ SUBFOLDERS = {
         "diagnose": ANY,
         "": ANY,
     },
+    "coordinator/api": {
+        "compile": [],
+        "views": [""],
+        "worker_calls": ["", "compile", "views"],
+        "routes": ANY,
+        "": ANY,
+    },
     "coordinator/control": {"state": [], "apply": ["state"], "plan": ["state"]},
 }
 MQTT_TERMS = re.compile(r"mqtt|qos|packet[_ ]id|pub(?:ack|rec|rel|comp)|suback|connack|paho|\$share", re.I)

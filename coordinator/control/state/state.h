@@ -358,7 +358,7 @@ struct group_version {
     char *request_id;
     uint64_t at_ms;
     char *spec; /* The spec in normal form. Also stored for the active version. */
-    struct text_list outlines; /* One per pipeline (coordinator/api/outline.h). Empty for old versions. */
+    struct text_list outlines; /* One per pipeline (coordinator/api/compile/outline.h). Empty for old versions. */
     struct text_list alarm_pipelines; /* The names of the pipelines that have an alarm. */
 };
 
@@ -609,7 +609,7 @@ bool instance_is_draining(const struct instance *instance);
  * appears once, with a separate dead letter connector last. `out` may be NULL. */
 uint32_t program_connectors(const struct control *c, struct program_view program, const struct connector_spec **out,
                             uint32_t out_max);
-/* Returns the outline (coordinator/api/outline.h) of the pipeline in the group's active version, or "". */
+/* Returns the outline (coordinator/api/compile/outline.h) of the pipeline in the group's active version, or "". */
 const char *instance_outline(const struct instance *instance);
 /* Appends the broker list with the probe results that apply to the program's settings of its connectors. */
 void program_list_brokers(const struct control *c, struct program_view program, struct text_builder *list);

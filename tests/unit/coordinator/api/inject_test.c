@@ -3,8 +3,8 @@
 
 #include "common/base/mem.h"
 #include "common/model/partition.h"
-#include "coordinator/api/compile.h"
-#include "coordinator/api/inject.h"
+#include "coordinator/api/compile/compile.h"
+#include "coordinator/api/worker_calls/inject.h"
 #include "tests/unit/coordinator/api/fixture.h"
 #include "tests/unit/test.h"
 

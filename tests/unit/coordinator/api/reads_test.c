@@ -1,7 +1,7 @@
 /* Tests which compiled pipelines can share a feed, and the program that their carrier gets. */
 #include "common/base/mem.h"
-#include "coordinator/api/api_backup.h"
-#include "coordinator/api/compile.h"
+#include "coordinator/api/routes/backup.h"
+#include "coordinator/api/compile/compile.h"
 #include "coordinator/control/state/sharing.h"
 #include "coordinator/control/state/snapshot.h"
 #include "tests/unit/coordinator/api/fixture.h"

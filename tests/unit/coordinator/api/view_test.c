@@ -1,5 +1,5 @@
 /* Tests the JSON representations that the REST API returns. */
-#include "coordinator/api/view.h"
+#include "coordinator/api/views/view.h"
 #include "tests/unit/coordinator/api/fixture.h"
 #include "tests/unit/test.h"
 
