@@ -52,6 +52,13 @@ WIRE_TYPES = {
     "WIRE_LABELS": {"additionalProperties": "string"},
     "WIRE_PARAMS": {"additionalProperties": ["string", "number", "boolean"]},
 }
+# Without these keywords, generated clients use 32-bit numbers and objects that allow no fields.
+TYPE_DETAILS = {
+    "integer": {"format": "int64"},
+    "number": {"format": "double"},
+    "object": {"additionalProperties": True},
+}
+JSON_TYPES = {bool: "boolean", str: "string"}
 ROUTE_COLUMNS = {
     "coordinator": ["method", "path", "role", "flags", "handler", "query", "audit"],
     "worker": ["handler", "method", "path", "role", "flags", "query", "audit"],
@@ -89,7 +96,7 @@ def schema(shorthand):
         )
     if isinstance(shorthand, str):
         named = {"$ref": f"#/components/schemas/{shorthand}"} if shorthand[0].isupper() else {"type": shorthand}
-        return {**named, "format": "int64"} if shorthand == "integer" else named
+        return {**named, **TYPE_DETAILS.get(shorthand, {})}
     if "page" in shorthand:
         return schema(
             {"properties": {shorthand["page"]: {"items": shorthand["of"]}, "total": "integer", "pagination": "Page"}}
@@ -102,6 +109,9 @@ def schema(shorthand):
     if isinstance(shorthand.get("enum"), str):
         values = [value or None for value in ENUMS[shorthand["enum"]]]
         return {"type": ["string", "null"] if None in values else "string", "enum": values}
+    if "const" in expanded:  # Client generators need a type, and some ignore `const`.
+        value = expanded.pop("const")
+        expanded = {"type": JSON_TYPES[type(value)], "enum": [value], **expanded}
     if "wire" in shorthand:  # The control protocol ignores unknown fields.
         properties, required = wire_properties(shorthand["wire"])
         expanded = {
@@ -126,7 +136,8 @@ def schema(shorthand):
         "pattern": "string",
         "enum": "string",
     }
-    return {**{"type": kind for key, kind in kinds.items() if key in expanded}, **expanded}
+    implied = {"type": kind for key, kind in kinds.items() if key in expanded}
+    return {**implied, **TYPE_DETAILS.get(expanded.get("type"), {}), **expanded}
 
 
 def nullable(expanded):
@@ -153,8 +164,8 @@ def parameters(location, names, shared, is_worker):
     for name in names:
         definition = DEFINITIONS["parameters"][name]
         worker_description = definition.get("worker_description") if is_worker else None
-        # A name can be both a path parameter and an optional query parameter.
-        key = name if shared.get(name, {"in": location})["in"] == location else f"{name}.{location}"
+        # Generators derive type names from these keys, so a key must differ from the names of all schemas.
+        key = f"{name}.{location}"
         references.append({"$ref": f"#/components/parameters/{key}"})
         shared[key] = {
             "name": name,
@@ -181,20 +192,20 @@ def traits(route, is_coordinator):
 
 
 def content(kind):
-    is_media_type = isinstance(kind, str) and "/" in kind
-    return (
-        {}
-        if kind is None
-        else {"content": {kind: {}} if is_media_type else {"application/json": {"schema": schema(kind)}}}
-    )
+    """Returns the content of a response. `kind` is a schema, the media type of another format, or None."""
+    if kind is None:
+        return {}
+    if isinstance(kind, str) and "/" in kind:
+        body = {"type": "string"} if kind.startswith("text/") else {"type": "string", "format": "binary"}
+        return {"content": {kind: {"schema": body}}}
+    return {"content": {"application/json": {"schema": schema(kind)}}}
 
 
 def error_response(codes, name, shared):
     """Registers a shared response for a set of error codes and returns a reference to it."""
-    narrowed = {"$ref": "#/components/schemas/Error", "properties": {"code": {"enum": sorted(codes)}}}
     shared[name] = {
         "description": "; ".join(f"`{code}`: {ERRORS[code][1]}" for code in sorted(codes)),
-        "content": {"application/json": {"schema": narrowed}},
+        "content": {"application/json": {"schema": schema("Error"), "x-error-codes": sorted(codes)}},
     }
     return {"$ref": f"#/components/responses/{name}"}
 
@@ -277,6 +288,32 @@ def referenced_schemas(value, schemas, found):
     return found
 
 
+def make_extensible(node):
+    """Allows later versions to add fields and enum values to a response schema without breaking generated clients.
+
+    tests/harness/contract.py reverses this, except where `x-other-fields` marks fields that cannot be listed."""
+    if "enum" in node:
+        node["x-extensible-enum"] = node.pop("enum")
+    if "properties" in node and node.get("additionalProperties") is True:
+        node["x-other-fields"] = True
+    if node.get("additionalProperties") is False:
+        node["additionalProperties"] = True
+    inner = [node.get("items"), node.get("additionalProperties"), *node.get("anyOf", [])]
+    for child in [*inner, *node.get("properties", {}).values()]:
+        if isinstance(child, dict):
+            make_extensible(child)
+
+
+def make_responses_extensible(paths, shared, schemas):
+    operations = [operation for methods in paths.values() for operation in methods.values()]
+    responses = [*shared["responses"].values(), *(item for each in operations for item in each["responses"].values())]
+    for response in responses:
+        for media in response.get("content", {}).values():
+            make_extensible(media["schema"])
+    for name in referenced_schemas(responses, schemas, set()):
+        make_extensible(schemas[name])
+
+
 def document(daemon):
     is_coordinator = daemon == "coordinator"
     schemas = {name: schema(shorthand) for name, shorthand in DEFINITIONS["schemas"].items()}
@@ -287,6 +324,7 @@ def document(daemon):
         response = result["responses"].get("200", {}).get("content", {}).get("application/json", {}).get("schema")
         if response and route["method"] == "GET" and "state" in traits(route, is_coordinator):
             add_stale_since(response, schemas)
+    make_responses_extensible(paths, shared, schemas)
     needed = referenced_schemas([paths, shared], schemas, set())
     return {
         "openapi": "3.1.0",

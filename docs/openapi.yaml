@@ -6,8 +6,10 @@
 #
 #   string                       A lowercase name is a JSON type.
 #   Worker                       A capitalized name refers to a schema in this file.
-#   [string, "null"]             A list gives alternatives.
-#   optional: [a, b]             All other properties are required. Unknown properties are not allowed by default.
+#   [string, "null"]             A list gives alternatives. Client generators cannot mix objects with other types.
+#   {}                           Any JSON value.
+#   optional: [a, b]             All other properties are required. Requests and the contract test reject unknown
+#                                properties by default. The served document allows them in responses.
 #   enum: NAME                   The values of an enum in coordinator/control/state/state.def.
 #   wire: NAME                   The fields of a message in common/wire/messages.c.
 #   LIMIT_X                      A constant in common/base/limits.h.
@@ -150,7 +152,7 @@ parameters:
     schema: string
     description: Return only the alarms whose name, key or labels contain this text, ignoring ASCII case.
   since:
-    schema: [Count, string]
+    schema: string
     description: For events, the index after which they start. For past inputs, a time or an age such as 24h.
   until:
     schema: string
@@ -217,7 +219,7 @@ coordinator:
   dashboard_moved: {summary: Redirect to the dashboard, responses: {308: text/plain}}
   dashboard: {summary: Get the dashboard page, responses: {200: text/html, 304: text/html}}
   dashboard_file: {summary: Get a dashboard file, responses: {200: "*/*", 304: "*/*"}, errors: [not_found]}
-  openapi: {summary: Get the OpenAPI description, responses: {200: application/json}}
+  openapi: {summary: Get the OpenAPI description, responses: {200: object}}
 
   worker_register:
     summary: Register a worker over REST
@@ -233,17 +235,12 @@ coordinator:
   worker_get: {summary: Get a worker, responses: {200: Worker}, errors: [worker_not_found]}
   worker_delete:
     summary: Drain and delete a worker
-    responses:
-      200: {properties: {deleted: {const: true}}}
-      202: {properties: {deleted: {const: false}, status: {const: draining}, pipelines_left: integer}}
+    responses: {200: WorkerDeletion, 202: WorkerDeletion}
     errors: [worker_not_found]
   worker_drain:
     summary: Migrate all pipelines off a worker
     request: {properties: {timeout_secs: [number, "null"]}, optional: [timeout_secs]}
-    responses:
-      200: {properties: {worker_id: string, pipelines_migrated: integer, status: {const: drained}}}
-      202:
-        properties: {worker_id: string, pipelines_migrated: integer, status: {const: draining}, pipelines_left: integer}
+    responses: {200: Drain, 202: Drain}
     errors: [worker_not_found]
   worker_undrain:
     summary: Allow a drained worker to receive pipelines again
@@ -261,14 +258,12 @@ coordinator:
     summary: Create or update a pipeline group
     headers: [if-match, if-none-match]
     request: SpecUpdate
-    responses: {200: [Group, Plan], 201: Group}
+    responses: {200: [Group, Plan], 201: [Group, Plan]}
     errors: [superseded, confirmation_required, deletion_pending, shards_busy, version_mismatch, invalid_spec, invalid_vpl, check_failed, check_unavailable]
   group_delete:
     summary: Delete a pipeline group
     headers: [if-match]
-    responses:
-      200: {properties: {torn_down: {const: true}, warning: string}, optional: [warning]}
-      202: {properties: {torn_down: {const: false}, warning: string}}
+    responses: {200: GroupDeletion, 202: GroupDeletion}
     errors: [group_not_found, confirmation_required, version_mismatch]
   group_history:
     summary: List the versions of a pipeline group
@@ -367,7 +362,7 @@ coordinator:
     summary: Add or replace one pipeline of a group
     headers: [if-match, if-none-match]
     request: SpecPipelineUpdate
-    responses: {200: [Group, Plan], 201: Group}
+    responses: {200: [Group, Plan], 201: [Group, Plan]}
     errors: [superseded, confirmation_required, deletion_pending, shards_busy, version_mismatch, invalid_spec, invalid_vpl, check_failed, check_unavailable]
   pipeline_delete:
     summary: Delete one pipeline of a group
@@ -415,16 +410,7 @@ coordinator:
   migrate:
     summary: Migrate a pipeline to another worker
     request: {properties: {target_worker_id: string}, additionalProperties: true}
-    responses:
-      200:
-        properties:
-          {migration_id: "null", pipeline: string, group_id: string, status: {const: unchanged}, moves_with: {items: string}}
-        optional: [moves_with]
-      202:
-        properties:
-          {migration_id: string, pipeline: string, group_id: [string, "null"], status: {const: started},
-           moves_with: {items: string}}
-        optional: [moves_with]
+    responses: {200: MigrationStart, 202: MigrationStart}
     errors: [group_not_found, pipeline_not_found, worker_not_found, worker_draining, worker_not_ready, worker_full,
              move_in_progress, update_in_progress]
   release:
@@ -577,7 +563,7 @@ worker:
   worker_api_livez: {summary: Check liveness, responses: {200: Checks, 503: Checks}}
   worker_api_readyz: {summary: Check readiness for traffic, responses: {200: Checks, 503: Checks}}
   worker_api_metrics: {summary: Get Prometheus metrics, responses: {200: text/plain}}
-  worker_api_openapi: {summary: Get the OpenAPI description, responses: {200: application/json}}
+  worker_api_openapi: {summary: Get the OpenAPI description, responses: {200: object}}
   worker_api_pipelines_list:
     summary: List the pipelines on this worker
     responses: {200: {page: pipelines, of: RunningPipeline}}
@@ -816,6 +802,12 @@ schemas:
       labels: {additionalProperties: string}
       version: [string, "null"]
       registered_at: Time
+  Drain:
+    properties: {worker_id: string, status: {enum: [drained, draining]}, pipelines_migrated: integer, pipelines_left: integer}
+    optional: [pipelines_left]
+  WorkerDeletion:
+    properties: {deleted: boolean, status: {const: draining}, pipelines_left: integer}
+    optional: [status, pipelines_left]
 
   # Pipeline groups
   Spec: &spec
@@ -839,7 +831,7 @@ schemas:
       state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"], wait: [integer, string, "null"], budget: [{type: string, pattern: "^[0-9]+ ?[KMG]iB$"}, "null"]}, optional: [disk, wait, budget]}, "null"]
       buffer: [{type: string, pattern: "^[0-9]+ ?[KMG]iB$"}, "null"]
       on_full: [{enum: [discard, block]}, "null"]
-      history: [string, {enum: [false]}, "null"]
+      history: [string, {const: false}, "null"]
       feed: [string, "null"]
       rule: [string, "null"]
     optional: [files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, history, feed, rule]
@@ -867,6 +859,7 @@ schemas:
       notes: {items: string}
       warning: string
     optional: [rules, paused_since, notes, warning]
+  GroupDeletion: {properties: {torn_down: boolean, warning: string}, optional: [warning]}
   Placement:
     properties: &placement
       pipeline_name: string
@@ -1049,6 +1042,14 @@ schemas:
       acknowledgeable: boolean
       alert: [string, "null"]
     optional: [connector, file, affected]
+  MigrationStart:
+    properties:
+      migration_id: [string, "null"]
+      pipeline: string
+      group_id: [string, "null"]
+      status: {enum: [started, unchanged]}
+      moves_with: {items: string}
+    optional: [moves_with]
   Migration:
     properties:
       id: string
@@ -1075,7 +1076,7 @@ schemas:
       kind: {enum: history_kind}
       subject: {properties: {type: {enum: subject_type}, id: string}}
       why: [string, "null"]
-      detail: {type: object}
+      detail: object
       actor: string
       node: integer
       request_id: [string, "null"]
@@ -1145,7 +1146,7 @@ schemas:
     properties:
       <<: *state_operator
       replica: integer
-      key: [string, number, boolean, array, object, "null"]
+      key: {}
       due: [Time, "null"]
       incomplete: boolean
       rows: {items: object}
@@ -1166,13 +1167,13 @@ schemas:
       pipeline: string
       alarm: string
       line: integer
-      key: [string, number, boolean, array, object, "null"]
+      key: {}
       state: {enum: [active, clearing]}
       since: Time
-      labels: [object, string]
+      labels: {}
       event_age_ms: [integer, "null"]
       topic: [string, "null"]
-      event: [object, string, "null"]
+      event: {}
     optional: [topic, event]
   AlarmPage:
     properties:
@@ -1188,7 +1189,7 @@ schemas:
             pipeline: string
             alarm: string
             line: integer
-            key: [string, number, boolean, array, object, "null"]
+            key: {}
     optional: [blind]
 
   # Coordinators

@@ -16,9 +16,20 @@ UNKNOWN_OPERATION = {
 }
 
 
+def strict(node):
+    """Rejects the undocumented fields, enum values and error codes that the served document allows."""
+    if "x-extensible-enum" in node:
+        node["enum"] = node["x-extensible-enum"]
+    if "x-error-codes" in node:
+        node["schema"]["properties"] = {"code": {"enum": node["x-error-codes"]}}
+    if "properties" in node and node.get("additionalProperties") is True and "x-other-fields" not in node:
+        node["additionalProperties"] = False
+    return node
+
+
 class Contract:
     def __init__(self, role):
-        document = json.loads((ROOT / role / "api/openapi.json").read_text())
+        document = json.loads((ROOT / role / "api/openapi.json").read_text(), object_hook=strict)
         self.resolver = jsonschema.RefResolver("", document)
         self.paths = [
             (re.compile(re.sub(r"\{\w+\}", "[^/]+", path.replace(".", r"\."))), operations)
