@@ -21,20 +21,16 @@ nav:
   - Home: README.md
   - Getting started:
       - getting-started/tutorial.md
+      - getting-started/language.md
       - getting-started/dashboard.md
-      - getting-started/first-rule.md
       - getting-started/installation.md
   - Concepts:
       - concepts/overview.md
       - concepts/guarantees.md
       - concepts/glossary.md
   - How-to guides:
-      - how-to/transform-and-route.md
-      - how-to/aggregate.md
-      - how-to/alarms.md
       - how-to/postgresql-grafana.md
       - how-to/jetstream.md
-      - how-to/detect-patterns.md
       - how-to/home-assistant.md
       - how-to/sparkplug.md
       - how-to/lorawan.md
@@ -80,7 +76,6 @@ nav:
           - reference/vpl/updates.md
           - reference/vpl/diagnostics.md
           - reference/vpl/limits.md
-          - reference/vpl/examples.md
           - reference/vpl/compatibility.md
       - REST API:
           - reference/api/README.md

@@ -95,6 +95,7 @@ static int write_folder(const char *folder, const char *connectors)
         if (!write_file(folder, files[i])) return EXIT_FAILED;
     if (!write_file(folder, (struct starter_file){".gitignore", ".perun/\n"})) return EXIT_FAILED;
     printf("\nTest the rule: perun test %s\nRun it:        perun run %s --watch\n", folder, folder);
+    puts("Add your own:  see docs/getting-started/language.md");
     return EXIT_OK;
 }
 

@@ -355,7 +355,7 @@ def check_golden(perun, programs, mode):
 
 BLOCKS = re.compile(r"^```(vpl|events|output|values)\n(.*?)^```$", re.M | re.S)
 LINE_LENGTH_MAX = 120  # Maximum line length in the documentation, except for tables.
-GUIDES = [ROOT / "docs/getting-started/first-rule.md", *sorted(ROOT.glob("docs/how-to/*.md"))]
+GUIDES = [ROOT / "docs/getting-started/language.md", *sorted(ROOT.glob("docs/how-to/*.md"))]
 GUIDES.remove(ROOT / "docs/how-to/from-sql.md")  # from_sql.py runs the examples of this page.
 # Maps each page to a pattern for the warnings that its examples may produce.
 DOCUMENTS = {
@@ -424,8 +424,12 @@ def check_document(perun, directory, name, ignored):
         if blocks[0][0] == "values":
             failures += check_example(perun, directory, *example_of_values(blocks.pop(0)[1]))
             continue
-        if [kind for kind, _ in blocks[:3]] != ["vpl", "events", "output"]:
-            return 0, ["%s: example %d must consist of a vpl, an events and an output block" % (name, count)]
+        kinds = [kind for kind, _ in blocks[:3]]
+        if kinds != ["vpl", "events", "output"]:
+            if blocks[0][1] not in [path.read_text(encoding="utf-8") for path in ROOT.glob("examples/*/rule.vpl")]:
+                return 0, ["%s: example %d must be in examples/, or have an events and an output block" % (name, count)]
+            del blocks[: 2 if kinds[1:2] == ["events"] else 1]  # The golden tests run this rule.
+            continue
         program, events, expected = (text for _, text in blocks[:3])
         expected = expected.replace(',\n    "', ',"')  # The guides wrap long outputs.
         failures += [

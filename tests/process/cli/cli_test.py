@@ -80,7 +80,7 @@ def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
 def test_documented_commands_produce_the_documented_output(single, tmp_path):
     """Runs the commands in order in one directory, as a reader would. Only the broker port is changed."""
     docs = ROOT / "docs"
-    pages = ["getting-started/first-rule.md", "how-to/test-rules.md", "how-to/deploy-rules.md"]
+    pages = ["getting-started/language.md", "how-to/test-rules.md", "how-to/deploy-rules.md"]
     guide = "".join((docs / page).read_text() for page in pages)
     blocks = re.findall(r"^```(\w+)\n(.*?)^```$", guide, re.M | re.S)
     first = {kind: text for kind, text in reversed(blocks)}

@@ -135,7 +135,7 @@ TESTED_BY = {
     "docker/README.md": {"Deploy a rule": "tests/e2e-compose/driver.py"},
     "docs/reference/api/README.md": {"Example": THIS_FILE},
     "docs/getting-started/dashboard.md": {"Browse topics": THIS_FILE},
-    "docs/getting-started/first-rule.md": {"Simulate the rule": "tests/process/cli/cli_test.py"},
+    "docs/getting-started/language.md": {"Write and test a rule": "tests/process/cli/cli_test.py"},
     "docs/how-to/test-rules.md": {"Record the expected output": "tests/process/cli/cli_test.py"},
     "docs/how-to/backtest.md": {"Run a rule on a CSV file": "tests/process/cli/backtest_test.py"},
     "docs/how-to/recompute.md": dict.fromkeys(
@@ -422,11 +422,8 @@ def test_doctor_example_matches_output():
 
 
 def test_trace_and_why_examples_match_output(single, tmp_path):
-    """Uses the program from docs/getting-started/first-rule.md."""
     trace, counts, why = BLOCK.findall(read(ROOT / "docs/how-to/inspect.md"))
-    program = re.search(r"^```vpl\n(.*?)^```$", (ROOT / "docs/getting-started/first-rule.md").read_text(), re.M | re.S)[
-        1
-    ]
+    program = (ROOT / "examples/first-rule/rule.vpl").read_text()
     single.add_mqtt_connector(name="plant")
     single.deploy("ovens", {"hot": program})
     _, message, command, expected = why.splitlines()

@@ -1,0 +1,4 @@
+name: late-readings
+pipelines:
+  - name: rule
+    source_file: rule.vpl

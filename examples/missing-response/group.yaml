@@ -1,0 +1,4 @@
+name: missing-response
+pipelines:
+  - name: rule
+    source_file: rule.vpl

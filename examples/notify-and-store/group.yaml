@@ -1,0 +1,4 @@
+name: notify-and-store
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,4 @@
+name: rate-of-change
+pipelines:
+  - name: rule
+    source_file: rule.vpl

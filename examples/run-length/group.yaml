@@ -1,0 +1,4 @@
+name: run-length
+pipelines:
+  - name: rule
+    source_file: rule.vpl

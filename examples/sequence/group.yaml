@@ -1,0 +1,4 @@
+name: sequence
+pipelines:
+  - name: rule
+    source_file: rule.vpl

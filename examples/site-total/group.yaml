@@ -1,0 +1,4 @@
+name: site-total
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,4 @@
+name: two-sensors
+pipelines:
+  - name: rule
+    source_file: rule.vpl
