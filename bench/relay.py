@@ -18,7 +18,7 @@ from bench.cluster import quantile
 from tests.harness.ledger import Load
 from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.process import Process
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 
 PAYLOAD_BYTES = 150
 AHEAD = {0: 5000, 1: 1000}
@@ -36,7 +36,7 @@ def build_tool(name):
 
 
 def cpu_seconds(process):
-    pid = process.worker_pid if isinstance(process, Site) else process.pid
+    pid = process.worker_pid if isinstance(process, RunProcess) else process.pid
     with open(f"/proc/{pid}/stat", encoding="ascii") as file:
         fields = file.read().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / TICKS
@@ -50,7 +50,7 @@ def program(port, qos, client=None):
     )
 
 
-class Perun(Site):
+class Perun(RunProcess):
     """A `perun run` process for the given program text. It writes no journal, and has no queues unless it needs them."""
 
     def __init__(self, directory, name, text):

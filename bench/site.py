@@ -24,7 +24,7 @@ from tests.harness.ledger import Load
 from tests.harness.load import Source
 from tests.harness.preload import slow_disk
 from tests.harness.process import Process, free_port, wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 
 FULL = {"steady_rounds": 5, "rounds": 3, "idle_seconds": 4, "slides": 3, "kills": 21}
 QUICK = {"steady_rounds": 2, "rounds": 1, "idle_seconds": 2, "slides": 2, "kills": 5}
@@ -95,7 +95,7 @@ class Rig(contextlib.ExitStack):
         (files / "connectors.yaml").write_text(json.dumps({"connectors": [connector]}))
         for number, rule in enumerate(rules):
             (files / f"p{number}.vpl").write_text(rule + "\n")
-        self.site = Site(self.folder, files, "--state-dir", self.state_dir / "state", env=env)
+        self.site = RunProcess(self.folder, files, "--state-dir", self.state_dir / "state", env=env)
         self.site.argv[:1] = [*(on_loop_device(self.state_dir) if has_device else []), str(perun)]
         del self.site.env["PERUN_PING_MISSES"]  # Measure the default detection times.
         self.started(self.site).wait_line("Press Ctrl-C to stop", TIMEOUT_S)

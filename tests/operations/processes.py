@@ -8,7 +8,7 @@ from tests.harness.certificates import create_ca
 from tests.harness.cluster import Cluster
 from tests.harness.preload import faulty_sin, full_disk
 from tests.harness.process import fatal_errors
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 from tests.operations.connectors import servers_of
 from tests.operations.servers import SERVERS, MqttServer
 from tests.operations.steps import NODES, WORKERS
@@ -140,7 +140,7 @@ class ProcessSite(ProcessCluster):
     def open_nodes(self, _certificates):
         self.files = self.folder / "site"
         self.files.mkdir()
-        self.site = Site(self.folder, self.files, "--watch", "--log-level", "info", env=full_disk())
+        self.site = RunProcess(self.folder, self.files, "--watch", "--log-level", "info", env=full_disk())
         self.callback(self.site.stop)
         self.site.start()
 

@@ -16,7 +16,7 @@ from tests.harness import nats  # noqa: E402
 from tests.harness.broker import Broker  # noqa: E402
 from tests.harness.payloads import sparkplug  # noqa: E402
 from tests.harness.process import wait_until  # noqa: E402
-from tests.harness.site import Site  # noqa: E402
+from tests.harness.run_process import RunProcess  # noqa: E402
 from tests.upgrade import checkpoints  # noqa: E402
 from tests.upgrade.stopped_cluster import BRIDGE_PORT, BROKER_PORT, CLOSED_PORT  # noqa: E402
 from tests.upgrade.stopped_cluster import Client, FixedCluster, fixed_ports, perun  # noqa: E402
@@ -236,7 +236,7 @@ def write_site(release):
         (folder / "site/first.vpl").write_text(totals("first")["first"])
         (folder / "passphrase").write_text("the passphrase of the site")
         client = Client([broker])
-        with Site(folder, "site") as site:
+        with RunProcess(folder, "site") as site:
             client.publish(site_inputs(BEFORE[:JOINED]))
             client.wait_for(site_outputs(BEFORE[:JOINED]))
             (folder / "site/second.vpl").write_text(totals("second")["second"])

@@ -7,7 +7,7 @@ import os
 from tests.harness.cluster import Broker
 from tests.harness.load import new_client
 from tests.harness.process import wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 
 IDLE = "stream S = timer(1h).emit(x: 1)\n"
 numbers = itertools.count()
@@ -98,7 +98,9 @@ def test_a_sink_writes_only_ordinary_files_in_the_workdir(tmp_path):
     os.link(tmp_path / "private", work / "hard")
     os.mkfifo(work / "fifo")
     flags = ["--watch", "--workdir", "../link", "--state-dir", "state", "--secrets-dir", "secrets"]
-    site = Site(work, "site", *flags, "--api-keys", "keys", env={"PERUN_CLUSTER_SECRET_FILE": "cluster", "CA": "ca"})
+    site = RunProcess(
+        work, "site", *flags, "--api-keys", "keys", env={"PERUN_CLUSTER_SECRET_FILE": "cluster", "CA": "ca"}
+    )
     site.api.key = json.loads(files["keys"])["keys"][0]["key"]
     site.argv[1:1] = ["--config", "config"]
     loaded = "lib/outer lib/absent lib/inner.csv lib/listed lib/future lib/shared site/inline site/row1.csv site/d.desc"
@@ -128,7 +130,7 @@ def test_a_sink_writes_only_ordinary_files_in_the_workdir(tmp_path):
 def test_a_running_sink_notices_what_becomes_of_its_file(tmp_path):
     work, rows = tmp_path / "work", tmp_path / "work/rows.csv"
     write(work, {"rule": IDLE})
-    with Site(work, "rule", "--workdir", ".", "--state-dir", ".") as site:
+    with RunProcess(work, "rule", "--workdir", ".", "--state-dir", ".") as site:
         assert_refused(site, {"loads this file": ["rule"], "state directory": ["worker/new"]})
         writer, sent = Writer(site, "rows.csv"), []
 
@@ -191,11 +193,11 @@ def test_results_wait_for_the_workdir(tmp_path):
         return {c["group"] for c in site.api.get("conditions").json["conditions"] if "--workdir" in json.dumps(c)}
 
     try:
-        with Site(tmp_path, "site", "--workdir", ".") as site:
+        with RunProcess(tmp_path, "site", "--workdir", ".") as site:
             add_one()
             wait_until(lambda: counts() == [1, 1, 1], what="the first results")
             site.terminate()
-        with Site(tmp_path, "site", "--watch", env={"PERUN_WAIT": 1}) as site:
+        with RunProcess(tmp_path, "site", "--watch", env={"PERUN_WAIT": 1}) as site:
             add_one()
             wait_until(lambda: waiting_groups() == {"site", "letters", "direct"}, 60, "the conditions")
             wait_until(lambda: site.api.get("pipeline-groups/direct").json["status"] == "running", what="feed: none")
@@ -210,7 +212,7 @@ def test_results_wait_for_the_workdir(tmp_path):
             add_one()
             site.terminate()
         assert counts() == [1, 1, 1] and not (tmp_path / "new").exists()
-        with Site(tmp_path, "site", "--workdir", ".") as site:
+        with RunProcess(tmp_path, "site", "--workdir", ".") as site:
             add_one()
             wait_until(lambda: counts() == [4, 4, 4], what="the queued results")
             site.terminate()

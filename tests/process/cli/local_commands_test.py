@@ -17,7 +17,7 @@ import pytest
 from tests.harness.cluster import Broker, binary
 from tests.harness.load import new_client
 from tests.harness.process import free_port, wait_until
-from tests.harness.site import Site, start_program
+from tests.harness.run_process import RunProcess, start_program
 
 PROGRAM = "stream Hot = E.where(x > 1)\n"
 SLOW = "fn busy(x):\n    var n = 0\n    for i in 10000: n := n + 1\n    n\nstream S = E.where(busy(x) > x)\n"
@@ -909,7 +909,7 @@ connector Hook = http(url: "http://127.0.0.1:{free_port()}/")
 stream Hot = Reading.from(Mq, topic: "in").to(Hook)
 """
     )
-    running = Site(tmp_path, "-f", tmp_path / "p.vpl").start()
+    running = RunProcess(tmp_path, "-f", tmp_path / "p.vpl").start()
     assert "connection refused" in running.wait_line("connector Hook is down", 60)
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
@@ -981,7 +981,7 @@ def test_run_exits_with_an_error_if_the_broker_denies_access(tmp_path):
     broker.process.start()
     broker.process.wait_line("running", 20)
     text = RUN.replace("PORT", str(broker.port)).replace(")", ', password: "wrong", username: "u")', 1)
-    running = Site(tmp_path, "-c", text).start()
+    running = RunProcess(tmp_path, "-c", text).start()
     running.wait_line(f"broker 127.0.0.1:{broker.port}: not authorized")
     assert running.wait(60) == 1
     broker.stop()
@@ -1023,7 +1023,7 @@ def test_run_falls_back_from_qos_2_to_qos_1(tmp_path, version):
 def test_run_logs_output_write_errors(tmp_path, broker):
     broker.start()
     text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port})\nstream S = E.from(Mq, topic: "in").where(value > 0)\n'
-    running = Site(tmp_path, "-c", text, "--log-level", "info")
+    running = RunProcess(tmp_path, "-c", text, "--log-level", "info")
     running.argv = ["/bin/sh", "-c", 'exec "$@" >/dev/full', "sh", *running.argv]
     running.start()
     running.wait_line("state=running", 20)

@@ -24,7 +24,7 @@ from tests.harness.load import Source, new_client
 from tests.harness.postgres import Postgres
 from tests.harness.preload import PowerCut, faulty_sin
 from tests.harness.process import Process, free_port, on_small_disk, wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 from tests.harness.stateful import PROGRAM, RATE, Results, cut_power, differences, finish
 
 TOTAL = 'stream Total = E.from(plant, topic: "in").aggregate(n: sum(v)).to(plant, topic: "out", qos: 2)\n'
@@ -98,7 +98,7 @@ def save(site, path, text, reaction):
 
 def test_starter_folder_passes_its_test_and_raises_an_alarm(tmp_path, plant):
     assert "ok   site/too-hot.evt" in perun(tmp_path, "test", "site").stdout
-    with Site(tmp_path, "site") as site:
+    with RunProcess(tmp_path, "site") as site:
         assert [line for line in site.lines if " info: " not in line] == [
             f"Dashboard: {site.url}",
             f"For other commands: export PERUN_SERVER={site.url}",
@@ -139,7 +139,7 @@ def test_site_with_a_key_file_and_mtls_needs_no_key_or_certificate_for_itself(tm
     refused = perun(tmp_path, "run", "site", *flags)
     assert refused.returncode == 2 and "entry 1" in refused.stderr and not (plant.site / ".perun").exists()
     write_key("first")
-    with Site(tmp_path, "site", "--watch", "--workdir", ".", "--bind", "0.0.0.0", *flags) as site:
+    with RunProcess(tmp_path, "site", "--watch", "--workdir", ".", "--bind", "0.0.0.0", *flags) as site:
         assert f"Dashboard: https://plant.example:{site.port}" in site.lines and plant.add_one() == 1
         assert api("first").get("pipelines/site/total/state").status == 200 and api(None).get("workers").status == 401
         with pytest.raises(ConnectionError):
@@ -156,14 +156,14 @@ def test_site_with_a_key_file_and_mtls_needs_no_key_or_certificate_for_itself(tm
         assert plant.add_one() == 2
         save(site, plant.site / "more.vpl", TOTAL.replace('"in"', '"more"'), "pipeline more: created")
         assert plant.exchange("more", v=7)["n"] == 7
-    with Site(tmp_path, "site") as site:
+    with RunProcess(tmp_path, "site") as site:
         assert site.api.get("pipelines/site/total/state").status == 200 and plant.add_one() == 3
 
 
 def test_site_runs_more_than_a_hundred_rules_that_share_no_feed(tmp_path, plant):
     for n in range(101):
         (plant.site / f"r{n}.vpl").write_text(f'stream S = E.from(plant, topic: "m/{n}").to(plant, topic: "out")')
-    with Site(tmp_path, "site") as site:
+    with RunProcess(tmp_path, "site") as site:
         assert "group site: created, running" in site.lines
         assert [plant.exchange(f"m/{n}", v=n)["v"] for n in range(101)] == list(range(101))
 
@@ -183,7 +183,7 @@ def test_init_never_overwrites(tmp_path):
 def test_results_are_exact_across_crashes_and_a_power_failure(tmp_path, plant):
     connector = f'connector mq = mqtt(host: "127.0.0.1", port: {plant.broker.port}, qos: 2)'
     (tmp_path / "p.vpl").write_text(connector + PROGRAM)
-    results, site = Results(plant.broker.port, qos=2), Site(tmp_path, "-f", "p.vpl")
+    results, site = Results(plant.broker.port, qos=2), RunProcess(tmp_path, "-f", "p.vpl")
     with site:
         source = Source(plant.broker.port, ["in/0"]).start(RATE // 10)
         for name in "perun-worker", "perun-coordinat":
@@ -234,20 +234,22 @@ def test_site_without_state_sync_reports_a_power_failure_and_has_no_gap(tmp_path
             write_rule(name)
         # Switching the mode in either direction loses nothing, and the synced mode survives a power failure.
         for number, (flags, is_cut) in enumerate([(["--state-sync=false"], False), ([], True)], 1):
-            with Site(tmp_path, "site", *flags, env=env) as site:
+            with RunProcess(tmp_path, "site", *flags, env=env) as site:
                 assert next_counts() == dict.fromkeys(rules, number)
                 crash(site)
             if is_cut:
                 power.cut(worker, kept=0)
         for name in "count", "alone":
             write_rule(name, " # An edit starts a new epoch.")
-        with Site(tmp_path, "site", "--state-sync=false", env=env) as site:
+        with RunProcess(tmp_path, "site", "--state-sync=false", env=env) as site:
             assert [next_counts() for _ in range(5)] == [dict.fromkeys(rules, n) for n in range(3, 8)]
             assert losses(site) == [] and len(list(worker.glob("*.journal"))) == 2
             crash(site)
         for _ in range(2):
             power.cut(worker, kept=0)
-            with Site(tmp_path, "site", env={**env, "PERUN_STATE_SYNC": "false", "PERUN_STATE_WAIT": "1h"}) as site:
+            with RunProcess(
+                tmp_path, "site", env={**env, "PERUN_STATE_SYNC": "false", "PERUN_STATE_WAIT": "1h"}
+            ) as site:
                 # The broker redelivers an input whose acknowledgement was still in flight.
                 first = next_counts()
                 assert all(3 <= n < 8 for n in first.values())
@@ -259,7 +261,7 @@ def test_site_without_state_sync_reports_a_power_failure_and_has_no_gap(tmp_path
 def test_disk_that_fills_while_the_journal_grows_damages_no_record(tmp_path, plant):
     connector = f'connector mq = mqtt(host: "127.0.0.1", port: {plant.broker.port}, qos: 2)'
     (tmp_path / "p.vpl").write_text(connector + PROGRAM)
-    results, site = Results(plant.broker.port, qos=2), Site(tmp_path, "p.vpl", "--state-dir", "state")
+    results, site = Results(plant.broker.port, qos=2), RunProcess(tmp_path, "p.vpl", "--state-dir", "state")
     (tmp_path / "state").mkdir()
     site.argv[:0] = on_small_disk(tmp_path / "state/worker")
     with site:
@@ -283,7 +285,7 @@ def test_watch_applies_edits_and_keeps_state_through_bad_ones(tmp_path, plant):
     rule, library = plant.site / "total.vpl", tmp_path / "library.vpl"
     library.write_text("fn scaled(x): x\n")
     scaled = 'import "../library.vpl"\n' + TOTAL.replace(".to(", ".emit(n: scaled(n)).to(")
-    with Site(tmp_path, "site", "--watch") as site:
+    with RunProcess(tmp_path, "site", "--watch") as site:
         assert plant.add_one() == 1
         save(site, rule, scaled, "pipeline total: updated")
         save(site, library, "fn scaled(x): x * 10\n", "pipeline total: updated")
@@ -300,7 +302,7 @@ def test_watch_applies_edits_and_keeps_state_through_bad_ones(tmp_path, plant):
 
 
 def test_the_terminal_has_one_audit_line_for_each_edit_and_read(tmp_path, plant):
-    with Site(tmp_path, "site", "--watch") as site:
+    with RunProcess(tmp_path, "site", "--watch") as site:
         save(site, plant.site / "total.vpl", scaled(10), "pipeline total: updated")
         save(site, plant.site / "notes.vpl", "stream = (", "keeps its previous version")  # Sends the group unchanged.
         for _ in range(20):
@@ -320,11 +322,11 @@ def test_the_terminal_has_one_audit_line_for_each_edit_and_read(tmp_path, plant)
 
 def test_changes_while_stopped_destroy_state_only_on_request(tmp_path, plant):
     def run(*flags):
-        with Site(tmp_path, "site", *flags) as site:
+        with RunProcess(tmp_path, "site", *flags) as site:
             total = plant.add_one()
             return total, "\n".join(site.lines), sorted(site.api.get("pipeline-groups/site").json["sources"])
 
-    with Site(tmp_path, "site") as site:
+    with RunProcess(tmp_path, "site") as site:
         assert plant.add_one() == 1
         assert site.terminate() == 0
     (plant.site / "total.vpl").write_text(TOTAL.replace("sum(v)", "sum(v * 10)"))
@@ -351,7 +353,7 @@ def test_watch_retries_a_refused_file_and_names_each_file_that_is_not_in_effect(
     (tmp_path / "late").mkdir()
     late, rule, hot = Broker(tmp_path / "late"), plant.site / "total.vpl", plant.site / "too-hot.vpl"
     copy = f'connector late = mqtt(host: "127.0.0.1", port: {late.port})\nstream Copy = Total.to(late, topic: "copy")\n'
-    with Site(tmp_path, "site", "--watch") as site:
+    with RunProcess(tmp_path, "site", "--watch") as site:
         assert plant.add_one() == 1
         save(site, plant.site / "extra.yaml", "connectors: [", "extra.yaml:")
         save(site, hot, "stream = (", "error E013")
@@ -379,7 +381,7 @@ def test_other_changes_stay_until_the_file_changes_or_is_applied(tmp_path, plant
     def pipelines():
         return sorted(site.api.get("pipeline-groups/site").json["sources"])
 
-    rule, site = plant.site / "total.vpl", Site(tmp_path, "site", "--prune")
+    rule, site = plant.site / "total.vpl", RunProcess(tmp_path, "site", "--prune")
     overridden = [(f"site/{file}", "file_overridden") for file in ("connectors.yaml", "too-hot.vpl", "total.vpl")]
     with site:
         rule.write_text(scaled(10))
@@ -399,7 +401,7 @@ def test_other_changes_stay_until_the_file_changes_or_is_applied(tmp_path, plant
             assert file_conditions(site) == sorted([("site", "file_overridden"), *overridden])
             assert pipelines() == ["extra", "total"] and site.api.get("connectors/plant").json["description"] == "x"
             assert plant.add_one() == 2 - has_record
-    with Site(tmp_path, "site", "--watch") as site:
+    with RunProcess(tmp_path, "site", "--watch") as site:
         rule = rule.rename(plant.site / "sum.vpl")
         (plant.site / "too-hot.vpl").rename(plant.site / "hot.vpl")
         renamed = [("site/sum.vpl", "file_overridden"), ("site/hot.vpl", "file_overridden")]
@@ -414,7 +416,7 @@ def test_other_changes_stay_until_the_file_changes_or_is_applied(tmp_path, plant
 
 
 def test_a_file_that_is_reverted_after_a_crash_during_its_save_is_applied(tmp_path, plant):
-    with Site(tmp_path, "site", "--watch") as site:
+    with RunProcess(tmp_path, "site", "--watch") as site:
         assert plant.add_one() == 1
         plant.broker.stop()  # The site then waits for the edit to run before it records the outcome.
         wait_until(lambda: site.api.get("conditions").json["health"] != "healthy", 60, "the outage")
@@ -429,7 +431,7 @@ def test_a_file_that_is_reverted_after_a_crash_during_its_save_is_applied(tmp_pa
 
 def test_a_file_that_is_moved_changes_nothing(tmp_path, plant):
     connectors, rule = plant.site / "connectors.yaml", plant.site / "total.vpl"
-    with Site(tmp_path, "site", "--watch") as site:
+    with RunProcess(tmp_path, "site", "--watch") as site:
         site.api.put("connectors/plant", site.api.get("connectors/plant").json | {"description": "x"}).require_success()
         save(site, rule, TOTAL.replace("sum", "total"), "does not compile")
         expect_files(site, ("site/connectors.yaml", "file_overridden"), ("site/total.vpl", "file_not_applied"))
@@ -449,7 +451,7 @@ def test_a_rule_that_crashes_the_worker_is_quarantined(tmp_path, plant):
     (plant.site / "bad.vpl").write_text(
         'stream S = E.from(plant, topic: "bad").where(sin(x) > 0).to(plant, topic: "o")'
     )
-    with Site(tmp_path, "site", env=faulty_sin()) as site:
+    with RunProcess(tmp_path, "site", env=faulty_sin()) as site:
         assert plant.add_one() == 1
         plant.device.publish("bad", '{"x":1}', 1)
         assert "site/bad" in site.wait_line("pipeline quarantined", 60)
@@ -465,7 +467,7 @@ def freeze_worker(site, stack):
 
 
 def test_a_standby_that_joins_a_site_takes_over_from_its_frozen_worker(tmp_path, plant):
-    with Site(tmp_path, "site") as site, contextlib.ExitStack() as stack:
+    with RunProcess(tmp_path, "site") as site, contextlib.ExitStack() as stack:
         assert plant.add_one() == 1
         argv = [binary(), "worker", "--coordinator", site.url, "--worker-id", "w2", "--port", 0, *RELAXED_PINGS]
         stack.callback(Process("w2", argv, tmp_path).start().stop)
@@ -488,7 +490,7 @@ def test_a_site_announces_slow_pings_only_while_it_has_one_worker(tmp_path):
         wait_until(lambda: factors(worker)[-1] == factor, what=f"the ping factor {factor}")
 
     (tmp_path / "site").mkdir()
-    with Site(tmp_path, "site", "--watch") as site, contextlib.ExitStack() as stack:
+    with RunProcess(tmp_path, "site", "--watch") as site, contextlib.ExitStack() as stack:
         wait_until(lambda: site.api.get("workers/w1").status == 200, what="the worker to register")
         freeze_worker(site, stack)  # Scripted workers take its place.
         assert site.api.delete("workers/w1?force=true").status < 300
@@ -510,7 +512,7 @@ def test_a_taken_port_or_state_directory_changes_nothing(tmp_path, plant):
     result = perun(tmp_path, "run", "site", "--bind", "0.0.0.0")
     assert result.returncode == 2 and "--bind requires --api-key" in result.stderr
     assert contents(plant.site) == before
-    with Site(tmp_path, "site") as site:
+    with RunProcess(tmp_path, "site") as site:
         assert plant.add_one() == 1
         (plant.site / "other.vpl").write_text("stream Beat = timer(1h)\n")
         result = perun(tmp_path, "run", "site", "--port", 0)
@@ -522,7 +524,7 @@ def test_text_has_imports_files_a_budget_and_a_key_and_stdout_has_only_results(t
     (tmp_path / "names.csv").write_text("id,name\n1,one\n")
     (tmp_path / "lib.vpl").write_text('table Names = csv("names.csv")\n')
     text = 'import "lib.vpl"\nstream S = timer(50ms).emit(id: 1).lookup(Names, id).emit(name: Names.name)'
-    site = Site(tmp_path, "-c", text, "--state-budget", "1MiB", "--api-key", "k")
+    site = RunProcess(tmp_path, "-c", text, "--state-budget", "1MiB", "--api-key", "k")
     site.argv = ["sh", "-c", 'exec "$@" >stdout', "sh", *site.argv]
     with site:
         assert site.api.get("workers").status == 401
@@ -539,7 +541,7 @@ def test_a_blocked_pipe_stops_no_rule_and_every_line_is_printed_or_counted(plant
     os.mkfifo(tmp_path / "pipe")
     pipe, received = os.open(tmp_path / "pipe", os.O_RDWR | os.O_NONBLOCK), bytearray()
     os.write(pipe, b"\n" * fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ))
-    site = Site(tmp_path, "site", "--watch")
+    site = RunProcess(tmp_path, "site", "--watch")
     site.argv = ["sh", "-c", 'exec "$@" >pipe 2>&1', "sh", *site.argv]
 
     def has_all_lines():

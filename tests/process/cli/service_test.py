@@ -10,7 +10,7 @@ import pytest
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import on_small_disk, wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 from tests.harness.stateful import PROGRAM, RATE, Results, cut_power, deploy, differences, finish, pair, with_state_dirs
 from tests.process.cli import run_test
 from tests.process.cli.run_test import contents, crash, perun
@@ -41,7 +41,7 @@ def test_a_site_is_exact_across_sigterm_to_every_process_and_copies(tmp_path, pl
     (tmp_path / "p.vpl").write_text(connector + PROGRAM)
     results = Results(plant.broker.port, qos=2)
     # Only the seal of a graceful stop keeps an unsynced journal intact on another machine.
-    site = Site(tmp_path, "p.vpl", "--state-dir", "state", "--state-sync=false")
+    site = RunProcess(tmp_path, "p.vpl", "--state-dir", "state", "--state-sync=false")
     with site:
         source = Source(plant.broker.port, ["in/0"]).start(RATE // 10)
         make_progress()
@@ -54,7 +54,7 @@ def test_a_site_is_exact_across_sigterm_to_every_process_and_copies(tmp_path, pl
             site.signal(number)
         assert site.wait() == 0 and site.wait_line("Stopped.") and problems(site) == []
     copy_state("cp -r original state")
-    site = Site(tmp_path, "p.vpl", "--state-dir", "state")
+    site = RunProcess(tmp_path, "p.vpl", "--state-dir", "state")
     with site:
         make_progress()
         crash(site)
@@ -111,7 +111,7 @@ def test_a_replaced_state_directory_is_failing_until_it_returns(tmp_path, plant,
         return site.api.get("conditions").json["health"]
 
     path, away = (plant.site / ".perun" / part).resolve(), tmp_path / "away"
-    with Site(tmp_path, "site", "--watch") as site:
+    with RunProcess(tmp_path, "site", "--watch") as site:
         assert plant.add_one() == 1
         path.rename(away)
         shutil.copytree(away, path)
@@ -138,7 +138,7 @@ def test_a_replaced_state_directory_is_failing_until_it_returns(tmp_path, plant,
 
 
 def test_a_backup_saves_the_state_of_a_deleted_directory(tmp_path, plant):
-    with Site(tmp_path, "site") as site:
+    with RunProcess(tmp_path, "site") as site:
         assert plant.add_one() == 1
         shutil.rmtree(plant.site / ".perun")
         assert plant.add_one() == 2
@@ -148,7 +148,7 @@ def test_a_backup_saves_the_state_of_a_deleted_directory(tmp_path, plant):
     assert not (plant.site / ".perun").exists()
     assert perun(tmp_path, "backup", "restore", "saved", "--data-dir", "restored").returncode == 0
     shutil.copytree(tmp_path / "restored", plant.site / ".perun/coordinator")
-    with Site(tmp_path, "site", env={"PERUN_STATE_WAIT": "1"}) as site:
+    with RunProcess(tmp_path, "site", env={"PERUN_STATE_WAIT": "1"}) as site:
         assert "site/.perun/worker is missing" in site.wait_line("Warning") and plant.add_one() == 3
 
 
@@ -169,7 +169,7 @@ def change_format(data_dir, step):
 
 
 def test_a_later_format_starts_from_the_snapshot_of_a_graceful_stop(tmp_path, plant):
-    data_dir, site = plant.site / ".perun/coordinator", Site(tmp_path, "site")
+    data_dir, site = plant.site / ".perun/coordinator", RunProcess(tmp_path, "site")
     with site:
         assert plant.add_one() == 1
         crash(site)
@@ -187,7 +187,7 @@ def test_a_later_format_starts_from_the_snapshot_of_a_graceful_stop(tmp_path, pl
 
 
 def test_a_full_disk_at_the_final_snapshot_loses_nothing(tmp_path, plant):
-    site = Site(tmp_path, "site", "--state-dir", "state")
+    site = RunProcess(tmp_path, "site", "--state-dir", "state")
     (tmp_path / "state").mkdir()
     # The shell keeps the small disk mounted, and starts the site again once the disk has space.
     twice = '"$@"; echo "status $?"; while [ -e state/coordinator/ballast ]; do sleep 0.1; done; exec "$@"'

@@ -7,7 +7,7 @@ import pytest
 from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 
 CONNECTORS = """# ${UNSET} in a comment is ignored.
 connectors:
@@ -120,10 +120,10 @@ def test_every_command_expands_the_variables_or_fails(cluster, folder):
 def test_a_site_without_its_variable_keeps_the_connector_and_prunes_nothing(cluster, folder):
     port = str(cluster.broker.port)
     (folder / "second.vpl").write_text(RULE.replace("out/", "second/"))
-    with Site(folder.parent, "site", env={"PORT": port}):
+    with RunProcess(folder.parent, "site", env={"PORT": port}):
         pass
     (folder / "second.vpl").unlink()
-    with Site(folder.parent, "site", "--prune") as site:
+    with RunProcess(folder.parent, "site", "--prune") as site:
         wait_until(lambda: "PORT is not set" in site.api.get("conditions").body.decode(), what="the condition")
         assert site.api.get("connectors/plant").json["params"]["port"] == port
         for name in ("rule", "second"):

@@ -4,7 +4,7 @@ import subprocess
 
 from tests.harness.cluster import Broker, binary
 from tests.harness.process import wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 from tests.upgrade.stopped_cluster import Client, edit_backup
 
 FIX, BLANK = ".partition_by()", " " * 15
@@ -51,7 +51,7 @@ def test_an_outdated_program_runs_until_it_is_edited(tmp_path):
         write_connector()
         (folder / "other.vpl").write_text(OTHER % 1)
         (folder / "total.vpl").write_text(RULE % FIX)
-        with Site(tmp_path, "site") as site:
+        with RunProcess(tmp_path, "site") as site:
             add_event()
             perun("backup", "save", "upgrade.backup")
             assert site.terminate() == 0
@@ -62,13 +62,13 @@ def test_an_outdated_program_runs_until_it_is_edited(tmp_path):
         (folder / ".perun/coordinator").rename(tmp_path / "coordinator.old")
         perun("backup", "restore", "upgrade.backup", "--data-dir", "site/.perun/coordinator")
         assert "error E115" in perun("check", "site", code=1)
-        with Site(tmp_path, "site", "--watch") as site:
+        with RunProcess(tmp_path, "site", "--watch") as site:
             add_event()
             (condition,) = wait_conditions("program_outdated")
             assert "E115 on line 2" in condition["cause"] and ".partition_by(id).aggregate" in condition["fix"]
             assert site.terminate() == 0
 
-        with Site(tmp_path, "site") as site:
+        with RunProcess(tmp_path, "site") as site:
             assert "up to date" in perun("diff", "site")
             (tmp_path / "export.yaml").write_text(perun("export"))
             perun("apply", "export.yaml")

@@ -9,7 +9,7 @@ import pytest
 from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.load import new_client
 from tests.harness.process import wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 
 
 def counter(name, topic="in", function="count()"):
@@ -97,12 +97,12 @@ def write_site(folder, broker, **rules):
 
 
 def test_a_site_repairs_its_log_and_continues_the_rules_that_changed_after_the_damage(tmp_path, broker):
-    meter, site, data_dir = Meter(broker), Site(tmp_path, "site"), tmp_path / "site/.perun/coordinator"
+    meter, site, data_dir = Meter(broker), RunProcess(tmp_path, "site"), tmp_path / "site/.perun/coordinator"
     write_site(tmp_path / "site", broker, a=counter("a"), b=counter("b"))
     with site:
         site.kill()
     write_site(tmp_path / "site", broker, b=counter("b", "later", "sum(v)"), c=counter("c"))
-    with Site(tmp_path, "site", "--allow-state-reset") as edited:
+    with RunProcess(tmp_path, "site", "--allow-state-reset") as edited:
         assert not any("damage" in line for line in edited.lines)
         meter.send("in", "later")
         meter.expect(a=[1], b=[10], c=[1])
@@ -117,13 +117,13 @@ def test_a_site_repairs_its_log_and_continues_the_rules_that_changed_after_the_d
 
 def test_the_advice_recovers_a_site_whose_log_and_mirror_are_damaged(tmp_path, broker):
     meter, folder, data_dir = Meter(broker), tmp_path / "site", tmp_path / "it's here/coordinator"
-    site = Site(tmp_path, "site", "--state-dir", "it's here")
+    site = RunProcess(tmp_path, "site", "--state-dir", "it's here")
     write_site(folder, broker, a=counter("a"), b=counter("b"))
     with site:
         meter.send("in")
         meter.expect(a=[1], b=[1])
     write_site(folder, broker, b=counter("b", "later", "sum(v)"), c=counter("c"))
-    with Site(tmp_path, "site", "--state-dir", "it's here", "--allow-state-reset"):
+    with RunProcess(tmp_path, "site", "--state-dir", "it's here", "--allow-state-reset"):
         meter.send("in", "later")
         meter.expect(a=[2], b=[10], c=[1])
     meter.send("in", "later")

@@ -21,7 +21,7 @@ from tests.harness.load import new_client
 from tests.harness.nats import JetStream
 from tests.harness.postgres import Postgres
 from tests.harness.process import ROOT, free_port, wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 from tests.harness.webhook import Webhook
 
 TABLE = (ROOT / "common/catalog/connector_params.def").read_text()
@@ -437,7 +437,7 @@ def test_a_site_keeps_secrets_only_in_the_files_of_its_coordinator(tmp_path):
         )
     for number, source in enumerate(bad_edits(secrets["bad rule"], broker, free_port())[1:]):
         (folder / f"bad{number}.vpl").write_text(source)
-    site = Site(tmp_path, folder, *DEBUG, env={"PERUN_SECRET_UNUSED": secrets["variable"]})
+    site = RunProcess(tmp_path, folder, *DEBUG, env={"PERUN_SECRET_UNUSED": secrets["variable"]})
     with contextlib.ExitStack() as stack:
         broker.start()
         stack.callback(broker.stop)

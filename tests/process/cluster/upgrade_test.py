@@ -8,7 +8,7 @@ import pytest
 
 from tests.harness.cluster import Broker, binary
 from tests.harness.process import ROOT, wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 from tests.upgrade import stopped_cluster
 from tests.upgrade.checkpoints import simulate
 from tests.upgrade.counters import update_increase
@@ -87,7 +87,7 @@ def test_a_site_reports_the_keys_with_two_spellings_in_its_journals(tmp_path):
     with fixed_ports():
         broker = Broker(tmp_path, BROKER_PORT).start()
         try:
-            with Site(tmp_path, "site") as site:
+            with RunProcess(tmp_path, "site") as site:
                 (cause,) = wait_until(causes, 60, "the condition state_lost")
         finally:
             broker.stop()
@@ -148,7 +148,7 @@ def test_a_site_continues_from_its_backup_and_its_worker(tmp_path):
         try:
             client = Client([broker])
             client.publish(scenario["queued"])
-            with Site(tmp_path, "site") as site:
+            with RunProcess(tmp_path, "site") as site:
                 client.publish(scenario["after"])
                 client.wait_for(scenario["expected"])
                 assert site.api.get("conditions").json["conditions"] == []

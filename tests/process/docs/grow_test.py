@@ -14,7 +14,7 @@ from tests.harness.grown_site import GrownSite
 from tests.harness.http import Api
 from tests.harness.load import Source
 from tests.harness.process import wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 from tests.harness.stateful import PROGRAM, Results, differences, finish
 
 PRINTED = "stream Count = In.aggregate(n: count()).where(n == 1)\n"  # Only `perun run` prints a stream without a sink.
@@ -57,7 +57,7 @@ def test_a_site_grows_to_three_machines_and_replaces_the_first(grown, tmp_path):
     program = (PROGRAM + PRINTED).replace("mq,", "plant,").replace('")\n', '", qos: 2)\n')
     (tmp_path / "site/windows.vpl").write_text(program)
     results = Results(broker.port, qos=2)
-    with Site(tmp_path, "site") as site:
+    with RunProcess(tmp_path, "site") as site:
         source = Source(broker.port, ["in/0"]).start(50)
         assert results.wait_distinct(3) and site.terminate() == 0
 

@@ -8,7 +8,7 @@ import subprocess
 from tests.harness.cluster import RELAXED_PINGS, Broker, binary
 from tests.harness.postgres import PASSWORD, Postgres
 from tests.harness.process import ROOT, Process, free_port, wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 from tests.process.docs.docs_test import commands_with_output
 
 TUTORIAL = (ROOT / "docs/getting-started/tutorial.md").read_text()
@@ -41,7 +41,7 @@ class Reader(contextlib.ExitStack):
         return re.sub(r"\b(1883|5432|9100|9002)\b", lambda found: str(ports.get(found[0]) or free_port()), text)
 
     def start_site(self, command):
-        self.site = self.enter_context(Site(self.folder, *command.split()[2:]))
+        self.site = self.enter_context(RunProcess(self.folder, *command.split()[2:]))
         self.environment["PERUN_SERVER"] = self.site.url
 
     def save(self, name, content):

@@ -17,7 +17,7 @@ from tests.harness.grown_site import GrownSite
 from tests.harness.load import new_client
 from tests.harness.postgres import Postgres
 from tests.harness.process import ROOT, wait_until
-from tests.harness.site import Site
+from tests.harness.run_process import RunProcess
 
 FOLDER = ROOT / "examples/water-utility"
 START = "2026-03-02T00:00:00+01:00"
@@ -207,7 +207,7 @@ def test_a_day_with_faults_gives_the_calculated_results(tmp_path):
         cluster.callback(utility.close)
 
         # The site starts on one machine, and grows to three while a pump has failed.
-        with Site(tmp_path, "site") as site:
+        with RunProcess(tmp_path, "site") as site:
             utility.publish_until(5.5)
             utility.wait_for_hour(5)
             problems = {c["type"] for c in site.api.get("conditions").json["conditions"] if c["severity"] != "info"}

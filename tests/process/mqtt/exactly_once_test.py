@@ -13,7 +13,7 @@ import pytest
 
 from tests.harness.cluster import Broker, Cluster
 from tests.harness.load import Sink, Source
-from tests.harness.site import start_program
+from tests.harness.run_process import start_program
 from tests.harness.stateful import placement_of
 
 DEATHS = int(os.environ.get("DEATHS", "12"))

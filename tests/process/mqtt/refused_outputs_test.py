@@ -10,7 +10,7 @@ from tests.harness.broker import Bridge
 from tests.harness.cluster import Broker
 from tests.harness.load import Sink
 from tests.harness.process import wait_until
-from tests.harness.site import start_program
+from tests.harness.run_process import start_program
 
 QOS = [(1, 1), (1, 2), (2, 2)]  # Of inputs and outputs.
 QUOTAS = pytest.mark.parametrize("scene", [1, 2, 20], indirect=True)  # The Receive Maximum of the broker.

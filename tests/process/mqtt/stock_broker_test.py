@@ -11,7 +11,7 @@ import time
 from tests.harness.broker import Broker
 from tests.harness.load import new_client
 from tests.harness.process import TIMEOUT_S_MIN
-from tests.harness.site import start_program
+from tests.harness.run_process import start_program
 
 PAIRS = 60
 DELAYED_ACK_S = 0.03

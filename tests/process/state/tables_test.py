@@ -8,7 +8,7 @@ import pytest
 from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.load import new_client
 from tests.harness.process import free_port, wait_until
-from tests.harness.site import start_program
+from tests.harness.run_process import start_program
 
 ROWS = int(os.environ.get("PERUN_TABLE_ROWS", "3000"))
 RETAINED = 'stream Limits = Limit.from(mq, topic: "limit/+")\n'

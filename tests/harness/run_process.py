@@ -6,7 +6,7 @@ from .http import Api
 from .process import Process, free_port
 
 
-class Site(Process):
+class RunProcess(Process):
     """A `perun run` process on a free port. `folder` is its working directory."""
 
     def __init__(self, folder, *argv, env=None, name="run"):
@@ -37,4 +37,4 @@ class Site(Process):
 
 def start_program(folder, *argv, name="run"):
     """Starts a site that prints the complete log of its daemons."""
-    return Site(folder, "--log-level", "info", *argv, name=name).start()
+    return RunProcess(folder, "--log-level", "info", *argv, name=name).start()
