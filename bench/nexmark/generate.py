@@ -18,7 +18,7 @@ CHANNELS = 10_000
 SIDE_INPUT_ROWS = 10_000
 
 
-class Site:
+class Marketplace:
     """Creates the same events on every run."""
 
     def __init__(self):
@@ -90,11 +90,11 @@ class Site:
 
 
 def write_events(path, count):
-    site, encoder = Site(), json.JSONEncoder(separators=(",", ":"))
+    market, encoder = Marketplace(), json.JSONEncoder(separators=(",", ":"))
     with open(path, "w", encoding="utf-8") as file:
         for i in range(count):
             position = i % CYCLE_EVENTS
-            make = site.person if position == 0 else site.auction if position <= CYCLE_AUCTIONS else site.bid
+            make = market.person if position == 0 else market.auction if position <= CYCLE_AUCTIONS else market.bid
             file.write(encoder.encode(make(START_MS + i)) + "\n")
 
 

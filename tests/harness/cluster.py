@@ -31,6 +31,11 @@ def binary():
     return os.path.abspath(os.environ.get("PERUN_BINARY") or ROOT / "build/release/perun")
 
 
+def pipeline_specs(pipelines):
+    """Converts a map from pipeline names to programs, or to dicts of fields, into the list in a group spec."""
+    return [{"name": name, **({"source": p} if isinstance(p, str) else p)} for name, p in pipelines.items()]
+
+
 class Processes:
     """The backend that runs each node as a local process on the loopback interface."""
 
@@ -375,7 +380,7 @@ class Cluster:
     def deploy(self, group, pipelines, api=None, **settings):
         """Creates a group, waits until it runs, and returns the response. `pipelines` maps each pipeline name to a
         program or to a dict of fields."""
-        specs = [{"name": name, **({"source": p} if isinstance(p, str) else p)} for name, p in pipelines.items()]
+        specs = pipeline_specs(pipelines)
         response = self.post("pipeline-groups?wait=9", {"name": group, "pipelines": specs, **settings}, api)
         assert response.status in (200, 201) and response.json["status"] == "running", response
         return response

@@ -9,8 +9,8 @@ from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.postgres import PASSWORD, Postgres
 from tests.harness.process import free_port, wait_until
+from tests.harness.site import Site, rule
 from tests.harness.strict_proxy import StrictProxy
-from tests.process.state.sharing_test import Site, rule
 
 SECRET = "a-password-from-the-environment"
 
@@ -18,10 +18,9 @@ SECRET = "a-password-from-the-environment"
 @pytest.fixture
 def site():
     """The workers have no API key, and still use their secrets in a check."""
-    with Cluster(coordinators=1, workers=2, env={"PERUN_SECRET_MQ": SECRET}) as cluster:
-        made = Site(cluster)
+    with Cluster(coordinators=1, workers=2, env={"PERUN_SECRET_MQ": SECRET}) as cluster, Site(cluster) as made:
+        cluster.add_mqtt_connector()
         yield made
-        made.client.loop_stop()
 
 
 def failures(response):
@@ -38,8 +37,7 @@ def put_connector(site, name, kind, query="", **params):
 
 
 def put_group(site, programs, query="wait=0"):
-    pipelines = [{"name": name, "source": source} for name, source in programs.items()]
-    return site.api.put(f"pipeline-groups/g?allow_duplicates=true&{query}", {"pipelines": pipelines})
+    return site.put_group(programs, f"allow_duplicates=true&{query}")
 
 
 def version(site):

@@ -1,6 +1,5 @@
 """Tests `perun simulate --deliver` and its guide with a running cluster, PostgreSQL and InfluxDB."""
 import collections
-import contextlib
 import datetime
 import itertools
 import json
@@ -17,9 +16,9 @@ from tests.harness.broker import Bridge
 from tests.harness.cli import perun, read_until
 from tests.harness.cluster import Cluster, binary
 from tests.harness.influxdb import InfluxDB
-from tests.harness.load import new_client
 from tests.harness.postgres import PASSWORD, Postgres
 from tests.harness.process import ROOT, wait_until
+from tests.harness.site import Site
 
 GUIDE = (ROOT / "docs/how-to/recompute.md").read_text()
 CORRECT, REPLACE, REPUBLISH = re.findall(r"^```sh\n(.*?)^```$", GUIDE, re.M | re.S)
@@ -47,18 +46,12 @@ def report(done):
     return tuple(map(int, re.search(r"delivered=(\d+) skipped=(\d+) rejected=(\d+)", done.stderr).groups()))
 
 
-class Site(contextlib.ExitStack):
-    def __init__(self, folder):
-        super().__init__()
-        self.folder = folder
-        self.db = self.enter_context(Postgres())
-        self.influx = self.enter_context(InfluxDB(folder, PASSWORD))
-        self.cluster = self.enter_context(Cluster(coordinators=1, workers=1, env={"PERUN_SECRET_DB": PASSWORD}))
-        self.client = new_client("meters")
-        self.client.connect("127.0.0.1", self.cluster.broker.port)
-        self.client.loop_start()
-        self.callback(self.client.loop_stop)
-        self.callback(self.client.disconnect)
+class DatabaseSite(Site):
+    """Adds the databases, and a shell for the commands of the guide. `folder` is its working directory."""
+
+    def __init__(self, cluster, folder, db, influx):
+        super().__init__(cluster)
+        self.folder, self.db, self.influx = folder, db, influx
         influx = {"url": f"{self.influx.url}/write?db=plant", "username": "perun", "password": PASSWORD, "batch": 100}
         self.connectors = [
             {"name": name, "connector_type": kind, "params": {key: str(value) for key, value in params.items()}}
@@ -88,9 +81,6 @@ class Site(contextlib.ExitStack):
         options = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True, "timeout": 120}
         return subprocess.run(["sh", "-ec", script], cwd=self.folder, env=self.environment(), check=False, **options)
 
-    def publish(self, topic, payload, retain=False):
-        self.client.publish(topic, json.dumps(payload), qos=1, retain=retain).wait_for_publish(30)
-
     def restart_worker(self, is_running=True):
         """Each start of a pipeline begins a new file of its history."""
         epochs = self.cluster.placements(fields=("epoch",))
@@ -100,16 +90,19 @@ class Site(contextlib.ExitStack):
         if is_running:
             self.cluster.wait_running()
 
-    def deploy(self, group, source, pipeline=(), **settings):
-        spec = {"pipelines": [{"name": "p", "source": source, "history": "1h", **dict(pipeline)}], **settings}
-        self.cluster.api().put(f"pipeline-groups/{group}?wait=0&allow_duplicates=true", spec).require_success()
-        wait_until(lambda: self.cluster.api().get(f"pipeline-groups/{group}").json["status"] == "running", 60, group)
+    def run(self, group, source, pipeline=(), others=(), **settings):
+        """Deploys the pipeline p with a history. `pipeline` has further fields, and `others` further pipelines."""
+        pipelines = {"p": {"source": source, "history": "1h", **dict(pipeline)}, **dict(others)}
+        self.put_group(pipelines, "wait=0&allow_duplicates=true", group, **settings).require_success()
+        self.wait_group(group)
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    with Site(tmp_path_factory.mktemp("recompute")) as opened:
-        yield opened
+    folder, env = tmp_path_factory.mktemp("recompute"), {"PERUN_SECRET_DB": PASSWORD}
+    with Postgres() as db, InfluxDB(folder, PASSWORD) as influx, Cluster(coordinators=1, workers=1, env=env) as cluster:
+        with DatabaseSite(cluster, folder, db, influx) as opened:
+            yield opened
 
 
 class Meters(threading.Thread):
@@ -123,7 +116,7 @@ class Meters(threading.Thread):
         for n in itertools.count():
             reading = ("abc"[n % 3], now_ms(), 1 + n * 37 % 101)
             self.sent.append(reading)
-            self.site.publish(f"meters/{reading[0]}", dict(zip(("meter", "ts", "wh"), reading)))
+            self.site.send(f"meters/{reading[0]}", dict(zip(("meter", "ts", "wh"), reading)))
             if self.is_done.wait(0.01):
                 return
 
@@ -185,7 +178,7 @@ def test_guide_replaces_exactly_the_complete_windows_while_the_pipeline_runs(sit
     for _ in range(2):
         wait_until(lambda: now_ms() > max(last, default=0) + WINDOW_MS)
         last.append(now_ms())
-        site.publish("meters/z", {"meter": "z", "ts": last[-1], "wh": 0})
+        site.send("meters/z", {"meter": "z", "ts": last[-1], "wh": 0})
     closed = {*totals, ("z", last[0] - last[0] % WINDOW_MS)}
     wait_until(lambda: closed == rows().keys() == points().keys(), 60, "the last windows")
 
@@ -218,10 +211,10 @@ def test_windows_around_a_damaged_part_of_the_history_keep_their_rows(site):
 
     rule = RULE[: RULE.index("stream Points")].replace('"hourly"', '"gaps"')
     site.db.sql("CREATE TABLE gaps (meter text, hour timestamptz, kwh float8, PRIMARY KEY (meter, hour))")
-    site.deploy("gaps", rule.replace("1000", "100"))
+    site.run("gaps", rule.replace("1000", "100"))
     with Meters(site) as meters:
         wait_windows(2)
-        site.publish("meters/a", "the damaged message")
+        site.send("meters/a", "the damaged message")
         damaged = now_ms()
         wait_windows(1)
         site.restart_worker()
@@ -253,9 +246,9 @@ READINGS = 'stream Out = R.from(plant, topic: "{0}/+").emit(n, v: n * {1}).to(re
 def readings(site):
     """A pipeline that has stored 12,000 wrong rows. Returns the command that corrects them."""
     site.db.sql("CREATE TABLE readings (n int PRIMARY KEY, v int)")
-    site.deploy("readings", READINGS.format("readings", 1))
+    site.run("readings", READINGS.format("readings", 1))
     for start in range(0, 12000, 1000):
-        site.publish("readings/a", [{"n": n, "filler": "x" * 200} for n in range(start, start + 1000)])
+        site.send("readings/a", [{"n": n, "filler": "x" * 200} for n in range(start, start + 1000)])
     site.db.wait_rows("SELECT FROM readings", 12000)
     (site.folder / "fixed.vpl").write_text(READINGS.format("readings", 2))
     return "perun simulate readings/p fixed.vpl --since 1h --quiet --deliver referenced"
@@ -307,9 +300,9 @@ def test_problems_name_their_fix_and_change_nothing(site, readings):
 
 def test_backlog_of_the_pipeline_is_refused(site):
     site.db.sql("CREATE TABLE queued (n int PRIMARY KEY, v int)")
-    site.deploy("queued", READINGS.format("queued", 1))
+    site.run("queued", READINGS.format("queued", 1))
     site.db.sql("ALTER TABLE queued RENAME TO hidden")
-    site.publish("queued/a", {"n": 1})
+    site.send("queued/a", {"n": 1})
     wait_until(lambda: "queued/p" in site.shell("perun get backlogs").stdout, 60, "the backlog", every=0.3)
     done = site.shell(f"PERUN_SECRET_DB={PASSWORD} perun simulate queued/p --since 1h --deliver referenced --yes")
     site.cluster.api().discard_group("queued")
@@ -347,16 +340,16 @@ def test_lookups_use_the_rows_of_that_time(site):
     rule = """stream Prices = Price.from(plant, topic: "prices/+")
 stream Out = Use.from(plant, topic: "use").lookup(Prices, id).emit(n, v: Prices.eur * 1).to(db, table: "costs", upsert: "n")"""
     site.db.sql("CREATE TABLE costs (n int PRIMARY KEY, v int)")
-    site.publish("prices/a", {"id": "a", "code": "a", "eur": 3}, retain=True)
-    site.deploy("costs", rule)
-    site.publish("use", {"n": 1, "id": "a"})
+    site.send("prices/a", {"id": "a", "code": "a", "eur": 3}, retain=True)
+    site.run("costs", rule)
+    site.send("use", {"n": 1, "id": "a"})
     site.db.wait_rows("SELECT FROM costs", 1)
     site.restart_worker()  # The history then starts from a snapshot of the table.
     since = now_ms() + 1
     wait_until(lambda: now_ms() > since)
-    site.publish("use", {"n": 2, "id": "a"})
-    site.publish("prices/a", {"id": "a", "code": "a", "eur": 5}, retain=True)
-    site.publish("use", {"n": 3, "id": "a"})
+    site.send("use", {"n": 2, "id": "a"})
+    site.send("prices/a", {"id": "a", "code": "a", "eur": 5}, retain=True)
+    site.send("use", {"n": 3, "id": "a"})
     site.db.wait_rows("SELECT FROM costs", 3)
     command = f"perun simulate costs/p costs.vpl --since {iso(since)} --deliver db --connectors connectors.yaml --yes"
     (site.folder / "costs.vpl").write_text(rule.replace("* 1", "* 10"))
@@ -373,23 +366,23 @@ def test_totals_continue_from_the_deployment_or_a_snapshot(site, layout):
     """The state of the first 6,000 keys fills several pages of the history."""
     rule = f"""stream Out = R.from(plant, topic: "{layout}/+").partition_by(k).aggregate(n: last(n), total: sum(v))
     .emit(n, v: total * 1).to(db, table: "{layout}", upsert: "n")"""
-    pipelines = [{"name": "p", "source": rule, "history": "1h"}]
+    fields, others = {}, {}
     if layout == "shared":
         other = 'stream N = R.from(plant, topic: "shared/+").aggregate(n: count()).where(n < 0).to(plant, topic: "n")'
-        pipelines = [{**pipelines[0], "feed": "all"}, {"name": "q", "source": other, "history": "1h", "feed": "all"}]
+        fields, others = {"feed": "all"}, {"q": {"source": other, "history": "1h", "feed": "all"}}
     if layout == "hashed":
-        pipelines[0].update(replicas=2, partition_key="k")
+        fields.update(replicas=2, partition_key="k")
     site.db.sql(f"CREATE TABLE {layout} (n int PRIMARY KEY, v int)")
-    site.deploy(layout, rule, pipelines=pipelines)
+    site.run(layout, rule, fields, others)
     readings = [{"n": n, "k": f"{n % 6000:0100}", "v": 1 + n % 7} for n in range(6100)]
     totals = {r["n"]: r["v"] + (readings[r["n"] - 6000]["v"] if r["n"] >= 6000 else 0) for r in readings}
     for start in range(0, 6000, 1000):
-        site.publish(f"{layout}/a", readings[start : start + 1000])
+        site.send(f"{layout}/a", readings[start : start + 1000])
     site.db.wait_rows(f"SELECT FROM {layout}", 6000)
     site.restart_worker()
     since = now_ms() + 1
     wait_until(lambda: now_ms() > since)
-    site.publish(f"{layout}/a", readings[6000:])
+    site.send(f"{layout}/a", readings[6000:])
     site.db.wait_rows(f"SELECT FROM {layout}", 6100)
 
     def deliver(source, start, *flags, shards=("#0", "#1") if layout == "hashed" else ("",)):
@@ -418,16 +411,16 @@ def test_totals_continue_from_the_deployment_or_a_snapshot(site, layout):
 def test_snapshot_with_an_input_backlog_is_not_the_start(site):
     rule = 'stream Out = R.from(plant, topic: "paused").aggregate(n: last(n), v: count()).to(db, table: "paused", upsert: "n")'
     site.db.sql("CREATE TABLE paused (n int PRIMARY KEY, v int)")
-    site.deploy("paused", rule)
+    site.run("paused", rule)
     assert site.shell("perun pause paused/p").returncode == 0
-    site.publish("paused", {"n": 1})
+    site.send("paused", {"n": 1})
     wait_until(lambda: "paused/p" in site.shell("perun get backlogs").stdout, 60, "the backlog", every=0.3)
     site.restart_worker(is_running=False)
     assert site.shell("perun resume paused/p").returncode == 0
     site.db.wait_rows("SELECT FROM paused", 1)
     since = now_ms() + 1
     wait_until(lambda: now_ms() > since)
-    site.publish("paused", {"n": 2})
+    site.send("paused", {"n": 2})
     site.db.wait_rows("SELECT FROM paused", 2)
     site.db.sql("DELETE FROM paused")
     done = site.shell(REPLACE.strip().replace("plant/hourly", "paused/p").replace("24h", iso(since)) + " --yes")
@@ -439,7 +432,7 @@ def test_query_under_another_stream_name_is_refused(site):
     rule = """stream Rates = Rate.from(db, query: "SELECT 'a' AS id, 3 AS eur")
 stream Out = Use.from(plant, topic: "rated").lookup(Rates, id).emit(n, v: Rates.eur).to(db, table: "rated", upsert: "n")"""
     site.db.sql("CREATE TABLE rated (n int PRIMARY KEY, v int)")
-    site.deploy("rated", rule, {"state": {"wait": "1h30m"}})
+    site.run("rated", rule, {"state": {"wait": "1h30m"}})
     (site.folder / "rated.vpl").write_text(rule.replace("Rates", "Tariffs"))
     done = site.shell("perun simulate rated/p rated.vpl --since 1h --deliver db --connectors connectors.yaml --yes")
     assert done.returncode == 1 and "the history lacks the inputs from Tariffs" in done.stderr, done.stderr
@@ -449,13 +442,13 @@ def test_shards_whose_clocks_differ_are_delivered_one_at_a_time(site):
     rule = """stream Out = R.from(plant, topic: "halls/+", time: ts, max_ahead: 1ms).partition_by(topic(1)).window(100ms)
     .aggregate(hall: topic(1), start: window_start(), n: count() * 1).to(db, table: "halls", upsert: ["hall", "start"])"""
     site.db.sql("CREATE TABLE halls (hall text, start bigint, n int, PRIMARY KEY (hall, start))")
-    site.deploy("halls", rule, pipeline={"shards": ["halls/a", "halls/b"]})
+    site.run("halls", rule, pipeline={"shards": ["halls/a", "halls/b"]})
     start = now_ms() // 100 * 100 + 200
     wait_until(lambda: now_ms() > start + 100)
-    site.publish("halls/b", {"ts": start})
-    site.publish("halls/a", [{"ts": start}, {"ts": start + 100}])
+    site.send("halls/b", {"ts": start})
+    site.send("halls/a", [{"ts": start}, {"ts": start + 100}])
     site.db.wait_rows("SELECT FROM halls", 1)
-    site.publish("halls/b", [{"ts": start + 1}, {"ts": start + 100}])
+    site.send("halls/b", [{"ts": start + 1}, {"ts": start + 100}])
     site.db.wait_rows("SELECT FROM halls", 2)
     (site.folder / "halls.vpl").write_text(rule.replace("* 1", "* 10"))
     command = "perun simulate halls/p{} halls.vpl --since 1h --deliver db --connectors connectors.yaml --yes"
@@ -471,11 +464,11 @@ def test_guide_reprocesses_dead_letters(site):
     site.db.sql(re.search(r"CREATE TABLE dead_letters.*?;", reference, re.S)[0])
     site.db.sql("CREATE TABLE dirty (n int PRIMARY KEY, id text)")
     letters = {"connector": "db", "topic": "dead_letters"}
-    site.deploy("dirty", rule, dead_letter=letters)
+    site.run("dirty", rule, dead_letter=letters)
     for n in range(3):
-        site.publish("dirty/a b", {"n": n, "when": now_ms(), "filler": "x" * 100})
+        site.send("dirty/a b", {"n": n, "when": now_ms(), "filler": "x" * 100})
     site.db.wait_rows("SELECT FROM dead_letters", 3)
-    site.deploy("dirty", rule.replace("ts)", "ts ?? when)"), dead_letter=letters)
+    site.run("dirty", rule.replace("ts)", "ts ?? when)"), dead_letter=letters)
     expected = [(n, "a b") for n in range(3)]
     done = site.shell(REPLACE.strip().replace("plant/hourly", "dirty/p") + " --yes")
     assert report(done) == (3, 0, 0) and site.db.sql("SELECT * FROM dirty ORDER BY n") == expected

@@ -2,7 +2,6 @@
 
 With PERUN_BROKER, only the test of that broker itself runs. See tests/brokers."""
 import collections
-import contextlib
 import itertools
 import json
 import re
@@ -17,6 +16,7 @@ from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
 from tests.harness.process import wait_until
+from tests.harness.site import Site
 from tests.harness.stateful import wait_moved, pair
 
 EXACT, REPEATS, LOSES = "exactly once", "at least once", "best effort"
@@ -33,24 +33,16 @@ def cluster():
         yield cluster
 
 
-class Site(contextlib.ExitStack):
+class EmulatedSite(Site):
     """The connector `mq` leads through the emulator. The test's own client connects to the broker directly."""
 
     def __init__(self, cluster, rules, tls=None, **params):
-        super().__init__()
-        self.cluster, self.api, self.root, self.results = cluster, cluster.api(), f"site{next(NUMBERS)}", []
+        self.root = f"site{next(NUMBERS)}"
+        super().__init__(cluster, f"{self.root}/out")
+        self.program, self.outputs = COUNTER.format(self.root), self.results["out"]
         self.emulator = self.enter_context(Emulator(cluster.broker.port, rules, tls=tls))
         cluster.add_mqtt_connector(port=str(self.emulator.port), **params)
         self.callback(self.undeploy)
-        self.client, self.program, subscribed = new_client(self.root), COUNTER.format(self.root), []
-        self.client.on_message = lambda _client, _data, message: self.results.append(json.loads(message.payload))
-        self.client.on_subscribe = lambda *_: subscribed.append(True)
-        self.client.connect("127.0.0.1", cluster.broker.port)
-        self.client.loop_start()
-        self.callback(self.client.loop_stop)
-        self.callback(self.client.disconnect)
-        self.client.subscribe(f"{self.root}/out", 1)
-        wait_until(lambda: subscribed, 30, "the subscription")
 
     def undeploy(self):
         self.api.delete("pipeline-groups/g?discard_backlog=true")  # A failed pipeline cannot report its backlog.
@@ -64,26 +56,26 @@ class Site(contextlib.ExitStack):
         flags = "--server", self.cluster.peer_urls[0], "-o", "json"
         return json.loads(perun(None, "check", *flags, "-", stdin=self.program).stdout)["paths"][0]
 
-    def deploy(self, program=None):
-        spec = {"name": "g", "pipelines": [{"name": "p", "source": program or self.program}]}
-        response = self.api.put("pipeline-groups/g?wait=9", spec)
+    def run(self, program=None):
+        """Deploys the pipeline g/p, and returns the warnings."""
+        response = self.put_group({"p": program or self.program})
         response.require_success()
-        wait_until(lambda: self.api.get("pipeline-groups/g").json["status"] == "running", 60, "the group")
+        self.wait_group()
         return [diagnostic["message"] for diagnostic in response.json["diagnostics"]]
 
-    def publish(self, numbers, topic="in"):
+    def send_numbers(self, numbers, topic="in"):
         for seq in numbers:
-            self.client.publish(f"{self.root}/{topic}", json.dumps({"seq": seq}), 1).wait_for_publish(30)
+            self.send(f"{self.root}/{topic}", {"seq": seq})
 
     def wait_for(self, numbers):
-        wait_until(lambda: set(numbers) <= {result["seq"] for result in self.results}, 60, f"the results {numbers}")
+        wait_until(lambda: set(numbers) <= {result["seq"] for result in self.outputs}, 60, f"the results {numbers}")
 
     def crash_with_unacknowledged(self, numbers):
         """Kills the primary after it has processed inputs whose acknowledgements and outputs are lost."""
         primary, _ = pair(self.cluster)
         before = primary.metric("perun_pipeline_events_in_total")
         self.emulator.mute()
-        self.publish(numbers)
+        self.send_numbers(numbers)
         wait_until(lambda: primary.metric("perun_pipeline_events_in_total") > before, 30, "an input")
         primary.kill()
         self.emulator.cut()
@@ -101,15 +93,15 @@ class Site(contextlib.ExitStack):
 def check_promise(site, guarantee):
     path = site.promise()
     assert path["guarantee"] == guarantee and "not_verified" not in path, path
-    warnings = site.deploy()
+    warnings = site.run()
     assert len(warnings) == (guarantee != EXACT) and all(guarantee in warning for warning in warnings), warnings
-    site.publish(range(10))
+    site.send_numbers(range(10))
     site.wait_for(range(10))
     site.crash_with_unacknowledged(range(10, 20))
-    site.publish(range(20, 25))
+    site.send_numbers(range(20, 25))
     site.wait_for(range(25))
     if guarantee == EXACT:
-        assert [(result["seq"], result["n"]) for result in site.results] == [(seq, seq + 1) for seq in range(25)]
+        assert [(result["seq"], result["n"]) for result in site.outputs] == [(seq, seq + 1) for seq in range(25)]
     else:
         assert site.cause_of("guarantee_weakened").startswith("connector mq: ")
 
@@ -127,7 +119,7 @@ def check_promise(site, guarantee):
     ],
 )
 def test_promise_holds_on_an_emulated_broker(cluster, profile, traits, guarantee):
-    with Site(cluster, PROFILES[profile]) as site:
+    with EmulatedSite(cluster, PROFILES[profile]) as site:
         assert set(site.probe()["traits"]) == traits
         check_promise(site, guarantee)
 
@@ -138,16 +130,16 @@ def test_promise_holds_on_an_emulated_broker(cluster, profile, traits, guarantee
     [("aedes", {"hides_redelivery"}, REPEATS), ("aedes_0_51", {"hides_redelivery", "stalls_qos_2"}, LOSES)],
 )
 def test_rising_packet_ids_and_unknown_releases_do_not_pass_the_probe(cluster, profile, traits, guarantee):
-    with Site(cluster, PROFILES[profile]) as site:
+    with EmulatedSite(cluster, PROFILES[profile]) as site:
         assert set(site.probe()["traits"]) == traits
         assert site.promise()["guarantee"] == guarantee
 
 
 @emulated
 def test_probed_broker_with_qos_2_gets_no_evicting_connection(cluster):
-    with Site(cluster, PROFILES["moquette"]) as site:
+    with EmulatedSite(cluster, PROFILES["moquette"]) as site:
         assert set(site.probe()["traits"]) == {"no_redelivery", "stalls_qos_2"}
-        site.deploy(site.program.replace("qos: 2", "qos: 1"))
+        site.run(site.program.replace("qos: 2", "qos: 1"))
         site.emulator.mute()
         site.emulator.cut()
 
@@ -155,49 +147,49 @@ def test_probed_broker_with_qos_2_gets_no_evicting_connection(cluster):
             return sum("probe" not in client_id and version == 4 for client_id, version in site.emulator.connects)
 
         wait_until(lambda: connections() >= 2, 30, "the reconnect")
-        site.publish([1])
+        site.send_numbers([1])
         site.wait_for([1])
         assert connections() == 2
 
 
 @emulated
 def test_results_continue_once_each_although_open_pubrecs_are_repeated(cluster):
-    with Site(cluster, Rules(repeats_pubrecs=True)) as site:
-        site.deploy()
-        site.publish([0])
+    with EmulatedSite(cluster, Rules(repeats_pubrecs=True)) as site:
+        site.run()
+        site.send_numbers([0])
         site.wait_for([0])
         site.emulator.mute(at=PUBREL)
-        site.publish([1])
+        site.send_numbers([1])
         wait_until(lambda: any(link.is_mute for link in list(site.emulator.links)), 30, "a lost PUBREL")
         site.emulator.cut()
-        site.publish([2, 3])
+        site.send_numbers([2, 3])
         site.wait_for(range(4))
-        assert [result["n"] for result in site.results] == [1, 2, 3, 4] and site.emulator.counts["repeated PUBREC"]
+        assert [result["n"] for result in site.outputs] == [1, 2, 3, 4] and site.emulator.counts["repeated PUBREC"]
 
 
 @emulated
 @pytest.mark.parametrize("qos", [1, 2])
 def test_repeated_acknowledgement_confirms_no_other_output(cluster, qos):
-    with Site(cluster, Rules(repeats_acks=True)) as site:
+    with EmulatedSite(cluster, Rules(repeats_acks=True)) as site:
         result = site.probe()
         assert result["verified"] and result["traits"] == {}
-        site.deploy(site.program.replace("qos: 2", f"qos: {qos}"))
+        site.run(site.program.replace("qos: 2", f"qos: {qos}"))
         for seq in range(3):
-            site.publish([seq])
+            site.send_numbers([seq])
             site.wait_for([seq])
         assert sum("probe" not in client_id for client_id, _ in site.emulator.connects) == 1
         site.emulator.mute(at=PUBLISH)
-        site.publish([3])
+        site.send_numbers([3])
         wait_until(lambda: any(link.is_mute for link in list(site.emulator.links)), 30, "a lost output")
         site.emulator.cut()
-        site.publish([4])
+        site.send_numbers([4])
         site.wait_for([4])
-        assert list(dict.fromkeys(result["n"] for result in site.results)) == [1, 2, 3, 4, 5]
+        assert list(dict.fromkeys(result["n"] for result in site.outputs)) == [1, 2, 3, 4, 5]
 
 
 @pytest.mark.parametrize("version", ["5", "3.1.1"])
 def test_promise_holds_on_the_real_broker(cluster, version):
-    with Site(cluster, Rules(), version=version) as site:
+    with EmulatedSite(cluster, Rules(), version=version) as site:
         result = site.probe()
         assert result["verified"] and ("no_qos_2" not in result["traits"]) == cluster.broker.has_qos_2
         assert ("exception" in site.promise()) == (kind() == "rabbitmq")
@@ -206,42 +198,42 @@ def test_promise_holds_on_the_real_broker(cluster, version):
 
 @emulated
 def test_probe_reaches_a_running_pipeline_and_identical_messages_all_count(cluster):
-    with Site(cluster, PROFILES["flashmq"]) as site:
-        assert "not verified" in site.deploy()[0] and site.promise()["not_verified"] == "mq"
-        site.publish([0] * 5)
+    with EmulatedSite(cluster, PROFILES["flashmq"]) as site:
+        assert "not verified" in site.run()[0] and site.promise()["not_verified"] == "mq"
+        site.send_numbers([0] * 5)
         wait_until(lambda: "mq: the broker of this connector is not verified" in perun(cluster, "doctor").stdout)
         site.probe()
         assert "not verified" not in perun(cluster, "doctor").stdout
-        wait_until(lambda: len(site.results) == 5, 30, "the results")
+        wait_until(lambda: len(site.outputs) == 5, 30, "the results")
         site.emulator.mute()
-        site.publish([0] * 5)
+        site.send_numbers([0] * 5)
         site.emulator.cut()
-        site.publish([0] * 5)
-        wait_until(lambda: len(site.results) >= 15, 30, "the results")
+        site.send_numbers([0] * 5)
+        wait_until(lambda: len(site.outputs) >= 15, 30, "the results")
         site.crash_with_unacknowledged([0] * 5)
-        site.publish([0] * 4 + [1])
+        site.send_numbers([0] * 4 + [1])
         site.wait_for([1])
-        assert [result["n"] for result in site.results] == list(range(1, 26))
+        assert [result["n"] for result in site.outputs] == list(range(1, 26))
 
 
 @emulated
 def test_new_message_with_a_reused_id_is_not_dropped(cluster):
-    with Site(cluster, Rules(marks_redeliveries=False, restarts_ids=True)) as site:
+    with EmulatedSite(cluster, Rules(marks_redeliveries=False, restarts_ids=True)) as site:
         assert set(site.probe()["traits"]) == {"renumbers", "hides_redelivery"}
         assert site.promise()["guarantee"] == REPEATS
-        site.deploy()
-        site.publish([0])
+        site.run()
+        site.send_numbers([0])
         site.wait_for([0])
         site.emulator.mute()
         site.emulator.cut()
-        site.publish([0, 1])
+        site.send_numbers([0, 1])
         site.wait_for([1])
-        assert site.results[-1]["n"] >= 3
+        assert site.outputs[-1]["n"] >= 3
 
 
 @emulated
 def test_promise_names_identical_messages_if_the_broker_renumbers(cluster):
-    with Site(cluster, Rules(restarts_ids=True)) as site:
+    with EmulatedSite(cluster, Rules(restarts_ids=True)) as site:
         assert set(site.probe()["traits"]) == {"renumbers"}
         assert site.promise()["guarantee"] == REPEATS and "identical" in site.promise()["exception"]
 
@@ -249,27 +241,27 @@ def test_promise_names_identical_messages_if_the_broker_renumbers(cluster):
 @emulated
 @pytest.mark.parametrize("client", ["native", "paho"])
 def test_probe_messages_are_not_events(cluster, client):
-    with Site(cluster, Rules(), client=client) as site:
-        site.deploy(site.program.replace("/in", "/in/#"))
+    with EmulatedSite(cluster, Rules(), client=client) as site:
+        site.run(site.program.replace("/in", "/in/#"))
         assert site.probe("--topic", f"{site.root}/in/probe")["verified"]
-        site.publish([7], "in/device")
+        site.send_numbers([7], "in/device")
         site.wait_for([7])
         owner = cluster.worker(cluster.placements()["g/p"][0])
-        assert [result["n"] for result in site.results] == [1]
+        assert [result["n"] for result in site.outputs] == [1]
         assert wait_until(lambda: owner.metric("perun_pipeline_events_in_total")) == 1
 
 
 @emulated
 @pytest.mark.parametrize("rules", [Rules(keeps_sessions=False), Rules(session_expiry=1), Rules(max_qos=0)])
 def test_broker_that_can_lose_inputs_gets_no_promise(cluster, rules):
-    with Site(cluster, rules) as site:
+    with EmulatedSite(cluster, rules) as site:
         assert site.probe()["verified"] and site.promise()["guarantee"] == LOSES
 
 
 @emulated
 def test_connack_limits_the_promise_and_nothing_outlives_a_change_of_broker(cluster):
-    with Site(cluster, Rules(max_qos=1, session_expiry=600)) as site:
-        site.deploy(site.program.replace("qos: 2", "qos: 1"))
+    with EmulatedSite(cluster, Rules(max_qos=1, session_expiry=600)) as site:
+        site.run(site.program.replace("qos: 2", "qos: 1"))
         assert (site.promise()["guarantee"], site.promise()["not_verified"]) == (REPEATS, "mq")
         assert "short_sessions" in site.api.get("connectors?brokers=true").json["connectors"][0]["broker"]["traits"]
         assert site.probe()["limits"] == {"qos": 1, "receive_maximum": 1000, "session_expiry": 600}
@@ -289,7 +281,7 @@ def test_probe_uses_the_chosen_topic_and_a_refused_output_names_its_topic(cluste
     broker = Broker(
         cluster.folder, extra=f"acl_file {cluster.folder}/acl\nmax_inflight_messages 1", name="locked"
     ).start()
-    with Site(cluster, Rules()) as site:
+    with EmulatedSite(cluster, Rules()) as site:
         site.callback(broker.stop)
         site.emulator.broker_port = broker.port
         refused = perun(cluster, "probe", "mq")
@@ -303,7 +295,7 @@ def test_probe_uses_the_chosen_topic_and_a_refused_output_names_its_topic(cluste
             client.on_connect = lambda _client, _data, flags, _code: sessions.append(flags["session present"])
             client.connect("127.0.0.1", broker.port)
             assert wait_until(lambda: client.loop(0.1) == 0 and sessions) == [0]
-        site.deploy('stream S = timer(100ms).to(mq, topic: "denied/here")')
+        site.run('stream S = timer(100ms).to(mq, topic: "denied/here")')
         assert site.cause_of("outputs_rejected") == "connector mq: not authorized (topic denied/here)"
 
 
@@ -314,16 +306,16 @@ def test_many_filters_are_split_into_requests(cluster, client):
         rule = 'stream S{0} = E{0}.from(mq, topic: "{1}/{2}").to(mq, topic: "{1}/out")\n'
         return "".join(rule.format(at, site.root, topic) for at, topic in enumerate(filters))
 
-    with Site(cluster, Rules(filters_per_request=8), client=client) as site:
+    with EmulatedSite(cluster, Rules(filters_per_request=8), client=client) as site:
         rounds = ["a"] * 17, ["b"] * 17, ["b"]
         for number, prefixes in enumerate(rounds):
             topics = [f"{prefix}/{at}" for at, prefix in enumerate(prefixes)]
-            site.deploy(program(*topics) if len(topics) > 1 else program("b/+"))
+            site.run(program(*topics) if len(topics) > 1 else program("b/+"))
             numbers = range(100 * number, 100 * number + len(topics))
             for seq, topic in zip(numbers, topics):
-                site.publish([seq], topic)
+                site.send_numbers([seq], topic)
             site.wait_for(numbers)
-        assert set(collections.Counter(result["seq"] for result in site.results).values()) == {1}
+        assert set(collections.Counter(result["seq"] for result in site.outputs).values()) == {1}
         # Only the exchange of overlapping filters cannot be split, and the native client tries it once.
         assert site.emulator.counts["too many filters"] == (client == "native")
 
@@ -332,11 +324,11 @@ def test_many_filters_are_split_into_requests(cluster, client):
 @pytest.mark.parametrize("version", ["5", "3.1.1"])
 def test_broker_with_one_connection_per_user_gets_no_promise(cluster, version):
     broker = Broker(cluster.folder, extra="use_username_as_clientid true", name=f"single{version}").start()
-    with Site(cluster, Rules(), username="plant", version=version) as site:
+    with EmulatedSite(cluster, Rules(), username="plant", version=version) as site:
         site.callback(broker.stop)
         site.emulator.broker_port = broker.port
         assert set(site.probe()["traits"]) == {"one_connection"}
-        assert "use_username_as_clientid" in site.deploy()[0]
+        assert "use_username_as_clientid" in site.run()[0]
         for _ in range(3):  # The running pipeline now competes for the connection.
             output = perun(cluster, "probe", "mq").stdout
             assert "only one connection per user" in output and EXACT not in output, output
@@ -348,13 +340,12 @@ def test_every_connection_has_the_prefix_and_describe_lists_the_ids(cluster):
     def described():
         return set(re.findall(r"- (plant7-\S+)", perun(cluster, "describe", "g/p").stdout))
 
-    with Site(cluster, Rules(client_id_prefix="plant7-"), client_id="plant7") as site:
+    with EmulatedSite(cluster, Rules(client_id_prefix="plant7-"), client_id="plant7") as site:
         assert site.probe()["verified"]
         assert site.api.post("connectors/mq/sample", {"topic": "none", "seconds": 1}).json["ok"]
         site.emulator.connects.clear()
-        spec = {"pipelines": [{"name": "p", "source": site.program.replace("qos: 2", "qos: 1"), "feed": "shared"}]}
-        site.api.put("pipeline-groups/g?wait=9", spec).require_success()
-        site.publish([0])
+        site.put_group({"p": {"source": site.program.replace("qos: 2", "qos: 1"), "feed": "shared"}}).require_success()
+        site.send_numbers([0])
         site.wait_for([0])
         assert site.emulator.counts["client id refused"] == 0
         connected = {link.client_id for link in list(site.emulator.links) if link.is_persistent}
@@ -370,11 +361,11 @@ def test_every_connection_has_the_prefix_and_describe_lists_the_ids(cluster):
 @emulated
 def test_edit_loses_nothing_if_the_broker_refuses_a_long_exchange(cluster):
     rule = 'stream S{0} = E{0}.from(mq, topic: "{1}/{2}").to(mq, topic: "{1}/out")\n'
-    with Site(cluster, Rules(filters_per_request=8, refuses_long_subscribe=True)) as site:
-        site.deploy("".join(rule.format(at, site.root, f"{at}/a") for at in range(17)))
+    with EmulatedSite(cluster, Rules(filters_per_request=8, refuses_long_subscribe=True)) as site:
+        site.run("".join(rule.format(at, site.root, f"{at}/a") for at in range(17)))
         numbers = itertools.count()
-        site.emulator.before_subscribe = lambda: site.publish([next(numbers)], "16/a")
-        site.deploy("".join(rule.format(at, site.root, f"{at}/+") for at in range(17)))
+        site.emulator.before_subscribe = lambda: site.send_numbers([next(numbers)], "16/a")
+        site.run("".join(rule.format(at, site.root, f"{at}/+") for at in range(17)))
         sent = next(numbers)
         assert sent > 0
         site.wait_for(range(sent))
@@ -388,31 +379,33 @@ def test_alpn_is_offered(cluster, tmp_path, client):
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(tmp_path / "broker.crt", tmp_path / "broker.key")
     tls.set_alpn_protocols(["x-amzn-mqtt-ca"])
-    with Site(cluster, Rules(), tls, alpn="x-amzn-mqtt-ca", ca_file=str(tmp_path / "ca.crt"), client=client) as site:
+    with EmulatedSite(
+        cluster, Rules(), tls, alpn="x-amzn-mqtt-ca", ca_file=str(tmp_path / "ca.crt"), client=client
+    ) as site:
         assert site.probe()["verified"]
-        site.deploy()
+        site.run()
         assert site.emulator.protocols == {"x-amzn-mqtt-ca"}
 
 
 @emulated
 @pytest.mark.parametrize("client", ["native", "paho"])
 def test_broker_that_ignores_mqtt_5_gets_3_1_1(cluster, client):
-    with Site(cluster, PROFILES["amqtt"], client=client, response_timeout_ms="2000") as site:
+    with EmulatedSite(cluster, PROFILES["amqtt"], client=client, response_timeout_ms="2000") as site:
         if client == "native":
             assert set(site.probe()["traits"]) == {"ignores_mqtt_5"}
             check_promise(site, EXACT)
         else:
-            site.deploy()
-            site.publish([0])
+            site.run()
+            site.send_numbers([0])
             site.wait_for([0])
 
 
 @emulated
 def test_frozen_broker_causes_no_downgrade(cluster):
-    with Site(cluster, Rules(), response_timeout_ms="300") as site:
+    with EmulatedSite(cluster, Rules(), response_timeout_ms="300") as site:
         cluster.broker.process.freeze()
         try:
-            site.api.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": site.program}]})
+            site.put_group({"p": site.program}, "wait=0")
             wait_until(lambda: [version for _, version in site.emulator.connects].count(4) >= 3, 30, "comparisons")
         finally:
             cluster.broker.process.thaw()

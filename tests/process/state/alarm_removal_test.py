@@ -1,6 +1,5 @@
 """An edit, a reset or a deletion that ends an active alarm sends `removed` to the old version's sinks, exactly once."""
 import contextlib
-import json
 import time
 
 import pytest
@@ -9,8 +8,8 @@ from tests.harness import stateful
 from tests.harness.alarms import publish, set_levels, wait_total
 from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
-from tests.harness.load import Sink
 from tests.harness.process import wait_until
+from tests.harness.site import Site
 from tests.harness.webhook import Webhook
 
 KEYS = list(range(20))
@@ -25,47 +24,32 @@ def alarm(name, limit=10, sink=None, then=""):
     return f"stream {name} = {SOURCE}.partition_by(id).alarm(when: level < {limit}){then}.to({sink})\n"
 
 
-class Transitions(Sink):
-    def __init__(self, port):
-        self.events = []
-        super().__init__(port, [f"alarms/{name}" for name in "ABCD"], qos=2)
-
-    def _on_message(self, client, data, message):
-        self.events.append(json.loads(message.payload))
-
-
-class Site:
+class AlarmSite(Site):
     """Runs the pipeline g/p, and compares its transitions with those that the test expects."""
 
-    def __init__(self, stack, folder, is_shared, workers=2):
-        self.cluster = stack.enter_context(stateful.with_state_dirs(Cluster(coordinators=1, workers=workers), folder))
-        self.cluster.add_mqtt_connector()
-        self.mqtt = stack.enter_context(contextlib.closing(Transitions(self.cluster.broker.port)))
-        self.web_status = 200
-        self.web = stack.enter_context(Webhook(lambda _: self.web_status))
-        self.cluster.add_connector("web", "http", {"url": self.web.url})
-        self.is_shared = is_shared
-        self.expected = {}
+    def __init__(self, cluster, is_shared):
+        super().__init__(cluster, "alarms/+")
+        self.is_shared, self.expected, self.web_status = is_shared, {}, 200
+        self.web = self.enter_context(Webhook(lambda _: self.web_status))
+        cluster.add_mqtt_connector()
+        cluster.add_connector("web", "http", {"url": self.web.url})
 
-    def put(self, source, wait=9, **settings):
-        other = {"name": "other", "source": NEIGHBOR}
-        if not self.is_shared:
-            other.update(source=NEIGHBOR.replace("tanks", "silos"), feed="other")
-        pipelines = [{"name": "p", "source": source, **settings}, other]
-        path = f"pipeline-groups/g?wait={wait}&allow_duplicates=true"
-        self.cluster.api().put(path, {"pipelines": pipelines}).require_success()
+    def edit(self, source, wait=9, **settings):
+        other = NEIGHBOR if self.is_shared else {"source": NEIGHBOR.replace("tanks", "silos"), "feed": "other"}
+        pipelines = {"p": {"source": source, **settings}, "other": other}
+        self.put_group(pipelines, f"wait={wait}&allow_duplicates=true").require_success()
 
-    def deploy(self, source):
-        self.put(source)
-        assert bool(self.cluster.placements_of("g")["p"].get("feed_id")) == self.is_shared
+    def run(self, source):
+        self.edit(source)
+        assert bool(self.placement("p").get("feed_id")) == self.is_shared
 
     def transitions(self):
         found = {}
-        for event in self.mqtt.events + self.web.events():
+        for event in sum((self.results[name] for name in "ABCD"), []) + self.web.events():
             found.setdefault((event["alarm"], event["key"]), []).append(event["transition"])
         return found
 
-    def expect(self, names, transition, keys=KEYS, wait=True):
+    def expect_all(self, names, transition, keys=KEYS, wait=True):
         for name in names:
             for key in keys:
                 self.expected.setdefault((name, key), []).append(transition)
@@ -76,7 +60,7 @@ class Site:
 
     def raise_all(self, names):
         set_levels(self.cluster, KEYS, 5)
-        self.expect(names, "raised")
+        self.expect_all(names, "raised")
 
     def delete_group(self, *flags):
         self.cluster.wait_running()  # Outputs can arrive before the coordinator has recorded a takeover.
@@ -85,121 +69,125 @@ class Site:
 
 
 @pytest.fixture
-def stack():
-    with contextlib.ExitStack() as exit_stack:
-        yield exit_stack
+def new_site(tmp_path):
+    def make(is_shared, workers=2):
+        cluster = stack.enter_context(stateful.with_state_dirs(Cluster(coordinators=1, workers=workers), tmp_path))
+        return stack.enter_context(AlarmSite(cluster, is_shared))
+
+    with contextlib.ExitStack() as stack:
+        yield make
 
 
 @both_feeds
-def test_edits_resets_and_deletions_with_a_standby_in_sync(stack, tmp_path, is_shared):
-    site = Site(stack, tmp_path, is_shared)
-    site.deploy(alarm("A") + alarm("B"))
+def test_edits_resets_and_deletions_with_a_standby_in_sync(new_site, is_shared):
+    site = new_site(is_shared)
+    site.run(alarm("A") + alarm("B"))
     pair = stateful.pair(site.cluster)
     site.raise_all("AB")
-    site.put(alarm("A", limit=9) + alarm("C"))
-    site.expect("B", "removed")
+    site.edit(alarm("A", limit=9) + alarm("C"))
+    site.expect_all("B", "removed")
     site.raise_all("C")
 
     assert perun(site.cluster, "reset-state", "g", "--yes").returncode == 0
-    site.expect("AC", "removed")
+    site.expect_all("AC", "removed")
     site.raise_all("AC")
     [single] = wait_total(site.cluster, 1, "alarm=A&key=7")["alarms"]
     assert perun(site.cluster, "delete", "alarm", single["id"]).returncode == 0
-    site.expect("A", "removed", [7])
+    site.expect_all("A", "removed", [7])
     set_levels(site.cluster, [7], 5)
-    site.expect("A", "raised", [7])
+    site.expect_all("A", "raised", [7])
     assert stateful.pair(site.cluster) == pair
     assert len(site.cluster.events_of("standby_in_sync")) == (1 if is_shared else 2)
 
     pair[0].kill()
     stateful.wait_moved(site.cluster, pair[0].id)
     set_levels(site.cluster, KEYS[:5], 50)
-    site.expect("AC", "cleared", KEYS[:5])
+    site.expect_all("AC", "cleared", KEYS[:5])
     result = perun(site.cluster, "delete", "pipeline", "g/p")
     assert (result.returncode, result.stderr) == (0, "")
-    site.expect("AC", "removed", KEYS[5:])
+    site.expect_all("AC", "removed", KEYS[5:])
 
 
 @both_feeds
-def test_deleting_a_group_releases_only_the_delay_after_an_alarm(stack, tmp_path, is_shared):
-    site = Site(stack, tmp_path, is_shared)
+def test_deleting_a_group_releases_only_the_delay_after_an_alarm(new_site, is_shared):
+    site = new_site(is_shared)
     unrelated = (
         f'stream Later = {SOURCE}.emit(alarm: "C", key: id, transition: "x").delay(1h).to(mq, topic: "alarms/C")'
     )
-    site.deploy(alarm("A") + alarm("B", then=".delay(1h)") + unrelated)
+    site.run(alarm("A") + alarm("B", then=".delay(1h)") + unrelated)
     stateful.pair(site.cluster)
     site.raise_all("A")
     site.delete_group()
-    site.expect("B", "raised", wait=False)
-    site.expect("AB", "removed")
+    site.expect_all("B", "raised", wait=False)
+    site.expect_all("AB", "removed")
 
 
 @both_feeds
 @pytest.mark.parametrize("workers", [1, 2], ids=["replay", "takeover"])
-def test_removal_by_an_edit_survives_a_crash(stack, tmp_path, is_shared, workers):
+def test_removal_by_an_edit_survives_a_crash(new_site, is_shared, workers):
     """The removed sink is down, so the standby or the replay must compute the outputs itself."""
-    site = Site(stack, tmp_path, is_shared, workers)
-    site.deploy(alarm("A", sink="web"))
+    site = new_site(is_shared, workers)
+    site.run(alarm("A", sink="web"))
     if workers == 2:
         stateful.pair(site.cluster)
     site.raise_all("A")
     site.web_status = 503
-    site.put(alarm("B"))
+    site.edit(alarm("B"))
     site.raise_all("B")
     primary = site.cluster.worker(stateful.placement_of(site.cluster)[0])
     primary.kill()
     site.web_status = 200
     if workers == 1:
         primary.start()
-    site.expect("A", "removed")
-    site.cluster.api().discard_group("g")  # The last heartbeat may still list the outputs that were just delivered.
-    site.expect("B", "removed")
+    site.expect_all("A", "removed")
+    site.api.discard_group("g")  # The last heartbeat may still list the outputs that were just delivered.
+    site.expect_all("B", "removed")
 
 
 @both_feeds
-def test_an_edit_and_a_reset_while_the_worker_is_down(stack, tmp_path, is_shared):
-    site = Site(stack, tmp_path, is_shared, workers=1)
+def test_an_edit_and_a_reset_while_the_worker_is_down(new_site, is_shared):
+    site = new_site(is_shared, workers=1)
     [worker] = site.cluster.workers
-    site.deploy(alarm("A", sink="web") + alarm("B"))
+    site.run(alarm("A", sink="web") + alarm("B"))
     site.raise_all("AB")
     worker.process.terminate()
-    site.put(alarm("B") + alarm("C"), wait=0)
+    site.edit(alarm("B") + alarm("C"), wait=0)
     worker.start()
-    site.expect("A", "removed")
+    site.expect_all("A", "removed")
     site.raise_all("C")
     worker.process.freeze()  # A reset after the loss of the worker would abandon its copy.
-    site.cluster.api().post("pipeline-groups/g/reset-state?wait=0", {}).require_success()
+    site.api.post("pipeline-groups/g/reset-state?wait=0", {}).require_success()
     worker.kill()
     worker.start()
-    site.expect("BC", "removed")
+    site.expect_all("BC", "removed")
     site.raise_all("BC")
 
 
 @both_feeds
-def test_edits_that_change_the_shards_or_end_the_state(stack, tmp_path, is_shared):
-    site = Site(stack, tmp_path, is_shared)
-    site.deploy(alarm("A") + alarm("B"))
+def test_edits_that_change_the_shards_or_end_the_state(new_site, is_shared):
+    site = new_site(is_shared)
+    site.run(alarm("A") + alarm("B"))
     site.raise_all("AB")
-    site.put(alarm("A"), replicas=2, partition_key="id")
-    site.expect("B", "removed")
+    site.edit(alarm("A"), replicas=2, partition_key="id")
+    site.expect_all("B", "removed")
     wait_total(site.cluster, len(KEYS))
-    site.put(STATELESS, replicas=2, partition_key="id")
-    site.expect("A", "removed")
+    site.edit(STATELESS, replicas=2, partition_key="id")
+    site.expect_all("A", "removed")
 
 
-def test_a_forced_deletion_waits_for_a_slow_sink_and_logs_what_a_failed_one_misses(stack, tmp_path):
-    site = Site(stack, tmp_path, is_shared=False, workers=1)
+def test_a_forced_deletion_waits_for_a_slow_sink_and_logs_what_a_failed_one_misses(new_site):
+    site = new_site(is_shared=False, workers=1)
     delay = [0]
-    site.web = stack.enter_context(Webhook(lambda _: time.sleep(delay[0]) or site.web_status))
+    site.web = site.enter_context(Webhook(lambda _: time.sleep(delay[0]) or site.web_status))
     site.cluster.add_connector("slow", "http", {"url": site.web.url})
-    site.deploy(alarm("A", sink="slow"))
+    site.run(alarm("A", sink="slow"))
     site.raise_all("A")
     delay[0] = 0.35
     site.delete_group("--discard-backlog")
-    site.expect("A", "removed")
+    site.expect_all("A", "removed")
 
     delay[0] = 0
-    site.deploy(alarm("A", sink="slow"))
+    site.run(alarm("A", sink="slow"))
     site.raise_all("A")
     site.web_status = 503
     site.delete_group("--discard-backlog")
@@ -208,18 +196,18 @@ def test_a_forced_deletion_waits_for_a_slow_sink_and_logs_what_a_failed_one_miss
 
 @both_feeds
 @pytest.mark.parametrize("target", [("pipeline", "g/p"), ("group", "g")], ids=["pipeline", "group"])
-def test_an_accepted_deletion_outlasts_an_outage_and_a_crash(stack, tmp_path, is_shared, target):
+def test_an_accepted_deletion_outlasts_an_outage_and_a_crash(new_site, is_shared, target):
     """The outage of a webhook is unknown until the first `removed` is sent."""
-    site = Site(stack, tmp_path, is_shared, workers=1 + is_shared)
-    api, program = site.cluster.api(), alarm("A", sink="web")
-    site.deploy(program)
+    site = new_site(is_shared, workers=1 + is_shared)
+    api, program = site.api, alarm("A", sink="web")
+    site.run(program)
     if is_shared:
         stateful.pair(site.cluster)
     site.raise_all("A")
     site.web_status = 503
     result = perun(site.cluster, "delete", *target, "--wait", "1")
     assert result.returncode == 0 and "will be deleted when its sinks" in result.stdout, result
-    assert "deleting" in [condition["type"] for condition in site.cluster.placements_of("g")["p"]["conditions"]]
+    assert "deleting" in [condition["type"] for condition in site.placement("p")["conditions"]]
     assert api.put("pipelines/g/p", {"source": program}).json["code"] == "deletion_pending"
     assert "--discard-backlog" in perun(site.cluster, "delete", *target).stderr
     if target[0] == "pipeline":
@@ -230,10 +218,10 @@ def test_an_accepted_deletion_outlasts_an_outage_and_a_crash(stack, tmp_path, is
         process.kill()
         process.start()
     site.web_status = 200
-    site.expect("A", "removed")
+    site.expect_all("A", "removed")
     wait_until(lambda: "g/p" not in site.cluster.placements(), 30, "the end of the deletion")
     assert (api.get("pipeline-groups/g").status == 404) == (target[0] == "group")
-    site.deploy(program)
+    site.run(program)
     site.raise_all("A")
 
     site.web_status = 503
@@ -242,15 +230,15 @@ def test_an_accepted_deletion_outlasts_an_outage_and_a_crash(stack, tmp_path, is
     assert "g/p" not in site.cluster.placements()
 
 
-def test_a_deletion_is_refused_while_active_alarms_cannot_be_ended(stack, tmp_path):
-    site = Site(stack, tmp_path, is_shared=False, workers=1)
-    api, calm = site.cluster.api(), alarm("B", limit=0)
+def test_a_deletion_is_refused_while_active_alarms_cannot_be_ended(new_site):
+    site = new_site(is_shared=False, workers=1)
+    api, calm = site.api, alarm("B", limit=0)
     site.cluster.deploy("g", {"plain": STATELESS})
     pipelines = [{"name": name, "source": source} for name, source in [("p", alarm("A")), ("calm", calm)]]
     api.put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "plain", "source": STATELESS}, *pipelines]})
     site.raise_all("A")
     site.cluster.broker.stop()
-    wait_until(lambda: site.cluster.placements_of("g")["p"]["error"], 30, "the outage")
+    wait_until(lambda: site.placement("p")["error"], 30, "the outage")
     for response in [
         api.delete("pipelines/g/p"),
         api.delete("pipeline-groups/g"),
@@ -271,11 +259,11 @@ def test_a_deletion_is_refused_while_active_alarms_cannot_be_ended(stack, tmp_pa
 
 
 @both_feeds
-def test_a_paused_pipeline_has_a_backlog_only_of_its_own_messages(stack, tmp_path, is_shared):
-    site = Site(stack, tmp_path, is_shared, workers=1)
-    api, wide = site.cluster.api(), NEIGHBOR.replace('"tanks"', '"+"').replace('"count"', '"out/count"')
+def test_a_paused_pipeline_has_a_backlog_only_of_its_own_messages(new_site, is_shared):
+    site = new_site(is_shared, workers=1)
+    api, wide = site.api, NEIGHBOR.replace('"tanks"', '"+"').replace('"count"', '"out/count"')
     site.cluster.deploy("g", {"p": alarm("A"), "other": {"source": wide, **({} if is_shared else {"feed": "own"})}})
-    assert bool(site.cluster.placements_of("g")["p"].get("feed_id")) == is_shared
+    assert bool(site.placement("p").get("feed_id")) == is_shared
     site.raise_all("A")
     for name in site.cluster.placements_of("g"):
         assert perun(site.cluster, "pause", f"g/{name}").returncode == 0
@@ -291,36 +279,36 @@ def test_a_paused_pipeline_has_a_backlog_only_of_its_own_messages(stack, tmp_pat
     wait_until(lambda: backlog("other") == 9, 30, "the backlog after a restart")
     assert "has a backlog of 9 records" in api.delete("pipelines/g/other").json["error"]
     api.delete("pipelines/g/p").require_success()
-    site.expect("A", "removed")
+    site.expect_all("A", "removed")
 
 
 @both_feeds
-def test_resetting_a_pipeline_that_waits_for_its_state_warns(stack, tmp_path, is_shared):
-    site = Site(stack, tmp_path, is_shared, workers=1)
-    site.deploy(alarm("A"))
+def test_resetting_a_pipeline_that_waits_for_its_state_warns(new_site, is_shared):
+    site = new_site(is_shared, workers=1)
+    site.run(alarm("A"))
     site.raise_all("A")
     site.cluster.workers[0].kill()
     wait_until(lambda: stateful.placement_of(site.cluster)[1] == "WaitingForState", 30, "the loss of the worker")
-    assert "warning" not in site.cluster.api().post("pipeline-groups/g/reset-state?wait=0&pipeline=other", {}).json
+    assert "warning" not in site.api.post("pipeline-groups/g/reset-state?wait=0&pipeline=other", {}).json
     result = perun(site.cluster, "reset-state", "g", "--yes", "--wait", "0")
     assert result.stderr.startswith("warning: Pipeline 'p' may be unable to deliver"), result
 
 
-def test_a_restore_replaces_only_the_alarms_whose_labels_differ(stack, tmp_path):
-    site = Site(stack, tmp_path, is_shared=False, workers=1)
-    site.deploy(alarm("A", limit="10, labels: {zone}"))
+def test_a_restore_replaces_only_the_alarms_whose_labels_differ(new_site):
+    site = new_site(is_shared=False, workers=1)
+    site.run(alarm("A", limit="10, labels: {zone}"))
     site.raise_all("A")
     set_levels(site.cluster, [1], 5, zone="moved")
     set_levels(site.cluster, [2], 50)
-    site.expect("A", "cleared", [2])
-    checkpoint = site.cluster.api().post("pipelines/g/p/checkpoint", {}).json["checkpoint"]
+    site.expect_all("A", "cleared", [2])
+    checkpoint = site.api.post("pipelines/g/p/checkpoint", {}).json["checkpoint"]
     set_levels(site.cluster, [0, 1], 50)
-    site.expect("A", "cleared", [0, 1])
+    site.expect_all("A", "cleared", [0, 1])
     set_levels(site.cluster, [0], 5)
     set_levels(site.cluster, [1], 5, zone="south")
-    site.expect("A", "raised", [0, 1])
-    path = f"{site.cluster.placements_of('g')['p']['pipeline_id']}/restore"
+    site.expect_all("A", "raised", [0, 1])
+    path = f"{site.placement('p')['pipeline_id']}/restore"
     site.cluster.workers[0].api.post(path, {"checkpoint": checkpoint}).require_success()
-    site.expect("A", "removed", [1], wait=False)
-    site.expect("A", "raised", [1])
-    assert [event["labels"]["zone"] for event in site.mqtt.events[-2:]] == ["south", "north"]
+    site.expect_all("A", "removed", [1], wait=False)
+    site.expect_all("A", "raised", [1])
+    assert [event["labels"]["zone"] for event in site.results["A"][-2:]] == ["south", "north"]

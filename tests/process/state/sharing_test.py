@@ -3,134 +3,34 @@ import collections
 import contextlib
 import functools
 import itertools
-import json
-import threading
 
 import pytest
 
 from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
-from tests.harness.load import new_client
 from tests.harness.preload import faulty_sin
 from tests.harness.process import free_port, wait_until
+from tests.harness.site import Site, rule, sums
 from tests.harness.stateful import with_state_dirs
 from tests.harness.strict_proxy import StrictProxy
 from tests.harness.webhook import Webhook
 
 
-def rule(name, topic="in/x", operators="", source="mq", sink="mq"):
-    """Publishes a running sum, so that a lost or repeated input changes all later results."""
-    return (
-        f'stream S = E.from({source}, topic: "{topic}"){operators}.emit(seq, sum: (prev(sum) ?? 0) + seq)'
-        f'.to({sink}, topic: "out/{name}", qos: 2, payload: [seq, sum])'
-    )
+def lost(site, name):
+    return sum(c["count"] for c in site.placement(name)["conditions"] if c["type"] == "inputs_lost")
 
 
-def sums(numbers):
-    return [list(pair) for pair in zip(numbers, itertools.accumulate(numbers))]
-
-
-class Site:
-    """A cluster with the group g, and a client that publishes numbered events and collects all results."""
-
-    def __init__(self, cluster):
-        self.cluster, self.api = cluster, cluster.api()
-        self.sent, self.results, self.subscribed = 0, collections.defaultdict(list), threading.Event()
-        self.client = new_client("site")
-        self.client.on_connect = lambda client, *_: client.subscribe("out/#", 2)
-        self.client.on_subscribe = lambda *_: self.subscribed.set()
-        self.client.on_message = lambda _client, _data, m: self.results[m.topic[4:]].append(json.loads(m.payload))
-        self.client.connect(cluster.broker.host, cluster.broker.port)
-        self.client.loop_start()
-        assert self.subscribed.wait(30)
-        cluster.add_mqtt_connector()
-
-    def deploy(self, *names, fields=None, **programs):
-        programs = {**{name: rule(name) for name in names}, **programs}
-        self.cluster.deploy("g", {name: {"source": source, **(fields or {})} for name, source in programs.items()})
-        self.cluster.wait_standbys("g")
-
-    def put(self, name, source, query="wait=9", **fields):
-        return self.api.put(f"pipelines/g/{name}?{query}", {"source": source, **fields})
-
-    def add(self, name, source=None, **fields):
-        response = self.put(name, source or rule(name), **fields)
-        assert response.status == 200, response
-        wait_until(lambda: self.placement(name)["status"] == "Running", what=f"{name} to run")
-
-    def do(self, action, name):
-        self.api.post(f"pipeline-groups/g/{action}?wait=9&pipeline={name}", {}).require_success()
-
-    def placement(self, name):
-        return self.cluster.placements_of("g")[name]
-
-    def assert_shared(self):
-        feeds = {placement["feed_id"] for placement in self.cluster.placements_of("g").values()}
-        assert len(feeds) == 1 and None not in feeds
-
-    def publish(self, count=20, topic="in/x", retain=False, **fields):
-        for seq in range(self.sent, self.sent + count):
-            message = self.client.publish(topic, json.dumps({"seq": seq, **fields}), 1, retain)
-        message.wait_for_publish()
-        self.sent += count
-
-    @contextlib.contextmanager
-    def traffic(self):
-        def run():
-            while not stopped.wait(0.002):
-                self.publish(1)
-
-        stopped, thread = threading.Event(), threading.Thread(target=run)
-        thread.start()
-        try:
-            yield
-        finally:
-            stopped.set()
-            thread.join()
-
-    def expect(self, name, expected):
-        wait_until(lambda: len(self.results[name]) >= len(expected), what=f"the results of {name}")
-        assert self.results[name] == expected, name
-
-    def check(self, *names, since=0):
-        for name in names:
-            self.expect(name, sums(range(since, self.sent)))
-
-    def lost(self, name):
-        return sum(c["count"] for c in self.placement(name)["conditions"] if c["type"] == "inputs_lost")
-
-    def fail_over(self, name="a"):
-        def has_taken_over():
-            return self.placement(name)["worker_id"] not in (None, primary.id)
-
-        wait_until(lambda: self.placement(name)["standby"]["in_sync"], what="a standby")
-        primary = self.cluster.worker(self.placement(name)["worker_id"])
-        primary.kill()
-        wait_until(has_taken_over, what="a takeover")
-        primary.start()
-
-    def restart_workers(self):
-        for worker in self.cluster.workers:
-            worker.process.freeze()
-        for worker in self.cluster.workers:
-            worker.kill()
-        for worker in self.cluster.workers:
-            worker.start()
-
-    def lose_sessions(self):
-        self.subscribed.clear()
-        self.cluster.broker.restart_empty()
-        assert self.subscribed.wait(30)
+def lose_sessions(site):
+    with site.resubscribing():
+        site.cluster.broker.restart_empty()
 
 
 @contextlib.contextmanager
 def running(folder, **options):
     with with_state_dirs(Cluster(coordinators=1, **{"workers": 2, **options}), folder) as cluster:
-        site = Site(cluster)
-        try:
+        cluster.add_mqtt_connector()
+        with Site(cluster) as site:
             yield site
-        finally:
-            site.client.loop_stop()
         assert cluster.events_of("state_lost") == []
         assert not [line for worker in cluster.workers for line in worker.process.lines if "diverged" in line]
 
@@ -156,7 +56,7 @@ def test_refused_subscription_fails_one_rule_until_the_broker_allows_it(site):
     proxy.forbidden = {"in/#", "secret"}
     secret = rule("secret", "secret", source="far") + '\nstream T = E.from(far, topic: "in/x")'
     programs = {"a": rule("a", source="far"), "b": rule("b", source="far"), "secret": secret}
-    site.api.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": n, "source": s} for n, s in programs.items()]})
+    site.put_group(programs, "wait=0")
     wait_until(lambda: 'topic filter "secret"' in str(site.placement("secret")["error"]), what="the refusal")
     site.cluster.wait_running(["g/a", "g/b"])
     with site.traffic():
@@ -221,9 +121,9 @@ def test_full_buffer_discards_only_the_inputs_of_the_paused_rule(site):
         if step == 4:
             site.fail_over()
     site.do("resume", "b")
-    wait_until(lambda: site.lost("b") and len(site.results["b"]) + site.lost("b") == site.sent, what="the count")
-    site.check("b", since=site.lost("b"))
-    assert site.lost("a") == 0
+    wait_until(lambda: lost(site, "b") and len(site.results["b"]) + lost(site, "b") == site.sent, what="the count")
+    site.check("b", since=lost(site, "b"))
+    assert lost(site, "a") == 0
 
 
 # ---- Subscriptions ----
@@ -260,7 +160,7 @@ def test_paused_rule_gets_retained_messages_in_order_of_arrival(site):
     site.fail_over()
     site.cluster.wait_standbys("g")
     bridge.cut()
-    site.lose_sessions()
+    lose_sessions(site)
     site.publish(1, retain=True)
     bridge.open()
     site.check("a")
@@ -274,7 +174,7 @@ def test_rule_that_is_down_when_the_session_is_lost_gets_retained_messages_after
     site.deploy(a=rule("a", source="far"), b=both)
     proxy.cut()
     proxy.forbidden = {"in/y"}
-    site.lose_sessions()
+    lose_sessions(site)
     site.publish(1, "in/y", retain=True)
     proxy.open()
     wait_until(lambda: "in/y" in str(site.placement("b")["error"]), what="the refusal")
@@ -299,7 +199,7 @@ def test_paused_rule_reloads_its_table_after_a_lost_session_and_a_takeover(site,
     site.expect("a", [0])
     site.do("pause", "a")
     bridge.cut()
-    site.lose_sessions()
+    lose_sessions(site)
     site.publish(1, "limit", retain=True, k=1)
     bridge.open()
     wait_until(lambda: site.cluster.events_of("session_lost"), what="the new session")
@@ -426,7 +326,7 @@ def test_paused_rule_queues_no_messages_of_other_topics(site):
     site.publish(1, "rare")
     site.do("resume", "quiet")
     site.expect("quiet", sums([0, 601]))
-    assert site.lost("quiet") == 0
+    assert lost(site, "quiet") == 0
 
 
 # ---- A single rule gets a neighbor ----
