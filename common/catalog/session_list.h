@@ -8,7 +8,7 @@
  * has. A line consists of:
  * - "-" if the record is retired. A later version has run, and may already have deleted these sessions.
  * - The session layout (common/catalog/session_layout.h).
- * - The description, a JSON object (worker/runtime/session_record.c). It identifies the record, and is the same on all
+ * - The description, a JSON object (worker/runtime/sessions/session_record.c). It identifies the record, and is the same on all
  *   workers.
  *
  * The functions do no I/O. A NULL list is empty. */
@@ -52,6 +52,6 @@ void session_record_put_connector(struct json_writer *w, const struct connector_
 bool session_record_uses_only(const char *line, const struct connector_def *connectors, uint32_t count);
 
 /* Appends the list with CONNECTOR_DUMMY in place of each secret. `mask_source` masks a description that is a program
- * (worker/runtime/release_0_3_sessions.c). */
+ * (worker/runtime/sessions/release_0_3_sessions.c). */
 void session_list_append_masked(struct text_builder *out, const char *list,
                                 void (*mask_source)(struct text_builder *out, struct text source));

@@ -10,7 +10,7 @@
 #include "common/engine/vm/build.h"
 #include "common/engine/encoding.h"
 #include "common/engine/conversion.h"
-#include "common/engine/feed_index.h"
+#include "common/engine/consumer_index.h"
 #include "common/engine/store/key_topic.h"
 #include "common/engine/pipeline.h"
 #include "common/engine/vm/predicate.h"

@@ -7,8 +7,8 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/replication/standby.h"
-#include "worker/runtime/copy_program.h"
-#include "worker/runtime/feed.h"
+#include "worker/runtime/state/copy_program.h"
+#include "worker/runtime/feed/feed.h"
 #include "worker/runtime/runtime.h"
 
 #define START_MS UINT64_C(1772359203123)

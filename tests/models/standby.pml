@@ -5,7 +5,7 @@
  *
  * The model omits the input backlog and the members of a shared feed (ADR 19).
  *
- * The corresponding code is in takeover.c and deferred.c in worker/runtime, worker/connectors/mqtt/client.c and
+ * The corresponding code is in feed/takeover.c and output/deferred.c in worker/runtime, worker/connectors/mqtt/client.c and
  * coordinator/control/apply/standby.c. */
 #ifndef INPUTS
 #define INPUTS 2

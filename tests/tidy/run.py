@@ -334,7 +334,7 @@ def sources():
 
 def folder_of(path):
     """Returns the component of a file. Some components include their subfolders."""
-    for component in ("cli", "common/codec", *structure.SUBFOLDERS):
+    for component in ("cli", "common/codec", "worker/runtime", *structure.SUBFOLDERS):
         if path.startswith(component + "/"):
             return component
     return path.rsplit("/", 1)[0] if "/" in path else ""

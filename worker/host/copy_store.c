@@ -5,7 +5,7 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/runtime/copy_program.h"
+#include "worker/runtime/state/copy_program.h"
 #include "worker/replication/journal_file.h"
 
 #define NO_LIMIT (UINT64_C(1) << 52) /* Exact as a JSON number. */

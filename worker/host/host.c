@@ -10,8 +10,8 @@
 #include "worker/buffer/state_dir.h"
 #include "worker/connectors/api/send_window.h"
 #include "worker/host/host_internal.h"
-#include "worker/runtime/copy_program.h"
-#include "worker/runtime/tail.h"
+#include "worker/runtime/state/copy_program.h"
+#include "worker/runtime/inspect/tail.h"
 
 #define TIMER_MS 1000u
 

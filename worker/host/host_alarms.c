@@ -3,7 +3,7 @@
 #include "common/base/mem.h"
 #include "worker/host/host_inspect.h"
 #include "worker/host/host_internal.h"
-#include "worker/runtime/alarms.h"
+#include "worker/runtime/state/alarms.h"
 
 #define CHANGING "it is starting, stopping or being updated"
 

@@ -6,7 +6,7 @@
 
 #include "common/base/mem.h"
 #include "worker/connectors/registry.h"
-#include "worker/runtime/copy_program.h"
+#include "worker/runtime/state/copy_program.h"
 #include "worker/host/host_internal.h"
 
 #define FIRST_START_BURST 16u

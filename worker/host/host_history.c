@@ -5,7 +5,7 @@
 #include "common/base/mem.h"
 #include "worker/host/host_inspect.h"
 #include "worker/host/host_internal.h"
-#include "worker/runtime/history.h"
+#include "worker/runtime/inspect/history.h"
 
 #define READERS_MAX 256u /* A further reader replaces the one that has been idle for the longest time. */
 #define READER_IDLE_MS 120000u

@@ -5,7 +5,7 @@
 #include "common/base/mem.h"
 #include "common/engine/diagnose/inspect.h"
 #include "worker/host/host_internal.h"
-#include "worker/runtime/tail.h"
+#include "worker/runtime/inspect/tail.h"
 
 #define PAGE_MS 500u /* A search returns a short page after this time. */
 

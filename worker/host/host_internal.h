@@ -6,7 +6,7 @@
 #include "worker/host/copy_store.h"
 #include "worker/host/host.h"
 #include "worker/replication/history_files.h"
-#include "worker/runtime/feed.h"
+#include "worker/runtime/feed/feed.h"
 
 struct standby_link;
 struct build_job;

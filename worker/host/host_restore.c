@@ -8,8 +8,8 @@
 #include "worker/buffer/segment_file.h"
 #include "worker/host/host_internal.h"
 #include "worker/replication/journal_file.h"
-#include "worker/runtime/release_0_3.h"
-#include "worker/runtime/snapshot.h"
+#include "worker/runtime/state/release_0_3.h"
+#include "worker/runtime/state/snapshot.h"
 
 static bool is_current(const struct state_job *job)
 {

@@ -9,7 +9,7 @@
 #include "worker/host/host_internal.h"
 #include "worker/replication/journal_file.h"
 #include "worker/replication/primary.h"
-#include "worker/runtime/copy_program.h"
+#include "worker/runtime/state/copy_program.h"
 
 /* ---- Primaries on this worker ---- */
 struct standby_task {

@@ -5,8 +5,8 @@
 #include "common/base/mem.h"
 #include "common/json/value.h"
 #include "worker/host/host_internal.h"
-#include "worker/runtime/trace.h"
-#include "worker/runtime/trace_delivery.h"
+#include "worker/runtime/inspect/trace.h"
+#include "worker/runtime/inspect/trace_delivery.h"
 
 #define RECORDS_MAX 512u
 #define IDLE_TIMEOUT_MS 5000u /* Tracing stops after this long without a request. */

@@ -7,7 +7,7 @@
 #include "worker/connectors/registry.h"
 #include "worker/host/host_inspect.h"
 #include "worker/host/host_internal.h"
-#include "worker/runtime/preview.h"
+#include "worker/runtime/inspect/preview.h"
 
 #define ATTEMPTS_MAX 8u
 #define PROBE_TIMEOUT_MS 5000u

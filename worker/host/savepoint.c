@@ -7,10 +7,10 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/runtime/copy_program.h"
+#include "worker/runtime/state/copy_program.h"
 #include "worker/replication/journal.h"
-#include "worker/runtime/feed.h"
-#include "worker/runtime/release_0_3.h"
+#include "worker/runtime/feed/feed.h"
+#include "worker/runtime/state/release_0_3.h"
 
 struct savepoint *savepoint_adopt(struct bytes_buffer *bytes)
 {

@@ -4,7 +4,7 @@
  * The functions that serialize or access files block, so they run on the thread pool. */
 #pragma once
 
-#include "worker/runtime/instance.h"
+#include "worker/runtime/runner.h"
 
 struct savepoint_head { /* The start of a savepoint's bytes. See struct run_copy. */
     uint64_t held_epoch, generation;

@@ -23,7 +23,7 @@ enum input_kind {
     INPUT_MESSAGE = 2,
     INPUT_CLOCK = 3, /* Advances the clock without an input. */
     /* An injected event. `topic` is its type, `payload` contains its fields, and `position.offset` is its index in the
-     * request. `headers` is empty or identifies the request (worker/runtime/injection_keys.h). */
+     * request. `headers` is empty or identifies the request (worker/runtime/input/injection_keys.h). */
     INPUT_EVENT = 4,
     /* A stored message for lookup tables. The low byte of `position.offset` is the engine's enum table_scope. The other
      * bytes are the wall-clock time that identifies the load. */
@@ -80,7 +80,7 @@ enum input_kind {
     /* The struct partition_report of the channel's source. `payload` has its partitions, and `position.offset` its
        time. */
     INPUT_PARTITIONS = 34,
-    INPUT_SEEN = 35, /* `payload` replaces a set of topics. See worker/runtime/seen_topics.c. */
+    INPUT_SEEN = 35, /* `payload` replaces a set of topics. See worker/runtime/loading/seen_topics.c. */
 };
 enum member_change {
     MEMBER_ADDED = 0, /* `topic` is its pipeline id. It is behind from the time `number` on. */

@@ -11,12 +11,12 @@
 #include "common/engine/shared_input.h"
 #include "common/engine/time/time_field.h"
 #include "worker/replication/primary.h"
-#include "worker/runtime/circuit_breaker.h"
-#include "worker/runtime/feed.h"
-#include "worker/runtime/health.h"
-#include "worker/runtime/instance.h"
-#include "worker/runtime/listening.h"
-#include "worker/runtime/timekeeping.h"
+#include "worker/runtime/sessions/circuit_breaker.h"
+#include "worker/runtime/feed/feed.h"
+#include "worker/runtime/health/health.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/input/listening.h"
+#include "worker/runtime/input/timekeeping.h"
 
 /* ---- State machines. phases.c lists the transitions of the first three. ---- */
 

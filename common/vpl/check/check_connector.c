@@ -262,7 +262,7 @@ static void join_list(struct checker *c, struct expr *list)
     *list = (struct expr){.kind = EXPR_LITERAL, .at = list->at, .literal = {.kind = CONSTANT_STRING, .string = text}};
 }
 
-/* Workers cannot replace such a secret in their copies of the program (worker/runtime/copy_program.h). */
+/* Workers cannot replace such a secret in their copies of the program (worker/runtime/state/copy_program.h). */
 static void warn_of_shared_secret(struct checker *c, struct text kind, const struct arg *arg)
 {
     struct constant value;

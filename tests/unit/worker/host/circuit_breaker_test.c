@@ -3,7 +3,7 @@
 
 #include "common/base/macros.h"
 #include "tests/unit/test.h"
-#include "worker/runtime/circuit_breaker.h"
+#include "worker/runtime/sessions/circuit_breaker.h"
 
 #define MEMBERS 4
 

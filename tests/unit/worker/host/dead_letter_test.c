@@ -1,5 +1,5 @@
 /* Tests the format of dead letters and of the payload samples in the log. */
-#include "worker/runtime/dead_letter.h"
+#include "worker/runtime/output/dead_letter.h"
 
 #include <stdlib.h>
 

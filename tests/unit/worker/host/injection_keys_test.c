@@ -3,7 +3,7 @@
 
 #include "common/base/limits.h"
 #include "tests/unit/test.h"
-#include "worker/runtime/injection_keys.h"
+#include "worker/runtime/input/injection_keys.h"
 
 static uint64_t part = 1;
 

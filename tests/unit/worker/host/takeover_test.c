@@ -1,6 +1,6 @@
 /* Tests the heuristic that distinguishes a session takeover by another client from a broker restart. */
 #include "tests/unit/test.h"
-#include "worker/runtime/circuit_breaker.h"
+#include "worker/runtime/sessions/circuit_breaker.h"
 
 static const struct takeover_others alone = {0, 0}, with_others = {3, 7};
 

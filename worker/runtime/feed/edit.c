@@ -1,0 +1,503 @@
+/* Replaces the instance of a feed (docs/internals/adr/0018-edits-are-log-records.md). An edit, a takeover, a standby
+ * and a journal replay all do that with take_runtime_state and take_engine_state:
+ *
+ * - In an edit, the primary closes the connections that the next version cannot use, and passes on the others.
+ * - In a takeover, the instance that was built from the assignment replaces the standby's.
+ * - A member that opens replaces the last instance that the feed has for its id, which has closed or never ran.
+ * - All of these log INPUT_PROGRAM. A standby or a replay builds its next instance from that record.
+ *
+ * The state of an operator moves in constant time unless its layout changes. A large conversion runs on the thread
+ * pool, and the inputs wait in the input backlog. */
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "worker/replication/fork_snapshot.h"
+#include "worker/replication/standby.h"
+#include "worker/replication/standby_link.h"
+#include "worker/runtime/state/copy_program.h"
+#include "worker/runtime/feed/feed.h"
+#include "worker/runtime/state/release_0_3.h"
+#include "worker/runtime/runtime.h"
+#include "worker/runtime/state/snapshot.h"
+
+/* ---- Releasing the previous instance ---- */
+
+struct free_job {
+    uv_work_t work;
+    struct instance *instance;
+};
+
+static void on_free(uv_work_t *work)
+{
+    instance_free(container_of(work, struct free_job, work)->instance);
+}
+
+static void on_freed(uv_work_t *work, int status UNUSED)
+{
+    free(container_of(work, struct free_job, work));
+}
+
+/* False during a replay, and while a standby loads a snapshot on the thread pool. */
+static bool is_on_data_thread(const struct feed *feed)
+{
+    return feed->replication.standby == NULL || standby_is_live(&feed->replication);
+}
+
+/* Ends the feed's use of an instance. The control loop frees one that was open after REPORT_CLOSED. */
+static void release(struct instance *before)
+{
+    output_queues_clear(before);
+    if (before->data->holds > 0) {
+        if (before->is_member) instance_free(before); /* Its pipeline slot has another reference. */
+        instance_release(before);
+    } else if (pipeline_memory_bytes(before->pipeline) < SNAPSHOT_INLINE_BYTES || !is_on_data_thread(before->feed)) {
+        instance_free(before);
+    } else {
+        struct free_job *job = mem_zalloc(sizeof *job);
+        job->instance = before;
+        INVARIANT(uv_queue_work(&before->replication->thread->loop, &job->work, on_free, on_freed) == 0);
+    }
+}
+
+/* ---- The state of the engine ---- */
+
+struct conversion_job {
+    uv_work_t work;
+    struct instance *next, *before;
+    struct pipeline *converted; /* A private engine, because the data thread keeps reading that of `next`. */
+    struct text_builder loss; /* See REPORT_CONVERTED. */
+};
+
+static void convert(struct instance *next, struct pipeline *to, struct pipeline *from, struct text_builder *loss)
+{
+    activity_begin(&next->data->owner);
+    int rc = pipeline_take_state(to, from, loss);
+    activity_end();
+    if (rc == 0) return;
+    text_builder_clear(loss);
+    text_append_cstr(loss, "the state cannot be converted");
+}
+
+/* Reports and logs the end of a conversion. Does nothing on a standby or in a replay. */
+static void finish_conversion(struct instance *next, struct text_builder *loss, bool was_slow)
+{
+    if (next->replication->standby != NULL) return;
+    struct instance_report *report = mem_zalloc(sizeof *report);
+    report->kind = REPORT_CONVERTED;
+    text_append(&report->text, text_builder_view(loss));
+    instance_report(next, report);
+    instance_log(next, (struct input_record){.kind = INPUT_CONVERTED, .number = was_slow});
+}
+
+static void on_convert(uv_work_t *work)
+{
+    struct conversion_job *job = container_of(work, struct conversion_job, work);
+    job->converted = pipeline_create_like(job->next->pipeline);
+    convert(job->next, job->converted, job->before->pipeline, &job->loss);
+}
+
+static void on_converted(uv_work_t *work, int status UNUSED)
+{
+    struct conversion_job *job = container_of(work, struct conversion_job, work);
+    struct instance *next = job->next;
+    convert(next, next->pipeline, job->converted, &job->loss);
+    pipeline_free(job->converted);
+    release(job->before);
+    next->member->is_converting = false;
+    next->feed->conversions--;
+    finish_conversion(next, &job->loss, true);
+    text_builder_free(&job->loss);
+    free(job);
+    if (next->replication->standby != NULL)
+        standby_link_continue(next->replication);
+    else
+        instance_on_converted(next);
+}
+
+/* Releases `before`. */
+static void take_engine_state(struct instance *next, struct instance *before, enum program_effect effect)
+{
+    OWNED(text_builder) loss = {0};
+    bool keeps_state = effect == PROGRAM_KEEPS_STATE && !next->is_carrier;
+    bool is_slow = keeps_state && is_on_data_thread(next->feed) &&
+                   pipeline_conversion_bytes(next->pipeline, before->pipeline) >= SNAPSHOT_INLINE_BYTES;
+    if (!is_slow) {
+        if (keeps_state) convert(next, next->pipeline, before->pipeline, &loss);
+        release(before);
+        finish_conversion(next, &loss, false);
+        return;
+    }
+    struct conversion_job *job = mem_zalloc(sizeof *job);
+    *job = (struct conversion_job){.next = next, .before = before};
+    next->member->is_converting = true;
+    next->feed->conversions++;
+    if (next->replication->standby == NULL) instance_report_kind(next, REPORT_CONVERTING);
+    INVARIANT(uv_queue_work(&next->replication->thread->loop, &job->work, on_convert, on_converted) == 0);
+}
+
+/* ---- The state of the runtime ---- */
+
+/* Keeps the last sequence number of each topic. The counts of gaps restart, because they belong to one epoch. */
+static void take_sequences(const struct instance *next, const struct instance *before)
+{
+    for (uint32_t i = 0; i < before->channels_count; i++) {
+        struct channel_data *from = before->channels[i]->data;
+        const struct channel *channel = instance_find_session(next, text_of(from->session.id), from->session.address);
+        if (channel == NULL) continue;
+        gap_watch_free(&channel->data->sequence);
+        channel->data->sequence.streams = from->sequence.streams;
+        from->sequence = (struct gap_watch){0};
+    }
+}
+
+/* Call before take_runtime_state, which moves the outputs to the queues of `next`. */
+static void end_alarms(const struct instance *next, struct instance *before, enum program_effect effect,
+                       uint64_t now_ms)
+{
+    bool keeps_state = effect == PROGRAM_KEEPS_STATE;
+    if (now_ms == 0 || !before->program->has_alarms || (keeps_state && next->is_carrier)) return;
+    before->tail = next->tail;
+    instance_end_alarms(before, keeps_state ? next : NULL, now_ms);
+    deferred_forget(before->member, before);
+}
+
+static void take_runtime_state(struct instance *next, struct instance *before, enum program_effect effect)
+{
+    next->handoff.skips_engine_state = effect != PROGRAM_KEEPS_STATE;
+    snapshot_copy_runtime(next, before);
+    next->handoff.skips_engine_state = false;
+    output_queues_take(next, before);
+    take_sequences(next, before);
+}
+
+/* Releases the member's previous instance, if there is one. */
+static void replace_instance(struct instance *next, enum program_effect effect)
+{
+    struct member *member = next->member;
+    struct instance *before = member->instance;
+    member_set_instance(member, next);
+    if (before != NULL && effect == PROGRAM_STARTS_LOG)
+        release(before);
+    else if (before != NULL)
+        take_engine_state(next, before, effect);
+}
+
+/* ---- Standbys and replays ---- */
+
+/* A crash on a standby or in a replay counts against the whole feed. */
+static int apply_program(struct member *member, const struct input_record *record, struct text_builder *why)
+{
+    struct feed *feed = member->feed;
+    struct instance *next;
+    enum program_effect effect = (enum program_effect)record->subscription;
+    if (effect > PROGRAM_STARTS_LOG) return ERR_PROTOCOL;
+    int rc = copy_program_build(&next, feed->environment, record->payload, why);
+    if (rc != 0) return rc;
+    if (next->is_member != (member->number != 0)) {
+        instance_free(next);
+        return ERR_PROTOCOL;
+    }
+    next->data->owner.pipeline_id = feed->replication.pipeline_id;
+    next->data->owner.epoch = feed->replication.epoch;
+    feed_join(feed, next);
+    next->member = member;
+    member_program(member)->length = 0;
+    copy_program_append(member_program(member), feed->environment, record->payload);
+    if (member->instance != NULL && effect != PROGRAM_STARTS_LOG) {
+        end_alarms(next, member->instance, effect, record->number);
+        take_runtime_state(next, member->instance, effect);
+        if (next->is_carrier && !member->instance->is_carrier)
+            release_0_3_add_member(next, record->payload, effect == PROGRAM_KEEPS_STATE);
+    }
+    replace_instance(next, effect);
+    return 0;
+}
+
+int feed_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
+{
+    OWNED(bytes_buffer) edited = {0};
+    bool is_reset = instance->handoff.skips_engine_state;
+    instance->feed->apply_program = apply_program;
+    struct instance *before = saved_alarms_remove(instance, in, is_reset ? SAVED_STATE_RESET : SAVED_STATE_KEPT);
+    if (before != NULL) snapshot_replace_engine(in, before, &edited);
+    int rc = feed_read_snapshot(instance, before != NULL ? bytes_buffer_view(&edited) : in, reset_streams);
+    saved_alarms_finish(rc == 0 ? instance : NULL, before);
+    return rc;
+}
+
+struct feed *feed_follow(struct instance *assigned, struct data_thread *thread, struct standby_failure_events events)
+{
+    struct feed *feed = feed_retain(assigned->feed);
+    feed->instance = feed->own.instance = NULL;
+    feed->apply_program = apply_program;
+    feed->read_state = feed_read_state;
+    feed->failure_events = events;
+    feed->replication.is_stateful = true;
+    feed->replication.thread = thread;
+    return feed;
+}
+
+void feed_stop_following(struct feed *feed)
+{
+    feed->failure_events = (struct standby_failure_events){0};
+}
+
+int feed_create_replay(struct feed **out, struct instance_spec environment, struct bytes program,
+                       struct text_builder *why)
+{
+    struct instance *instance;
+    int rc = copy_program_build(&instance, environment, program, why);
+    if (rc != 0) return rc;
+    instance_make_stateful(instance);
+    *out = feed_follow(instance, NULL, (struct standby_failure_events){0});
+    member_set_instance(instance->member, instance);
+    return 0;
+}
+
+void feed_discard(struct feed *feed)
+{
+    instance_free(feed->instance);
+    feed_release(feed);
+}
+
+/* ---- Primaries ---- */
+
+static enum program_effect effect_of(const struct instance *next)
+{
+    uint64_t epoch = next->is_member ? next->member->epoch : next->replication->copy.version.epoch;
+    return epoch < next->handoff.cleared_before ? PROGRAM_RESETS_STATE : PROGRAM_KEEPS_STATE;
+}
+
+/* Makes `next` the instance of its member, and logs that. Releases the previous one. `now_ms` is the argument of
+ * end_alarms. */
+static void switch_to(struct instance *next, enum program_effect effect, uint64_t now_ms)
+{
+    if (next->is_member)
+        next->references++;
+    else
+        next->replication->epoch = next->epoch;
+    copy_program_store(next);
+    instance_log(next, (struct input_record){.kind = INPUT_PROGRAM,
+                                             .subscription = (uint16_t)effect,
+                                             .number = now_ms,
+                                             .payload = bytes_buffer_view(member_program(next->member))});
+    replication_expedite(next->replication);
+    replace_instance(next, effect);
+}
+
+/* The primary has published and released no output that an in-sync standby does not know of, so its recovery hints
+ * still hold. A journal may have lost its last records, which is why hints are not part of the state. */
+static void take_recovery_hints(const struct instance *next, const struct instance *standby)
+{
+    for (uint32_t i = 0; i < standby->channels_count; i++) {
+        const struct source_session *session = &standby->channels[i]->data->session;
+        const struct channel *channel = instance_find_session(next, text_of(session->id), session->address);
+        const struct output_queue *from = channel_queue(standby->channels[i]);
+        if (channel != NULL && !channel->is_retired && from != NULL)
+            channel_queue(channel)->recovery_hint = from->recovery_hint;
+    }
+}
+
+static void count_repeated_outputs(const struct instance *next)
+{
+    const struct output_queues *queues = &next->data->queues;
+    for (uint32_t i = 0; next->series.outputs_repeated != NULL && i < queues->channels_count; i++) {
+        uint64_t count = queues->items[i].records.count;
+        metric_add(next->series.outputs_repeated, count < SEND_WINDOW ? count : SEND_WINDOW);
+    }
+}
+
+void instance_promote(struct instance *next)
+{
+    struct instance *standby = next->feed->instance;
+    enum program_effect effect = effect_of(next);
+    uint64_t now_ms = clock_wall_ms();
+    end_alarms(next, standby, effect, now_ms);
+    standby_stop(next->replication);
+    take_runtime_state(next, standby, effect);
+    take_recovery_hints(next, standby);
+    count_repeated_outputs(next);
+    switch_to(next, effect, now_ms);
+    instance_open(next);
+}
+
+static void load_first_state(struct instance *next, struct bytes state)
+{
+    OWNED(text_builder) loss = {0};
+    int rc = feed_read_state(next, state, &loss);
+    instance_replicate_state(next, rc == 0 ? state : (struct bytes){0});
+    if (rc != 0) text_append_cstr(&loss, "the state cannot be read");
+    finish_conversion(next, &loss, false);
+}
+
+/* True if the engine of `next` must learn the state of the source, because the last one has not run on it. */
+static bool prepare_member(struct instance *next)
+{
+    struct member *member = next->member;
+    bool is_thawed = member->is_frozen && next->reshard.phase != RUN_RESHARD_EXPORTING;
+    next->data->is_frozen |= member->is_frozen && !is_thawed;
+    if (!member->is_frozen || is_thawed) member_fall_behind(member, timekeeping_peek(next));
+    if (member->instance == NULL) return true;
+    /* An earlier epoch has imported the same state, and may have changed it since. */
+    if (member->has_imported && next->handoff.state.length > 0) {
+        next->handoff.state.length = 0;
+        instance_write_state_without_queues(member->instance, &next->handoff.state);
+        return false;
+    }
+    return is_thawed || next->handoff.state.length > 0 ||
+           pipeline_needs_listening(next->pipeline) != pipeline_needs_listening(member->instance->pipeline);
+}
+
+void instance_open_member(struct instance *next)
+{
+    struct member *member = next->member = feed_admit(next->feed, text_of(next->pipeline_id), timekeeping_peek(next));
+    bool is_new = prepare_member(next);
+    OWNED(bytes_buffer) imported = next->handoff.state;
+    next->handoff.state = (struct bytes_buffer){0};
+    enum program_effect effect = imported.length > 0 ? PROGRAM_RESETS_STATE : effect_of(next);
+    uint64_t now_ms = imported.length > 0 ? 0 : clock_wall_ms(); /* An imported state keeps its alarms. */
+    if (member->instance != NULL) {
+        end_alarms(next, member->instance, effect, now_ms);
+        take_runtime_state(next, member->instance, effect);
+        take_recovery_hints(next, member->instance);
+        if (member->instance->data->phase == INSTANCE_BUILT) count_repeated_outputs(next);
+    }
+    next->handoff.is_state_new = member->instance == NULL;
+    next->handoff.is_state_outdated = next->feed->instance->handoff.is_state_outdated && member->instance != NULL &&
+                                      member->instance->data->phase == INSTANCE_BUILT;
+    switch_to(next, effect, now_ms);
+    struct bytes state = bytes_buffer_view(&imported);
+    if (state.length > 0) load_first_state(next, state);
+    deferred_continue(next);
+    instance_start_member(next, is_new || (effect == PROGRAM_RESETS_STATE && state.length == 0 && !member->is_frozen));
+}
+
+/* ---- Passing on connections ---- */
+
+static bool has_same_targets(const struct channel *a, const struct channel *b)
+{
+    OWNED(text_builder) left = {0}, right = {0};
+    targets_append(&left, &a->targets);
+    targets_append(&right, &b->targets);
+    return text_equal(text_builder_view(&left), text_builder_view(&right));
+}
+
+/* A log reader cannot change its filters while it is connected. */
+static bool can_continue_session(const struct channel *channel, const struct channel *heir)
+{
+    const struct source_session *session = &channel->data->session, *wanted = &heir->data->session;
+    if (!text_equal(text_of(session->readers), text_of(wanted->readers)) || channel->has_inputs != heir->has_inputs)
+        return false;
+    if (source_session_has_same_filters(session, wanted)) return true;
+    return channel->class->log == NULL && source_session_is_shared(session) == source_session_is_shared(wanted);
+}
+
+/* True if `heir` would open the same connection as `channel`. */
+static bool can_continue(const struct channel *channel, const struct channel *heir)
+{
+    static const char *const no_params[] = {NULL};
+    if (channel->is_retired || heir->is_retired || channel->class != heir->class) return false;
+    if (channel->is_fed || heir->is_fed) return false;
+    bool is_first = channel->first == channel->index;
+    if (is_first != (heir->first == heir->index) || (!is_first && channel_has_queued_outputs(channel))) return false;
+    return strcmp(channel->name, heir->name) == 0 &&
+           connector_params_equal(&channel->params, &heir->params, no_params) && has_same_targets(channel, heir) &&
+           channel->has_exactly_once_sink == heir->has_exactly_once_sink &&
+           (!channel->has_inputs ||
+            channel->instance->program->reads_metadata == heir->instance->program->reads_metadata) &&
+           can_continue_session(channel, heir);
+}
+
+#define SWAP(type, a, b) \
+    do { \
+        type swapped = (a); \
+        (a) = (b); \
+        (b) = swapped; \
+    } while (0)
+
+static void take_filters(struct channel_data *data, struct channel_data *heir)
+{
+    data->must_subscribe = !source_session_has_same_filters(&data->session, &heir->session);
+    if (!data->must_subscribe) return;
+    SWAP(struct connection_filter *, data->session.filters, heir->session.filters);
+    SWAP(uint32_t, data->session.filters_count, heir->session.filters_count);
+    SWAP(char **, data->session.previous_filters, heir->session.previous_filters);
+    SWAP(uint32_t, data->session.previous_filters_count, heir->session.previous_filters_count);
+    data->replaces_own_filter = heir->replaces_own_filter;
+    data->replaces_other_filter = heir->replaces_other_filter;
+}
+
+/* The previous epoch has reported its losses. Inputs that the connection still holds count for the next one. */
+static void restart_counters(struct channel *channel, const struct channel *heir)
+{
+    struct channel_shared *shared = &channel->shared;
+    shared->dropped_before = shared->stats.messages_dropped;
+    shared->expired_before = shared->stats.outputs_expired;
+    shared->sessions_lost = heir->shared.sessions_lost;
+    channel->instance->data->consumed += channel->data->consumed + shared->dropped_before;
+    channel->data->redelivered = 0;
+}
+
+/* The connection points to its channel, so that channel takes the place of its heir. */
+static void pass_on(struct channel *channel, struct output_queue *queue)
+{
+    struct channel *heir = channel->data->heir;
+    struct instance *next = heir->instance;
+    channel_queue(heir)->sent = queue->sent;
+    channel->instance = next;
+    channel->index = heir->index;
+    channel->first = heir->first;
+    channel->origin = heir->origin;
+    channel->is_sink = heir->is_sink;
+    channel->has_at_least_once_sink = heir->has_at_least_once_sink;
+    channel->outputs_dead_letter = heir->outputs_dead_letter;
+    channel->data->heir = NULL;
+    channel->data->is_new_address = heir->data->is_new_address;
+    SWAP(struct table_load, channel->data->load, heir->data->load);
+    SWAP(struct gap_watch, channel->data->sequence, heir->data->sequence);
+    SWAP(struct source_session, channel->data->refused, heir->data->refused);
+    take_filters(channel->data, heir->data);
+    restart_counters(channel, heir);
+    if (next->data->suspended.channel == heir) next->data->suspended.channel = channel;
+    next->channels[channel->index] = channel;
+    next->data->channels_open++;
+    channel_free(heir);
+}
+
+/* Runs when the only open connections are those that the next instance continues. */
+static void on_ready_for_edit(struct instance *before)
+{
+    struct instance *next = before->data->successor;
+    enum program_effect effect = effect_of(next);
+    uint64_t now_ms = clock_wall_ms();
+    end_alarms(next, before, effect, now_ms);
+    instance_inherit(next, before, next->handoff.sessions_reported);
+    take_runtime_state(next, before, effect);
+    for (uint32_t i = 0; i < before->channels_count; i++)
+        if (channel_is_continued(before->channels[i])) pass_on(before->channels[i], &before->data->queues.items[i]);
+    switch_to(next, effect, now_ms);
+    instance_report_kind(before, REPORT_REPLACED);
+    deferred_continue(next);
+    instance_continue(next);
+}
+
+void instance_edit(struct instance *next)
+{
+    if (next->is_member) next->member = feed_find_member(next->feed, text_of(next->pipeline_id));
+    struct instance *before = next->member->instance;
+    for (uint32_t i = 0; i < before->channels_count; i++) {
+        struct channel *channel = before->channels[i];
+        const struct source_session *session = &channel->data->session;
+        struct channel *heir = instance_find_session(next, text_of(session->id), session->address);
+        channel->data->heir = heir != NULL && can_continue(channel, heir) ? heir : NULL;
+    }
+    before->data->successor = next;
+    before->data->on_ready_for_edit = on_ready_for_edit;
+    before->handoff.is_handed_over = true;
+    instance_close(before, CONNECTION_KEEP_SESSION);
+}
+
+void instance_disown_channels(struct instance *replaced)
+{
+    for (uint32_t i = 0; i < replaced->channels_count; i++)
+        if (replaced->channels[i]->instance != replaced) replaced->channels[i] = NULL;
+}

@@ -1,0 +1,159 @@
+/* Creates feeds, and links them with their members and instances. */
+#include "worker/runtime/feed/feed.h"
+
+#include "common/base/mem.h"
+#include "worker/runtime/runtime.h"
+
+struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events)
+{
+    const struct run_assignment *spec = from->spec;
+    struct text disk = text_of(spec->state_disk);
+    bool has_disk = !text_is(disk, "off") && !run_is_member(spec);
+    struct feed *feed = mem_zalloc(sizeof *feed);
+    feed->references = 1;
+    feed->own.feed = feed;
+    feed->members = mem_alloc(sizeof *feed->members);
+    feed->members[feed->members_count++] = &feed->own;
+    feed->environment = *from;
+    feed->environment.spec = NULL;
+    feed->replication = (struct replication){.events = events,
+                                             .self = feed,
+                                             .pipeline_id = mem_strdup(spec->pipeline_id),
+                                             .epoch = spec->epoch,
+                                             .state_dir = has_disk ? from->state_dir : NULL,
+                                             /* The pipeline's setting overrides the worker's default. */
+                                             .is_state_synced = text_is(disk, "sync") ||
+                                                                (from->is_state_synced && !text_is(disk, "lazy")),
+                                             .peers = from->peers};
+    buffer_init(&feed->replication.buffer, from->state_dir, spec->pipeline_id, has_disk);
+    feed->backlog.records.buffer = &feed->replication.buffer;
+    shared_input_init(&feed->shared_input);
+    return feed;
+}
+
+struct feed *feed_retain(struct feed *feed)
+{
+    feed->references++;
+    return feed;
+}
+
+void feed_release(struct feed *feed)
+{
+    if (--feed->references > 0) return;
+    feed_clear(feed);
+    free(feed->members);
+    shared_input_free(&feed->shared_input);
+    replication_free(&feed->replication);
+    free(feed);
+}
+
+struct replication *feed_replication(const struct feed *feed)
+{
+    return (struct replication *)(uintptr_t)&feed->replication;
+}
+
+struct instance *feed_instance(const struct feed *feed)
+{
+    return feed->instance;
+}
+
+bool feed_fits(const struct feed *feed, const struct instance *next)
+{
+    if (next->is_member) return true;
+    return feed->replication.state_dir == next->replication->state_dir &&
+           feed->replication.is_state_synced == next->replication->is_state_synced;
+}
+
+void feed_join(struct feed *feed, struct instance *next)
+{
+    struct feed *own = next->feed;
+    next->is_stateful = true;
+    next->feed = next->is_member ? feed : feed_retain(feed);
+    next->member = next->is_member ? NULL : &feed->own;
+    next->data->borrows_feed = next->is_member;
+    next->replication = &feed->replication;
+    for (uint32_t i = 0; i < next->data->queues.count; i++)
+        next->data->queues.items[i].records.buffer = &feed->replication.buffer;
+    feed_release(own);
+}
+
+/* ---- Members ---- */
+
+static uint64_t hash_filters(const struct source_session *session)
+{
+    uint64_t hash = BYTES_HASH_SEED;
+    for (const struct connection_filter *at = session->filters; at < session->filters + session->filters_count; at++)
+        hash = bytes_hash(bytes_hash(hash, at->filter, strlen(at->filter) + 1), &at->skips_stored, 1);
+    return hash;
+}
+
+void member_set_instance(struct member *member, struct instance *instance)
+{
+    member->instance = instance;
+    member->epoch = instance->epoch;
+    instance->member = member;
+    if (member->number != 0) {
+        member->source = instance_source(instance);
+        member->filters_hash = hash_filters(&member->source->data->session);
+        member->uncounted_inputs = member->batch_inputs = 0;
+        shared_input_forget_pipelines(&member->feed->shared_input);
+        return;
+    }
+    member->feed->instance = instance;
+    mem_replace(&instance->replication->label, instance->label);
+}
+
+struct member *feed_find_member(const struct feed *feed, struct text id)
+{
+    EACH_MEMBER_FROM (member, feed, 1)
+        if (text_is(id, member->id)) return member;
+    return NULL;
+}
+
+struct member *feed_member(const struct feed *feed, uint32_t number)
+{
+    return number < feed->members_count ? feed->members[number] : NULL;
+}
+
+uint16_t feed_unused_number(const struct feed *feed)
+{
+    uint16_t number = 1;
+    while (feed_member(feed, number) != NULL) number++;
+    return number;
+}
+
+struct member *feed_add_member(struct feed *feed, uint16_t number, struct text id)
+{
+    if (number >= feed->members_count)
+        feed->members = mem_realloc_array(feed->members, number + 1u, sizeof *feed->members);
+    while (feed->members_count <= number) feed->members[feed->members_count++] = NULL;
+    struct member *member = feed->members[number] = mem_alloc(sizeof *member);
+    *member = (struct member){.feed = feed, .number = number, .id = mem_strndup(id.data, id.length)};
+    feed->replication.buffer.members++;
+    return member;
+}
+
+void feed_remove_member(struct member *member)
+{
+    struct feed *feed = member->feed;
+    feed->members[member->number] = NULL;
+    feed->replication.buffer.members--;
+    shared_input_forget_pipelines(&feed->shared_input);
+    if (member->instance != NULL) feed->free_instance(member->instance);
+    bytes_buffer_free(&member->program);
+    bytes_buffer_free(&member->retained);
+    free(member->fetched);
+    free(member->id);
+    free(member);
+}
+
+void feed_clear(struct feed *feed)
+{
+    for (uint32_t i = 1; i < feed->members_count; i++)
+        if (feed->members[i] != NULL) feed_remove_member(feed->members[i]);
+    queue_free(&feed->backlog.records);
+    bytes_buffer_free(&feed->backlog.scratch);
+    feed->backlog.last = 0;
+    feed->own.cursor = (struct cursor){0};
+    feed->own.discards = (struct discard_totals){0};
+}

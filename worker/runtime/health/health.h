@@ -1,0 +1,100 @@
+/* The periodic health check of an instance. It samples counters and queues, so it adds no work per event. Data thread
+ * only. */
+#pragma once
+
+#include "common/engine/diagnose/silence_watch.h"
+#include "worker/connectors/api/problem.h"
+#include "worker/runtime/health/conditions.h"
+#include "worker/runtime/runner.h"
+
+struct channel_problem { /* An ongoing condition that the connection has reported. */
+    struct channel_problem *next;
+    enum condition_type type;
+    char *cause, *fix; /* Owned. The cause is NULL once the problem has ended. */
+};
+
+struct channel_drops { /* Decides whether the broker's drops can have affected a channel. See drops.c. */
+    uint64_t total, received; /* As of the last check. */
+    uint64_t previous_inputs; /* Between the last two checks. */
+    uint64_t busy_until_ms; /* Loop time until which drops are attributed to the channel. */
+    uint64_t undecided; /* Drops that wait for evidence of a full queue. */
+    uint32_t undecided_checks;
+    uint32_t ready_checks; /* Checks with a connection and a reading. It stops at a small limit. */
+    bool is_resumed; /* The broker had a session when the channel connected. */
+    bool lacked_reading; /* The channel was connected before the first reading arrived. */
+};
+
+struct backlog_watch { /* Decides whether one queue is a backlog. See backlog_watch.c. */
+    struct backlog_trend trend;
+    uint64_t peak_records;
+    uint64_t timed_record; /* The timed record has left the queue once queue.removed reaches this value. */
+    uint32_t wait_checks, previous_wait_checks; /* Of the timed record and of the one before it. */
+    bool is_stopped; /* At the last check, the queue's sink was down or its engine was paused. */
+    bool is_overdue; /* The queue is stopped or its records wait too long, so a full buffer may discard them. */
+    bool is_backlog;
+    bool is_sustained; /* The backlog or the outage deserves a condition. */
+};
+
+/* Counts the messages for one pipeline in the input backlog, which also has clock readings and the messages of other
+ * members. New messages are counted as they arrive, and older ones by backlog_count_messages. */
+struct message_count {
+    bool is_valid;
+    uint64_t processed, filters_hash; /* The count restarts if these members of struct member change. */
+    uint64_t messages;
+    uint64_t next, end; /* The records that are not counted yet, as offsets from the cursor. */
+};
+
+struct channel_health {
+    char *error; /* Why the channel is not connected. NULL if it is, or if its first attempt has not failed. Owned. */
+    struct channel_problem *problems;
+    const char *unsupported_feature; /* The last feature passed to on_downgraded on this connection, or NULL. */
+    uint64_t dropped, late_redeliveries, settled; /* As of the last check. */
+    uint64_t refused; /* Outputs since the last check. */
+    uint64_t refused_streak; /* Outputs that were refused since one was last delivered. */
+    uint32_t throttled_checks; /* Consecutive checks that followed a temporary refusal. */
+    bool has_delivered;
+    /* One output at a time is timed, in checks. It has settled once `settled` reaches timed_output. */
+    uint64_t timed_output;
+    uint32_t timed_wait, previous_wait;
+    bool expects_durable; /* All filters request at-least-once delivery from a persistent session. */
+    struct loader *drops_watch; /* See drops.c. May be NULL. */
+    struct channel_drops drops;
+    struct log_coverage *coverage; /* See coverage.c. May be NULL. */
+};
+
+struct health {
+    uint64_t consumed; /* For a carrier, the value of instance_data.consumed at the last check. */
+    uv_timer_t timer;
+    uint32_t drops_watches;
+    struct coverage *coverage; /* See coverage.c. May be NULL. */
+    uv_close_cb on_closed; /* Set while the timer waits for the watches before it is closed. */
+    struct condition conditions[CONDITION_TYPES];
+    uint64_t seen_types[(CONDITION_TYPES + 63) / 64]; /* One bit for each condition that was ever observed. */
+    struct pipeline_counters counters; /* These members are as of the last check. */
+    uint64_t mistyped, rejected, steps;
+    struct pipeline_time_progress time;
+    struct silence_watch silence;
+    uint64_t *operators_mistyped; /* Indexed like pipeline_operator. NULL until a value is mistyped. */
+    uint64_t future_events;
+    uint32_t backlog_samples; /* One bit per check. The lowest bit is the latest. */
+    uint32_t watermark_idle_checks, watermark_input_checks; /* Since the watermark last moved. */
+    int64_t watermark_ms; /* As of its last move. */
+    uint64_t watermark_age_ms, watermark_step_ms; /* The time since that move, and between the last two moves. */
+    uint64_t invalid_streak, unusable_streak; /* Inputs since the last usable one. */
+    bool has_usable_input;
+    uint64_t routed, unrouted; /* This replica's inputs, in the checks that saw only one of the two kinds. */
+    bool has_mixed_types; /* Routed inputs have followed unrouted ones. */
+    bool has_backlogs; /* The last REPORT_BACKLOGS was not empty. */
+    bool has_volatile_input; /* The instance has received an input that its source would not redeliver. */
+    bool has_reported_volatile_input; /* REPORT_VOLATILE_INPUTS was sent. */
+};
+
+/* Reports the discard totals of the restored state. Must precede the first discard of this instance. */
+void health_inherit_discards(struct instance *instance);
+void health_start(struct instance *instance); /* The timer must be open. */
+/* Reports the last losses, frees the data of the checks and closes the timer. The channels must be closed,
+ * except for those that an edit passes on. */
+void health_stop(struct instance *instance, uv_close_cb on_closed);
+void channel_health_free(struct channel_health *health);
+void health_on_problem(void *self, const struct connection_problem *problem); /* See connection_events.on_problem. */
+void health_on_volatile_input(struct channel *channel, struct text topic);

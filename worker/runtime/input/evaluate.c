@@ -1,0 +1,241 @@
+/* Runs the engine in slices of about SLICE_STEPS. A slice ends between two events or timers. Steps are deterministic,
+ * and each further slice is replicated as an INPUT_CLOCK record, so a standby stops at the same events as its primary.
+ */
+#include <inttypes.h>
+
+#include "common/base/log.h"
+#include "worker/runtime/runtime.h"
+#include "worker/runtime/inspect/trace.h"
+
+#define GAP_LINE_EVERY_MS 1000u
+
+/* ---- Inputs ---- */
+/* Returns the index of the connector that a message belongs to, since connectors can share a channel. A retired channel
+ * can match any connector. */
+static uint32_t channel_connector(const struct channel *channel, struct text topic)
+{
+    const struct instance *instance = channel->instance;
+    uint32_t first = PROGRAM_NONE;
+    for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
+        if (instance->channel_of_connector[i] != channel->first && !channel->is_retired) continue;
+        if (pipeline_is_subscribed(instance->pipeline, i, topic)) return i;
+        if (first == PROGRAM_NONE) first = i;
+    }
+    return first;
+}
+/* Logs a sequence gap, at most once per second and pipeline. The metric counts all gaps. */
+static void log_gap(struct instance *instance, struct text topic, uint64_t number, uint64_t missing, uint64_t now_ms)
+{
+    if (instance->replication->standby != NULL ||
+        (instance->data->last_gap_line_ms != 0 && now_ms - instance->data->last_gap_line_ms < GAP_LINE_EVERY_MS))
+        return;
+    instance->data->last_gap_line_ms = now_ms;
+    text_builder_clear(&instance->data->scratch);
+    text_append(&instance->data->scratch, topic);
+    log_event(EVENT_INPUT_GAP, "pipeline=%s topic=%s missing=%" PRIu64 " before=%" PRIu64 " fix=%s",
+              log_quote(instance->label), log_quote(text_builder_cstr(&instance->data->scratch)), missing, number,
+              log_quote("check the device, and the broker's queue limit and message expiry"));
+}
+static void channel_check_sequence(struct channel *channel, const struct connection_message *message,
+                                   const struct pipeline_result *result, uint64_t now_ms)
+{
+    if (result->sequence_status == PIPELINE_SEQUENCE_UNUSED || channel->instance->is_load_balanced) return;
+    if (result->sequence_status == PIPELINE_SEQUENCE_MISSING) {
+        channel->data->sequence.counts.unnumbered++;
+        return;
+    }
+    uint64_t missing =
+        gap_watch_record(&channel->data->sequence, message->topic, result->sequence_number, message->is_duplicate);
+    if (condition_count(channel->instance, CONDITION_INPUTS_LOST, missing))
+        condition_observe(channel->instance, CONDITION_INPUTS_LOST, NULL,
+                          "the sequence numbers on topic %.*s have a gap", TEXT_ARGS(message->topic));
+    if (missing > 0) log_gap(channel->instance, message->topic, result->sequence_number, missing, now_ms);
+}
+static void channel_handle_result(struct channel *channel, const struct connection_message *message,
+                                  const struct pipeline_result *result, uint64_t now_ms)
+{
+    channel->data->redelivered += message->is_duplicate;
+    channel_check_sequence(channel, message, result, now_ms);
+    if (result->outcome == PIPELINE_REJECTED || result->is_late)
+        instance_dead_letter(channel->instance, channel_connector(channel, message->topic), message->topic, result,
+                             now_ms);
+}
+
+/* Processes a message from *bookmark for one slice. Returns false and updates the bookmark if work remains. */
+static inline bool evaluate(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
+                            struct pipeline_bookmark *bookmark)
+{
+    struct instance *instance = channel->instance;
+    struct pipeline *pipeline = instance->pipeline;
+    struct pipeline_result result;
+    struct metadata metadata = {message->headers, message->is_retained};
+    if (UNLIKELY(!metadata_is_empty(&metadata))) pipeline_set_metadata(pipeline, &metadata);
+    if (channel->class->log != NULL) pipeline_set_partition(pipeline, message->position.partition);
+    instance->data->input = channel;
+    instance->data->logged_ms = now_ms;
+    activity_begin(&instance->data->owner);
+    bool is_started = bookmark->format != 0;
+    bool is_ready = is_started || !instance->is_stateful || pipeline_catch_up(pipeline, now_ms);
+    result.has_more =
+        is_started && pipeline_seek(pipeline, channel->index, message->topic, message->payload, now_ms, *bookmark);
+    if (LIKELY(is_ready && !is_started)) {
+        if (instance->data->tracer != NULL) trace_message(instance, channel, message, now_ms);
+        pipeline_input(pipeline, channel->index, message->topic, message->payload, now_ms, &result);
+        is_ready = !result.is_postponed;
+        if (is_ready) channel_handle_result(channel, message, &result, now_ms);
+    }
+    uint64_t first_step = result.has_more ? pipeline_steps(pipeline) : 0;
+    while (result.has_more && pipeline_steps(pipeline) - first_step < SLICE_STEPS) {
+        pipeline_next(pipeline, &result);
+        channel_handle_result(channel, message, &result, now_ms);
+    }
+    if (result.has_more) *bookmark = pipeline_suspend(pipeline);
+    activity_end();
+    instance->data->input = NULL;
+    if (UNLIKELY(!metadata_is_empty(&metadata))) pipeline_set_metadata(pipeline, NULL);
+    return is_ready && !result.has_more;
+}
+
+void channel_suspend(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
+                     struct pipeline_bookmark bookmark)
+{
+    struct suspended_input *input = &channel->instance->data->suspended;
+    instance_drop_input(channel->instance);
+    *input = (struct suspended_input){.channel = channel, .message = *message, .now_ms = now_ms, .bookmark = bookmark};
+    (void)bytes_buffer_reserve(&input->copy, message->topic.length + message->payload.length + 1);
+    bytes_buffer_append(&input->copy, message->topic.data, message->topic.length);
+    bytes_buffer_append(&input->copy, message->headers.data, message->headers.length);
+    bytes_buffer_append(&input->copy, message->payload.data, message->payload.length);
+    input->message.topic.data = (const char *)input->copy.data;
+    input->message.headers.data = input->message.topic.data + message->topic.length;
+    input->message.payload.data = input->copy.data + message->topic.length + message->headers.length;
+}
+
+void channel_evaluate(struct channel *channel, const struct connection_message *message, uint64_t now_ms)
+{
+    struct pipeline_bookmark bookmark = {0};
+    if (!evaluate(channel, message, now_ms, &bookmark)) channel_suspend(channel, message, now_ms, bookmark);
+}
+
+void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplicate)
+{
+    if (replication_is_deferring(channel->instance->replication))
+        defer_ack(channel, ack, is_duplicate);
+    else if (is_duplicate)
+        channel_acknowledge_duplicate(channel, ack);
+    else
+        channel_acknowledge(channel, ack);
+}
+
+static void resume_input(struct instance *instance)
+{
+    struct suspended_input *input = &instance->data->suspended;
+    if (!evaluate(input->channel, &input->message, input->now_ms, &input->bookmark)) return;
+    if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
+    if (input->needs_ack && input->channel->data->connection != NULL)
+        channel_ack_when_safe(input->channel, input->message.ack, false);
+    instance_drop_input(instance);
+}
+
+static void advance(struct instance *instance, uint64_t now_ms)
+{
+    if (instance->data->suspended.channel != NULL) {
+        resume_input(instance);
+        return;
+    }
+    instance->data->logged_ms = now_ms;
+    activity_begin(&instance->data->owner);
+    pipeline_advance(instance->pipeline, now_ms);
+    activity_end();
+}
+
+void instance_advance(struct instance *instance, uint64_t now_ms)
+{
+    if (instance->replication->standby == NULL)
+        instance_log(instance, (struct input_record){.kind = INPUT_CLOCK, .number = now_ms});
+    advance(instance, now_ms);
+}
+
+static void on_clock_step(struct instance *instance, enum input_kind kind, int64_t step_ms)
+{
+    if (!instance_is_open(instance)) return;
+    instance->data->clock_steps++;
+    instance->data->due_ms = DUE_UNKNOWN;
+    log_event(EVENT_CLOCK_STEPPED, "pipeline=%s by_ms=%" PRId64 " cause=%s fix=%s", log_quote(instance->label), step_ms,
+              log_quote(kind == INPUT_CLOCK_STEP ? "the system clock was set"
+                                                 : "the state was written by a clock that was ahead of this one"),
+              log_quote("synchronize the clocks of all workers with NTP"));
+}
+
+static void apply_time(struct instance *instance, const struct input_record *record)
+{
+    int64_t step_ms = 0;
+    instance->data->logged_ms = record->number;
+    activity_begin(&instance->data->owner);
+    if (record->kind == INPUT_LISTENING) {
+        uint32_t channel = instance->is_member ? instance_source(instance)->index : record->channel;
+        pipeline_set_listening(instance->pipeline, channel, record->subscription, record->number);
+    } else if (record->kind == INPUT_PARTITIONS) {
+        pipeline_report_partitions(instance->pipeline, record->channel,
+                                   (struct partition_report){record->payload, record->position.offset}, record->number);
+    } else if (record->kind == INPUT_CLOCK_STEP) {
+        pipeline_step_clock(instance->pipeline, record->position.offset, record->number);
+        step_ms = (int64_t)record->number - (int64_t)record->position.offset;
+    } else {
+        if (record->subscription != 0) pipeline_open_gap(instance->pipeline, record->number);
+        step_ms = pipeline_restart(instance->pipeline, record->number);
+    }
+    activity_end();
+    if (record->kind == INPUT_GAP) {
+        instance->member->cursor.sequence = record->position.offset;
+        instance->member->cursor.time_ms = record->number;
+    }
+    if (step_ms != 0) on_clock_step(instance, record->kind, step_ms);
+}
+
+/* A member sees a message as its own subscription would have delivered it. Only a subscription for a lookup table
+ * keeps the retain flag of a live message. */
+void member_evaluate(struct instance *instance, const struct input_record *record,
+                     const struct connection_filter *filter, struct shared_input *shared)
+{
+    instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
+    struct connection_message message = input_record_message(record);
+    message.is_retained &= filter->skips_stored || record->kind == INPUT_RETAINED;
+    if (message.headers.length > 0 && !instance->program->reads_metadata) message.headers = (struct text){0};
+    pipeline_share_input(instance->pipeline, shared);
+    channel_evaluate(instance->member->source, &message, record->number);
+    pipeline_share_input(instance->pipeline, NULL);
+}
+
+void instance_apply_input(struct instance *instance, const struct input_record *record)
+{
+    bool is_message = record->kind == INPUT_MESSAGE || record->kind == INPUT_RETAINED;
+    instance->member->is_touched = true;
+    if (record->kind == INPUT_CLOCK) {
+        advance(instance, record->number);
+        return;
+    }
+    instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
+    if (is_message && instance->is_member) {
+        const struct connection_filter *filter = instance_match(instance, record->topic);
+        if (filter != NULL) member_evaluate(instance, record, filter, NULL);
+    } else if (is_message) {
+        struct connection_message message = input_record_message(record);
+        channel_evaluate(instance->channels[record->channel], &message, record->number);
+    } else if (record->kind != INPUT_LISTENING || !instance->is_member ||
+               pipeline_needs_listening(instance->pipeline)) {
+        apply_time(instance, record);
+    }
+}
+
+void instance_finish_input(struct instance *instance)
+{
+    while (UNLIKELY(instance->data->suspended.channel != NULL))
+        instance_advance(instance, instance->data->suspended.now_ms);
+}
+
+void instance_drop_input(struct instance *instance)
+{
+    bytes_buffer_free(&instance->data->suspended.copy);
+    instance->data->suspended = (struct suspended_input){0};
+}

@@ -1,0 +1,252 @@
+/* Runs sampled inputs through a second engine to explain their outcome. */
+#include "worker/runtime/inspect/trace.h"
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "common/base/payload_text.h"
+#include "common/json/value.h"
+#include "common/engine/diagnose/explanation.h"
+#include "worker/runtime/runtime.h"
+
+/* Sampling is limited by both rate and CPU time, so an expensive input is followed by a long pause. The traced
+ * pipelines of a thread share the CPU budget equally. */
+#define SAMPLE_INTERVAL_NS 50000000u
+#define BURST_NS UINT64_C(1000000000)
+#define COST_FACTOR 50u /* Limits tracing to 2% of the thread's time. */
+/* Higher, because copying a large state also evicts the live state from the CPU caches. */
+#define LARGE_STATE_COST_FACTOR 200u
+#define LARGE_STATE_BYTES (1u << 15)
+#define DELAY_NS_MAX (2 * BURST_NS)
+#define PAYLOAD_BYTES_MAX 400u
+#define STATE_BYTES_MAX (1u << 20) /* A larger state takes too long to copy between two inputs. */
+
+struct tracer {
+    struct thread_task task;
+    struct instance *instance;
+    struct pipeline *pipeline;
+    uint64_t spent_until_ns; /* Time up to which the tracing budget has been spent. */
+    struct bytes_buffer state;
+    struct metadata metadata; /* Belongs to the message that is being explained, and is otherwise empty. */
+    struct text_builder resolved; /* The JSON of the current message's "resolved" field, or empty. */
+    struct explanation explanation; /* Describes the current event. */
+    struct instance_report **explained; /* The reports of the current batch. Owned. */
+    size_t explained_count;
+};
+
+static void on_output(void *self, const struct pipeline_output *output)
+{
+    explanation_add_output(&((struct tracer *)self)->explanation, output);
+}
+static void on_reason(void *self, const struct pipeline_reason *reason)
+{
+    explanation_add_reason(&((struct tracer *)self)->explanation, reason);
+}
+
+/* ---- Lifecycle ---- */
+void tracer_free(struct tracer *tracer)
+{
+    if (tracer == NULL) return;
+    pipeline_free(tracer->pipeline);
+    bytes_buffer_free(&tracer->state);
+    text_builder_free(&tracer->resolved);
+    explanation_free(&tracer->explanation);
+    for (size_t i = 0; i < tracer->explained_count; i++) {
+        text_builder_free(&tracer->explained[i]->text);
+        free(tracer->explained[i]);
+    }
+    free((void *)tracer->explained);
+    free(tracer);
+}
+static void on_start(struct thread_task *task) /* Runs on the data thread. */
+{
+    struct tracer *tracer = container_of(task, struct tracer, task);
+    tracer_free(tracer->instance->data->tracer);
+    tracer->instance->data->tracer = tracer;
+}
+int tracer_start(struct instance *instance)
+{
+    OWNED(diag_list) why = {0};
+    uint32_t subscriptions;
+    struct tracer *tracer = mem_zalloc(sizeof *tracer);
+    struct pipeline_options options = {.on_output = on_output,
+                                       .on_reason = on_reason,
+                                       .self = tracer,
+                                       .partition_key = instance->partition_key,
+                                       .replica = instance->replica,
+                                       .replicas = instance->partition_replicas,
+                                       .state_budget_bytes = pipeline_budget_bytes(instance->pipeline),
+                                       .seed = rng_seed_from_system()};
+    int rc = pipeline_create(&tracer->pipeline, instance->program, &options, &why);
+    if (rc != 0) {
+        free(tracer);
+        return rc;
+    }
+    (void)pipeline_subscriptions(tracer->pipeline, &subscriptions);
+    for (uint32_t i = 0; i < subscriptions; i++) {
+        uint32_t channel = instance->channel_of_subscription[i];
+        pipeline_set_route(tracer->pipeline, i, channel, instance->channels[channel]->first);
+    }
+    tracer->instance = instance;
+    tracer->task.run = on_start;
+    data_thread_post(instance->thread, &tracer->task);
+    return 0;
+}
+
+/* ---- Tracing an input ---- */
+static bool has_budget(const struct tracer *t, uint64_t now_ns)
+{
+    return t->spent_until_ns <= now_ns + BURST_NS;
+}
+
+/* Frees the tracer and returns false if tracing has expired. */
+static bool check_active(struct instance *instance, uint64_t now_ns)
+{
+    if (now_ns / 1000000 > atomic_load_explicit(&instance->shared.traced_until_ms, memory_order_relaxed)) {
+        tracer_free(instance->data->tracer);
+        instance->data->tracer = NULL;
+        return false;
+    }
+    return true;
+}
+static bool copy_state(struct tracer *t)
+{
+    if (!t->instance->is_stateful) return true;
+    if (pipeline_memory_bytes(t->instance->pipeline) > STATE_BYTES_MAX) return false;
+    t->state.length = 0;
+    pipeline_write_state(t->instance->pipeline, &t->state);
+    return pipeline_replace_state(t->pipeline, bytes_buffer_view(&t->state)) == 0;
+}
+static void put_payload(struct json_writer *w, struct text payload)
+{
+    struct text shown = text_prefix(payload, PAYLOAD_BYTES_MAX);
+    OWNED(text_builder) notation = {0};
+    payload_text_append(&notation, shown);
+    json_field_text(w, "payload", text_builder_view(&notation));
+    json_field_bool(w, "truncated", shown.length < payload.length);
+}
+/* Writes a placeholder for an input that was not traced because the state is too large. */
+static void put_unknown(struct json_writer *w)
+{
+    const char *why = "the pipeline's state is too large for live tracing; use `perun why` instead";
+    json_field_null(w, "outcome");
+    json_field_null(w, "operator");
+    json_field_cstr(w, "text", why);
+    json_field_cstr(w, "rule", why);
+    json_field_raw(w, "reasons", TEXT("[]"));
+    json_field_raw(w, "outputs", TEXT("[]"));
+}
+static void put_known(struct tracer *t, const struct pipeline_result *result, struct json_writer *w)
+{
+    OWNED(text_builder) rule = {0};
+    explanation_append_rule(result, &rule);
+    if (result->decoded != NULL) json_field_text(w, "decoded", text_prefix(*result->decoded, PAYLOAD_BYTES_MAX));
+    explanation_write(&t->explanation, result, w);
+    json_field_text(w, "rule", text_builder_view(&rule));
+}
+/* Queues the report for one input. `result` is NULL if the input could not be traced. */
+static void queue_report(struct tracer *t, struct text topic, struct text payload, uint64_t now_ms,
+                         const struct pipeline_result *result)
+{
+    if (result != NULL && result->is_for_other_replica) return; /* Each replica reports only its own inputs. */
+    struct instance_report *report = mem_zalloc(sizeof *report);
+    struct json_writer w = json_writer_of(&report->text);
+    report->number = result != NULL && result->outcome == PIPELINE_PASSED &&
+                     explanation_outcome(&t->explanation, result) == OUTCOME_FILTERED;
+    json_begin_object(&w);
+    json_field_time(&w, "at", now_ms);
+    json_field_text(&w, "topic", topic);
+    if (t->metadata.is_retained) json_field_bool(&w, "retained", true);
+    if (t->metadata.headers.length > 0)
+        json_field_text(&w, "headers", text_prefix(t->metadata.headers, PAYLOAD_BYTES_MAX));
+    put_payload(&w, payload);
+    if (t->resolved.length > 0) json_field_raw(&w, "resolved", text_builder_view(&t->resolved));
+    if (result == NULL)
+        put_unknown(&w);
+    else
+        put_known(t, result, &w);
+    json_end_object(&w);
+    report->kind = REPORT_TRACED;
+    t->explained = mem_realloc_array((void *)t->explained, t->explained_count + 1, sizeof *t->explained);
+    t->explained[t->explained_count++] = report;
+}
+void trace_flush(struct instance *instance)
+{
+    struct tracer *t = instance->data->tracer;
+    for (size_t i = 0; i < t->explained_count; i++) instance_report(instance, t->explained[i]);
+    t->explained_count = 0;
+}
+/* Charges a traced input to the budget. began_ns is thread CPU time, so preemption is normally not charged. After
+ * copying a large state, the input's wall-clock delay is charged too, which protects a thread that is short of CPU. */
+static void charge_budget(struct tracer *t, uint64_t now_ns, uint64_t began_ns)
+{
+    uint64_t used_ns =
+        (clock_thread_ns() - began_ns) * (t->state.length > LARGE_STATE_BYTES ? LARGE_STATE_COST_FACTOR : COST_FACTOR);
+    uint64_t delay_ns = t->state.length > LARGE_STATE_BYTES ? (clock_monotonic_ns() - now_ns) * COST_FACTOR : 0;
+    used_ns += delay_ns < DELAY_NS_MAX ? delay_ns : DELAY_NS_MAX;
+    used_ns *= atomic_load_explicit(&t->instance->shared.traced_count, memory_order_relaxed);
+    t->spent_until_ns = (t->spent_until_ns > now_ns ? t->spent_until_ns : now_ns) +
+                        (used_ns > SAMPLE_INTERVAL_NS ? used_ns : SAMPLE_INTERVAL_NS);
+}
+/* Uses the live pipeline, so that it also works if the state is too large to copy. */
+static void resolve_payload(struct tracer *t, uint32_t route, const struct connection_message *message)
+{
+    OWNED(bytes_buffer) payload = {0};
+    OWNED(text_builder) notation = {0};
+    if (!pipeline_resolve_payload(t->instance->pipeline, route, message->topic, message->payload, &payload))
+        text_append_cstr(&t->resolved, "null");
+    if (payload.length == 0) return;
+    payload_text_append(&notation, text_slice((const char *)payload.data, payload.length));
+    json_append_text(&t->resolved, text_builder_view(&notation));
+}
+__attribute__((noinline)) static void explain_message(struct instance *instance, const struct channel *channel,
+                                                      const struct connection_message *message, uint64_t now_ms,
+                                                      uint64_t now_ns)
+{
+    struct pipeline_result result;
+    if (!check_active(instance, now_ns)) return;
+    struct tracer *t = instance->data->tracer;
+    struct text payload = text_slice((const char *)message->payload.data, message->payload.length);
+    uint64_t began_ns = clock_thread_ns();
+    t->metadata = (struct metadata){message->headers, message->is_retained};
+    resolve_payload(t, channel->index, message);
+    if (!copy_state(t)) {
+        queue_report(t, message->topic, payload, now_ms, NULL);
+    } else {
+        pipeline_set_metadata(t->pipeline, &t->metadata);
+        pipeline_set_partition(t->pipeline, message->position.partition);
+        pipeline_input(t->pipeline, channel->index, message->topic, message->payload, now_ms, &result);
+        queue_report(t, message->topic, payload, now_ms, &result);
+        /* Tracing cannot yield, so it explains only the first slice of an expensive array. */
+        uint64_t first_step = pipeline_steps(t->pipeline);
+        while (result.has_more && pipeline_steps(t->pipeline) - first_step < SLICE_STEPS) {
+            pipeline_next(t->pipeline, &result);
+            queue_report(t, message->topic, payload, now_ms, &result);
+        }
+        if (result.has_more) (void)pipeline_suspend(t->pipeline);
+        pipeline_batch_end(t->pipeline);
+    }
+    t->metadata = (struct metadata){0};
+    text_builder_clear(&t->resolved);
+    charge_budget(t, now_ns, began_ns);
+}
+/* Most inputs incur only this budget check. */
+void trace_message(struct instance *instance, const struct channel *channel, const struct connection_message *message,
+                   uint64_t now_ms)
+{
+    /* A message from the input backlog or from a carrier has no time of receipt. */
+    uint64_t now_ns = message->received_ns != 0 ? message->received_ns : clock_monotonic_ns();
+    if (has_budget(instance->data->tracer, now_ns)) explain_message(instance, channel, message, now_ms, now_ns);
+}
+void trace_event(struct instance *instance, struct text type, struct bytes fields, uint64_t now_ms)
+{
+    struct pipeline_result result;
+    uint64_t now_ns = clock_monotonic_ns();
+    if (!has_budget(instance->data->tracer, now_ns) || !check_active(instance, now_ns)) return;
+    struct tracer *t = instance->data->tracer;
+    uint64_t began_ns = clock_thread_ns();
+    bool is_copied = copy_state(t);
+    if (is_copied) pipeline_inject(t->pipeline, type, fields, now_ms, &result);
+    queue_report(t, type, text_slice((const char *)fields.data, fields.length), now_ms, is_copied ? &result : NULL);
+    if (is_copied) pipeline_batch_end(t->pipeline);
+    charge_budget(t, now_ns, began_ns);
+}

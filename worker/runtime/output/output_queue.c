@@ -1,0 +1,293 @@
+/* The queues of a pipeline's undelivered outputs, as a primary, a standby and a replay all maintain them
+ * (docs/internals/adr/0017-store-and-forward.md). send.c passes the outputs to the sinks.
+ *
+ * An output's number is its position in its queue, not counting discarded outputs. Exactly-once delivery relies on
+ * it, so the numbers within the send window never change. */
+#include "common/base/mem.h"
+#include "worker/runtime/state/release_0_3.h"
+#include "worker/runtime/runtime.h"
+
+/* ---- Serialized outputs ---- */
+
+struct pending_output { /* Followed by the topic, the payload and the headers. */
+    uint64_t expires_at_ms;
+    struct output_id id;
+    uint32_t unused, topic_bytes, payload_bytes;
+    struct output_traits traits;
+    uint8_t delivery, retain, reason, expires;
+    uint32_t headers_bytes;
+};
+
+static size_t pending_output_bytes(const struct connection_publication *output)
+{
+    return sizeof(struct pending_output) + output->topic.length + output->payload.length + output->headers.length;
+}
+
+static uint8_t *put(uint8_t *to, const void *data, size_t length)
+{
+    if (length > 0) memcpy(to, data, length);
+    return to + length;
+}
+
+static void pending_output_put(uint8_t *to, const struct connection_publication *output)
+{
+    struct pending_output head = {.expires_at_ms = output->expires_at_ms,
+                                  .expires = output->expires_at_ms != 0,
+                                  .topic_bytes = (uint32_t)output->topic.length,
+                                  .payload_bytes = (uint32_t)output->payload.length,
+                                  .headers_bytes = (uint32_t)output->headers.length,
+                                  .delivery = output->delivery,
+                                  .retain = output->retain,
+                                  .reason = output->reason,
+                                  .traits = output->traits,
+                                  .id = output->id};
+    to = put(to, &head, sizeof head);
+    to = put(to, output->topic.data, head.topic_bytes);
+    to = put(to, output->payload.data, head.payload_bytes);
+    (void)put(to, output->headers.data, head.headers_bytes);
+}
+
+void pending_output_write(struct bytes_buffer *out, const struct connection_publication *output)
+{
+    pending_output_put(bytes_buffer_reserve(out, pending_output_bytes(output)), output);
+    out->length += pending_output_bytes(output);
+}
+
+bool pending_output_read(struct bytes *in, struct connection_publication *out)
+{
+    struct pending_output head;
+    struct bytes topic, payload, headers;
+    if (!bytes_take(in, &head, sizeof head) || head.delivery > DELIVERY_EXACTLY_ONCE || head.retain > 1) return false;
+    if (!bytes_cut(in, head.topic_bytes, &topic) || !bytes_cut(in, head.payload_bytes, &payload) ||
+        !bytes_cut(in, head.headers_bytes, &headers))
+        return false;
+    *out = (struct connection_publication){text_slice((const char *)topic.data, topic.length),
+                                           payload,
+                                           head.delivery,
+                                           head.retain == 1,
+                                           0,
+                                           head.id,
+                                           head.reason,
+                                           head.traits,
+                                           text_slice((const char *)headers.data, headers.length),
+                                           head.expires == 1 ? head.expires_at_ms : 0,
+                                           false};
+    return true;
+}
+
+/* ---- The queues of an instance ---- */
+
+static struct output_queue *add_queue(struct instance *instance, struct text connector)
+{
+    struct output_queues *all = &instance->data->queues;
+    all->items = mem_realloc_array(all->items, all->count + 1, sizeof *all->items);
+    all->items[all->count] = (struct output_queue){.connector = mem_strndup(connector.data, connector.length),
+                                                   .successor = PROGRAM_NONE,
+                                                   .records.buffer = &instance->replication->buffer};
+    return &all->items[all->count++];
+}
+
+void output_queues_create(struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        (void)add_queue(instance, text_of(instance->channels[i]->name));
+    instance->data->queues.channels_count = instance->channels_count;
+}
+
+void output_queues_clear(struct instance *instance)
+{
+    struct output_queues *all = &instance->data->queues;
+    for (uint32_t i = 0; i < all->count; i++) {
+        struct output_queue *queue = &all->items[i];
+        queue_free(&queue->records);
+        *queue = (struct output_queue){
+            .connector = queue->connector, .successor = queue->successor, .records = queue->records};
+    }
+}
+
+void output_queues_free(struct instance *instance)
+{
+    struct output_queues *all = &instance->data->queues;
+    output_queues_clear(instance);
+    for (uint32_t i = 0; i < all->count; i++) free(all->items[i].connector);
+    free(all->items);
+}
+
+struct output_queue *output_queue_find(const struct instance *instance, struct text connector)
+{
+    const struct output_queues *all = &instance->data->queues;
+    for (uint32_t i = 0; i < instance->program->connectors_count; i++)
+        if (text_equal(instance->program->connectors[i].name, connector))
+            return &all->items[instance->channel_of_connector[i]];
+    /* The group's dead letter connector need not occur in the program. */
+    for (uint32_t i = 0; i < all->count; i++)
+        if (text_is(connector, all->items[i].connector)) return &all->items[i];
+    return NULL;
+}
+
+struct output_queue *output_queue_earlier(const struct instance *instance, struct text connector)
+{
+    const struct instance *carrier = instance->feed->instance;
+    if (instance->member->number != RELEASE_0_3_FIRST_MEMBER || instance_queued_outputs(carrier) == 0) return NULL;
+    struct output_queue *queue = output_queue_find(carrier, connector);
+    return queue != NULL && queue->records.count > 0 ? queue : NULL;
+}
+
+struct output_queue *output_queue_named(struct instance *instance, struct text connector)
+{
+    struct output_queue *queue = output_queue_find(instance, connector);
+    if (queue == NULL) return add_queue(instance, connector);
+    return queue->successor != PROGRAM_NONE ? &instance->data->queues.items[queue->successor] : queue;
+}
+
+struct channel *output_queue_channel(const struct instance *instance, const struct output_queue *queue)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (channel_queue(instance->channels[i]) == queue) return instance->channels[i];
+    return NULL;
+}
+
+struct input_record output_queue_record(const struct instance *instance, const struct output_queue *queue,
+                                        enum input_kind kind)
+{
+    size_t index = (size_t)(queue - instance->data->queues.items);
+    if (index < instance->data->queues.channels_count)
+        return (struct input_record){.kind = kind, .channel = (uint16_t)index};
+    return (struct input_record){.kind = kind, .topic = text_of(queue->connector)};
+}
+
+struct output_queue *output_queue_of_record(const struct instance *instance, const struct input_record *record)
+{
+    const struct output_queues *all = &instance->data->queues;
+    if (record->topic.length > 0) return output_queue_find(instance, record->topic);
+    return record->channel < all->channels_count ? &all->items[record->channel] : NULL;
+}
+
+uint64_t instance_queued_outputs(const struct instance *instance)
+{
+    uint64_t count = 0;
+    for (uint32_t i = 0; i < instance->data->queues.count; i++) count += instance->data->queues.items[i].records.count;
+    return count;
+}
+
+/* ---- Changes ---- */
+
+void output_queue_append(struct output_queue *queue, const struct connection_publication *output, uint64_t time_ms)
+{
+    pending_output_put(queue_append(&queue->records, time_ms, (uint32_t)pending_output_bytes(output)), output);
+}
+
+void output_queue_settle(struct output_queue *queue, uint64_t number)
+{
+    if (number <= queue->settled_number) return;
+    uint64_t count = number - queue->settled_number;
+    if (count > queue->records.count) count = queue->records.count;
+    queue_remove(&queue->records, 0, count);
+    queue->settled_number += count;
+    queue->sent -= count < queue->sent ? count : queue->sent;
+}
+
+static void count_lost_inputs(struct feed *feed, struct bytes counts)
+{
+    uint64_t messages;
+    for (uint32_t number = 0; bytes_take(&counts, &messages, sizeof messages); number++)
+        if (feed_member(feed, number) != NULL) feed->members[number]->discards.inputs += messages;
+}
+
+bool instance_apply_discard(struct instance *instance, const struct input_record *record)
+{
+    struct output_queue *queue = output_queue_of_record(instance, record);
+    if (queue == NULL && record->channel != BACKLOG_QUEUE) return false;
+    const struct queue *records = queue == NULL ? &instance->feed->backlog.records : &queue->records;
+    uint64_t from = record->position.offset, available = from < records->count ? records->count - from : 0;
+    if (queue != NULL) {
+        /* After an upgrade, the same inputs can give fewer outputs. */
+        if (available > 0) queue_remove(&queue->records, from, record->number < available ? record->number : available);
+        instance->member->discards.outputs += record->number;
+    } else {
+        if (from > records->count || record->number > available) return false;
+        backlog_remove(instance->feed, (struct queue_range){from, record->number});
+        count_lost_inputs(instance->feed, record->payload);
+    }
+    return true;
+}
+
+void instance_log_discard(struct instance *instance, const struct input_record *record)
+{
+    instance_log(instance, *record);
+    INVARIANT(instance_apply_discard(instance, record));
+    instance->member->last_discard = instance->replication->records;
+}
+
+void backlog_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix)
+{
+    OWNED(bytes_buffer) counts = {0};
+    backlog_count_losses(feed, range, &counts);
+    instance_log_discard(feed->instance, &(struct input_record){.kind = INPUT_DISCARD,
+                                                                .channel = BACKLOG_QUEUE,
+                                                                .position.offset = range.index,
+                                                                .number = range.count,
+                                                                .payload = bytes_buffer_view(&counts)});
+    EACH_READER (member, feed) {
+        uint64_t messages;
+        memcpy(&messages, counts.data + member->number * sizeof messages, sizeof messages);
+        if (messages == 0 || !instance_is_open(member->instance)) continue;
+        member->last_discard = feed->replication.records;
+        member->is_touched = true;
+        member->instance->data->inputs_discarded += messages;
+        condition_observe(member->instance, CONDITION_INPUTS_LOST, fix, "%s", cause);
+    }
+    /* The engine stops listening at the gap. The next clock reading queues the current states again. */
+    for (uint32_t i = 0; i < feed->instance->channels_count; i++)
+        feed->instance->channels[i]->data->listening.applied = PIPELINE_NOT_LISTENING;
+}
+
+/* ---- Snapshots. A queue belongs to the name of its connector, so it follows that connector through updates. ---- */
+
+void output_queue_write(const struct output_queue *queue, struct bytes_buffer *out)
+{
+    uint32_t length = (uint32_t)strlen(queue->connector);
+    bytes_buffer_append(out, &length, sizeof length);
+    bytes_buffer_append(out, queue->connector, length);
+    bytes_buffer_append(out, &queue->settled_number, sizeof queue->settled_number);
+    queue_write(&queue->records, out);
+}
+
+/* The outputs that the channel's session has numbered keep their numbers. Those of another connector follow. */
+static void add_outputs(struct instance *instance, struct text connector, uint64_t settled_number, struct queue *from)
+{
+    struct output_queue *queue = output_queue_named(instance, connector);
+    bool is_removed = queue >= instance->data->queues.items + instance->data->queues.channels_count;
+    if (is_removed || settled_number + from->count == queue->settled_number) {
+        queue->settled_number = settled_number;
+        queue_concatenate(from, &queue->records);
+    }
+    queue_concatenate(&queue->records, from);
+}
+
+void output_queues_take(struct instance *instance, struct instance *before)
+{
+    for (uint32_t i = 0; i < before->data->queues.count; i++) {
+        struct output_queue *from = &before->data->queues.items[i];
+        uint64_t removed = from->records.removed;
+        if (from->records.count == 0) continue;
+        add_outputs(instance, text_of(from->connector), from->settled_number, &from->records);
+        struct output_queue *queue = output_queue_named(instance, text_of(from->connector));
+        queue->watch = from->watch;
+        queue->records.removed = removed;
+    }
+}
+
+bool output_queue_read(struct instance *instance, struct bytes in)
+{
+    uint32_t length;
+    uint64_t settled_number;
+    struct bytes name;
+    if (!bytes_take(&in, &length, sizeof length) || !bytes_cut(&in, length, &name) ||
+        !bytes_take(&in, &settled_number, sizeof settled_number))
+        return false;
+    struct queue loaded = {.buffer = &instance->replication->buffer};
+    bool is_valid = queue_load(&loaded, in);
+    add_outputs(instance, text_slice((const char *)name.data, length), settled_number, &loaded);
+    return is_valid;
+}

@@ -1,0 +1,314 @@
+/* An instance is one replica of a pipeline at one epoch. It is built on the thread pool and then runs on a data thread.
+ *
+ * The direct members of struct instance and struct channel are constant while the instance is open. Mutable data is
+ * split by owner: `data` belongs to the data thread and is opaque outside this folder, `status` belongs to the control
+ * loop, and `shared` consists of atomics. */
+#pragma once
+
+#include <stdatomic.h>
+
+#include "common/vpl/program/program.h"
+#include "worker/connectors/api/connector.h"
+#include "common/engine/pipeline.h"
+#include "worker/replication/replication.h"
+#include "worker/runtime/input/injection_keys.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/state/reshard.h"
+#include "worker/runtime/results.h"
+
+struct feed;
+struct member;
+struct standby_config;
+
+/* ---- Channels ---- */
+
+struct channel_shared { /* Any thread. */
+    _Atomic uint64_t last_message_wall_ms; /* 0 before the first live message. */
+    struct connection_stats stats;
+    _Atomic uint64_t dropped_before, expired_before; /* The parts of `stats` that belong to earlier instances. */
+    _Atomic uint64_t reconnects;
+    _Atomic uint64_t takeovers;
+    _Atomic uint64_t sessions_lost; /* Sessions that the broker lost while the channel was disconnected. */
+    _Atomic uint32_t announced_traits; /* Of the latest connection that became ready. */
+};
+
+struct channel_status { /* Control loop only. Derived from reports. */
+    bool is_connected;
+    bool is_finished; /* See REPORT_RETIRED_FINISHED. */
+    bool is_waiting; /* The channel is waiting for permission to reconnect. */
+    bool is_worker_independent; /* last_error would occur on any worker. */
+    /* The broker's status since the disconnect: REPORT_TAKEN_OVER, REPORT_UNREACHABLE, REPORT_RECOVERED, or REPORT_DOWN
+     * if unknown. */
+    enum report_kind broker_status;
+    enum connection_end end; /* Type of the last failure. Valid while last_error is set. */
+    char *last_error;
+};
+
+/* One connection of an instance. Connectors with the same connection parameters share a channel. */
+struct channel {
+    bool has_inputs; /* False if the channel is only a sink. */
+    bool is_retired; /* The channel drains a broker session or the queue of an earlier version, and then closes. */
+    bool is_fed; /* The channel belongs to a member, has no connection, and has the status of the carrier's source. */
+    char *name; /* Name of the first connector that uses the channel. */
+    bool is_inline; /* The program declares the connector `name`. Otherwise the cluster stores it. */
+    const struct connection_class *class;
+    struct connector_params params;
+    struct targets targets; /* Empty unless the peer is a database. */
+    bool has_exactly_once_sink; /* An exactly-once `.to` publishes on this channel. */
+
+    /* An edit can pass the channel to the next instance, so the control loop must not read these fields. */
+    struct instance *instance;
+    uint32_t index;
+    uint32_t first; /* Index of the first channel that differs from this one only in its filters. */
+    bool is_sink; /* The channel is the destination of a `.to` or of dead letters. */
+    bool has_at_least_once_sink; /* An at-least-once `.to` publishes on this channel. */
+    const struct dead_letter_target *outputs_dead_letter; /* Destination of refused outputs, or NULL. */
+    /* Hash of the broker whose streams receive this channel's messages. May differ from session.broker for a retired
+     * channel. */
+    uint32_t origin;
+
+    struct channel_data *data;
+    struct channel_status status;
+    struct channel_shared shared;
+};
+
+/* ---- Counters shared with other threads ---- */
+#define SHARED_WORDS (sizeof(struct host_counts) / sizeof(uint64_t))
+struct shared_counts { /* Updated after each batch under a seqlock. `sequence` is odd during a write. */
+    _Atomic uint64_t sequence;
+    _Atomic uint64_t words[SHARED_WORDS];
+    _Atomic uint64_t consumed; /* Number of received messages that were passed to the pipeline. */
+};
+
+/* ---- Injections. The same object carries the request and its result. ---- */
+struct injection {
+    struct injection *next; /* The next pending injection of the instance. */
+    struct thread_task task; /* Posted to the data thread, then back to the control loop. */
+    struct instance *instance;
+    void (*on_done)(struct thread_task *task);
+    struct text_builder input; /* Owns the strings of `events`. */
+    struct host_event *events; /* Owned. */
+    size_t events_count;
+    bool removes_alarm; /* Instead of events. counts.accepted becomes 1 if the alarm was active. */
+    uint64_t alarm_id;
+    struct text_builder tag; /* From injection_tag_write. */
+    struct text_builder outputs; /* Each is a struct captured_output, followed by its type and its fields. */
+    struct injection_counts counts;
+    uint64_t processing_us;
+    bool is_replayed; /* For these three fields, see struct host_injection. */
+    uint64_t part;
+    int result;
+    host_injected_fn done; /* Runs on the control loop. */
+    void *arg;
+};
+struct captured_output {
+    int64_t timestamp_ms;
+    uint32_t type_bytes, fields_bytes;
+};
+
+struct dead_letter_target {
+    uint32_t channel; /* PROGRAM_NONE if no destination is configured. */
+    char *topic;
+};
+struct source_input { /* A `.from` that subscribes. */
+    char *stream;
+    uint32_t index; /* Index among the inputs of the stream. */
+    uint32_t channel;
+    const struct program_from *from; /* NULL if the instance was read from a session record. */
+};
+struct instance_shared { /* Any thread. */
+    struct shared_counts counts;
+    _Atomic uint64_t backpressure_percent, output_age_ms, lag_records; /* As of the last health check. */
+    _Atomic uint64_t traced_until_ms; /* Monotonic time at which tracing expires. See trace.h. */
+    _Atomic uint32_t traced_count; /* Number of traced pipelines on this thread, including this one. */
+};
+
+struct instance_status { /* Control loop only. */
+    void *owner; /* The instance's pipeline slot. */
+    bool is_paused; /* As last reported by the data thread. */
+    bool is_draining; /* A drain was requested. */
+    bool is_converting; /* See REPORT_CONVERTING. */
+    bool is_stalled; /* See REPORT_STALLED. */
+    bool is_replaced; /* See REPORT_REPLACED. */
+    bool is_gated; /* A member takes no input until its databases have accepted its tables. */
+    bool is_sink_down; /* See slot_is_sink_down. */
+    bool has_removed_alarms; /* See REPORT_ALARMS_REMOVED. */
+    struct backlog_list backlogs; /* As of the last health check. */
+};
+
+/* An instance that starts with empty state takes no input until the coordinators have recorded its worker. */
+enum input_gate { GATE_OPEN, GATE_CLOSED, GATE_REPORTED };
+
+/* Belongs to the data thread from instance_open, instance_promote or instance_edit until REPORT_CLOSED, and otherwise
+ * to the control loop. */
+struct instance_handoff {
+    enum input_gate input_gate;
+    bool is_paused; /* The instance opens as if instance_pause had been called. */
+    uint64_t cleared_before; /* For an instance that joins a feed. See run_origin. */
+    uint64_t sessions_reported; /* For an edit. See instance_inherit. */
+    bool is_state_new; /* No state was restored. */
+    bool is_state_outdated; /* The restored state may lack inputs that were already acknowledged. */
+    bool has_gap; /* The first INPUT_RESTART opens a gap for all pipelines of the feed. */
+    bool skips_engine_state; /* instance_read_state loads everything except the state of the operators. */
+    bool has_reported_state; /* REPORT_HAS_STATE was sent or is unnecessary. */
+    bool is_handed_over; /* On close, the state and pending outputs pass to the next instance. */
+    enum connection_close how;
+    char *members; /* For a carrier, the ids in run_feed.members, separated by spaces. Owned. */
+    char *output_readers; /* See run_assignment. Owned. */
+    bool has_started; /* For a member. An earlier epoch has run, so the retained messages are not fetched again. */
+    /* A snapshot that a member imports when it opens, or that it has exported with REPORT_CLOSED. Usually empty. */
+    struct bytes_buffer state;
+};
+
+struct instance {
+    _Atomic uint32_t references; /* A member has one for its pipeline slot, and one for its feed. */
+    char *pipeline_id, *group, *name;
+    char *label; /* "group/pipeline", for log lines and dead letters. */
+    const char *worker_id; /* Borrowed. */
+    const struct workdir *workdir; /* Borrowed. May be NULL. */
+    uint32_t replica, replicas;
+    char *partition_key; /* May be NULL. */
+    uint32_t partition_replicas; /* Number of replicas to partition messages among, or 0 without a partition key. */
+    uint64_t epoch;
+    struct program *program;
+    uint32_t *channel_of_connector; /* Indexed like program->connectors. */
+    _Atomic uint32_t *probed_traits; /* Indexed in the same way. Written by instance_set_brokers. */
+    uint32_t *channel_of_subscription; /* Indexed like the result of pipeline_subscriptions. */
+    char *sessions; /* The session record of this version (common/catalog/session_list.h). */
+    struct bytes_buffer assignment; /* The result of copy_program_write. Set by the host or by copy_program_build. */
+    struct source_input *inputs;
+    uint32_t inputs_count;
+    struct dead_letter_target *dead_letters; /* Indexed like program->connectors. */
+    bool is_retired; /* The instance only describes a retired version, whose sessions may already be deleted. */
+    bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
+    bool keeps_client_ids; /* See host_options. */
+    bool is_carrier, is_member; /* See struct run_feed, which also describes the next field. */
+    bool publishes_exactly_once;
+    bool prints_terminal_streams;
+    struct channel **channels;
+    uint32_t channels_count;
+    struct data_thread *thread;
+    struct mailbox *control;
+    void (*on_report)(struct thread_task *task);
+    struct metric *processing_seconds; /* NULL if metrics are disabled. */
+    struct state_series series;
+    bool is_stateful; /* The pipeline has a feed (vpl/program/feed.h), or instance_make_stateful was called. */
+    uint64_t buffer_bytes; /* The limit for the queues. */
+    bool blocks_when_full; /* A full buffer stops the inputs, and nothing is discarded. */
+    bool reads_ahead; /* The instance has sources, and none of them is a log. */
+    bool has_placeholders; /* A secret or a connector type is missing, so a session's address may be wrong. */
+    bool is_state_dir_missing; /* The pipeline requests a journal, but the worker has no state directory. */
+    struct pipeline *pipeline; /* The engine. See pipeline.h for the functions that other threads may call. */
+    struct feed *feed; /* See feed.h. A direct pipeline has this struct too, but writes no log. */
+    struct replication *replication; /* The log of the feed. */
+    struct member *member; /* The instance's place in the feed. NULL until a member has joined its carrier's feed. */
+    struct tail *tail; /* Borrowed from the pipeline slot. NULL until the instance opens, and so on a standby. */
+
+    struct instance_data *data;
+    struct instance_status status;
+    struct instance_shared shared;
+    struct instance_handoff handoff;
+    struct reshard reshard;
+};
+
+/* ---- Building (any thread) ---- */
+struct instance_spec { /* The pointers after `spec` are borrowed for the lifetime of the instance's feed. */
+    const struct run_assignment *spec;
+    const char *worker_id;
+    const struct workdir *workdir;
+    const char *secrets_dir;
+    bool is_state_synced;
+    const char *state_dir;
+    const struct tls_files *peers;
+    bool is_in_site, keeps_client_ids; /* See host_options. */
+    bool is_replay; /* The instance never connects, so a reference that cannot be resolved is not an error. */
+};
+/* Compiles the program, resolves parameters and assigns connectors to channels. The caller owns *out. On error, *why
+ * contains a message. */
+MUST_CHECK int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why);
+/* Like instance_create, but also inherits the broker sessions in the assignment's session list. */
+MUST_CHECK int instance_create_inheriting(struct instance **out, const struct instance_spec *from,
+                                          struct text_builder *why);
+/* True if the instance may subscribe, because the assignment's session list already covers its subscriptions. */
+bool instance_is_recorded(const struct instance *instance, const struct run_assignment *spec);
+/* Gives the instance a journal and a standby even if its program is stateless. Its state then consists of the pending
+ * outputs and the progress of its sources. Call before loading a snapshot. */
+void instance_make_stateful(struct instance *instance);
+/* Returns a file sink of the instance if the worker has no --workdir. Otherwise returns NULL. */
+const struct channel *instance_refused_file_sink(const struct instance *instance);
+/* True if the instance has queues, so that instance_edit can replace it and keep its feed. */
+bool instance_is_editable(const struct instance *instance);
+/* Returns the id and the filters of the channel. Call it only before the instance opens. */
+const struct source_session *channel_session(const struct channel *channel);
+/* Returns the client id with which the channel connects, or NULL if it has none. It is constant. */
+const char *channel_client_id(const struct channel *channel);
+const char *channel_stored_name(const struct channel *channel); /* See connection_options.stored_name. */
+/* Starts a probe of the channel's peer. Fills in the parameters, names and targets. Requires class->probe. */
+struct probe *channel_open_probe(const struct channel *channel, struct probe_request request);
+/* Returns the number of times that a broker session was missing on connect. Thread-safe. */
+uint64_t instance_sessions_lost(const struct instance *instance);
+/* Makes `next` inherit the broker sessions of `before`. It will unsubscribe from obsolete filters, and drain and delete
+ * obsolete sessions. Lost sessions in excess of `sessions_reported` are carried over. Call before `next` opens. */
+void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported);
+/* Releases a reference. Call before the instance opens or after REPORT_CLOSED. Accepts NULL. */
+void instance_free(struct instance *instance);
+/* Returns a carrier's filter at `index` if it replaces narrower ones of `running`, and otherwise NULL. */
+const char *instance_widened_filter(const struct instance *next, const struct instance *running, uint32_t index);
+uint32_t instance_filters_count(const struct instance *instance); /* Of the first source. */
+/* Replaces that filter with the narrower ones, because the broker refuses it. This moves the later filters. `reason`
+ * must be static. Call these three functions only while `running` is neither draining nor being edited. */
+void instance_refuse_filter(struct instance *next, const struct instance *running, uint32_t index, const char *reason);
+
+/* ---- Control loop ---- */
+
+/* Pins the instance to a data thread and names the mailbox for its reports. */
+void instance_attach(struct instance *instance, struct data_thread *thread, struct mailbox *control);
+/* Runs `fn` with the instance on its data thread. */
+void instance_post(struct instance *instance, void (*fn)(struct instance *instance));
+/* Passes a copy of `spec` to the data thread. Post instance_open first. */
+void instance_post_coverage(struct instance *instance, struct run_history spec);
+/* These two exchange broker lists (common/catalog/broker_traits.h) with the coordinators. The instance receives the
+ * results of probes, and lists what its brokers have announced. Control loop only. */
+void instance_set_brokers(struct instance *instance, const char *list);
+void instance_list_brokers(const struct instance *instance, struct text_builder *list);
+/* Gets a consistent copy of the counters as of the last batch. */
+void instance_counts(struct instance *instance, struct host_counts *out);
+
+/* ---- Data thread ---- */
+
+void instance_open(struct instance *instance);
+void instance_connect(struct instance *instance); /* Opens the connections that an edit has not passed on. */
+/* Stops inputs and timers. The connections, the standby and the delivery of earlier outputs are unaffected. */
+void instance_pause(struct instance *instance);
+/* Pauses the instance for good, and removes its alarms. Completes with REPORT_ALARMS_REMOVED. May be repeated. */
+void instance_remove_alarms(struct instance *instance);
+void instance_resume(struct instance *instance);
+void instance_open_gate(struct instance *instance); /* Does nothing if the input gate is already open. */
+void instance_allow_reconnect(struct instance *instance); /* Lets the disconnected channels reconnect. */
+/* Probes the broker of each disconnected channel and sends REPORT_RECOVERED when it is reachable. */
+void instance_await_brokers(struct instance *instance);
+/* Sets or removes the standby. Repeating the call with the same epoch has no effect. */
+void instance_set_standby(struct instance *instance, const struct standby_config *config);
+/* Processes the events, and posts injection->on_done to the control loop once they are replicated. */
+void instance_inject(struct instance *instance, struct injection *injection);
+/* Replaces the engine's state and replicates the result. Returns the errors of pipeline_replace_state. */
+MUST_CHECK int instance_restore_checkpoint(struct instance *instance, struct bytes state);
+/* Discards the queued outputs of a connector, except those that its current connection may have sent. Returns
+ * ERR_NOT_FOUND if the connector has no queue, and ERR_BUSY if the instance is closing. */
+MUST_CHECK int instance_discard_queue(struct instance *instance, struct text connector, struct host_discard *out);
+/* Posts `response` to the control loop once the standby, if any, has acknowledged all records so far. If the instance
+ * closes first, sets *result to ERR_BUSY and then posts the response. */
+void instance_respond(struct instance *instance, struct thread_task *response, int *result);
+void instance_drain(struct instance *instance); /* Call after instance_open. Completes with REPORT_DRAINED. */
+/* Like instance_drain, but leaves timers and buffered events in the state, which then no longer changes. */
+void instance_drain_and_freeze(struct instance *instance);
+void instance_close(struct instance *instance, enum connection_close how); /* Completes with REPORT_CLOSED. */
+
+/* ---- Snapshots. These functions require exclusive access to the instance. ---- */
+
+/* The result refers to the segment files of this worker. For a carrier, use feed_write_state and feed_read_state. */
+void instance_write_state(const struct instance *instance, struct bytes_buffer *out);
+/* For a reader that has the same queues. Loading the result leaves them unchanged. */
+void instance_write_state_without_queues(const struct instance *instance, struct bytes_buffer *out);
+/* Loads a serialized state. Errors and reset_streams are the same as for pipeline_read_state. */
+MUST_CHECK int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams);

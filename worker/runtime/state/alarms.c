@@ -1,0 +1,249 @@
+/* Lists, removes and restores the active alarms of an instance. */
+#include "worker/runtime/state/alarms.h"
+
+#include "common/base/clock.h"
+#include "common/engine/alarms.h"
+#include "common/engine/diagnose/inspect.h"
+#include "common/json/scan.h"
+#include "common/vpl/program/program_alarm.h"
+#include "worker/runtime/runtime.h"
+
+#define EVENT_BYTES_MAX (16u << 10) /* A larger event is not listed. */
+#define CALLS_PER_SLICE 4u /* Each call of the engine takes about a millisecond. */
+
+/* The id omits the number of the shard, because a key can move to another one. */
+static uint64_t id_of(const struct instance *instance, const struct alarm_view *view)
+{
+    struct text pipeline, replica;
+    (void)text_cut(text_of(instance->label), '#', &pipeline, &replica);
+    return text_hash(text_hash(text_hash(BYTES_HASH_SEED, pipeline), view->stream), view->key);
+}
+
+/* ---- Listing. The first pass counts the alarms and finds the range of the page. The second serializes only those. */
+
+static bool has_text(struct scan_value value, const char *wanted)
+{
+    if (value.kind == SCAN_STRING || value.kind == SCAN_ESCAPED) return scan_text_equal(&value, text_of(wanted));
+    return text_is(value.text, wanted);
+}
+
+static bool key_matches(struct text json, const char *wanted)
+{
+    struct scan_value key;
+    if (scan_document(json, &key) != SCAN_OK) return false;
+    if (key.kind != SCAN_ARRAY) return has_text(key, wanted);
+    struct scan_cursor components = scan_cursor_of(key.text);
+    for (struct scan_value component; scan_next_element(&components, &component);)
+        if (has_text(component, wanted)) return true;
+    return has_text(key, wanted);
+}
+
+static bool is_selected(struct alarm_listing *listing, const struct alarm_view *view, uint64_t id)
+{
+    const struct alarm_filter *filter = listing->filter;
+    if ((filter->has_id && filter->id != id) || (filter->alarm != NULL && !text_is(view->stream, filter->alarm)) ||
+        (filter->key != NULL && !key_matches(view->key, filter->key)))
+        return false;
+    if (filter->search == NULL) return true;
+    text_builder_clear(&listing->scratch);
+    text_append_format(&listing->scratch, "%.*s\n%.*s\n", TEXT_ARGS(view->stream), TEXT_ARGS(view->key));
+    if (view->handle != NULL) alarm_view_labels(view, &listing->scratch);
+    return strcasestr(listing->scratch.data, filter->search) != NULL;
+}
+
+static void put_event(struct json_writer *w, const struct alarm_view *view)
+{
+    OWNED(text_builder) event = {0};
+    struct text topic = alarm_view_topic(view);
+    if (topic.length == 0)
+        json_field_null(w, "topic");
+    else
+        json_field_text(w, "topic", topic);
+    json_put_key(w, "event");
+    if (alarm_view_event(view, EVENT_BYTES_MAX, &event))
+        inspect_put_json(w, text_builder_view(&event));
+    else
+        json_put_cstr(w, view->event_ms == ALARMS_NO_EVENT ? NULL : "(too large to show)");
+}
+
+static void put_name(struct json_writer *w, const struct alarm_listing *listing, const struct alarm_view *view)
+{
+    alarm_page_put_label(w, text_of(listing->instance->label));
+    json_field_text(w, "alarm", view->stream);
+    json_field_u64(w, "line", view->line);
+    json_put_key(w, "key");
+    inspect_put_json(w, view->key);
+}
+
+static void on_blind(void *self, const struct alarm_view *view)
+{
+    OWNED(text_builder) json = {0};
+    struct alarm_listing *listing = self;
+    struct json_writer w = json_writer_of(&json);
+    if (!is_selected(listing, view, 0)) return;
+    json_begin_object(&w);
+    put_name(&w, listing, view);
+    json_end_object(&w);
+    alarm_page_add_blind(&listing->page, text_builder_view(&json));
+}
+
+static void add_alarm(struct alarm_listing *listing, const struct alarm_view *view, struct alarm_rank rank)
+{
+    OWNED(text_builder) json = {0}, labels = {0};
+    struct json_writer w = json_writer_of(&json);
+    char id[ALARM_ID_BYTES];
+    alarm_view_labels(view, &labels);
+    json_begin_object(&w);
+    json_field_text(&w, "id", alarm_id_format(rank.id, id));
+    put_name(&w, listing, view);
+    json_field_cstr(&w, "state", view->is_clearing ? "clearing" : "active");
+    json_field_time(&w, "since", (uint64_t)rank.since_ms);
+    json_put_key(&w, "labels");
+    inspect_put_json(&w, text_builder_view(&labels));
+    if (view->event_ms == ALARMS_NO_EVENT)
+        json_field_null(&w, "event_age_ms");
+    else
+        json_field_u64(&w, "event_age_ms", (uint64_t)clock_later((int64_t)clock_wall_ms() - view->event_ms, 0));
+    if (!listing->filter->omits_events) put_event(&w, view);
+    json_end_object(&w);
+    alarm_page_add(&listing->page, rank, text_builder_view(&json));
+}
+
+static void count_alarm(struct alarm_listing *listing, struct text stream)
+{
+    uint64_t *count = map_get(&listing->counts, stream);
+    if (count == NULL) (void)map_put(&listing->counts, stream, count = arena_zalloc(&listing->arena, sizeof *count));
+    ++*count;
+}
+
+static void on_listed(void *self, const struct alarm_view *view)
+{
+    struct alarm_listing *listing = self;
+    struct alarm_rank rank = {clock_later(view->since_ms, 0), id_of(listing->instance, view)};
+    if (listing->is_second_pass) {
+        if (alarm_page_wants(&listing->page, rank) && is_selected(listing, view, rank.id))
+            add_alarm(listing, view, rank);
+        return;
+    }
+    count_alarm(listing, view->stream);
+    if (!is_selected(listing, view, rank.id)) return;
+    listing->page.total++;
+    alarm_page_add(&listing->page, rank, TEXT(""));
+}
+
+static void put_counts(struct alarm_listing *listing)
+{
+    const struct program *program = listing->instance->program;
+    struct json_writer w = alarm_page_count_writer(&listing->page);
+    for (const struct program_stream *s = program->streams; s < program->streams + program->streams_count; s++) {
+        if (program_stream_alarm(s) == NULL) continue;
+        const uint64_t *count = map_get(&listing->counts, s->name);
+        json_begin_object(&w);
+        alarm_page_put_label(&w, text_of(listing->instance->label));
+        json_field_text(&w, "alarm", s->name);
+        json_field_u64(&w, "active", count == NULL ? 0 : *count);
+        json_end_object(&w);
+    }
+}
+
+enum alarm_progress alarm_listing_continue(struct alarm_listing *listing)
+{
+    const struct instance *instance = listing->instance;
+    if (instance->member->is_converting) return ALARMS_UNAVAILABLE;
+    /* The shards that replace a frozen instance list its alarms. */
+    if (instance->data->is_frozen && listing->position == 0 && !listing->is_second_pass) return ALARMS_LISTED;
+    for (uint32_t i = 0; i < CALLS_PER_SLICE; i++) {
+        if (!alarms_list(instance->pipeline, &listing->position, on_listed, listing)) continue;
+        if (listing->is_second_pass) return ALARMS_LISTED;
+        put_counts(listing);
+        if (!listing->page.has_cursor) alarms_list_blind(instance->pipeline, on_blind, listing);
+        if (listing->page.total == 0) return ALARMS_LISTED;
+        alarm_page_keep_range(&listing->page);
+        listing->is_second_pass = true;
+        listing->position = 0;
+    }
+    return ALARMS_YIELDED;
+}
+
+void alarm_listing_free(struct alarm_listing *listing)
+{
+    alarm_page_free(&listing->page);
+    map_free(&listing->counts);
+    arena_free(&listing->arena);
+    text_builder_free(&listing->scratch);
+}
+
+/* ---- Removal ---- */
+
+struct search {
+    const struct instance *instance;
+    uint64_t id;
+    struct text_builder stream, key; /* Empty until the alarm is found. */
+};
+
+static void on_searched(void *self, const struct alarm_view *view)
+{
+    struct search *search = self;
+    if (search->key.length > 0 || id_of(search->instance, view) != search->id) return;
+    text_append(&search->stream, view->stream);
+    text_append(&search->key, view->key);
+}
+
+void instance_apply_alarm_removal(struct instance *instance, const struct input_record *record)
+{
+    instance->data->logged_ms = record->number;
+    activity_begin(&instance->data->owner);
+    (void)alarms_remove_key(instance->pipeline, record->topic,
+                            text_slice((const char *)record->payload.data, record->payload.length), record->number);
+    activity_end();
+}
+
+bool instance_remove_alarm(struct instance *instance, uint64_t id, uint64_t now_ms)
+{
+    struct search search = {.instance = instance, .id = id};
+    bool is_done = instance->data->is_frozen;
+    for (uint64_t position = 0; !is_done && search.key.length == 0;)
+        is_done = alarms_list(instance->pipeline, &position, on_searched, &search);
+    if (search.key.length == 0) return false;
+    struct input_record record = {.kind = INPUT_ALARM_REMOVED,
+                                  .number = now_ms,
+                                  .topic = text_builder_view(&search.stream),
+                                  .payload = bytes_of(search.key.data, search.key.length)};
+    instance_log(instance, record);
+    instance_apply_alarm_removal(instance, &record);
+    text_builder_free(&search.stream);
+    text_builder_free(&search.key);
+    return true;
+}
+
+void instance_end_alarms(struct instance *instance, const struct instance *next, uint64_t now_ms)
+{
+    if (!instance->program->has_alarms) return;
+    if (next != NULL && program_fingerprint(next->program) == program_fingerprint(instance->program)) return;
+    instance->data->logged_ms = now_ms;
+    activity_begin(&instance->data->owner);
+    (void)alarms_remove_edited(instance->pipeline, next == NULL ? NULL : next->pipeline, false);
+    activity_end();
+}
+
+int instance_rewind(struct instance *instance, const struct input_record *record)
+{
+    /* The inputs in the backlog are not missing. */
+    uint64_t until_ms = instance->member->cursor.is_behind ? instance->member->cursor.time_ms : record->number;
+    return pipeline_restore_checkpoint(instance->pipeline, record->payload, until_ms);
+}
+
+int instance_restore_alarms(struct instance *instance, const struct input_record *record, bool must_log)
+{
+    struct pipeline *restored = pipeline_create_like(instance->pipeline);
+    int rc = pipeline_replace_state(restored, record->payload);
+    if (rc == 0) {
+        if (must_log) instance_log(instance, *record);
+        instance->data->logged_ms = record->number;
+        activity_begin(&instance->data->owner);
+        alarms_announce_restore(instance->pipeline, restored);
+        activity_end();
+    }
+    pipeline_free(restored);
+    return rc == 0 ? instance_rewind(instance, record) : rc;
+}

@@ -1,0 +1,32 @@
+/* Lists the active alarms of an instance. */
+#pragma once
+
+#include "common/base/arena.h"
+#include "common/base/map.h"
+#include "common/json/alarm_page.h"
+#include "worker/runtime/runner.h"
+
+struct alarm_filter { /* See docs/reference/api/alarms.md. The strings may be NULL. */
+    const char *alarm, *key, *search;
+    bool has_id;
+    uint64_t id;
+    bool omits_events;
+};
+
+struct alarm_listing { /* Set the first three fields in a zeroed struct. */
+    struct instance *instance;
+    const struct alarm_filter *filter;
+    struct alarm_page page;
+    /* The remaining fields are private. */
+    bool is_second_pass;
+    uint64_t position;
+    struct map counts; /* Maps the name of a stream to its number of alarms, a uint64_t in `arena`. */
+    struct arena arena;
+    struct text_builder scratch;
+};
+
+enum alarm_progress { ALARMS_YIELDED, ALARMS_LISTED, ALARMS_UNAVAILABLE };
+
+/* Works for a few milliseconds. `page` is valid only after ALARMS_LISTED. Data thread only. */
+enum alarm_progress alarm_listing_continue(struct alarm_listing *listing);
+void alarm_listing_free(struct alarm_listing *listing);

@@ -1,0 +1,150 @@
+/* Serializes the members of a shared feed. Each has a struct member_head, followed by seven parts with a 64-bit length:
+ * its id, name, fetched filters, retained messages, program, a part that only release 0.3 used, and the snapshot of its
+ * instance. */
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "worker/runtime/runtime.h"
+#include "worker/runtime/state/snapshot.h"
+
+struct member_head {
+    struct cursor cursor;
+    struct discard_totals discards;
+    uint64_t epoch;
+    uint16_t number;
+    uint8_t is_frozen, has_imported, has_fetched, has_missed_updates, unused[2];
+};
+
+struct stored_member {
+    struct member_head head;
+    struct bytes id, name, fetched, retained, program, earlier_state, snapshot;
+};
+
+/* ---- Writing ---- */
+
+static void write_part(struct bytes_buffer *out, const void *data, uint64_t length)
+{
+    bytes_buffer_append(out, &length, sizeof length);
+    if (length > 0) bytes_buffer_append(out, data, length);
+}
+
+static void write_member(const struct member *member, struct bytes_buffer *out)
+{
+    struct member_head head = {.cursor = member->cursor,
+                               .discards = member->discards,
+                               .epoch = member->epoch,
+                               .number = member->number,
+                               .is_frozen = member->is_frozen,
+                               .has_imported = member->has_imported,
+                               .has_fetched = member->fetched != NULL,
+                               .has_missed_updates = member->has_missed_updates};
+    bytes_buffer_append(out, &head, sizeof head);
+    write_part(out, member->id, strlen(member->id));
+    struct text name = text_of(member->instance == NULL ? NULL : member->instance->name);
+    write_part(out, name.data, name.length);
+    write_part(out, member->fetched, text_of(member->fetched).length);
+    write_part(out, member_retained(member).data, member_retained(member).length);
+    write_part(out, member->program.data, member->program.length);
+    write_part(out, NULL, 0);
+    write_part(out, NULL, 0);
+    size_t begin = out->length;
+    if (member->instance != NULL) instance_write_state(member->instance, out);
+    uint64_t length = out->length - begin;
+    memcpy(out->data + begin - sizeof length, &length, sizeof length);
+}
+
+void feed_write_state(const struct instance *instance, struct bytes_buffer *out)
+{
+    if (instance->is_carrier) {
+        size_t body_at = snapshot_begin_members(out);
+        EACH_READER (member, instance->feed) write_member(member, out);
+        snapshot_end_members(out, body_at);
+    }
+    instance_write_state(instance, out);
+}
+
+/* ---- Reading ---- */
+
+static bool take_member(struct bytes *in, struct stored_member *out)
+{
+    struct bytes *parts[] = {&out->id,      &out->name,          &out->fetched, &out->retained,
+                             &out->program, &out->earlier_state, &out->snapshot};
+    uint64_t length;
+    if (!bytes_take(in, &out->head, sizeof out->head)) return false;
+    for (size_t i = 0; i < ARRAY_COUNT(parts); i++)
+        if (!bytes_take(in, &length, sizeof length) || !bytes_cut(in, length, parts[i])) return false;
+    return true;
+}
+
+bool feed_take_place(struct bytes *members, struct text *pipeline_id, struct stored_place *out)
+{
+    struct stored_member stored;
+    if (!take_member(members, &stored)) return false;
+    *pipeline_id = text_slice((const char *)stored.id.data, stored.id.length);
+    *out =
+        (struct stored_place){stored.head.number, stored.head.cursor.is_behind != 0, stored.program, stored.snapshot};
+    return true;
+}
+
+bool feed_find_place(struct bytes snapshot, struct text pipeline_id, struct stored_place *out)
+{
+    struct bytes members;
+    struct stored_place place;
+    struct text id;
+    if (!snapshot_take_members(&snapshot, &members)) return false;
+    while (feed_take_place(&members, &id, &place)) {
+        if (!text_equal(id, pipeline_id)) continue;
+        *out = place;
+        return true;
+    }
+    return false;
+}
+
+static bool is_valid(const struct feed *feed, const struct cursor *cursor)
+{
+    return cursor->index <= feed->backlog.records.count && cursor->time_ms <= CLOCK_MS_MAX;
+}
+
+static int read_member(struct feed *feed, const struct stored_member *stored)
+{
+    OWNED(text_builder) ignored = {0};
+    const struct member_head *head = &stored->head;
+    if (feed_member(feed, head->number) != NULL || !is_valid(feed, &head->cursor)) return ERR_CORRUPT;
+    struct member *member =
+        feed_add_member(feed, head->number, text_slice((const char *)stored->id.data, stored->id.length));
+    struct input_record program = {.kind = INPUT_PROGRAM, .payload = stored->program};
+    int rc = stored->program.length == 0 ? 0 : feed->apply_program(member, &program, &ignored);
+    member->cursor = head->cursor;
+    member->discards = head->discards;
+    member->epoch = head->epoch;
+    member->is_frozen = head->is_frozen != 0;
+    member->has_imported = head->has_imported != 0;
+    member->has_missed_updates = head->has_missed_updates != 0;
+    if (head->has_fetched) member->fetched = mem_strndup((const char *)stored->fetched.data, stored->fetched.length);
+    if (stored->retained.length > 0)
+        bytes_buffer_append(&member->retained, stored->retained.data, stored->retained.length);
+    member->lacks_state = stored->earlier_state.length > 0;
+    return rc != 0 || member->instance == NULL ? rc : instance_read_state(member->instance, stored->snapshot, &ignored);
+}
+
+static int read_members(struct feed *feed, struct bytes in)
+{
+    struct stored_member stored;
+    int rc = 0;
+    while (rc == 0 && in.length > 0) rc = take_member(&in, &stored) ? read_member(feed, &stored) : ERR_CORRUPT;
+    return rc;
+}
+
+int feed_read_snapshot(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
+{
+    struct bytes members;
+    bool has_members = !instance->is_member && snapshot_take_members(&in, &members);
+    if (!has_members) return instance->is_carrier ? ERR_CORRUPT : instance_read_state(instance, in, reset_streams);
+    bool is_cleared = instance->handoff.skips_engine_state;
+    feed_clear(instance->feed);
+    instance->handoff.skips_engine_state = true;
+    int rc = instance_read_state(instance, in, reset_streams);
+    instance->handoff.skips_engine_state = is_cleared;
+    if (rc == 0 && instance->is_carrier) rc = read_members(instance->feed, members);
+    if (rc != 0 || !instance->is_carrier) feed_clear(instance->feed);
+    return rc;
+}
