@@ -40,20 +40,20 @@ static void write_program(struct bytes_buffer *out, const char *id, struct run_f
                                         .source = source,
                                         .connectors = connectors,
                                         .connectors_count = 2};
-    struct instance_spec spec = {.spec = &assignment, .worker_id = "w", .is_replay = true};
-    struct instance *instance;
+    struct runner_spec spec = {.spec = &assignment, .worker_id = "w", .is_replay = true};
+    struct runner *runner;
     OWNED(text_builder) why = {0};
-    INVARIANT(instance_create_inheriting(&instance, &spec, &why) == 0);
-    copy_program_write(&instance->assignment, spec, instance->sessions);
-    mem_replace(&instance->replication->pipeline_id, "p1"); /* A member uses the log of its carrier. */
-    copy_program_store(instance);
-    bytes_buffer_append(out, member_program(instance->member)->data, member_program(instance->member)->length);
-    instance_free(instance);
+    INVARIANT(runner_create_inheriting(&runner, &spec, &why) == 0);
+    copy_program_write(&runner->assignment, spec, runner->sessions);
+    mem_replace(&runner->replication->pipeline_id, "p1"); /* A member uses the log of its carrier. */
+    copy_program_store(runner);
+    bytes_buffer_append(out, member_program(runner->member)->data, member_program(runner->member)->length);
+    runner_free(runner);
 }
 
 static struct feed *create_standby(void)
 {
-    struct instance_spec environment = {.worker_id = "w"};
+    struct runner_spec environment = {.worker_id = "w"};
     struct feed *feed = NULL;
     OWNED(text_builder) why = {0};
     OWNED(bytes_buffer) program = {0};

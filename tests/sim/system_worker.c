@@ -171,10 +171,10 @@ bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t
     const struct pipeline_slot *entry = host_slot(((const struct node *)worker)->host, pipeline_id);
     if (entry == NULL) return false;
     const struct standby_session *session = entry->standby_session;
-    const struct instance *instance = session != NULL ? session->feed->instance : entry->instance;
-    /* A promoted instance has the state only once its data thread has opened it. */
-    if (instance == NULL || instance->replication->epoch < epoch) return false;
-    instance = instance->feed->instance;
-    *count = output_queue_last_number(channel_queue(instance->channels[0])) + instance->feed->backlog.records.count;
+    const struct runner *runner = session != NULL ? session->feed->runner : entry->runner;
+    /* A promoted runner has the state only once its data thread has opened it. */
+    if (runner == NULL || runner->replication->epoch < epoch) return false;
+    runner = runner->feed->runner;
+    *count = output_queue_last_number(channel_queue(runner->channels[0])) + runner->feed->backlog.records.count;
     return true;
 }

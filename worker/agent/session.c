@@ -176,7 +176,7 @@ struct session_view session_get_view(const struct session *s)
         view.coordinator = s->rest.url;
     }
     MAP_EACH (entry, &s->instances) {
-        const struct instance *instance = entry->value;
+        const struct tracked_instance *instance = entry->value;
         if (instance->epoch == 0 || instance->state == RUN_STOPPED || instance->state == RUN_DRAINED) continue;
         view.instances[instance->state]++;
         view.instances_with_state += instance->needs_handover || instance->has_target;

@@ -49,7 +49,7 @@ struct rest {
     uint64_t retry_ms; /* Delay before the next WebSocket attempt. */
 };
 
-struct instance {
+struct tracked_instance {
     char *pipeline_id;
     uint64_t epoch_seen; /* Highest epoch received. Assignments with a lower epoch are ignored. */
     uint64_t index_seen; /* Raft index of the latest command for this pipeline. */

@@ -8,13 +8,13 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 
-static bool is_live(const struct instance *instance)
+static bool is_live(const struct tracked_instance *instance)
 {
     return instance->epoch > 0 && instance->state != RUN_STOPPED && instance->state != RUN_DRAINED;
 }
 
 /* ---- Instance table ---- */
-static void instance_free(struct instance *instance)
+static void instance_free(struct tracked_instance *instance)
 {
     if (instance == NULL) return;
     free(instance->pipeline_id);
@@ -31,16 +31,16 @@ static void instance_free(struct instance *instance)
 static void prune_stopped(struct session *s)
 {
     MAP_EACH (entry, &s->instances) {
-        const struct instance *instance = entry->value;
+        const struct tracked_instance *instance = entry->value;
         bool is_old = s->now_ms - instance->stopped_ms >= STOPPED_REPORTED_MS;
         if (!is_live(instance) && is_old) instance_free(map_remove_cstr(&s->instances, entry->key));
     }
     s->prune_threshold = s->instances.count * 2 > PRUNE_THRESHOLD_MIN ? s->instances.count * 2 : PRUNE_THRESHOLD_MIN;
 }
 
-static struct instance *instance_of(struct session *s, const char *pipeline_id)
+static struct tracked_instance *instance_of(struct session *s, const char *pipeline_id)
 {
-    struct instance *instance = map_get_cstr(&s->instances, pipeline_id);
+    struct tracked_instance *instance = map_get_cstr(&s->instances, pipeline_id);
     if (instance != NULL) return instance;
     if (s->instances.count >= s->prune_threshold) prune_stopped(s);
     instance = mem_zalloc(sizeof *instance);
@@ -69,7 +69,7 @@ static void send_report(struct session *s, const struct run_report *report)
     session_send(s, &s->current, &(struct ws_frame){.kind = WS_FRAME_REPORT, .report = *report});
 }
 
-static struct run_report report_of(const struct instance *instance)
+static struct run_report report_of(const struct tracked_instance *instance)
 {
     return (struct run_report){.pipeline_id = instance->pipeline_id,
                                .epoch = instance->epoch,
@@ -92,7 +92,7 @@ static struct run_report report_of(const struct instance *instance)
                                .standby_lost = instance->standby_lost};
 }
 
-static bool should_report(const struct session *s, const struct instance *instance, bool include_stopped)
+static bool should_report(const struct session *s, const struct tracked_instance *instance, bool include_stopped)
 {
     if (instance->epoch == 0) return false;
     return is_live(instance) || (include_stopped && s->now_ms - instance->stopped_ms < STOPPED_REPORTED_MS);
@@ -132,7 +132,7 @@ void session_work_report_all(struct session *s)
 }
 
 /* After losing its broker connection, an instance waits until a coordinator confirms that this worker still owns it. */
-static void set_needs_confirm(struct session *s, struct instance *instance, bool needs_confirm)
+static void set_needs_confirm(struct session *s, struct tracked_instance *instance, bool needs_confirm)
 {
     if (instance->needs_confirm == needs_confirm) return;
     instance->needs_confirm = needs_confirm;
@@ -164,7 +164,8 @@ void session_work_tick(struct session *s)
 }
 
 /* ---- Commands ---- */
-static void start_instance(struct session *s, struct instance *instance, const struct run_assignment *assignment)
+static void start_instance(struct session *s, struct tracked_instance *instance,
+                           const struct run_assignment *assignment)
 {
     instance->epoch_seen = instance->epoch = assignment->epoch;
     instance->state = RUN_STARTING;
@@ -183,7 +184,7 @@ static void start_instance(struct session *s, struct instance *instance, const s
     session_emit(s, SESSION_EFFECT_RUN)->assignment = assignment;
 }
 
-static void confirm(struct session *s, struct instance *instance, const struct run_assignment *assignment)
+static void confirm(struct session *s, struct tracked_instance *instance, const struct run_assignment *assignment)
 {
     set_needs_confirm(s, instance, false);
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_CONFIRM);
@@ -192,7 +193,7 @@ static void confirm(struct session *s, struct instance *instance, const struct r
     effect->epoch = instance->epoch;
 }
 
-static void drain(struct session *s, const struct instance *instance)
+static void drain(struct session *s, const struct tracked_instance *instance)
 {
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_DRAIN);
     effect->pipeline_id = instance->pipeline_id;
@@ -200,7 +201,7 @@ static void drain(struct session *s, const struct instance *instance)
 }
 
 /* Records the index of a command. Returns false if a newer command for this pipeline has already arrived. */
-static bool accept_command_index(struct session *s, struct instance *instance, uint64_t index)
+static bool accept_command_index(struct session *s, struct tracked_instance *instance, uint64_t index)
 {
     if (index < s->full_index || index < instance->index_seen) {
         s->stale_commands++;
@@ -217,7 +218,7 @@ static void advance_desired_index(struct session *s, uint64_t index)
 
 static void apply_assignment(struct session *s, const struct run_assignment *assignment, uint64_t index)
 {
-    struct instance *instance = instance_of(s, assignment->pipeline_id);
+    struct tracked_instance *instance = instance_of(s, assignment->pipeline_id);
     instance->mark = s->mark;
     if (!accept_command_index(s, instance, index)) return;
     if (assignment->epoch < instance->epoch_seen) return;
@@ -237,7 +238,7 @@ static void apply_assignment(struct session *s, const struct run_assignment *ass
     }
 }
 
-static void stop_instance(struct session *s, struct instance *instance, bool is_undeployed)
+static void stop_instance(struct session *s, struct tracked_instance *instance, bool is_undeployed)
 {
     instance->is_stop_requested = true;
     set_needs_confirm(s, instance, false);
@@ -251,7 +252,7 @@ static void stop_instance(struct session *s, struct instance *instance, bool is_
 static void stop_unmarked(struct session *s, uint64_t index)
 {
     MAP_EACH (entry, &s->instances) {
-        struct instance *instance = entry->value;
+        struct tracked_instance *instance = entry->value;
         if (instance->mark != s->mark && is_live(instance) && instance->index_seen <= index)
             stop_instance(s, instance, instance->undeployed_mark == s->mark);
     }
@@ -262,7 +263,7 @@ static void stop_unmarked(struct session *s, uint64_t index)
 static void mark_undeployed(struct session *s, const struct wire_desired *desired)
 {
     for (uint32_t i = 0; i < desired->undeployed_count; i++) {
-        struct instance *instance = map_get_cstr(&s->instances, desired->undeployed[i]);
+        struct tracked_instance *instance = map_get_cstr(&s->instances, desired->undeployed[i]);
         if (instance != NULL && instance->index_seen > 0) instance->undeployed_mark = s->mark;
     }
 }
@@ -296,7 +297,7 @@ void session_work_assign(struct session *s, const struct ws_assign *assign)
 
 void session_work_revoke(struct session *s, const struct ws_revoke *revoke)
 {
-    struct instance *instance = instance_of(s, revoke->pipeline_id);
+    struct tracked_instance *instance = instance_of(s, revoke->pipeline_id);
     if (!accept_command_index(s, instance, revoke->index)) return;
     advance_desired_index(s, revoke->index);
     if (revoke->epoch < instance->epoch) return;
@@ -319,7 +320,7 @@ void session_work_release(struct session *s, const struct wire_released *release
 /* ---- Instance status changes ---- */
 void session_work_instance(struct session *s, const struct run_report *report, bool needs_confirm)
 {
-    struct instance *instance = map_get_cstr(&s->instances, report->pipeline_id);
+    struct tracked_instance *instance = map_get_cstr(&s->instances, report->pipeline_id);
     if (instance == NULL || report->epoch != instance->epoch) return;
     if (report->state == RUN_FENCED && instance->state != RUN_FENCED) s->fenced++;
     instance->state = report->state;
@@ -357,7 +358,7 @@ void session_work_cluster(struct session *s, const char *cluster_id)
     s->desired_index = s->full_index = 0;
     s->is_receiving = false;
     MAP_EACH (entry, &s->instances) {
-        struct instance *instance = entry->value;
+        struct tracked_instance *instance = entry->value;
         instance->epoch_seen = instance->index_seen = 0;
     }
     session_emit(s, SESSION_EFFECT_FORGET_EPOCHS);

@@ -1,5 +1,5 @@
-/* The lifecycle of the host and its pipeline slots. A slot has at most one open instance. Its successor either
- * continues its feed in an edit, or waits until it has closed, because both instances use the same session ids. */
+/* The lifecycle of the host and its pipeline slots. A slot has at most one open runner. Its successor either
+ * continues its feed in an edit, or waits until it has closed, because both runners use the same session ids. */
 
 #include <errno.h>
 
@@ -21,7 +21,7 @@ static const struct host_callbacks callbacks;
 static void slot_free(struct pipeline_slot *slot)
 {
     slot_reset_restore(slot);
-    instance_free(slot->previous);
+    runner_free(slot->previous);
     slot_trace_free(slot);
     tail_free(slot->tail);
     free(slot->state_lost);
@@ -85,14 +85,14 @@ static void retry_journals(struct host *host)
         if (copy->obstacle == NULL || copy->savepoint != NULL || clock_monotonic_ms() < copy->retry_at_ms) continue;
         struct pipeline_slot *slot = slot_of(host, copy->pipeline_id);
         bool is_idle = slot_is_stopped(slot) || slot->restore.phase == RESTORE_READING;
-        if (is_idle && slot->instance == NULL && slot->state_jobs == 0) slot_read_journal(slot);
+        if (is_idle && slot->runner == NULL && slot->state_jobs == 0) slot_read_journal(slot);
     }
 }
 /* Continues the preparation of a carrier that may have been waiting for the builds of its members. Accepts NULL. */
 static void slot_retry_prepare(struct pipeline_slot *slot)
 {
     if (slot == NULL || slot->phase != SLOT_PAUSED || slot_is_serving(slot) || slot->state != RUN_STARTING) return;
-    if (slot->next != NULL && slot->instance == NULL && slot->preflight == NULL) slot_prepare(slot);
+    if (slot->next != NULL && slot->runner == NULL && slot->preflight == NULL) slot_prepare(slot);
 }
 static void on_timer(uv_timer_t *timer)
 {
@@ -153,23 +153,23 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
 }
 
 /* ---- Tasks for data threads ---- */
-static void close_and_keep_session(struct instance *instance)
+static void close_and_keep_session(struct runner *runner)
 {
-    instance_close(instance, CONNECTION_KEEP_SESSION);
+    runner_close(runner, CONNECTION_KEEP_SESSION);
 }
-static void close_and_hand_over(struct instance *instance)
+static void close_and_hand_over(struct runner *runner)
 {
-    instance->handoff.is_handed_over = true;
-    instance_close(instance, CONNECTION_KEEP_SESSION);
+    runner->handoff.is_handed_over = true;
+    runner_close(runner, CONNECTION_KEEP_SESSION);
 }
-static void close_and_delete_session(struct instance *instance)
+static void close_and_delete_session(struct runner *runner)
 {
-    instance_close(instance, CONNECTION_DELETE_SESSION);
+    runner_close(runner, CONNECTION_DELETE_SESSION);
 }
-static void close_and_export(struct instance *instance)
+static void close_and_export(struct runner *runner)
 {
-    instance->handoff.is_handed_over = instance->is_stateful;
-    instance_close(instance, CONNECTION_DELETE_SESSION);
+    runner->handoff.is_handed_over = runner->is_stateful;
+    runner_close(runner, CONNECTION_DELETE_SESSION);
 }
 
 /* ---- Pipeline slots ---- */
@@ -217,97 +217,93 @@ static void slot_list_stopped(struct pipeline_slot *slot)
     slot->host->stopped_count++;
     mem_free_at(&slot->source);
     slot->source_bytes = 0;
-    instance_free(slot->previous);
+    runner_free(slot->previous);
     slot->previous = NULL;
     host_evict_stopped(slot->host);
 }
 static void slot_post_drain(const struct pipeline_slot *slot)
 {
-    slot->instance->status.is_draining = true;
-    instance_post(slot->instance,
-                  slot->reshard_phase == RUN_RESHARD_EXPORTING ? instance_drain_and_freeze : instance_drain);
+    slot->runner->status.is_draining = true;
+    runner_post(slot->runner, slot->reshard_phase == RUN_RESHARD_EXPORTING ? runner_drain_and_freeze : runner_drain);
 }
-static bool instance_writes_tables(const struct instance *instance)
+static bool runner_writes_tables(const struct runner *runner)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i]->targets.tables_count > 0) return true;
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (runner->channels[i]->targets.tables_count > 0) return true;
     return false;
 }
-static bool instance_reads_only_logs(const struct instance *instance)
+static bool runner_reads_only_logs(const struct runner *runner)
 {
     bool reads_log = false;
-    for (const struct source_input *input = instance->inputs; input < instance->inputs + instance->inputs_count;
-         input++) {
-        bool is_log = instance->channels[input->channel]->class->log != NULL;
+    for (const struct source_input *input = runner->inputs; input < runner->inputs + runner->inputs_count; input++) {
+        bool is_log = runner->channels[input->channel]->class->log != NULL;
         if (!is_log && !input->from->is_table_only) return false;
         reads_log |= is_log;
     }
     return reads_log;
 }
 /* Returns `next`, ready for its data thread. */
-static struct instance *slot_take_next(struct pipeline_slot *slot, struct slot_metrics *metrics)
+static struct runner *slot_take_next(struct pipeline_slot *slot, struct slot_metrics *metrics)
 {
-    struct instance *instance = slot->next;
+    struct runner *runner = slot->next;
     struct host *host = slot->host;
-    if (instance->is_state_dir_missing) log_event(EVENT_STATE_DIR_MISSING, "pipeline=%s", log_quote(instance->label));
+    if (runner->is_state_dir_missing) log_event(EVENT_STATE_DIR_MISSING, "pipeline=%s", log_quote(runner->label));
     slot->next = NULL;
-    instance_attach(instance, host->threads[slot->thread_index], host->mailbox);
-    host->instances++;
-    slot_metrics_create(host->metrics, metrics, instance);
-    instance->tail = slot->tail;
-    instance_set_brokers(instance, slot->brokers);
-    instance->handoff.is_paused = instance->status.is_paused = slot->is_group_paused;
-    instance->handoff.cleared_before = slot->origin.cleared_before;
+    runner_attach(runner, host->threads[slot->thread_index], host->mailbox);
+    host->runners++;
+    slot_metrics_create(host->metrics, metrics, runner);
+    runner->tail = slot->tail;
+    runner_set_brokers(runner, slot->brokers);
+    runner->handoff.is_paused = runner->status.is_paused = slot->is_group_paused;
+    runner->handoff.cleared_before = slot->origin.cleared_before;
     /* A log repeats the inputs that an old copy lacks. */
-    instance->handoff.has_gap =
-        slot->restore.has_gap && (instance->handoff.is_state_new || !instance_reads_only_logs(instance));
-    instance->handoff.sessions_reported = slot->sessions_reported;
-    mem_replace(&instance->handoff.members, slot->members);
-    mem_replace(&instance->handoff.output_readers, slot->output_readers);
-    instance->handoff.has_started = slot->origin.epoch != 0;
-    instance->status.is_gated =
-        instance->is_member && !instance->handoff.has_started && instance_writes_tables(instance);
-    if (instance->status.is_gated) instance->handoff.input_gate = GATE_CLOSED;
-    return instance;
+    runner->handoff.has_gap =
+        slot->restore.has_gap && (runner->handoff.is_state_new || !runner_reads_only_logs(runner));
+    runner->handoff.sessions_reported = slot->sessions_reported;
+    mem_replace(&runner->handoff.members, slot->members);
+    mem_replace(&runner->handoff.output_readers, slot->output_readers);
+    runner->handoff.has_started = slot->origin.epoch != 0;
+    runner->status.is_gated = runner->is_member && !runner->handoff.has_started && runner_writes_tables(runner);
+    if (runner->status.is_gated) runner->handoff.input_gate = GATE_CLOSED;
+    return runner;
 }
-static void slot_set_instance(struct pipeline_slot *slot, struct instance *instance)
+static void slot_set_runner(struct pipeline_slot *slot, struct runner *runner)
 {
-    slot->instance = instance;
-    slot->is_instance_closing = false;
+    slot->runner = runner;
+    slot->is_runner_closing = false;
     slot->started_wall_ms = clock_wall_ms();
     slot_trace_resume(slot);
 }
 struct members_task {
     struct thread_task task;
-    struct instance *carrier;
+    struct runner *carrier;
     char *ids;
 };
 static void on_members_task(struct thread_task *task)
 {
     struct members_task *request = container_of(task, struct members_task, task);
-    instance_set_members(request->carrier, text_of(request->ids));
+    runner_set_members(request->carrier, text_of(request->ids));
     free(request->ids);
     free(request);
 }
 static void slot_configure_members(const struct pipeline_slot *slot)
 {
-    if (slot->instance == NULL || !slot->instance->is_carrier || slot->is_instance_closing || slot->members == NULL)
-        return;
+    if (slot->runner == NULL || !slot->runner->is_carrier || slot->is_runner_closing || slot->members == NULL) return;
     struct members_task *task = mem_alloc(sizeof *task);
     *task =
-        (struct members_task){.task.run = on_members_task, .carrier = slot->instance, .ids = mem_strdup(slot->members)};
-    data_thread_post(slot->instance->thread, &task->task);
+        (struct members_task){.task.run = on_members_task, .carrier = slot->runner, .ids = mem_strdup(slot->members)};
+    data_thread_post(slot->runner->thread, &task->task);
     slot_advance_members(slot);
 }
 /* Passes on the parts of the assignment that can change within an epoch. */
-static void slot_configure_instance(struct pipeline_slot *slot)
+static void slot_configure_runner(struct pipeline_slot *slot)
 {
-    if (slot->instance->epoch == slot->epoch) instance_set_brokers(slot->instance, slot->brokers);
-    if (slot->coverage.checked_shards != NULL) instance_post_coverage(slot->instance, slot->coverage);
+    if (slot->runner->epoch == slot->epoch) runner_set_brokers(slot->runner, slot->brokers);
+    if (slot->coverage.checked_shards != NULL) runner_post_coverage(slot->runner, slot->coverage);
     slot_configure_replication(slot);
     slot_configure_members(slot);
-    if (slot->is_draining && slot->instance->epoch == slot->epoch) slot_post_drain(slot);
-    if (slot->is_deleted) instance_post(slot->instance, instance_remove_alarms);
+    if (slot->is_draining && slot->runner->epoch == slot->epoch) slot_post_drain(slot);
+    if (slot->is_deleted) runner_post(slot->runner, runner_remove_alarms);
 }
 /* A member runs on the thread of its carrier. */
 static void slot_open_member(struct pipeline_slot *slot)
@@ -316,17 +312,17 @@ static void slot_open_member(struct pipeline_slot *slot)
     slot->host->loads[slot->thread_index]--;
     slot->thread_index = carrier->thread_index;
     slot->host->loads[slot->thread_index]++;
-    feed_join(carrier->instance->feed, slot->next);
-    slot_set_instance(slot, slot_take_next(slot, &slot->metrics));
-    instance_post(slot->instance, instance_open_member);
+    feed_join(carrier->runner->feed, slot->next);
+    slot_set_runner(slot, slot_take_next(slot, &slot->metrics));
+    runner_post(slot->runner, runner_open_member);
 }
 static void slot_open_feed(struct pipeline_slot *slot)
 {
     bool is_takeover = slot_take_standby(slot);
     if (!is_takeover && slot->next->is_stateful) copy_program_store(slot->next);
     slot_finish_restore(slot);
-    slot_set_instance(slot, slot_take_next(slot, &slot->metrics));
-    instance_post(slot->instance, is_takeover ? instance_promote : instance_open);
+    slot_set_runner(slot, slot_take_next(slot, &slot->metrics));
+    runner_post(slot->runner, is_takeover ? runner_promote : runner_open);
 }
 static void slot_open_next(struct pipeline_slot *slot)
 {
@@ -341,18 +337,18 @@ static void slot_open_next(struct pipeline_slot *slot)
         slot_open_member(slot);
     else
         slot_open_feed(slot);
-    slot_configure_instance(slot);
+    slot_configure_runner(slot);
     slot_refresh_state(slot);
 }
 static void slot_try_open(struct pipeline_slot *slot)
 {
-    if (slot->next == NULL || slot->instance != NULL) return;
+    if (slot->next == NULL || slot->runner != NULL) return;
     if (slot->phase != SLOT_PAUSED)
         slot_open_next(slot);
     else if (slot_is_serving(slot) && !slot_awaits_state(slot))
         slot_serve(slot);
 }
-/* Called when `next` is built and the slot has no open instance. */
+/* Called when `next` is built and the slot has no open runner. */
 static void slot_next_is_ready(struct pipeline_slot *slot)
 {
     if (slot->phase == SLOT_PAUSED && !slot_is_serving(slot))
@@ -395,56 +391,56 @@ void slot_resume(struct pipeline_slot *slot)
     slot_enter(slot, SLOT_ACTIVE);
     slot_set_dependencies(slot, NULL);
     slot_stop_standby(slot);
-    if (slot->next != NULL && slot->instance == NULL) slot_advance_later(slot);
+    if (slot->next != NULL && slot->runner == NULL) slot_advance_later(slot);
 }
 static void slot_stop(struct pipeline_slot *slot, enum slot_phase phase);
-static void slot_close_instance(struct pipeline_slot *slot, bool delete_session);
+static void slot_close_runner(struct pipeline_slot *slot, bool delete_session);
 
 /* Closes a member because its carrier closes. An epoch that has not opened yet can still open in the next carrier. */
 static void slot_leave_feed(struct pipeline_slot *slot, bool delete_session)
 {
-    if (slot->instance == NULL || slot->is_instance_closing) return;
+    if (slot->runner == NULL || slot->is_runner_closing) return;
     slot_stop_preflight(slot);
-    if (slot->instance->epoch == slot->epoch)
+    if (slot->runner->epoch == slot->epoch)
         slot_stop(slot, delete_session ? SLOT_UNDEPLOYED : SLOT_STOPPED);
     else
-        slot_close_instance(slot, delete_session);
+        slot_close_runner(slot, delete_session);
 }
-static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
+static void slot_close_runner(struct pipeline_slot *slot, bool delete_session)
 {
-    if (slot->instance == NULL || slot->is_instance_closing) return;
-    slot->is_instance_closing = true;
-    if (slot->instance->is_carrier)
+    if (slot->runner == NULL || slot->is_runner_closing) return;
+    slot->is_runner_closing = true;
+    if (slot->runner->is_carrier)
         MAP_EACH (at, &slot->host->slots) {
             struct pipeline_slot *member = at->value;
             if (is_same_text(member->carrier_id, slot->pipeline_id)) slot_leave_feed(member, delete_session);
         }
-    bool is_state_preserved = !slot->host->is_closing || slot->instance->replication->state_dir != NULL;
-    bool has_successor = !delete_session && is_state_preserved && slot->instance->is_stateful;
-    instance_post(slot->instance, slot_has_exported(slot) ? close_and_export
-                                  : delete_session        ? close_and_delete_session
-                                  : has_successor         ? close_and_hand_over
-                                                          : close_and_keep_session);
+    bool is_state_preserved = !slot->host->is_closing || slot->runner->replication->state_dir != NULL;
+    bool has_successor = !delete_session && is_state_preserved && slot->runner->is_stateful;
+    runner_post(slot->runner, slot_has_exported(slot) ? close_and_export
+                              : delete_session        ? close_and_delete_session
+                              : has_successor         ? close_and_hand_over
+                                                      : close_and_keep_session);
 }
 static void slot_replace_now(struct pipeline_slot *slot)
 {
     slot_stop_preflight(slot);
     if (!slot_can_edit(slot)) {
-        slot_close_instance(slot, false);
+        slot_close_runner(slot, false);
         return;
     }
-    feed_join(slot->instance->feed, slot->next);
+    feed_join(slot->runner->feed, slot->next);
     slot->successor = slot_take_next(slot, &slot->successor_metrics);
-    slot->is_instance_closing = true;
-    instance_post(slot->successor, instance_edit);
+    slot->is_runner_closing = true;
+    runner_post(slot->successor, runner_edit);
 }
-/* Transfers the broker sessions once the successor is built and the previous instance is closed. An open instance could
+/* Transfers the broker sessions once the successor is built and the previous runner is closed. An open runner could
  * still change its subscriptions. */
 static void slot_inherit(struct pipeline_slot *slot)
 {
     if (slot->previous == NULL || slot->next == NULL) return;
-    instance_inherit(slot->next, slot->previous, slot->sessions_reported);
-    instance_free(slot->previous);
+    runner_inherit(slot->next, slot->previous, slot->sessions_reported);
+    runner_free(slot->previous);
     slot->previous = NULL;
 }
 static void slot_on_stopped(struct pipeline_slot *slot)
@@ -453,58 +449,58 @@ static void slot_on_stopped(struct pipeline_slot *slot)
     slot_set_state(slot, slot->phase == SLOT_DRAINED ? RUN_DRAINED : RUN_STOPPED, NULL, NULL, false);
     slot_list_stopped(slot);
 }
-static void slot_end_instance(struct pipeline_slot *slot)
+static void slot_end_runner(struct pipeline_slot *slot)
 {
     struct host_counts counts;
-    instance_counts(slot->instance, &counts);
+    runner_counts(slot->runner, &counts);
     host_counts_add(&slot->host->ended, &counts);
     slot_trace_end(slot, &counts);
-    slot_metrics_drop(slot->host->metrics, &slot->metrics, slot->instance);
+    slot_metrics_drop(slot->host->metrics, &slot->metrics, slot->runner);
 }
-/* The assignment may have changed while the data thread was replacing the instance. */
+/* The assignment may have changed while the data thread was replacing the runner. */
 void slot_on_replaced(struct pipeline_slot *slot)
 {
-    struct instance *before = slot->instance, *instance = slot->successor;
-    slot_end_instance(slot);
-    instance_disown_channels(before);
+    struct runner *before = slot->runner, *runner = slot->successor;
+    slot_end_runner(slot);
+    runner_disown_channels(before);
     before->status.is_replaced = true;
     slot->tasks++; /* Until REPORT_CLOSED. */
     slot->successor = NULL;
     slot->metrics = slot->successor_metrics;
     slot->successor_metrics = (struct slot_metrics){0};
-    for (uint32_t i = 0; i < instance->channels_count; i++) instance->channels[i]->status.is_connected = false;
-    slot_set_instance(slot, instance);
+    for (uint32_t i = 0; i < runner->channels_count; i++) runner->channels[i]->status.is_connected = false;
+    slot_set_runner(slot, runner);
     if (slot->phase != SLOT_ACTIVE) {
-        slot_close_instance(slot, slot_is_deleted(slot));
+        slot_close_runner(slot, slot_is_deleted(slot));
         return;
     }
     const struct pipeline_slot *carrier = slot_carrier(slot);
-    if (carrier != NULL && carrier->is_instance_closing && carrier->successor == NULL) {
+    if (carrier != NULL && carrier->is_runner_closing && carrier->successor == NULL) {
         slot_leave_feed(slot, slot_is_deleted(carrier));
         return;
     }
     slot->needs_report = true;
-    if (instance->status.is_paused != slot->is_group_paused)
-        instance_post(instance, slot->is_group_paused ? instance_pause : instance_resume);
-    instance_post(instance, instance_connect);
-    slot_configure_instance(slot);
+    if (runner->status.is_paused != slot->is_group_paused)
+        runner_post(runner, slot->is_group_paused ? runner_pause : runner_resume);
+    runner_post(runner, runner_connect);
+    slot_configure_runner(slot);
     if (slot->next != NULL)
         slot_replace(slot);
     else
         slot_refresh_state(slot);
 }
-void slot_on_instance_closed(struct pipeline_slot *slot)
+void slot_on_runner_closed(struct pipeline_slot *slot)
 {
     struct host *host = slot->host;
-    slot_end_instance(slot);
-    /* The feed may still use a member's instance. The next one finds the earlier sinks in the session list. */
-    if (slot->instance->is_member)
-        instance_free(slot->instance);
+    slot_end_runner(slot);
+    /* The feed may still use a member's runner. The next one finds the earlier sinks in the session list. */
+    if (slot->runner->is_member)
+        runner_free(slot->runner);
     else
-        slot->previous = slot->instance;
-    slot->instance = NULL;
-    slot->is_instance_closing = false;
-    host->instances--;
+        slot->previous = slot->runner;
+    slot->runner = NULL;
+    slot->is_runner_closing = false;
+    host->runners--;
     slot_inherit(slot);
     if (slot->next != NULL) {
         slot_next_is_ready(slot);
@@ -517,7 +513,7 @@ void slot_on_instance_closed(struct pipeline_slot *slot)
 void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
 {
     slot->job = NULL;
-    slot->next = made->instance;
+    slot->next = made->runner;
     slot_set_dependencies(slot, made->dependencies);
     slot->record = made->is_recorded ? RECORD_STORED : RECORD_UNREPORTED;
     if (slot->next != NULL) {
@@ -525,7 +521,7 @@ void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
         slot->next->status.owner = slot;
     }
     slot_inherit(slot);
-    if (slot->instance != NULL)
+    if (slot->runner != NULL)
         slot_replace(slot);
     else if (slot->next != NULL)
         slot_next_is_ready(slot);
@@ -562,16 +558,16 @@ void host_set_members(struct host *host, const struct run_assignment *spec)
     struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
     if (slot != NULL && slot->epoch == spec->epoch) slot_set_members(slot, spec);
 }
-/* Also applies to an instance of an earlier epoch, which runs until its successor is ready. A carrier is never paused,
+/* Also applies to a runner of an earlier epoch, which runs until its successor is ready. A carrier is never paused,
  * but the pipeline that it replaces stays as it is. */
 static void slot_set_paused(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
     bool is_changed = slot->is_group_paused != spec->is_group_paused && !run_is_carrier(spec);
-    if (spec->is_deleted && slot->instance != NULL && !slot->is_instance_closing)
-        instance_post(slot->instance, instance_remove_alarms);
+    if (spec->is_deleted && slot->runner != NULL && !slot->is_runner_closing)
+        runner_post(slot->runner, runner_remove_alarms);
     slot->is_deleted = spec->is_deleted;
-    if (is_changed && slot->instance != NULL && !slot->is_instance_closing)
-        instance_post(slot->instance, spec->is_group_paused ? instance_pause : instance_resume);
+    if (is_changed && slot->runner != NULL && !slot->is_runner_closing)
+        runner_post(slot->runner, spec->is_group_paused ? runner_pause : runner_resume);
     slot->is_group_paused = spec->is_group_paused && !run_is_carrier(spec);
     slot->reshard_phase = spec->reshard.phase;
 }
@@ -583,20 +579,20 @@ void host_set_paused(struct host *host, const struct run_assignment *spec)
 static void on_recorded_task(struct thread_task *task)
 {
     struct pipeline_slot *slot = slot_of_task(task);
-    if (slot->next != NULL && slot->phase == SLOT_ACTIVE && !slot->is_instance_closing) slot_on_permission(slot);
+    if (slot->next != NULL && slot->phase == SLOT_ACTIVE && !slot->is_runner_closing) slot_on_permission(slot);
 }
 void host_set_sessions(struct host *host, const struct run_assignment *spec)
 {
     struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
     if (slot == NULL || slot->epoch != spec->epoch || slot->next == NULL || slot->record != RECORD_REPORTED) return;
-    if (!instance_is_recorded(slot->next, spec)) return;
+    if (!runner_is_recorded(slot->next, spec)) return;
     slot->record = RECORD_STORED;
     if (slot->phase == SLOT_ACTIVE) slot_post(slot, on_recorded_task);
 }
 static void on_prepare_task(struct thread_task *task)
 {
     struct pipeline_slot *slot = slot_of_task(task);
-    if (slot->phase != SLOT_PAUSED || slot->next == NULL || slot->instance != NULL || slot->state == RUN_FAILED) return;
+    if (slot->phase != SLOT_PAUSED || slot->next == NULL || slot->runner != NULL || slot->state == RUN_FAILED) return;
     slot_stop_preflight(slot);
     slot->needs_report = true;
     slot_prepare(slot);
@@ -629,7 +625,7 @@ static void slot_set_coverage(struct pipeline_slot *slot, struct run_history cov
         return;
     arena_free(&slot->coverage_arena);
     slot->coverage = run_history_copy(coverage, &slot->coverage_arena);
-    if (slot->instance != NULL && !slot->is_instance_closing) instance_post_coverage(slot->instance, coverage);
+    if (slot->runner != NULL && !slot->is_runner_closing) runner_post_coverage(slot->runner, coverage);
 }
 void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_history coverage)
 {
@@ -641,22 +637,21 @@ void host_set_brokers(struct host *host, const struct run_assignment *spec)
     struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
     if (slot == NULL || slot->epoch != spec->epoch) return;
     mem_replace(&slot->brokers, spec->brokers);
-    if (slot->instance != NULL && slot->instance->epoch == slot->epoch)
-        instance_set_brokers(slot->instance, slot->brokers);
+    if (slot->runner != NULL && slot->runner->epoch == slot->epoch) runner_set_brokers(slot->runner, slot->brokers);
 }
 struct readers_task {
     struct thread_task task;
-    struct instance *instance;
+    struct runner *runner;
     char *list;
 };
 static void on_readers_task(struct thread_task *task)
 {
     struct readers_task *request = container_of(task, struct readers_task, task);
-    free(request->instance->handoff.output_readers);
-    request->instance->handoff.output_readers = request->list;
+    free(request->runner->handoff.output_readers);
+    request->runner->handoff.output_readers = request->list;
     free(request);
 }
-/* An instance that has left the group's spec gets no list, but still delivers its last outputs to the same readers. */
+/* A runner that has left the group's spec gets no list, but still delivers its last outputs to the same readers. */
 static void slot_assign_readers(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
     if (spec->output_readers != NULL || !(spec->is_draining || spec->is_deleted))
@@ -667,15 +662,15 @@ void host_set_output_readers(struct host *host, const struct run_assignment *spe
     struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
     if (slot == NULL || slot->epoch != spec->epoch) return;
     slot_assign_readers(slot, spec);
-    if (slot->instance == NULL || slot->is_instance_closing) return;
+    if (slot->runner == NULL || slot->is_runner_closing) return;
     struct readers_task *request = mem_alloc(sizeof *request);
-    *request = (struct readers_task){.task.run = on_readers_task, .instance = slot->instance};
+    *request = (struct readers_task){.task.run = on_readers_task, .runner = slot->runner};
     mem_replace(&request->list, slot->output_readers);
-    data_thread_post(slot->instance->thread, &request->task);
+    data_thread_post(slot->runner->thread, &request->task);
 }
 static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
-    const struct instance *last = slot->instance != NULL ? slot->instance : slot->previous;
+    const struct runner *last = slot->runner != NULL ? slot->runner : slot->previous;
     if (last != NULL && last->epoch == slot->epoch) slot->sessions_reported = slot->sessions_lost;
     slot_unlist_stopped(slot);
     mem_replace(&slot->group, spec->group == NULL ? "" : spec->group);
@@ -740,7 +735,7 @@ int host_start(struct host *host, const struct run_assignment *spec)
 static void on_stopped_task(struct thread_task *task)
 {
     struct pipeline_slot *slot = slot_of_task(task);
-    if (slot_is_stopped(slot) && slot->instance == NULL) slot_on_stopped(slot);
+    if (slot_is_stopped(slot) && slot->runner == NULL) slot_on_stopped(slot);
 }
 static void slot_stop(struct pipeline_slot *slot, enum slot_phase phase)
 {
@@ -750,8 +745,8 @@ static void slot_stop(struct pipeline_slot *slot, enum slot_phase phase)
     slot_stop_preflight(slot);
     slot_drop_next(slot);
     slot_drop_standby(slot);
-    slot_close_instance(slot, slot_is_deleted(slot));
-    if (slot->instance == NULL) slot_post(slot, on_stopped_task);
+    slot_close_runner(slot, slot_is_deleted(slot));
+    if (slot->runner == NULL) slot_post(slot, on_stopped_task);
 }
 bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool delete_session)
 {
@@ -764,8 +759,8 @@ bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool 
     }
     if (slot->epoch > epoch) return false;
     slot->epoch = epoch;
-    /* If the instance is still closing, the caller must wait for the RUN_STOPPED report. */
-    if (slot_is_stopped(slot)) return slot->instance != NULL;
+    /* If the runner is still closing, the caller must wait for the RUN_STOPPED report. */
+    if (slot_is_stopped(slot)) return slot->runner != NULL;
     slot_stop(slot, delete_session ? SLOT_UNDEPLOYED : SLOT_STOPPED);
     return true;
 }
@@ -778,7 +773,7 @@ void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch)
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot_is_stopped(slot) || slot->epoch != epoch || slot->is_draining) return;
     slot->is_draining = true;
-    bool is_current_epoch = slot->instance != NULL && slot->instance->epoch == epoch && !slot->is_instance_closing;
+    bool is_current_epoch = slot->runner != NULL && slot->runner->epoch == epoch && !slot->is_runner_closing;
     if (is_current_epoch) slot_post_drain(slot);
 }
 void host_reset_epochs(struct host *host)

@@ -76,11 +76,11 @@ void host_warm_up(struct host *host);
  * preserved. */
 void host_close(struct host *host, void (*done)(void *arg), void *arg);
 
-/* Starts a pipeline. A higher epoch replaces the running instance, and the same epoch acts like host_confirm. Returns
+/* Starts a pipeline. A higher epoch replaces the running runner, and the same epoch acts like host_confirm. Returns
  * ERR_STALE for a lower or stopped epoch, ERR_TOO_BIG for an oversized program and ERR_CLOSED during shutdown. Other
  * results arrive through on_state. A compile error is reported as RUN_FAILED with the first diagnostic. */
 MUST_CHECK int host_start(struct host *host, const struct run_assignment *assignment); /* Copies the assignment. */
-/* Stops the instance if its epoch is at most `epoch`. RUN_STOPPED is reported after its connections have closed. Set
+/* Stops the runner if its epoch is at most `epoch`. RUN_STOPPED is reported after its connections have closed. Set
  * delete_session for an undeploy. Otherwise the broker session is preserved for the next owner. Returns false, and
  * reports nothing, if there is nothing to stop. */
 bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool delete_session);
@@ -100,12 +100,12 @@ void host_set_output_readers(struct host *host, const struct run_assignment *spe
 /* Lets a new version subscribe if run_assignment.sessions now lists its record. */
 void host_set_sessions(struct host *host, const struct run_assignment *spec);
 void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_history history);
-/* Returns the approximate size of the state of stopped instances that another worker may still need. */
+/* Returns the approximate size of the state of stopped runners that another worker may still need. */
 uint64_t host_pending_state_bytes(const struct host *host);
 /* Updates the role of this worker's copy of the state. Call before host_confirm resumes a paused assignment. */
 void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_origin *origin);
 void host_set_link(struct host *host, enum host_link link);
-/* Resets the epochs of stopped pipelines after the worker joins a different cluster. Running instances are
+/* Resets the epochs of stopped pipelines after the worker joins a different cluster. Running runners are
  * unaffected. */
 void host_reset_epochs(struct host *host);
 
@@ -114,7 +114,7 @@ void host_reset_epochs(struct host *host);
  * failure. ERR_BUSY means that a later attempt may succeed. */
 void host_end_download(struct host *host, const char *pipeline_id, struct bytes_buffer *state, int rc,
                        const char *error);
-/* Lists the copies that no instance is using, and returns their number. They are valid until the next host call. */
+/* Lists the copies that no runner is using, and returns their number. They are valid until the next host call. */
 uint32_t host_list_copies(struct host *host, struct arena *arena, const struct run_copy **out);
 /* Deletes a listed copy, unless it has changed or is in use again. */
 void host_release_copy(struct host *host, const struct run_copy *released);
@@ -143,7 +143,7 @@ void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch
 bool host_has_primary(const struct host *host, const char *pipeline_id);
 /* Applies a change of run_assignment.target. */
 void host_set_target(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *target);
-/* Builds a paused assignment again if its instance has placeholders. Call before host_confirm resumes it. */
+/* Builds a paused assignment again if its runner has placeholders. Call before host_confirm resumes it. */
 void host_replace_placeholders(struct host *host, const struct run_assignment *spec);
 /* Applies a change to a paused standby assignment. It reports its status again if must_reach_brokers changed. */
 void host_update_standby(struct host *host, const struct run_assignment *spec);
@@ -188,14 +188,14 @@ struct host_view { /* Valid during the host_each callback, or after host_get unt
     uint32_t client_ids_count;
     const struct backlog *backlogs;
     uint32_t backlogs_count;
-    const struct pipeline *pipeline; /* For use with pipeline_operator. NULL until the instance is open. */
+    const struct pipeline *pipeline; /* For use with pipeline_operator. NULL until the runner is open. */
 };
 
 /* Calls `fn` for each pipeline that is not stopped, in the order of their first start. */
 void host_each(struct host *host, void (*fn)(void *arg, const struct host_view *view), void *arg);
 bool host_get(struct host *host, const char *pipeline_id, struct host_view *out);
 uint32_t host_running_count(const struct host *host);
-/* Returns the counters summed over all instances since host_open, including closed ones. */
+/* Returns the counters summed over all runners since host_open, including closed ones. */
 struct host_counts host_totals(struct host *host);
 /* Updates the perun_pipeline_* metrics. Call before rendering them. */
 void host_collect_metrics(struct host *host);
@@ -210,7 +210,7 @@ struct host_export {
     uint64_t parts; /* 0 while the snapshot is being taken. */
     struct state_version version;
     uint64_t taken_at_ms; /* Wall-clock time. */
-    uint64_t events; /* The inputs that the running instance has processed. */
+    uint64_t events; /* The inputs that the running runner has processed. */
 };
 /* Starts an export or describes it. Repeat the call until out->parts is set. Returns ERR_NOT_FOUND if this worker has
  * no usable state, and ERR_BUSY while the pipeline is being changed. Other errors mean a lack of resources. */
@@ -236,7 +236,7 @@ typedef void (*host_restored_fn)(void *arg, int result);
 MUST_CHECK int host_restore_checkpoint(struct host *host, const char *pipeline_id, struct bytes state,
                                        host_restored_fn done, void *arg);
 
-/* Discards the queue of a connector, even while a sink is down. `result` is that of instance_discard_queue, or ERR_BUSY
+/* Discards the queue of a connector, even while a sink is down. `result` is that of runner_discard_queue, or ERR_BUSY
  * if the pipeline stops before its standby has the discard. Errors and completion are the same as for host_inject. */
 typedef void (*host_discarded_fn)(void *arg, int result, struct host_discard outcome);
 MUST_CHECK int host_discard_queue(struct host *host, const char *pipeline_id, const char *connector,

@@ -41,9 +41,9 @@ static void release(struct collection *collection)
 /* Returns why the engine does not have the pipeline's alarms, or NULL if it does. */
 static const char *obstacle(const struct pipeline_slot *slot)
 {
-    if (slot == NULL || slot->instance == NULL || slot->is_instance_closing)
+    if (slot == NULL || slot->runner == NULL || slot->is_runner_closing)
         return slot != NULL && slot->error != NULL ? slot->error : CHANGING;
-    return slot->instance->reshard.phase == RUN_RESHARD_WAITING ? "it is waiting for the state of other shards" : NULL;
+    return slot->runner->reshard.phase == RUN_RESHARD_WAITING ? "it is waiting for the state of other shards" : NULL;
 }
 
 static void on_slice_done(struct thread_task *task);
@@ -53,7 +53,7 @@ static void on_slice(struct thread_task *task) /* Runs on the data thread. */
     struct reading *reading = container_of(task, struct reading, task);
     reading->progress = alarm_listing_continue(&reading->listing);
     task->run = on_slice_done;
-    mailbox_post(reading->listing.instance->control, &task->item);
+    mailbox_post(reading->listing.runner->control, &task->item);
 }
 
 static bool merge(struct alarm_page *to, struct alarm_page *from)
@@ -63,21 +63,21 @@ static bool merge(struct alarm_page *to, struct alarm_page *from)
     return alarm_page_merge(to, text_builder_view(&json));
 }
 
-/* The instance is still valid, because a close follows the slice in both mailboxes. */
+/* The runner is still valid, because a close follows the slice in both mailboxes. */
 static void on_slice_done(struct thread_task *task)
 {
     struct reading *reading = container_of(task, struct reading, task);
     struct collection *collection = reading->collection;
-    const struct instance *instance = reading->listing.instance;
-    if (reading->progress == ALARMS_YIELDED && obstacle(instance->status.owner) == NULL) {
+    const struct runner *runner = reading->listing.runner;
+    if (reading->progress == ALARMS_YIELDED && obstacle(runner->status.owner) == NULL) {
         task->run = on_slice;
-        data_thread_post(instance->thread, task);
+        data_thread_post(runner->thread, task);
         return;
     }
     if (reading->progress != ALARMS_LISTED)
-        alarm_page_add_unavailable(&collection->page, text_of(instance->label), CHANGING);
+        alarm_page_add_unavailable(&collection->page, text_of(runner->label), CHANGING);
     else if (!merge(&collection->page, &reading->listing.page))
-        alarm_page_add_unavailable(&collection->page, text_of(instance->label), "its alarms cannot be serialized");
+        alarm_page_add_unavailable(&collection->page, text_of(runner->label), "its alarms cannot be serialized");
     alarm_listing_free(&reading->listing);
     free(reading);
     release(collection);
@@ -94,11 +94,11 @@ static void start_reading(struct collection *collection, const struct pipeline_s
     *reading = (struct reading){
         .task.run = on_slice,
         .collection = collection,
-        .listing = {.instance = slot->instance,
+        .listing = {.runner = slot->runner,
                     .filter = &collection->filter,
                     .page = {.limit = page->limit, .has_cursor = page->has_cursor, .cursor = page->cursor}}};
     collection->pending++;
-    data_thread_post(slot->instance->thread, &reading->task);
+    data_thread_post(slot->runner->thread, &reading->task);
 }
 
 static const char *copy_field(struct arena *arena, const struct json *request, const char *name)
@@ -158,23 +158,23 @@ static void on_removed(struct thread_task *task)
 static void on_remove(struct thread_task *task) /* Runs on the data thread. */
 {
     struct injection *injection = container_of(task, struct injection, task);
-    instance_inject(injection->instance, injection);
+    runner_inject(injection->runner, injection);
 }
 
 int host_remove_alarm(struct host *host, const char *pipeline_id, uint64_t id, host_injected_fn done, void *arg)
 {
-    struct instance *instance;
-    int rc = host_find_running(host, pipeline_id, &instance);
+    struct runner *runner;
+    int rc = host_find_running(host, pipeline_id, &runner);
     if (rc != 0) return rc;
-    if (instance->status.is_paused) return ERR_BUSY;
+    if (runner->status.is_paused) return ERR_BUSY;
     struct injection *injection = mem_alloc(sizeof *injection);
     *injection = (struct injection){.task.run = on_remove,
                                     .on_done = on_removed,
-                                    .instance = instance,
+                                    .runner = runner,
                                     .removes_alarm = true,
                                     .alarm_id = id,
                                     .done = done,
                                     .arg = arg};
-    data_thread_post(instance->thread, &injection->task);
+    data_thread_post(runner->thread, &injection->task);
     return 0;
 }

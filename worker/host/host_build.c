@@ -1,4 +1,4 @@
-/* Builds instances on the thread pool, because compiling can take milliseconds.
+/* Builds runners on the thread pool, because compiling can take milliseconds.
  *
  * First starts (epoch 1) are rate-limited after an initial burst. Deploying a thousand pipelines then takes about a
  * second and does not starve running pipelines or other processes. Failovers, migrations and updates bypass the
@@ -20,7 +20,7 @@ struct build_job {
     struct pipeline_slot *slot;
     struct arena arena; /* Owns the copy of the assignment. */
     struct run_assignment spec;
-    struct instance *built;
+    struct runner *built;
     struct dependencies *dependencies;
     struct text_builder why;
     int rc;
@@ -85,23 +85,23 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
                                                copy_cstr(arena, from->dead_letter.topic)};
 }
 /* If a build fails only without placeholders, this worker lacks a dependency. */
-static void build_with_placeholders(struct build_job *job, struct instance_spec from)
+static void build_with_placeholders(struct build_job *job, struct runner_spec from)
 {
     OWNED(text_builder) ignored = {0};
-    struct instance *built;
+    struct runner *built;
     from.is_replay = true;
-    if (instance_create_inheriting(&built, &from, &ignored) != 0) return;
+    if (runner_create_inheriting(&built, &from, &ignored) != 0) return;
     if (built->has_placeholders)
         job->built = built;
     else
-        instance_free(built);
+        runner_free(built);
 }
 static void on_build(uv_work_t *work)
 {
     struct build_job *job = container_of(work, struct build_job, work);
-    struct instance_spec from = host_instance_spec(job->host, &job->spec);
-    from.is_replay = job->spec.is_paused && job->spec.target.epoch != 0; /* The instance only serves a stopped copy. */
-    job->rc = instance_create_inheriting(&job->built, &from, &job->why);
+    struct runner_spec from = host_runner_spec(job->host, &job->spec);
+    from.is_replay = job->spec.is_paused && job->spec.target.epoch != 0; /* The runner only serves a stopped copy. */
+    job->rc = runner_create_inheriting(&job->built, &from, &job->why);
     if (job->rc != 0) build_with_placeholders(job, from);
     if (job->built == NULL) return;
     if (job->spec.is_paused && !from.is_replay)
@@ -117,7 +117,7 @@ static void job_end(struct build_job *job)
     struct host *host = job->host;
     host->jobs--;
     job->slot->tasks--;
-    instance_free(job->built);
+    runner_free(job->built);
     dependencies_free(job->dependencies);
     text_builder_free(&job->why);
     arena_free(&job->arena);
@@ -137,9 +137,9 @@ static struct build_result take_result(struct build_job *job)
         return (struct build_result){
             .why = text_builder_cstr(&job->why), .rc = job->rc, .lacks_dependency = lacks_dependency};
     /* A session record must not contain placeholders. */
-    struct build_result result = {.instance = job->built,
+    struct build_result result = {.runner = job->built,
                                   .is_recorded = job->spec.cluster_id == NULL || lacks_dependency ||
-                                                 instance_is_recorded(job->built, &job->spec)};
+                                                 runner_is_recorded(job->built, &job->spec)};
     job->built = NULL;
     if (is_paused) {
         result.dependencies = job->dependencies;
@@ -222,11 +222,11 @@ static void on_warm_up(uv_work_t *work)
         .connectors_count = 1,
         .source = "stream S = E.from(mq, topic: \"in\").where(x > 0.0).to(mq, topic: \"out\")"};
     OWNED(text_builder) why = {0};
-    struct instance *built;
+    struct runner *built;
     (void)work;
-    INVARIANT(instance_create(&built, &(struct instance_spec){.spec = &filter, .worker_id = "-", .secrets_dir = ""},
-                              &why) == 0);
-    instance_free(built);
+    INVARIANT(
+        runner_create(&built, &(struct runner_spec){.spec = &filter, .worker_id = "-", .secrets_dir = ""}, &why) == 0);
+    runner_free(built);
 }
 static void on_warm(uv_work_t *work, int status)
 {

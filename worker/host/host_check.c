@@ -2,7 +2,7 @@
  *
  * The thread pool builds the stored and the edited version of each pipeline, and collects the logins, tables, queries
  * and filters that only the edited version needs. The control loop then probes each server once for all pipelines.
- * The check uses no pipeline slot, so it cannot affect a running instance. */
+ * The check uses no pipeline slot, so it cannot affect a running runner. */
 #include <inttypes.h>
 
 #include "common/base/clock.h"
@@ -104,7 +104,7 @@ static bool items_equal(const struct probe_item *a, const struct probe_item *b)
 
 /* True if the stored version has the item at the same address and as the same user. Such an item is not checked, so
  * that an earlier mistake does not block a new password. */
-static bool is_stored_item(const struct instance *stored, const struct channel *channel, const struct probe_item *item)
+static bool is_stored_item(const struct runner *stored, const struct channel *channel, const struct probe_item *item)
 {
     const char *user = connector_param(&channel->params, "username", NULL);
     struct probe_item other;
@@ -169,7 +169,7 @@ static void add_need(struct check *check, struct verdict *verdict, const struct 
     verdict->needs = need;
 }
 
-static void add_needs(struct check *check, struct verdict *verdict, const struct instance *stored,
+static void add_needs(struct check *check, struct verdict *verdict, const struct runner *stored,
                       const struct channel *channel)
 {
     static const char *const ignored[] = {PROGRAM_TOPIC_PARAMS, NULL};
@@ -190,9 +190,9 @@ static void add_needs(struct check *check, struct verdict *verdict, const struct
 static void build_edit(struct check *check, const struct run_edit *edit, struct verdict *verdict)
 {
     OWNED(text_builder) why = {0};
-    struct instance *stored = NULL, *edited = NULL;
-    struct instance_spec spec = host_instance_spec(check->host, &edit->edited);
-    if (instance_create_inheriting(&edited, &spec, &why) != 0) {
+    struct runner *stored = NULL, *edited = NULL;
+    struct runner_spec spec = host_runner_spec(check->host, &edit->edited);
+    if (runner_create_inheriting(&edited, &spec, &why) != 0) {
         verdict->build_error = copy_string(check, text_builder_cstr(&why));
         return;
     }
@@ -201,11 +201,11 @@ static void build_edit(struct check *check, const struct run_edit *edit, struct 
     dependencies_free(dependencies);
     spec.spec = &edit->stored;
     spec.is_replay = true; /* The edit may replace a secret that no longer exists. */
-    if (edit->stored.pipeline_id == NULL || instance_create(&stored, &spec, &why) != 0) stored = NULL;
+    if (edit->stored.pipeline_id == NULL || runner_create(&stored, &spec, &why) != 0) stored = NULL;
     for (uint32_t i = 0; verdict->build_error == NULL && i < edited->channels_count; i++)
         if (has_server(edited->channels[i])) add_needs(check, verdict, stored, edited->channels[i]);
-    instance_free(stored);
-    instance_free(edited);
+    runner_free(stored);
+    runner_free(edited);
 }
 
 static void on_build(uv_work_t *work)

@@ -1,10 +1,10 @@
-/* Stores the latest health conditions of the instances, and repeats them in heartbeats. Changed conditions go first. */
+/* Stores the latest health conditions of the runners, and repeats them in heartbeats. Changed conditions go first. */
 #include <inttypes.h>
 
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 
-#define FINAL_REPEATS 30u /* Heartbeats that still list a loss after its instance has closed. */
+#define FINAL_REPEATS 30u /* Heartbeats that still list a loss after its runner has closed. */
 
 struct host_condition {
     struct list node; /* In host->conditions_queue. */
@@ -27,19 +27,19 @@ static void condition_free(struct host *host, struct host_condition *condition)
     free(condition);
 }
 
-void host_on_condition(struct host *host, const struct instance_report *report)
+void host_on_condition(struct host *host, const struct runner_report *report)
 {
-    const struct instance *instance = report->instance;
+    const struct runner *runner = report->runner;
     OWNED(text_builder) key = {0};
-    text_append_format(&key, "%s/%" PRIu64 "/%u", instance->pipeline_id, instance->epoch, report->condition);
+    text_append_format(&key, "%s/%" PRIu64 "/%u", runner->pipeline_id, runner->epoch, report->condition);
     struct host_condition *condition = map_get_cstr(&host->conditions, text_builder_cstr(&key));
     bool is_active = report->kind == REPORT_CONDITION;
     if (condition == NULL) {
         condition = mem_zalloc(sizeof *condition);
         *condition = (struct host_condition){.key = text_builder_take(&key),
-                                             .pipeline_id = mem_strdup(instance->pipeline_id),
+                                             .pipeline_id = mem_strdup(runner->pipeline_id),
                                              .type = report->condition,
-                                             .epoch = instance->epoch};
+                                             .epoch = runner->epoch};
         (void)map_put_cstr(&host->conditions, condition->key, condition);
         list_append(&host->conditions_queue, &condition->node);
     }
@@ -63,7 +63,7 @@ static const char *copy(struct arena *arena, struct text text)
 static bool has_expired(struct host *host, struct host_condition *condition)
 {
     const struct pipeline_slot *slot = host_slot(host, condition->pipeline_id);
-    if (slot != NULL && slot->instance != NULL && slot->instance->epoch == condition->epoch) return false;
+    if (slot != NULL && slot->runner != NULL && slot->runner->epoch == condition->epoch) return false;
     if (condition_def(condition->type).kind != CONDITION_KIND_LOSS) return true;
     return host->link == HOST_LINK_UP && ++condition->final_repeats >= FINAL_REPEATS;
 }

@@ -1,4 +1,4 @@
-/* Lists and releases the copies of pipeline state that no instance is using, and lets new shards download them. */
+/* Lists and releases the copies of pipeline state that no runner is using, and lets new shards download them. */
 #include "common/base/limits.h"
 #include "worker/host/host_internal.h"
 
@@ -13,10 +13,10 @@ static enum copy_use use_of(const struct host *host, const struct stored_copy *c
 {
     const struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
     if (slot == NULL) return USE_NONE;
-    if (slot->state_jobs > 0 || (slot_is_stopped(slot) && slot->instance != NULL)) return USE_ENDING;
+    if (slot->state_jobs > 0 || (slot_is_stopped(slot) && slot->runner != NULL)) return USE_ENDING;
     if (slot_is_stopped(slot)) return USE_NONE;
     if (slot->standby_session != NULL) return USE_STANDBY;
-    return slot->instance != NULL && !slot->instance->is_stateful ? USE_NONE : USE_ASSIGNED;
+    return slot->runner != NULL && !slot->runner->is_stateful ? USE_NONE : USE_ASSIGNED;
 }
 
 uint32_t host_list_copies(struct host *host, struct arena *arena, const struct run_copy **out)

@@ -70,10 +70,10 @@ static int refuse_file_sink(struct text_builder *why)
     return ERR_FORBIDDEN;
 }
 
-static void add_libraries(struct dependencies *all, const struct instance *instance)
+static void add_libraries(struct dependencies *all, const struct runner *runner)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         if (channel->class->load_library != NULL && channel->first == i && !channel->is_retired)
             add(all, (struct dependency){.connector = text_of(channel->name), .provide = channel->class->load_library});
     }
@@ -112,14 +112,14 @@ static void check(struct dependencies *all)
 }
 
 struct dependencies *dependencies_check(struct host *host, const struct run_assignment *spec,
-                                        const struct instance *instance)
+                                        const struct runner *runner)
 {
     struct dependencies *all = mem_zalloc(sizeof *all);
     all->host = host;
-    add_params(all, spec, instance->program);
-    add_libraries(all, instance);
+    add_params(all, spec, runner->program);
+    add_libraries(all, runner);
     /* The results of a file sink can wait, so the lack of --workdir does not fail the check of an edit. */
-    const struct channel *sink = spec->is_paused ? instance_refused_file_sink(instance) : NULL;
+    const struct channel *sink = spec->is_paused ? runner_refused_file_sink(runner) : NULL;
     if (sink != NULL) add(all, (struct dependency){.connector = text_of(sink->name), .provide = refuse_file_sink});
     check(all);
     return all;

@@ -20,7 +20,7 @@ struct state_export {
     uint64_t id;
     bool is_engine_only;
     uint64_t expires_ms; /* Monotonic time. 0 while the data thread or the thread pool owns the remaining members. */
-    struct instance *instance; /* Valid only on the data thread. */
+    struct runner *runner; /* Valid only on the data thread. */
     struct forked_child child;
     struct bytes_buffer state; /* A savepoint, or the result of pipeline_write_state. */
     struct bytes_buffer segments; /* The ids of the segment files, as an array of uint64_t. */
@@ -51,9 +51,9 @@ static int serialize(void *self, struct bytes_buffer *out)
 {
     const struct state_export *export = self;
     if (export->is_engine_only)
-        pipeline_write_state(export->instance->pipeline, out);
+        pipeline_write_state(export->runner->pipeline, out);
     else
-        savepoint_serialize(export->instance, out);
+        savepoint_serialize(export->runner, out);
     return 0;
 }
 
@@ -80,10 +80,10 @@ static void on_taken(struct thread_task *task)
 static void on_take(struct thread_task *task) /* Runs on the data thread. */
 {
     struct state_export *export = container_of(task, struct state_export, task);
-    struct replication *replication = export->instance->replication;
+    struct replication *replication = export->runner->replication;
     export->description = (struct host_export){.version = replication->copy.version,
                                                .taken_at_ms = clock_wall_ms(),
-                                               .events = pipeline_counters(export->instance->pipeline)->events_in};
+                                               .events = pipeline_counters(export->runner->pipeline)->events_in};
     if (!export->is_engine_only) {
         replication->buffer.pinned_until_ms = clock_monotonic_ms() + IDLE_MS;
         buffer_list_files(&replication->buffer, &export->segments);
@@ -94,15 +94,15 @@ static void on_take(struct thread_task *task) /* Runs on the data thread. */
              forked_child_start_with(&export->child, FORKED_CHILD_NORMAL, -1, serialize, export) != 0)
         export->rc = serialize(export, &export->state);
     task->run = on_taken;
-    mailbox_post(export->instance->control, &task->item);
+    mailbox_post(export->runner->control, &task->item);
 }
 
-static void take_running(struct state_export *export, struct instance *instance)
+static void take_running(struct state_export *export, struct runner *runner)
 {
-    export->instance = instance;
+    export->runner = runner;
     export->task.run = on_take;
     export->host->jobs++;
-    data_thread_post(instance->thread, &export->task);
+    data_thread_post(runner->thread, &export->task);
 }
 
 /* ---- Starting an export ---- */
@@ -153,10 +153,10 @@ static int start(struct host *host, const char *pipeline_id, struct host_export_
     LIST_EACH (at, &host->exports) count++;
     if (host->is_closing) return ERR_BUSY;
     if (count == EXPORTS_MAX) return ERR_FULL;
-    if (slot == NULL || slot->instance == NULL) return start_stored(host, pipeline_id, request);
-    if (slot->is_instance_closing || slot->successor != NULL) return ERR_BUSY;
-    if (!request.is_engine_only && (slot->instance->is_member || !slot->instance->is_stateful)) return ERR_NOT_FOUND;
-    take_running(export_new(host, pipeline_id, request), slot->instance);
+    if (slot == NULL || slot->runner == NULL) return start_stored(host, pipeline_id, request);
+    if (slot->is_runner_closing || slot->successor != NULL) return ERR_BUSY;
+    if (!request.is_engine_only && (slot->runner->is_member || !slot->runner->is_stateful)) return ERR_NOT_FOUND;
+    take_running(export_new(host, pipeline_id, request), slot->runner);
     return 0;
 }
 
@@ -173,8 +173,8 @@ static struct state_export *renew(struct host *host, const char *pipeline_id, st
             strcmp(export->pipeline_id, pipeline_id) != 0)
             continue;
         if (export->expires_ms != 0) export->expires_ms = until_ms;
-        if (slot != NULL && slot->instance != NULL && !slot->is_instance_closing && !request.is_engine_only)
-            slot->instance->replication->buffer.pinned_until_ms = until_ms;
+        if (slot != NULL && slot->runner != NULL && !slot->is_runner_closing && !request.is_engine_only)
+            slot->runner->replication->buffer.pinned_until_ms = until_ms;
         return export;
     }
     return NULL;

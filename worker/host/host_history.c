@@ -127,7 +127,7 @@ static int open_history(struct host *host, const char *pipeline_id, const struct
     struct open_history *history = *out = mem_zalloc(sizeof *history);
     *history = (struct open_history){.host = host,
                                      .id = mem_strdup(json_text_or(request, "reader", "")),
-                                     .reader = history_reader_new(&query, host_instance_spec(host, NULL))};
+                                     .reader = history_reader_new(&query, host_runner_spec(host, NULL))};
     (void)map_put_cstr(&host->histories, history->id, history);
     return 0;
 }

@@ -48,7 +48,7 @@ static void on_injected(struct thread_task *task)
 static void on_inject(struct thread_task *task) /* Runs on the data thread. */
 {
     struct injection *injection = container_of(task, struct injection, task);
-    instance_inject(injection->instance, injection);
+    runner_inject(injection->runner, injection);
 }
 static void injection_copy_events(struct injection *injection, const struct host_event *events, size_t count)
 {
@@ -67,39 +67,39 @@ static void injection_copy_events(struct injection *injection, const struct host
         at += events[i].fields.length;
     }
 }
-int host_find_running(const struct host *host, const char *pipeline_id, struct instance **out)
+int host_find_running(const struct host *host, const char *pipeline_id, struct runner **out)
 {
     const struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
     bool is_processing = slot->state == RUN_RUNNING || slot_is_sink_down(slot);
-    if (!is_processing || slot->instance == NULL || slot->is_instance_closing) return ERR_BUSY;
-    if (slot->instance->reshard.phase == RUN_RESHARD_WAITING || slot->instance->status.is_converting) return ERR_BUSY;
-    *out = slot->instance;
+    if (!is_processing || slot->runner == NULL || slot->is_runner_closing) return ERR_BUSY;
+    if (slot->runner->reshard.phase == RUN_RESHARD_WAITING || slot->runner->status.is_converting) return ERR_BUSY;
+    *out = slot->runner;
     return 0;
 }
 int host_inject(struct host *host, const char *pipeline_id, struct host_request request,
                 const struct host_event *events, size_t events_count, host_injected_fn done, void *arg)
 {
-    struct instance *instance;
-    int rc = host_find_running(host, pipeline_id, &instance);
+    struct runner *runner;
+    int rc = host_find_running(host, pipeline_id, &runner);
     if (rc != 0) return rc;
-    if (instance->status.is_paused) return ERR_BUSY;
+    if (runner->status.is_paused) return ERR_BUSY;
     struct injection *injection = mem_zalloc(sizeof *injection);
     injection->task.run = on_inject;
     injection->on_done = on_injected;
-    injection->instance = instance;
+    injection->runner = runner;
     injection->done = done;
     injection->arg = arg;
     injection_tag_write(&injection->tag, &request);
     injection_copy_events(injection, events, events_count);
-    data_thread_post(instance->thread, &injection->task);
+    data_thread_post(runner->thread, &injection->task);
     return 0;
 }
 
 /* ---- Restoring a checkpoint ---- */
 struct restore_task {
     struct thread_task task; /* Posted to the data thread, then back to the control loop. */
-    struct instance *instance;
+    struct runner *runner;
     struct bytes_buffer state;
     int result;
     host_restored_fn done;
@@ -115,31 +115,31 @@ static void on_restored(struct thread_task *task)
 static void on_restore(struct thread_task *task) /* Runs on the data thread. */
 {
     struct restore_task *restore = container_of(task, struct restore_task, task);
-    restore->result = instance_restore_checkpoint(restore->instance, bytes_buffer_view(&restore->state));
+    restore->result = runner_restore_checkpoint(restore->runner, bytes_buffer_view(&restore->state));
     task->run = on_restored;
     /* A takeover would undo a restore that the standby has not received. */
     if (restore->result == 0)
-        instance_respond(restore->instance, task, &restore->result);
+        runner_respond(restore->runner, task, &restore->result);
     else
-        mailbox_post(restore->instance->control, &task->item);
+        mailbox_post(restore->runner->control, &task->item);
 }
 int host_restore_checkpoint(struct host *host, const char *pipeline_id, struct bytes state, host_restored_fn done,
                             void *arg)
 {
-    struct instance *instance;
-    int rc = host_find_running(host, pipeline_id, &instance);
+    struct runner *runner;
+    int rc = host_find_running(host, pipeline_id, &runner);
     if (rc != 0) return rc;
     struct restore_task *restore = mem_zalloc(sizeof *restore);
-    *restore = (struct restore_task){.task.run = on_restore, .instance = instance, .done = done, .arg = arg};
+    *restore = (struct restore_task){.task.run = on_restore, .runner = runner, .done = done, .arg = arg};
     bytes_buffer_append(&restore->state, state.data, state.length);
-    data_thread_post(instance->thread, &restore->task);
+    data_thread_post(runner->thread, &restore->task);
     return 0;
 }
 
 /* ---- Discarding a queue ---- */
 struct discard_task {
     struct thread_task task; /* Posted to the data thread, then back to the control loop. */
-    struct instance *instance;
+    struct runner *runner;
     char *connector;
     int result;
     struct host_discard outcome;
@@ -156,25 +156,22 @@ static void on_discarded(struct thread_task *task)
 static void on_discard(struct thread_task *task) /* Runs on the data thread. */
 {
     struct discard_task *discard = container_of(task, struct discard_task, task);
-    discard->result = instance_discard_queue(discard->instance, text_of(discard->connector), &discard->outcome);
+    discard->result = runner_discard_queue(discard->runner, text_of(discard->connector), &discard->outcome);
     discard->task.run = on_discarded;
     if (discard->outcome.discarded > 0)
-        instance_respond(discard->instance, &discard->task, &discard->result);
+        runner_respond(discard->runner, &discard->task, &discard->result);
     else
-        mailbox_post(discard->instance->control, &discard->task.item);
+        mailbox_post(discard->runner->control, &discard->task.item);
 }
 int host_discard_queue(struct host *host, const char *pipeline_id, const char *connector, host_discarded_fn done,
                        void *arg)
 {
     const struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
-    if (slot->instance == NULL || slot->is_instance_closing) return ERR_BUSY;
+    if (slot->runner == NULL || slot->is_runner_closing) return ERR_BUSY;
     struct discard_task *discard = mem_zalloc(sizeof *discard);
-    *discard = (struct discard_task){.task.run = on_discard,
-                                     .instance = slot->instance,
-                                     .connector = mem_strdup(connector),
-                                     .done = done,
-                                     .arg = arg};
-    data_thread_post(slot->instance->thread, &discard->task);
+    *discard = (struct discard_task){
+        .task.run = on_discard, .runner = slot->runner, .connector = mem_strdup(connector), .done = done, .arg = arg};
+    data_thread_post(slot->runner->thread, &discard->task);
     return 0;
 }

@@ -32,17 +32,17 @@ int host_tail(struct host *host, const char *pipeline_id, const struct json *req
                                               .wants_recent = json_bool_or(request, "recent", false)},
                        &batch);
     if (rc != 0) return rc;
-    if (batch.awaits_recent && !slot->is_instance_closing) tail_send_recent(slot->tail, slot->instance);
+    if (batch.awaits_recent && !slot->is_runner_closing) tail_send_recent(slot->tail, slot->runner);
     json_begin_object(w);
     json_field_u64(w, "polls", batch.polls);
     json_field_u64(w, "skipped", batch.skipped);
     json_field_text(w, "events", text_builder_view(&batch.events));
     text_builder_free(&batch.events);
-    if (slot->instance != NULL) {
-        instance_counts(slot->instance, &counts);
-        put_streams(w, slot->instance->program);
+    if (slot->runner != NULL) {
+        runner_counts(slot->runner, &counts);
+        put_streams(w, slot->runner->program);
     }
-    json_field_bool(w, "is_open", slot->instance != NULL);
+    json_field_bool(w, "is_open", slot->runner != NULL);
     json_field_u64(w, "events_out", counts.events_out);
     json_end_object(w);
     return 0;
@@ -69,7 +69,7 @@ void host_end_outputs(struct host *host, const char *pipeline_id, const char *re
 /* The task alternates between the data thread and the control loop, so the pipeline runs between its slices. */
 struct inspection {
     struct thread_task task;
-    struct instance *instance;
+    struct runner *runner;
     struct inspect_query query;
     enum inspect_progress progress;
     char *stream, *key;
@@ -87,25 +87,25 @@ static void on_slice(struct thread_task *task) /* Runs on the data thread. */
     struct inspection *in = container_of(task, struct inspection, task);
     if (in->reply.length == 0) {
         json_begin_object(&in->w);
-        json_field_u64(&in->w, "epoch", in->instance->epoch);
-        put_streams(&in->w, in->instance->program);
+        json_field_u64(&in->w, "epoch", in->runner->epoch);
+        put_streams(&in->w, in->runner->program);
         json_put_key(&in->w, "operators");
-        inspect_operators(in->instance->pipeline, &in->query, &in->w);
+        inspect_operators(in->runner->pipeline, &in->query, &in->w);
         json_field_array(&in->w, "entries");
     }
-    in->progress = inspect_entries(in->instance->pipeline, &in->query, clock_wall_ms(), &in->w);
+    in->progress = inspect_entries(in->runner->pipeline, &in->query, clock_wall_ms(), &in->w);
     in->task.run = on_slice_done;
-    mailbox_post(in->instance->control, &in->task.item);
+    mailbox_post(in->runner->control, &in->task.item);
 }
 
-/* The instance is still valid, because a close follows the slice in both mailboxes. */
+/* The runner is still valid, because a close follows the slice in both mailboxes. */
 static void on_slice_done(struct thread_task *task)
 {
     struct inspection *in = container_of(task, struct inspection, task);
-    const struct pipeline_slot *slot = in->instance->status.owner;
-    if (in->progress == INSPECT_YIELDED && !slot->is_instance_closing && clock_monotonic_ms() < in->until_ms) {
+    const struct pipeline_slot *slot = in->runner->status.owner;
+    if (in->progress == INSPECT_YIELDED && !slot->is_runner_closing && clock_monotonic_ms() < in->until_ms) {
         in->task.run = on_slice;
-        data_thread_post(in->instance->thread, &in->task);
+        data_thread_post(in->runner->thread, &in->task);
         return;
     }
     json_end_array(&in->w);
@@ -122,10 +122,10 @@ int host_inspect(struct host *host, const char *pipeline_id, const struct json *
 {
     const struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL) return ERR_NOT_FOUND;
-    if (slot->instance == NULL || slot->is_instance_closing || slot->instance->status.is_converting) return ERR_BUSY;
+    if (slot->runner == NULL || slot->is_runner_closing || slot->runner->status.is_converting) return ERR_BUSY;
     struct inspection *in = mem_zalloc(sizeof *in);
     *in = (struct inspection){.task.run = on_slice,
-                              .instance = slot->instance,
+                              .runner = slot->runner,
                               .w = json_writer_of(&in->reply),
                               .until_ms = clock_monotonic_ms() + PAGE_MS,
                               .done = done,
@@ -137,6 +137,6 @@ int host_inspect(struct host *host, const char *pipeline_id, const struct json *
                                        .skips_replicated = json_bool_or(request, "skips_replicated", false),
                                        .limit = json_u64_or(request, "limit", 0),
                                        .position = json_u64_or(request, "position", UINT64_MAX)};
-    data_thread_post(in->instance->thread, &in->task);
+    data_thread_post(in->runner->thread, &in->task);
     return 0;
 }

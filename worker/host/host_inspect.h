@@ -23,7 +23,7 @@ struct host_outputs {
 struct host_outputs host_poll_outputs(struct host *host, const char *pipeline_id, const char *reader);
 void host_end_outputs(struct host *host, const char *pipeline_id, const char *reader); /* Drops the reader. */
 /* Reads one page of a pipeline's state. Returns ERR_NOT_FOUND for an unknown pipeline, and ERR_BUSY if it has no open
- * instance. */
+ * runner. */
 MUST_CHECK int host_inspect(struct host *host, const char *pipeline_id, const struct json *request, host_reply_fn done,
                             void *arg);
 /* Reads one page of a pipeline's history. The reply consists of its records instead of JSON. A request with `since_ms`

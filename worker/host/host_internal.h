@@ -39,7 +39,7 @@ struct host_callbacks {
     void (*advance)(struct pipeline_slot *slot); /* Opens `next` if nothing blocks it. */
     void (*advance_later)(struct pipeline_slot *slot); /* Opens `next` or reports, after the current host call. */
     void (*resume)(struct pipeline_slot *slot); /* Lets a paused assignment connect. */
-    void (*replace)(struct pipeline_slot *slot); /* Edits or closes `instance`, after which `next` opens. */
+    void (*replace)(struct pipeline_slot *slot); /* Edits or closes `runner`, after which `next` opens. */
     struct pipeline_slot *(*slot_of)(struct host *host, const char *pipeline_id); /* Adds a stopped one if needed. */
     void (*on_idle)(void *host); /* A closing host has no work left. */
 };
@@ -67,7 +67,7 @@ struct host {
     struct map slots; /* Maps pipeline_id to struct pipeline_slot, in the order of first start. */
     struct list stopped; /* Stopped slots, oldest first. */
     uint32_t stopped_count;
-    struct host_counts ended; /* Summed counters of closed instances. */
+    struct host_counts ended; /* Summed counters of closed runners. */
     struct host_connection_view *views; /* Scratch space for host_get and host_each. */
     size_t views_capacity;
     const char **client_ids; /* Scratch space for host_view.client_ids. */
@@ -80,7 +80,7 @@ struct host {
     uint32_t jobs; /* Queued or running asynchronous jobs, which delay host_close. */
     uint32_t connector_attempts; /* Connector tests and samples in progress. */
     uint32_t checks; /* Checks of edits in progress. */
-    uint32_t instances; /* Number of open instances. */
+    uint32_t runners; /* Number of open runners. */
     bool is_closing;
     void (*on_closed)(void *arg);
     void *on_closed_arg;
@@ -129,7 +129,7 @@ struct standby_session {
 
     enum { STANDBY_REPLICATING, STANDBY_STOPPING, STANDBY_STOPPED } phase;
 };
-/* The coordinators must store the session record of pipeline_slot.next before that instance subscribes. */
+/* The coordinators must store the session record of pipeline_slot.next before that runner subscribes. */
 enum record_phase { RECORD_STORED, RECORD_UNREPORTED, RECORD_REPORTED };
 
 /* The control loop's record of one pipeline_id. It outlives a stop, so that stale epochs can be rejected. */
@@ -141,7 +141,7 @@ struct pipeline_slot {
     size_t source_bytes;
     char *cluster_id; /* May be NULL. */
     char *carrier_id; /* NULL unless the pipeline is a member of a shared feed. */
-    char *members; /* NULL unless the slot is a carrier. See instance_handoff.members. */
+    char *members; /* NULL unless the slot is a carrier. See runner_handoff.members. */
     uint32_t replica, replicas;
     uint64_t epoch; /* The highest epoch seen. */
     enum slot_phase phase; /* Changed only by slot_enter. */
@@ -165,7 +165,7 @@ struct pipeline_slot {
     struct run_origin origin;
     struct restore restore;
     enum run_claim claim;
-    uint32_t state_jobs; /* Jobs that use the pipeline's copies. No instance or standby starts until they end. */
+    uint32_t state_jobs; /* Jobs that use the pipeline's copies. No runner or standby starts until they end. */
     bool is_standby; /* The paused assignment may act as a standby. */
     bool may_lack_journal; /* See run_assignment. */
     struct standby_session *standby_session; /* Non-NULL from the first tunnel to a takeover. */
@@ -182,36 +182,36 @@ struct pipeline_slot {
     } target; /* See run_assignment.target. */
     uint64_t started_wall_ms;
     uint32_t thread_index;
-    struct build_job *job; /* The job that is building the instance for `epoch`. */
-    struct instance *next; /* The built successor, which waits for `instance` to close. */
+    struct build_job *job; /* The job that is building the runner for `epoch`. */
+    struct runner *next; /* The built successor, which waits for `runner` to close. */
     struct dependencies *dependencies; /* Those of `next`, or NULL unless the assignment is paused. */
     char *missing; /* Names the dependencies that this worker lacks, or is NULL. */
     enum record_phase record;
-    struct instance *instance; /* The open instance. */
-    /* Non-NULL while `next` waits for probes or for the coordinators' permission. The old instance keeps running. */
+    struct runner *runner; /* The open runner. */
+    /* Non-NULL while `next` waits for probes or for the coordinators' permission. The old runner keeps running. */
     struct preflight *preflight;
-    bool is_instance_closing;
-    struct instance *successor; /* During an edit, the instance that the data thread is putting in its place. */
+    bool is_runner_closing;
+    struct runner *successor; /* During an edit, the runner that the data thread is putting in its place. */
     struct slot_metrics successor_metrics;
-    struct instance *previous; /* The closed instance, retained until its successor inherits its broker sessions. */
+    struct runner *previous; /* The closed runner, retained until its successor inherits its broker sessions. */
     uint64_t sessions_reported; /* Lost sessions that were already reported under the previous epoch. */
     struct tail *tail;
     struct trace *trace; /* NULL if no trace was requested. See host_trace.c. */
-    struct trace *ended_trace; /* The trace of the last instance that closed while being traced. */
+    struct trace *ended_trace; /* The trace of the last runner that closed while being traced. */
     struct slot_metrics metrics;
 };
 
-static inline struct instance_spec host_instance_spec(const struct host *host, const struct run_assignment *spec)
+static inline struct runner_spec host_runner_spec(const struct host *host, const struct run_assignment *spec)
 {
-    return (struct instance_spec){.spec = spec,
-                                  .worker_id = host->worker_id,
-                                  .workdir = host->workdir,
-                                  .secrets_dir = host->secrets_dir,
-                                  .state_dir = host->state_dir,
-                                  .is_state_synced = host->is_state_synced,
-                                  .peers = host->peers,
-                                  .is_in_site = host->is_in_site,
-                                  .keeps_client_ids = host->keeps_client_ids};
+    return (struct runner_spec){.spec = spec,
+                                .worker_id = host->worker_id,
+                                .workdir = host->workdir,
+                                .secrets_dir = host->secrets_dir,
+                                .state_dir = host->state_dir,
+                                .is_state_synced = host->is_state_synced,
+                                .peers = host->peers,
+                                .is_in_site = host->is_in_site,
+                                .keeps_client_ids = host->keeps_client_ids};
 }
 
 static inline bool slot_is_deleted(const struct pipeline_slot *slot)
@@ -244,9 +244,9 @@ static inline bool is_same_text(const char *a, const char *b)
 /* slot.c */
 void slot_enter(struct pipeline_slot *slot, enum slot_phase phase);
 struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id); /* NULL if unknown. */
-/* True if the open instance has the copy that the coordinators regard as the primary. */
+/* True if the open runner has the copy that the coordinators regard as the primary. */
 bool slot_is_primary(const struct pipeline_slot *slot);
-bool slot_can_edit(const struct pipeline_slot *slot); /* True if `next` can continue the feed of `instance`. */
+bool slot_can_edit(const struct pipeline_slot *slot); /* True if `next` can continue the feed of `runner`. */
 /* Returns true if `next` must wait until the coordinators have renewed or removed the previous standby, and stored its
  * session record. The next report requests both, and slot_on_permission follows. */
 bool slot_request_permission(struct pipeline_slot *slot);
@@ -257,31 +257,31 @@ void slot_advance_members(const struct pipeline_slot *carrier); /* Lets the memb
 void host_finish_if_closed(struct host *host);
 
 /* host.c */
-void slot_on_instance_closed(struct pipeline_slot *slot);
+void slot_on_runner_closed(struct pipeline_slot *slot);
 void slot_on_replaced(struct pipeline_slot *slot);
 struct build_result {
-    struct instance *instance; /* Ownership passes to slot_on_built. NULL on error. */
+    struct runner *runner; /* Ownership passes to slot_on_built. NULL on error. */
     const char *why; /* The error message if rc is not 0. */
     int rc;
     struct dependencies *dependencies; /* Ownership passes to slot_on_built. NULL unless the assignment is paused. */
     bool lacks_dependency; /* The error is specific to this worker. */
-    bool is_recorded; /* See instance_is_recorded. Always true without a cluster. */
+    bool is_recorded; /* See runner_is_recorded. Always true without a cluster. */
 };
 void slot_on_built(struct pipeline_slot *slot, const struct build_result *build_result);
 void slot_drained(struct pipeline_slot *slot); /* Stops a drained pipeline and deletes its broker sessions. */
 void slot_resume(struct pipeline_slot *slot); /* Lets a paused assignment connect. */
 
 /* host_build.c */
-/* Builds an instance asynchronously and calls slot_on_built, unless slot->job changes in the meantime. */
+/* Builds a runner asynchronously and calls slot_on_built, unless slot->job changes in the meantime. */
 void slot_build(struct pipeline_slot *slot, const struct run_assignment *spec);
 void host_builder_open(struct host *host);
 void host_builder_cancel(struct host *host); /* Cancels the queued builds. */
 void host_builder_close(struct host *host, void (*on_closed)(struct host *host));
 
 /* host_dependencies.c */
-/* Lists and checks the dependencies of a built instance. The caller owns the result. Runs on the thread pool. */
+/* Lists and checks the dependencies of a built runner. The caller owns the result. Runs on the thread pool. */
 struct dependencies *dependencies_check(struct host *host, const struct run_assignment *spec,
-                                        const struct instance *instance);
+                                        const struct runner *runner);
 const char *dependencies_error(const struct dependencies *all); /* Names those that are missing, or returns NULL. */
 void dependencies_free(struct dependencies *all); /* Accepts NULL. */
 void slot_set_dependencies(struct pipeline_slot *slot, struct dependencies *all); /* Takes `all`, which may be NULL. */
@@ -294,8 +294,8 @@ void slot_replace(struct pipeline_slot *slot);
 void slot_prepare(struct pipeline_slot *slot);
 /* Continues a start that was waiting in slot_request_permission. */
 void slot_on_permission(struct pipeline_slot *slot);
-void slot_stop_preflight(struct pipeline_slot *slot); /* Call before dropping `next` or closing `instance`. */
-/* Reports why the preflight check is waiting and whether `instance` needs confirmation to reconnect. */
+void slot_stop_preflight(struct pipeline_slot *slot); /* Call before dropping `next` or closing `runner`. */
+/* Reports why the preflight check is waiting and whether `runner` needs confirmation to reconnect. */
 void slot_report_waiting(struct pipeline_slot *slot);
 
 /* host_savepoint.c */
@@ -306,7 +306,7 @@ struct state_job { /* Work on a copy of the state, which would block the control
     struct pipeline_slot *slot;
     uint64_t epoch; /* The slot's epoch when the job was created. */
     state_job_fn run, done; /* `run` is called on the thread pool, and `done` on the control loop. */
-    struct instance *instance;
+    struct runner *runner;
     struct feed *feed;
     struct savepoint *savepoint; /* Released after `done`. */
     struct bytes_buffer bytes; /* The result of a download. */
@@ -321,9 +321,9 @@ void state_job_start(struct state_job *job);
 void state_job_end(struct state_job *job); /* Completes a job that was not started on the thread pool. */
 struct stored_copy *slot_copy(const struct pipeline_slot *slot); /* NULL if there is none. */
 struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot);
-/* Saves the state of the closed instance if needed, then calls on_saved, possibly asynchronously. */
+/* Saves the state of the closed runner if needed, then calls on_saved, possibly asynchronously. */
 void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipeline_slot *slot));
-/* Discards a feed that has replicated, but whose instance never opened. Keeps its state if it was a standby. */
+/* Discards a feed that has replicated, but whose runner never opened. Keeps its state if it was a standby. */
 void slot_save_standby(struct pipeline_slot *slot, struct feed *feed);
 void slot_read_journal(struct pipeline_slot *slot); /* Turns a journal into a savepoint. */
 void slot_delete_if_undeployed(const struct pipeline_slot *slot);
@@ -333,7 +333,7 @@ void slot_reset_restore(struct pipeline_slot *slot); /* Call when the assignment
 /* Continues to get the state. Returns true if `next` must wait for a later callbacks->advance. */
 bool slot_awaits_state(struct pipeline_slot *slot);
 void slot_finish_restore(struct pipeline_slot *slot); /* Call just before `next` opens. */
-void slot_record_loss(struct pipeline_slot *slot, const struct instance *instance, const char *why);
+void slot_record_loss(struct pipeline_slot *slot, const struct runner *runner, const char *why);
 /* Reports that this epoch will not run. The worker keeps its copy. */
 void slot_decline(struct pipeline_slot *slot, enum run_claim claim, const char *why);
 
@@ -352,9 +352,9 @@ bool slot_take_standby(struct pipeline_slot *slot);
 void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *standby);
 void slot_assign_target(struct pipeline_slot *slot, const struct run_standby *target);
 void slot_configure_replication(
-    struct pipeline_slot *slot); /* Sends the assigned standby to the instance's data thread. */
+    struct pipeline_slot *slot); /* Sends the assigned standby to the runner's data thread. */
 void slot_serve(struct pipeline_slot *slot); /* Replicates the state in `next` to the target. Idempotent. */
-void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *report);
+void slot_on_standby(struct pipeline_slot *slot, const struct runner_report *report);
 
 /* host_report.c */
 void host_on_report(struct thread_task *task);
@@ -369,13 +369,13 @@ bool slot_is_sink_down(const struct pipeline_slot *slot);
 void slot_refresh_state(struct pipeline_slot *slot);
 
 /* host_view.c */
-void slot_metrics_create(struct metrics *registry, struct slot_metrics *m, struct instance *instance);
-void slot_metrics_drop(struct metrics *registry, struct slot_metrics *m, struct instance *instance);
+void slot_metrics_create(struct metrics *registry, struct slot_metrics *m, struct runner *runner);
+void slot_metrics_drop(struct metrics *registry, struct slot_metrics *m, struct runner *runner);
 void host_counts_add(struct host_counts *sum, const struct host_counts *counts);
 
 /* host_inject.c */
-/* Gets the running instance. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not running. */
-int host_find_running(const struct host *host, const char *pipeline_id, struct instance **out);
+/* Gets the running runner. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not running. */
+int host_find_running(const struct host *host, const char *pipeline_id, struct runner **out);
 
 /* host_history.c */
 void host_trim_histories(struct host *host);
@@ -386,13 +386,13 @@ void host_close_histories(struct host *host, uint64_t idle_ms);
 void host_expire_exports(struct host *host, uint64_t now_ms);
 
 /* host_trace.c */
-void slot_on_traced(struct pipeline_slot *slot, struct instance_report *report);
+void slot_on_traced(struct pipeline_slot *slot, struct runner_report *report);
 void slot_trace_end(struct pipeline_slot *slot,
-                    const struct host_counts *counts); /* Call when the instance has closed. */
+                    const struct host_counts *counts); /* Call when the runner has closed. */
 void slot_trace_resume(
-    struct pipeline_slot *slot); /* Continues an active trace from the first input of the new instance. */
+    struct pipeline_slot *slot); /* Continues an active trace from the first input of the new runner. */
 void slot_trace_free(struct pipeline_slot *slot);
 
 /* ---- host_conditions.c ---- */
-void host_on_condition(struct host *host, const struct instance_report *report);
+void host_on_condition(struct host *host, const struct runner_report *report);
 void host_free_conditions(struct host *host);

@@ -1,4 +1,4 @@
-/* The last steps before an instance is prepared or replaces a running one: probes, and the coordinators' permission.
+/* The last steps before a runner is prepared or replaces a running one: probes, and the coordinators' permission.
  *
  * A migration target reports RUN_PREPARED only after it has reached its brokers and servers, if the assignment requests
  * this. An update does not wait for its connections, because the coordinators have stored it.
@@ -7,7 +7,7 @@
  * check fails, the members with this filter fail and are retried.
  *
  * A probe has its own session id (worker/connectors/api/probe.h), because the pipeline's id would disconnect the
- * running instance. */
+ * running runner. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
@@ -61,7 +61,7 @@ static void on_probe_result(void *self, const char *error)
         if (!is_filter)
             check->channel++;
         else if (refusal != NULL)
-            instance_refuse_filter(slot->next, slot->instance, check->filter, refusal);
+            runner_refuse_filter(slot->next, slot->runner, check->filter, refusal);
         else
             check->filter++;
         try_next(check);
@@ -74,8 +74,8 @@ void slot_report_waiting(struct pipeline_slot *slot)
 {
     const struct preflight *check = slot->preflight;
     bool needs_confirm = false;
-    for (uint32_t i = 0; slot->instance != NULL && i < slot->instance->channels_count; i++)
-        needs_confirm |= slot->instance->channels[i]->status.is_waiting;
+    for (uint32_t i = 0; slot->runner != NULL && i < slot->runner->channels_count; i++)
+        needs_confirm |= slot->runner->channels[i]->status.is_waiting;
     uint32_t channel = check->channel < slot->next->channels_count ? check->channel : 0;
     slot_set_state(slot, RUN_STARTING, check->why, check->why == NULL ? NULL : slot->next->channels[channel]->name,
                    needs_confirm && slot->host->link == HOST_LINK_UP);
@@ -101,7 +101,7 @@ static void finish_preflight(struct pipeline_slot *slot)
     else
         slot->host->callbacks->replace(slot);
 }
-static bool is_source_connected(const struct instance *carrier)
+static bool is_source_connected(const struct runner *carrier)
 {
     return carrier->channels[carrier->inputs[0].channel]->status.is_connected;
 }
@@ -109,11 +109,11 @@ static bool is_source_connected(const struct instance *carrier)
 static bool try_next_filter(struct preflight *check)
 {
     const struct pipeline_slot *slot = check->slot;
-    const struct instance *next = slot->next, *running = slot->instance;
+    const struct runner *next = slot->next, *running = slot->runner;
     if (!next->is_carrier || running == NULL || running->status.is_draining || !is_source_connected(running))
         return false;
-    for (; check->filter < instance_filters_count(next); check->filter++) {
-        check->item = (struct probe_item){.filter = instance_widened_filter(next, running, check->filter)};
+    for (; check->filter < runner_filters_count(next); check->filter++) {
+        check->item = (struct probe_item){.filter = runner_widened_filter(next, running, check->filter)};
         struct probe_request request = {.loop = slot->host->control_loop,
                                         .items = &check->item,
                                         .items_count = 1,
@@ -154,7 +154,7 @@ void slot_on_permission(struct pipeline_slot *slot)
 {
     if (slot->preflight != NULL && slot->preflight->is_finished)
         finish_preflight(slot);
-    else if (slot->instance == NULL)
+    else if (slot->runner == NULL)
         slot->host->callbacks->resume(slot);
 }
 void slot_prepare(struct pipeline_slot *slot)
@@ -169,7 +169,7 @@ void slot_prepare(struct pipeline_slot *slot)
 
 void slot_replace(struct pipeline_slot *slot)
 {
-    if (slot->next == NULL || slot->is_instance_closing || slot->phase == SLOT_PAUSED)
+    if (slot->next == NULL || slot->is_runner_closing || slot->phase == SLOT_PAUSED)
         slot->host->callbacks->replace(slot);
     else
         begin(slot, slot->next->channels_count);

@@ -1,4 +1,4 @@
-/* Gives the next instance the copy of the state that its assignment names (docs/internals/adr/0016). enum restore_phase
+/* Gives the next runner the copy of the state that its assignment names (docs/internals/adr/0016). enum restore_phase
  * lists the steps. A worker that cannot get that copy declines, and the coordinators decide what follows. */
 #include <errno.h>
 #include <inttypes.h>
@@ -33,11 +33,11 @@ void slot_decline(struct pipeline_slot *slot, enum run_claim claim, const char *
     slot_set_state(slot, RUN_STALE, why, NULL, false);
 }
 
-void slot_record_loss(struct pipeline_slot *slot, const struct instance *instance, const char *why)
+void slot_record_loss(struct pipeline_slot *slot, const struct runner *runner, const char *why)
 {
-    log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch,
+    log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(runner->label), runner->epoch,
               log_quote(why));
-    if (instance->epoch != slot->epoch) return;
+    if (runner->epoch != slot->epoch) return;
     slot->needs_report = true;
     mem_replace(&slot->state_lost, why);
 }
@@ -63,7 +63,7 @@ static bool protect_journal(struct pipeline_slot *slot)
     return false;
 }
 
-/* An empty state needs no stored copy. The instance connects first, and only its inputs wait for the claim. */
+/* An empty state needs no stored copy. The runner connects first, and only its inputs wait for the claim. */
 static void start_empty(struct pipeline_slot *slot)
 {
     if (!protect_journal(slot)) return;
@@ -79,7 +79,7 @@ static struct state_job *lend_next(struct pipeline_slot *slot, struct savepoint 
 {
     struct state_job *job = state_job_new(slot, run, done);
     job->savepoint = savepoint_retain(savepoint);
-    job->instance = slot->next;
+    job->runner = slot->next;
     slot->next = NULL;
     return job;
 }
@@ -87,9 +87,9 @@ static struct state_job *lend_next(struct pipeline_slot *slot, struct savepoint 
 static void return_next(struct state_job *job)
 {
     if (is_current(job))
-        job->slot->next = job->instance;
+        job->slot->next = job->runner;
     else
-        instance_free(job->instance);
+        runner_free(job->runner);
 }
 
 /* ---- Locating the copy ---- */
@@ -171,7 +171,7 @@ static void on_part_downloaded(struct state_job *job)
 
 static void mask_download(struct state_job *job)
 {
-    savepoint_mask(&job->bytes, host_instance_spec(job->slot->host, NULL));
+    savepoint_mask(&job->bytes, host_runner_spec(job->slot->host, NULL));
 }
 
 static void on_download_masked(struct state_job *job)
@@ -205,23 +205,23 @@ static bool must_claim(const struct pipeline_slot *slot)
 }
 
 /* Returns ERR_OBSOLETE for an intact state that only release 0.3 can continue. */
-static int read_state(struct instance *instance, struct bytes state, struct text_builder *why)
+static int read_state(struct runner *runner, struct bytes state, struct text_builder *why)
 {
-    if (!instance->handoff.skips_engine_state && !release_0_3_has_same_role(instance, state, why)) return ERR_OBSOLETE;
-    int rc = feed_read_state(instance, state, why);
-    return rc != 0 || release_0_3_is_complete(instance->feed, why) ? rc : ERR_OBSOLETE;
+    if (!runner->handoff.skips_engine_state && !release_0_3_has_same_role(runner, state, why)) return ERR_OBSOLETE;
+    int rc = feed_read_state(runner, state, why);
+    return rc != 0 || release_0_3_is_complete(runner->feed, why) ? rc : ERR_OBSOLETE;
 }
 
 static void load_savepoint(struct state_job *job)
 {
-    struct replication *replication = job->instance->replication;
+    struct replication *replication = job->runner->replication;
     const struct savepoint_head *head = savepoint_head(job->savepoint);
-    job->rc = read_state(job->instance, savepoint_state(job->savepoint), &job->why);
+    job->rc = read_state(job->runner, savepoint_state(job->savepoint), &job->why);
     if (job->rc != 0) return;
     replication->copy.generation = head->generation;
     replication->copy.version = head->version;
-    job->instance->handoff.is_state_outdated = head->is_reset;
-    if (job->is_claim) job->rc = savepoint_write(job->savepoint, job->instance, &job->why);
+    job->runner->handoff.is_state_outdated = head->is_reset;
+    if (job->is_claim) job->rc = savepoint_write(job->savepoint, job->runner, &job->why);
 }
 
 static void on_loaded(struct state_job *job)
@@ -260,7 +260,7 @@ static void load(struct pipeline_slot *slot)
 {
     struct bytes state = savepoint_state(slot->restore.savepoint);
     if (snapshot_has_queued_records(state) || snapshot_alarm_program(state, &(uint64_t){0}, &(struct bytes){0}))
-        instance_make_stateful(slot->next);
+        runner_make_stateful(slot->next);
     if (!slot->next->is_stateful) {
         slot->restore.phase = RESTORE_DONE;
         return;
@@ -283,9 +283,9 @@ static void load(struct pipeline_slot *slot)
 static void import_share(struct state_job *job)
 {
     if (savepoint_is_valid(job->savepoint) && savepoint_describe(job->savepoint).is_intact)
-        feed_import_share(job->instance, savepoint_state(job->savepoint));
+        feed_import_share(job->runner, savepoint_state(job->savepoint));
     else
-        reshard_skip(job->instance, "its copy is damaged");
+        reshard_skip(job->runner, "its copy is damaged");
 }
 
 static void on_share_downloaded(struct state_job *job)
@@ -304,16 +304,16 @@ static void on_share_downloaded(struct state_job *job)
 /* The copy is on disk before it is claimed, because the coordinators then release the copies of the predecessors. */
 static void save_imported(struct state_job *job)
 {
-    struct instance *instance = job->instance;
-    instance->replication->copy.generation = job->epoch;
-    reshard_finish(instance);
-    const struct reshard *reshard = &instance->reshard;
+    struct runner *runner = job->runner;
+    runner->replication->copy.generation = job->epoch;
+    reshard_finish(runner);
+    const struct reshard *reshard = &runner->reshard;
     text_append(&job->why,
                 text_builder_view(reshard->failure.length > 0 ? &reshard->failure : &reshard->reset_streams));
-    if (instance->is_member) return;
-    job->savepoint = savepoint_take(instance);
-    job->rc = savepoint_write(job->savepoint, instance, &job->why);
-    instance->handoff.is_state_new = true;
+    if (runner->is_member) return;
+    job->savepoint = savepoint_take(runner);
+    job->rc = savepoint_write(job->savepoint, runner, &job->why);
+    runner->handoff.is_state_new = true;
 }
 
 /* A member needs no claim, because it reports its start only once its feed has committed the state. */
@@ -387,7 +387,7 @@ bool slot_awaits_state(struct pipeline_slot *slot)
 
 void slot_finish_restore(struct pipeline_slot *slot)
 {
-    struct instance *next = slot->next;
+    struct runner *next = slot->next;
     struct copy_store *store = &slot->host->copies;
     if (slot->restore.savepoint != NULL) {
         slot->has_state = next->handoff.has_reported_state = pipeline_has_state(next->pipeline);
@@ -397,7 +397,7 @@ void slot_finish_restore(struct pipeline_slot *slot)
     slot->claim = RUN_CLAIM_NONE;
     /* A stateless version leaves the copy until the coordinators release it. */
     if (!next->is_stateful) return;
-    /* The instance supersedes the stored copy. A journal that it does not replace would later pass for current. */
+    /* The runner supersedes the stored copy. A journal that it does not replace would later pass for current. */
     if (next->replication->state_dir == NULL) copy_store_delete(store, slot_copy(slot));
     stored_copy_set(slot_touch_copy(slot), NULL);
 }

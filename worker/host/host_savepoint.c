@@ -1,4 +1,4 @@
-/* Turns closed instances, stopped standbys and journals into savepoints. The state of a closed instance reflects
+/* Turns closed runners, stopped standbys and journals into savepoints. The state of a closed runner reflects
  * exactly the inputs that were acknowledged to the broker. Stopping never deletes it (docs/internals/adr/0016). */
 #include <inttypes.h>
 
@@ -25,7 +25,7 @@ struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot)
 void slot_delete_if_undeployed(const struct pipeline_slot *slot)
 {
     if (slot_has_exported(slot)) return;
-    if (!slot_is_deleted(slot) || slot->instance != NULL || slot->state_jobs > 0) return;
+    if (!slot_is_deleted(slot) || slot->runner != NULL || slot->state_jobs > 0) return;
     copy_store_delete(&slot->host->copies, slot_copy(slot));
 }
 
@@ -74,38 +74,37 @@ void state_job_start(struct state_job *job)
     INVARIANT(uv_queue_work(job->slot->host->control_loop, &job->work, on_work, on_worked) == 0);
 }
 
-/* ---- Closed instances ---- */
+/* ---- Closed runners ---- */
 
-static void save_instance(struct state_job *job)
+static void save_runner(struct state_job *job)
 {
-    job->savepoint = savepoint_take(job->instance);
+    job->savepoint = savepoint_take(job->runner);
 }
 
-static void on_instance_saved(struct state_job *job)
+static void on_runner_saved(struct state_job *job)
 {
     struct pipeline_slot *slot = job->slot;
-    if (job->instance->epoch == slot->epoch && !job->instance->is_member)
-        slot->has_state |= pipeline_has_state(job->instance->pipeline);
+    if (job->runner->epoch == slot->epoch && !job->runner->is_member)
+        slot->has_state |= pipeline_has_state(job->runner->pipeline);
     stored_copy_set(slot_touch_copy(slot), job->savepoint);
     job->on_saved(slot);
 }
 
 void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipeline_slot *slot))
 {
-    struct instance *instance = slot->instance;
+    struct runner *runner = slot->runner;
     bool is_closing = slot->host->is_closing;
-    bool is_lost = is_closing && !instance->is_member && instance->replication->state_dir == NULL &&
-                   instance->handoff.how == CONNECTION_KEEP_SESSION;
-    if (is_lost && (instance->is_carrier || pipeline_has_state(instance->pipeline)))
-        log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label),
-                  instance->epoch, log_quote("the worker is shutting down"));
-    if (!instance->handoff.is_handed_over || is_closing ||
-        (instance->is_member && instance->handoff.state.length == 0)) {
+    bool is_lost = is_closing && !runner->is_member && runner->replication->state_dir == NULL &&
+                   runner->handoff.how == CONNECTION_KEEP_SESSION;
+    if (is_lost && (runner->is_carrier || pipeline_has_state(runner->pipeline)))
+        log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(runner->label), runner->epoch,
+                  log_quote("the worker is shutting down"));
+    if (!runner->handoff.is_handed_over || is_closing || (runner->is_member && runner->handoff.state.length == 0)) {
         on_saved(slot);
         return;
     }
-    struct state_job *job = state_job_new(slot, save_instance, on_instance_saved);
-    job->instance = instance;
+    struct state_job *job = state_job_new(slot, save_runner, on_runner_saved);
+    job->runner = runner;
     job->on_saved = on_saved;
     state_job_start(job);
 }
@@ -117,7 +116,7 @@ static void save_standby(struct state_job *job)
     const struct replication *replication = feed_replication(job->feed);
     bool has_journal = replication->state_dir != NULL && replication->journal_errno == 0;
     if (!has_journal && standby_unusable_reason(replication) == NULL)
-        job->savepoint = savepoint_take(feed_instance(job->feed));
+        job->savepoint = savepoint_take(feed_runner(job->feed));
 }
 
 static void on_standby_saved(struct state_job *job)
@@ -154,7 +153,7 @@ void slot_save_standby(struct pipeline_slot *slot, struct feed *feed)
 static void read_journal(struct state_job *job)
 {
     job->rc =
-        savepoint_read(&job->savepoint, host_instance_spec(job->slot->host, NULL), job->slot->pipeline_id, &job->why);
+        savepoint_read(&job->savepoint, host_runner_spec(job->slot->host, NULL), job->slot->pipeline_id, &job->why);
 }
 
 static void on_journal_read(struct state_job *job)

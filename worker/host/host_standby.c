@@ -1,6 +1,6 @@
 /* The control loop's part of replication (docs/internals/adr/0013). For a primary, it passes the assigned standby to
  * the data thread and reports the replication status. For a standby, it accepts the replication tunnel. A standby's
- * feed is already on its data thread, so a takeover only has to put the assigned instance on it. */
+ * feed is already on its data thread, so a takeover only has to put the assigned runner on it. */
 
 #include "common/base/mem.h"
 #include "common/net/http_server.h"
@@ -14,45 +14,45 @@
 /* ---- Primaries on this worker ---- */
 struct standby_task {
     struct thread_task task;
-    struct instance *instance;
+    struct runner *runner;
     struct standby_config config;
     char *url, *target_url; /* Own the URLs that `config` points to. */
 };
 static void on_standby_task(struct thread_task *task)
 {
     struct standby_task *request = container_of(task, struct standby_task, task);
-    instance_set_standby(request->instance, &request->config);
+    runner_set_standby(request->runner, &request->config);
     free(request->url);
     free(request->target_url);
     free(request);
 }
-/* True if an instance that awaits replacement by an update should run without a standby. This does not apply if it
+/* True if a runner that awaits replacement by an update should run without a standby. This does not apply if it
  * still has its standby, or if another worker has run the pipeline since. */
 static bool should_run_alone(const struct pipeline_slot *slot)
 {
-    return slot->instance->epoch != slot->epoch && slot_is_primary(slot) &&
+    return slot->runner->epoch != slot->epoch && slot_is_primary(slot) &&
            (slot->assigned_standby == 0 || slot->assigned_standby > slot->epoch);
 }
-static void post_links(const struct pipeline_slot *slot, struct instance *instance, bool has_standby)
+static void post_links(const struct pipeline_slot *slot, struct runner *runner, bool has_standby)
 {
     struct standby_task *task = mem_zalloc(sizeof *task);
-    *task = (struct standby_task){.task.run = on_standby_task, .instance = instance};
+    *task = (struct standby_task){.task.run = on_standby_task, .runner = runner};
     mem_replace(&task->url, has_standby ? slot->assigned_standby_url : NULL);
     mem_replace(&task->target_url, slot->target.url);
     task->config = (struct standby_config){.standby = {has_standby ? slot->assigned_standby : 0, task->url},
                                            .target = {slot->target.epoch, task->target_url},
                                            .silence_ms = slot->host->silence_ms};
-    data_thread_post(instance->thread, &task->task);
+    data_thread_post(runner->thread, &task->task);
 }
 void slot_configure_replication(struct pipeline_slot *slot)
 {
-    if (slot->instance == NULL || slot->is_instance_closing || slot_is_serving(slot)) return;
-    if (slot->instance->is_member) return;
-    if (slot_is_primary(slot)) instance_post(slot->instance, instance_open_gate);
+    if (slot->runner == NULL || slot->is_runner_closing || slot_is_serving(slot)) return;
+    if (slot->runner->is_member) return;
+    if (slot_is_primary(slot)) runner_post(slot->runner, runner_open_gate);
     bool is_alone = should_run_alone(slot);
-    if (is_alone || slot->instance->epoch == slot->epoch) post_links(slot, slot->instance, !is_alone);
+    if (is_alone || slot->runner->epoch == slot->epoch) post_links(slot, slot->runner, !is_alone);
 }
-/* The instance never opens, so it needs no connections and leaves the stored copy unchanged. */
+/* The runner never opens, so it needs no connections and leaves the stored copy unchanged. */
 void slot_serve(struct pipeline_slot *slot)
 {
     if (slot->next->thread != NULL) return;
@@ -63,7 +63,7 @@ void slot_serve(struct pipeline_slot *slot)
         return;
     }
     copy_program_store(slot->next);
-    instance_attach(slot->next, slot->host->threads[slot->thread_index], slot->host->mailbox);
+    runner_attach(slot->next, slot->host->threads[slot->thread_index], slot->host->mailbox);
     post_links(slot, slot->next, false);
 }
 static void note_standby(struct pipeline_slot *slot, const struct run_standby *standby)
@@ -72,7 +72,7 @@ static void note_standby(struct pipeline_slot *slot, const struct run_standby *s
     mem_replace(&slot->assigned_standby_url, standby->url);
     slot->standby = slot->standby_lost = slot->previous_standby = 0;
 }
-/* A standby with an older epoch still belongs to the instance from before this update, so its recorded status stays
+/* A standby with an older epoch still belongs to the runner from before this update, so its recorded status stays
  * valid. */
 void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *standby)
 {
@@ -82,13 +82,13 @@ void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *s
     else
         note_standby(slot, standby);
 }
-/* The copy of a stopped standby stays in sync until this worker reports its loss. A worker without an open instance
+/* The copy of a stopped standby stays in sync until this worker reports its loss. A worker without an open runner
  * first loads its own copy, which may turn out to be damaged. */
 static void on_standby_stopped(struct pipeline_slot *slot, uint64_t standby)
 {
-    if (slot->instance == NULL || slot->instance->epoch != slot->epoch) slot->previous_standby = standby;
+    if (slot->runner == NULL || slot->runner->epoch != slot->epoch) slot->previous_standby = standby;
     slot->keeps_previous_standby = false;
-    if (slot->instance == NULL || slot->standby_lost == standby) return;
+    if (slot->runner == NULL || slot->standby_lost == standby) return;
     slot->standby = 0;
     slot->standby_lost = standby;
     slot->needs_report = true;
@@ -130,14 +130,14 @@ void host_set_target(struct host *host, const char *pipeline_id, uint64_t epoch,
     slot_configure_replication(slot);
     host->callbacks->advance_later(slot);
 }
-static void close_links(struct instance *instance)
+static void close_links(struct runner *runner)
 {
-    primary_close(instance->replication);
+    primary_close(runner->replication);
 }
-void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *report)
+void slot_on_standby(struct pipeline_slot *slot, const struct runner_report *report)
 {
     bool is_in_sync = report->kind == REPORT_STANDBY_IN_SYNC;
-    if (report->instance != (slot_is_serving(slot) ? slot->next : slot->instance)) return;
+    if (report->runner != (slot_is_serving(slot) ? slot->next : slot->runner)) return;
     if (report->number == slot->target.epoch) {
         slot->target.is_in_sync = is_in_sync;
         slot->target.is_lost = !is_in_sync;
@@ -152,7 +152,7 @@ void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *r
         slot_refresh_state(slot);
         return;
     }
-    instance_post(slot->next, close_links); /* A stopped copy has no further records. */
+    runner_post(slot->next, close_links); /* A stopped copy has no further records. */
     slot_set_state(slot, RUN_PREPARED, NULL, NULL, false);
 }
 
@@ -230,11 +230,11 @@ void slot_check_standby(struct pipeline_slot *slot, const struct run_origin *ori
 }
 void slot_drop_next(struct pipeline_slot *slot)
 {
-    struct instance *next = slot->next;
+    struct runner *next = slot->next;
     if (next != NULL && next->thread != NULL)
         slot_save_standby(slot, feed_retain(next->feed));
     else
-        instance_free(next);
+        runner_free(next);
     slot->next = NULL;
     slot_set_dependencies(slot, NULL);
 }
@@ -253,7 +253,7 @@ bool slot_awaits_standby(struct pipeline_slot *slot)
         slot->restore.phase = RESTORE_DONE;
         return false;
     }
-    slot_drop_standby(slot); /* The next instance starts from the stored copy. */
+    slot_drop_standby(slot); /* The next runner starts from the stored copy. */
     return true;
 }
 bool slot_take_standby(struct pipeline_slot *slot)

@@ -5,32 +5,32 @@
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 
-/* Also covers an instance that has just closed, because its last losses would otherwise go unreported. */
+/* Also covers a runner that has just closed, because its last losses would otherwise go unreported. */
 static uint64_t slot_sessions_lost(const struct pipeline_slot *slot)
 {
-    const struct instance *instance = slot->instance != NULL ? slot->instance : slot->previous;
-    return instance == NULL || instance->epoch != slot->epoch ? 0 : instance_sessions_lost(instance);
+    const struct runner *runner = slot->runner != NULL ? slot->runner : slot->previous;
+    return runner == NULL || runner->epoch != slot->epoch ? 0 : runner_sessions_lost(runner);
 }
-static bool has_current_instance(const struct pipeline_slot *slot)
+static bool has_current_runner(const struct pipeline_slot *slot)
 {
-    return slot->instance != NULL && slot->instance->epoch == slot->epoch;
+    return slot->runner != NULL && slot->runner->epoch == slot->epoch;
 }
 static bool is_stateful(const struct pipeline_slot *slot)
 {
     if (slot_is_serving(slot)) return slot->next != NULL && slot->next->is_stateful;
-    return has_current_instance(slot) && slot->instance->is_stateful;
+    return has_current_runner(slot) && slot->runner->is_stateful;
 }
 bool slot_is_sink_down(const struct pipeline_slot *slot)
 {
-    return slot->state == RUN_STARTING && has_current_instance(slot) && slot->instance->status.is_sink_down;
+    return slot->state == RUN_STARTING && has_current_runner(slot) && slot->runner->status.is_sink_down;
 }
 /* A new pipeline is stored without a check. It takes no input until each database has accepted its tables or proved
  * unreachable, because a corrected program could not store rows that were queued for a mistyped table. */
 static bool awaits_tables(const struct pipeline_slot *slot)
 {
-    if (slot->origin.epoch != 0 || !has_current_instance(slot)) return false;
-    for (uint32_t i = 0; i < slot->instance->channels_count; i++) {
-        const struct channel *channel = slot->instance->channels[i];
+    if (slot->origin.epoch != 0 || !has_current_runner(slot)) return false;
+    for (uint32_t i = 0; i < slot->runner->channels_count; i++) {
+        const struct channel *channel = slot->runner->channels[i];
         bool is_unreachable = channel->status.last_error != NULL && channel->status.end == CONNECTION_UNREACHABLE;
         if (channel->targets.tables_count > 0 && !channel->is_retired && !channel->status.is_connected &&
             !is_unreachable)
@@ -40,19 +40,19 @@ static bool awaits_tables(const struct pipeline_slot *slot)
 }
 static enum run_claim reported_claim(const struct pipeline_slot *slot)
 {
-    if (has_current_instance(slot) && slot->instance->status.is_stalled) return RUN_CLAIM_UNSTORED;
+    if (has_current_runner(slot) && slot->runner->status.is_stalled) return RUN_CLAIM_UNSTORED;
     if (slot_is_sink_down(slot)) return RUN_CLAIM_PROCESSING;
     return slot->claim == RUN_CLAIM_READY && awaits_tables(slot) ? RUN_CLAIM_NONE : slot->claim;
 }
 static const char *session_record(const struct pipeline_slot *slot)
 {
     if (slot->next != NULL && slot->record == RECORD_REPORTED) return slot->next->sessions;
-    return has_current_instance(slot) ? slot->instance->sessions : NULL;
+    return has_current_runner(slot) ? slot->runner->sessions : NULL;
 }
-static bool has_retired_sessions(const struct instance *instance)
+static bool has_retired_sessions(const struct runner *runner)
 {
-    for (uint32_t i = 0; instance != NULL && i < instance->channels_count; i++)
-        if (instance->channels[i]->is_retired && !instance->channels[i]->status.is_finished) return true;
+    for (uint32_t i = 0; runner != NULL && i < runner->channels_count; i++)
+        if (runner->channels[i]->is_retired && !runner->channels[i]->status.is_finished) return true;
     return false;
 }
 static void log_state(const struct pipeline_slot *slot)
@@ -80,7 +80,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
     if (host->is_closing || host->events.on_state == NULL) return;
     uint64_t standby = slot->previous_standby == 0 || slot->keeps_previous_standby ? slot->standby : 0;
     OWNED(text_builder) brokers = {0};
-    if (has_current_instance(slot)) instance_list_brokers(slot->instance, &brokers);
+    if (has_current_runner(slot)) runner_list_brokers(slot->runner, &brokers);
     struct run_report report = {.pipeline_id = slot->pipeline_id,
                                 .epoch = slot->epoch,
                                 .state = state,
@@ -93,11 +93,11 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .claim = reported_claim(slot),
                                 .has_state = slot->has_state,
                                 .state_lost = slot->state_lost,
-                                .is_paused = slot->instance != NULL && slot->instance->status.is_paused,
-                                .has_retired_sessions = has_retired_sessions(slot->instance),
+                                .is_paused = slot->runner != NULL && slot->runner->status.is_paused,
+                                .has_retired_sessions = has_retired_sessions(slot->runner),
                                 .has_volatile_inputs = slot->has_volatile_inputs,
                                 .has_removed_alarms =
-                                    has_current_instance(slot) && slot->instance->status.has_removed_alarms,
+                                    has_current_runner(slot) && slot->runner->status.has_removed_alarms,
                                 .standby = slot->target.is_in_sync ? slot->target.epoch : standby,
                                 .standby_lost = slot->target.is_lost ? slot->target.epoch : slot->standby_lost};
     host->events.on_state(host->events.self, &report, needs_confirm);
@@ -129,10 +129,10 @@ static const char *channel_error(const struct host *host, const struct channel *
                        channel->status.last_error);
     return text_builder_cstr(scratch);
 }
-static bool are_sources_connected(const struct instance *instance)
+static bool are_sources_connected(const struct runner *runner)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         if (channel->has_inputs && !channel->is_retired && !channel->status.is_connected) return false;
     }
     return true;
@@ -142,7 +142,7 @@ static bool are_sources_connected(const struct instance *instance)
 void slot_refresh_state(struct pipeline_slot *slot)
 {
     static const int ranks[] = {[RUN_RUNNING] = 0, [RUN_STARTING] = 1, [RUN_FAILED] = 2, [RUN_FENCED] = 3};
-    const struct instance *instance = slot->instance;
+    const struct runner *runner = slot->runner;
     enum run_state state = RUN_RUNNING;
     const char *error = NULL, *connector = NULL;
     bool is_waiting = false;
@@ -151,21 +151,20 @@ void slot_refresh_state(struct pipeline_slot *slot)
         slot_report_waiting(slot);
         return;
     }
-    if (instance == NULL || slot->is_instance_closing || slot_is_stopped(slot) || instance->epoch != slot->epoch)
-        return;
+    if (runner == NULL || slot->is_runner_closing || slot_is_stopped(slot) || runner->epoch != slot->epoch) return;
     if (slot->restore.phase == RESTORE_DECLINED) return;
-    if (instance->status.is_gated && !awaits_tables(slot)) {
-        slot->instance->status.is_gated = false;
-        instance_post(slot->instance, instance_open_gate);
+    if (runner->status.is_gated && !awaits_tables(slot)) {
+        slot->runner->status.is_gated = false;
+        runner_post(slot->runner, runner_open_gate);
     }
-    if (instance->status.is_converting) state = RUN_STARTING;
+    if (runner->status.is_converting) state = RUN_STARTING;
     /* RUN_FAILED causes a failover. Without an in-sync standby, the only complete copy must stay on this worker. */
-    if (instance->status.is_stalled && slot->standby != 0) {
+    if (runner->status.is_stalled && slot->standby != 0) {
         state = RUN_FAILED;
         error = "the journal cannot be written";
     }
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         enum run_state candidate = channel_state(slot->host, channel);
         is_waiting |= channel->status.is_waiting;
         if (ranks[candidate] <= ranks[state] || (channel->is_retired && channel->status.last_error != NULL)) continue;
@@ -173,9 +172,9 @@ void slot_refresh_state(struct pipeline_slot *slot)
         error = channel_error(slot->host, channel, &why);
         connector = channel->status.last_error == NULL || channel->status.is_worker_independent ? NULL : channel->name;
     }
-    bool is_sink_down = state == RUN_STARTING && error != NULL && is_stateful(slot) &&
-                        are_sources_connected(instance) && !awaits_tables(slot);
-    slot->needs_report |= is_sink_down != slot->instance->status.is_sink_down;
-    slot->instance->status.is_sink_down = is_sink_down;
+    bool is_sink_down = state == RUN_STARTING && error != NULL && is_stateful(slot) && are_sources_connected(runner) &&
+                        !awaits_tables(slot);
+    slot->needs_report |= is_sink_down != slot->runner->status.is_sink_down;
+    slot->runner->status.is_sink_down = is_sink_down;
     slot_set_state(slot, state, error, connector, is_waiting && slot->host->link == HOST_LINK_UP);
 }

@@ -18,7 +18,7 @@ struct trace {
     uint64_t stopped; /* Traced inputs that an operator buffered, but whose result was filtered out. */
     uint64_t epoch; /* The counters restart with each epoch. */
     uint64_t until_ms; /* Monotonic time at which tracing expires. */
-    struct host_counts counts; /* The counters at the last request, or when the instance closed. */
+    struct host_counts counts; /* The counters at the last request, or when the runner closed. */
 };
 
 static void trace_free(struct trace **trace)
@@ -32,10 +32,10 @@ void slot_trace_free(struct pipeline_slot *slot)
     trace_free(&slot->trace);
     trace_free(&slot->ended_trace);
 }
-void slot_on_traced(struct pipeline_slot *slot, struct instance_report *report)
+void slot_on_traced(struct pipeline_slot *slot, struct runner_report *report)
 {
     struct trace *trace = slot->trace;
-    if (trace == NULL || report->instance->epoch != trace->epoch) return;
+    if (trace == NULL || report->runner->epoch != trace->epoch) return;
     trace->kinds[trace->count % RECORDS_MAX] = report->kind;
     char **element = &trace->records[trace->count++ % RECORDS_MAX];
     trace->stopped += report->number;
@@ -60,16 +60,16 @@ static uint32_t count_traced(const struct host *host, uint32_t thread_index)
 /* Starts tracing or extends it to until_ms. */
 static int keep_tracing(struct pipeline_slot *slot, uint64_t until_ms)
 {
-    struct instance *instance = slot->instance;
+    struct runner *runner = slot->runner;
     if (slot->trace == NULL) slot->trace = mem_zalloc(sizeof *slot->trace);
     bool is_running = slot->trace->until_ms > clock_monotonic_ms();
-    slot->trace->epoch = instance->epoch;
+    slot->trace->epoch = runner->epoch;
     slot->trace->until_ms = until_ms;
-    atomic_store_explicit(&instance->shared.traced_until_ms, until_ms, memory_order_relaxed);
-    atomic_store_explicit(&instance->shared.traced_count, count_traced(slot->host, slot->thread_index),
+    atomic_store_explicit(&runner->shared.traced_until_ms, until_ms, memory_order_relaxed);
+    atomic_store_explicit(&runner->shared.traced_count, count_traced(slot->host, slot->thread_index),
                           memory_order_relaxed);
-    instance_post(instance, trace_delivery_poll);
-    return is_running ? 0 : tracer_start(instance);
+    runner_post(runner, trace_delivery_poll);
+    return is_running ? 0 : tracer_start(runner);
 }
 
 void slot_trace_end(struct pipeline_slot *slot, const struct host_counts *counts)
@@ -132,14 +132,14 @@ static void put_trace(const struct trace *trace, struct host_trace_cursor after,
 }
 int host_trace(struct host *host, const char *pipeline_id, struct host_trace_cursor after, struct json_writer *w)
 {
-    struct instance *instance;
+    struct runner *runner;
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
-    int rc = host_find_running(host, pipeline_id, &instance);
+    int rc = host_find_running(host, pipeline_id, &runner);
     /* An active trace continues while a connection is down, to show the pending deliveries. */
-    if (rc == ERR_BUSY && is_active(slot->trace) && slot->instance != NULL && !slot->is_instance_closing) rc = 0;
+    if (rc == ERR_BUSY && is_active(slot->trace) && slot->runner != NULL && !slot->is_runner_closing) rc = 0;
     if (rc == 0) rc = keep_tracing(slot, clock_monotonic_ms() + IDLE_TIMEOUT_MS);
     if (rc != 0) return rc;
-    instance_counts(slot->instance, &slot->trace->counts);
+    runner_counts(slot->runner, &slot->trace->counts);
     put_trace(slot->trace, after, w);
     return 0;
 }

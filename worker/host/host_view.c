@@ -28,31 +28,31 @@ static void channel_add_to(const struct channel *channel, struct host_connection
     out->window_exceeded += stat_read(&channel->shared.stats.window_exceeded);
 }
 /* A connector is shown once, even if its filters need several connections. */
-static bool channel_is_shown(const struct instance *instance, uint32_t index)
+static bool channel_is_shown(const struct runner *runner, uint32_t index)
 {
     for (uint32_t i = 0; i < index; i++)
-        if (strcmp(instance->channels[i]->name, instance->channels[index]->name) == 0) return false;
-    return !instance->channels[index]->is_retired;
+        if (strcmp(runner->channels[i]->name, runner->channels[index]->name) == 0) return false;
+    return !runner->channels[index]->is_retired;
 }
-static struct host_connection_view channel_view(const struct instance *instance, uint32_t index)
+static struct host_connection_view channel_view(const struct runner *runner, uint32_t index)
 {
-    const struct channel *first = instance->channels[index];
+    const struct channel *first = runner->channels[index];
     struct host_connection_view view = {
         .connector_name = first->name, .connector_type = first->class->type, .is_connected = true};
-    for (uint32_t i = index; i < instance->channels_count; i++)
-        if (!instance->channels[i]->is_retired && strcmp(instance->channels[i]->name, first->name) == 0)
-            channel_add_to(instance->channels[i], &view);
+    for (uint32_t i = index; i < runner->channels_count; i++)
+        if (!runner->channels[i]->is_retired && strcmp(runner->channels[i]->name, first->name) == 0)
+            channel_add_to(runner->channels[i], &view);
     return view;
 }
 static void add_client_ids(const struct pipeline_slot *slot, struct host_view *out)
 {
-    if (slot == NULL || slot->instance == NULL) return;
-    const struct instance *instance = slot->instance;
+    if (slot == NULL || slot->runner == NULL) return;
+    const struct runner *runner = slot->runner;
     const char **ids = slot->host->client_ids = mem_realloc_array(
-        (void *)slot->host->client_ids, out->client_ids_count + instance->channels_count + 1, sizeof *ids);
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (channel_client_id(instance->channels[i]) != NULL)
-            ids[out->client_ids_count++] = channel_client_id(instance->channels[i]);
+        (void *)slot->host->client_ids, out->client_ids_count + runner->channels_count + 1, sizeof *ids);
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (channel_client_id(runner->channels[i]) != NULL)
+            ids[out->client_ids_count++] = channel_client_id(runner->channels[i]);
     out->client_ids = ids;
 }
 static enum run_state shown_state(const struct pipeline_slot *slot)
@@ -62,7 +62,7 @@ static enum run_state shown_state(const struct pipeline_slot *slot)
 static void slot_view(struct pipeline_slot *slot, struct host_view *out)
 {
     struct host *host = slot->host;
-    struct instance *instance = slot->instance;
+    struct runner *runner = slot->runner;
     *out = (struct host_view){.pipeline_id = slot->pipeline_id,
                               .group = slot->group,
                               .name = slot->name,
@@ -72,29 +72,29 @@ static void slot_view(struct pipeline_slot *slot, struct host_view *out)
                               .error = slot->error,
                               .source = text_slice(slot->source, slot->source_bytes),
                               .started_wall_ms = slot->started_wall_ms};
-    if (instance == NULL) return;
-    if (instance->channels_count + instance->program->connectors_count > host->views_capacity) {
-        host->views_capacity = instance->channels_count + instance->program->connectors_count;
+    if (runner == NULL) return;
+    if (runner->channels_count + runner->program->connectors_count > host->views_capacity) {
+        host->views_capacity = runner->channels_count + runner->program->connectors_count;
         host->views = mem_realloc_array(host->views, host->views_capacity, sizeof *host->views);
     }
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (channel_is_shown(instance, i)) host->views[out->connections_count++] = channel_view(instance, i);
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (channel_is_shown(runner, i)) host->views[out->connections_count++] = channel_view(runner, i);
     /* Connectors with equal settings share a channel, which has the name of the first. */
-    for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
-        struct host_connection_view shared = channel_view(instance, instance->channel_of_connector[i]);
-        if (text_is(instance->program->connectors[i].name, shared.connector_name)) continue;
-        shared.connector_name = instance->program->connectors[i].name.data;
+    for (uint32_t i = 0; i < runner->program->connectors_count; i++) {
+        struct host_connection_view shared = channel_view(runner, runner->channel_of_connector[i]);
+        if (text_is(runner->program->connectors[i].name, shared.connector_name)) continue;
+        shared.connector_name = runner->program->connectors[i].name.data;
         host->views[out->connections_count++] = shared;
     }
     add_client_ids(slot_carrier(slot), out);
     add_client_ids(slot, out);
-    out->pipeline = instance->pipeline;
-    out->streams_count = instance->program->streams_count;
-    out->sessions_lost = instance_sessions_lost(instance);
+    out->pipeline = runner->pipeline;
+    out->streams_count = runner->program->streams_count;
+    out->sessions_lost = runner_sessions_lost(runner);
     out->connections = host->views;
-    out->backlogs = instance->status.backlogs.items;
-    out->backlogs_count = instance->status.backlogs.count;
-    instance_counts(instance, &out->counts);
+    out->backlogs = runner->status.backlogs.items;
+    out->backlogs_count = runner->status.backlogs.count;
+    runner_counts(runner, &out->counts);
 }
 /* A stopped or stopping slot is hidden, because it exists only to record its epoch. */
 static bool slot_is_shown(const struct pipeline_slot *slot)
@@ -140,8 +140,8 @@ struct host_counts host_totals(struct host *host)
     struct host_counts sum = host->ended, counts;
     MAP_EACH (at, &host->slots) {
         struct pipeline_slot *slot = at->value;
-        if (slot->instance == NULL) continue;
-        instance_counts(slot->instance, &counts);
+        if (slot->runner == NULL) continue;
+        runner_counts(slot->runner, &counts);
         host_counts_add(&sum, &counts);
     }
     return sum;
@@ -168,12 +168,12 @@ static const char *labels_with(struct series *s, const char *key, const char *va
     if (key != NULL) metric_labels(&s->labels, key, value);
     return text_builder_cstr(&s->labels);
 }
-static void series_init(struct series *s, struct metrics *metrics, const struct instance *instance,
+static void series_init(struct series *s, struct metrics *metrics, const struct runner *runner,
                         void (*visit)(struct metric *metric))
 {
     *s = (struct series){.metrics = metrics, .visit = visit};
-    metric_labels(&s->labels, "group", instance->group);
-    metric_labels(&s->labels, "pipeline", instance->name);
+    metric_labels(&s->labels, "group", runner->group);
+    metric_labels(&s->labels, "pipeline", runner->name);
     s->base_bytes = s->labels.length;
 }
 static struct metric *gauge(struct series *s, const char *name, const char *help)
@@ -234,10 +234,10 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
                                                       "Time from receiving an input to passing its outputs to the sink",
                                                       labels_with(s, NULL, NULL), METRIC_BUCKETS_SHORT));
 }
-static void state_series(struct series *s, struct slot_metrics *m, struct instance *instance)
+static void state_series(struct series *s, struct slot_metrics *m, struct runner *runner)
 {
-    struct state_series *own = &instance->series;
-    if (!instance->is_stateful) return;
+    struct state_series *own = &runner->series;
+    if (!runner->is_stateful) return;
     m->in_sync = gauge(s, "perun_pipeline_standby_in_sync", "1 if a standby has the complete state of the pipeline");
     m->state_bytes = gauge(s, "perun_pipeline_state_bytes", "Size of the pipeline's operator state in bytes");
     m->state_budget = gauge(s, "perun_pipeline_state_budget_bytes", "State budget of the pipeline in bytes");
@@ -254,11 +254,11 @@ static void state_series(struct series *s, struct slot_metrics *m, struct instan
                                           "Time from sending records to the standby until it acknowledges them",
                                           labels_with(s, NULL, NULL), METRIC_BUCKETS_SHORT));
 }
-static void channel_series(struct series *s, const struct instance *instance, uint32_t index, struct channel_metrics *m)
+static void channel_series(struct series *s, const struct runner *runner, uint32_t index, struct channel_metrics *m)
 {
-    const struct channel *channel = instance->channels[index];
+    const struct channel *channel = runner->channels[index];
     const struct connection_metrics *names = channel->class->metrics;
-    if (names == NULL || !channel_is_shown(instance, index)) return;
+    if (names == NULL || !channel_is_shown(runner, index)) return;
     const char *labels = labels_with(s, "connector", channel->name);
     m->connected = visit_metric(s, metrics_gauge(s->metrics, names->connected.name, names->connected.help, labels));
     m->inflight = visit_metric(s, metrics_gauge(s->metrics, names->inflight.name, names->inflight.help, labels));
@@ -270,27 +270,27 @@ static void channel_series(struct series *s, const struct instance *instance, ui
     m->window_exceeded =
         visit_metric(s, metrics_counter(s->metrics, names->window_exceeded.name, names->window_exceeded.help, labels));
 }
-void slot_metrics_create(struct metrics *registry, struct slot_metrics *m, struct instance *instance)
+void slot_metrics_create(struct metrics *registry, struct slot_metrics *m, struct runner *runner)
 {
     struct series series;
     if (registry == NULL) return;
-    series_init(&series, registry, instance, metric_retain);
+    series_init(&series, registry, runner, metric_retain);
     pipeline_series(&series, m);
-    state_series(&series, m, instance);
-    instance->processing_seconds = m->processing;
-    m->channels_count = instance->channels_count;
-    m->channels = mem_zalloc_array(instance->channels_count + 1, sizeof *m->channels);
-    for (uint32_t i = 0; i < instance->channels_count; i++) channel_series(&series, instance, i, &m->channels[i]);
+    state_series(&series, m, runner);
+    runner->processing_seconds = m->processing;
+    m->channels_count = runner->channels_count;
+    m->channels = mem_zalloc_array(runner->channels_count + 1, sizeof *m->channels);
+    for (uint32_t i = 0; i < runner->channels_count; i++) channel_series(&series, runner, i, &m->channels[i]);
     text_builder_free(&series.labels);
 }
-void slot_metrics_drop(struct metrics *registry, struct slot_metrics *m, struct instance *instance)
+void slot_metrics_drop(struct metrics *registry, struct slot_metrics *m, struct runner *runner)
 {
     struct series series;
     if (m->up == NULL) return;
-    series_init(&series, registry, instance, metric_release);
+    series_init(&series, registry, runner, metric_release);
     pipeline_series(&series, m);
-    state_series(&series, m, instance);
-    for (uint32_t i = 0; i < m->channels_count; i++) channel_series(&series, instance, i, &m->channels[i]);
+    state_series(&series, m, runner);
+    for (uint32_t i = 0; i < m->channels_count; i++) channel_series(&series, runner, i, &m->channels[i]);
     text_builder_free(&series.labels);
     free(m->channels);
     *m = (struct slot_metrics){0};
@@ -325,7 +325,7 @@ static void export_counts(const struct slot_metrics *m, const struct host_counts
 static void export_state(const struct pipeline_slot *slot)
 {
     const struct slot_metrics *m = &slot->metrics;
-    const struct pipeline *pipeline = slot->instance->pipeline;
+    const struct pipeline *pipeline = slot->runner->pipeline;
     uint64_t bytes = 0;
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) bytes += pipeline_operator(pipeline, i).bytes;
     metric_set(m->state_bytes, (double)bytes);
@@ -350,13 +350,12 @@ static const struct {
     {"perun_operator_expired_total", "Held values other than zero that expired because their key was silent"},
     {"perun_operator_impossible_rises_total", "Counter readings that rose faster than max_per_hour"},
 };
-static void export_operator(struct host *host, const struct instance *instance,
-                            const struct pipeline_operator *operator)
+static void export_operator(struct host *host, const struct runner *runner, const struct pipeline_operator *operator)
 {
     OWNED(text_builder) labels = {0}, name = {0};
     text_append_format(&name, "%.*s", TEXT_ARGS(operator->stream));
-    metric_labels(&labels, "group", instance->group);
-    metric_labels(&labels, "pipeline", instance->name);
+    metric_labels(&labels, "group", runner->group);
+    metric_labels(&labels, "pipeline", runner->name);
     metric_labels(&labels, "stream", text_builder_cstr(&name));
     text_builder_clear(&name);
     text_append_format(&name, "%u %s", operator->position, operator->name);
@@ -377,10 +376,10 @@ static void export_operators(struct host *host)
         metrics_remove_named(host->metrics, operator_series[i].name);
     MAP_EACH (at, &host->slots) {
         struct pipeline_slot *slot = at->value;
-        for (uint32_t i = 0; slot->instance != NULL && i < pipeline_operators_count(slot->instance->pipeline); i++) {
+        for (uint32_t i = 0; slot->runner != NULL && i < pipeline_operators_count(slot->runner->pipeline); i++) {
             if (count++ >= LIMIT_OPERATORS_SHOWN_MAX) continue;
-            struct pipeline_operator operator= pipeline_operator(slot->instance->pipeline, i);
-            export_operator(host, slot->instance, &operator);
+            struct pipeline_operator operator= pipeline_operator(slot->runner->pipeline, i);
+            export_operator(host, slot->runner, &operator);
         }
     }
     metric_set(
@@ -391,23 +390,23 @@ static void export_operators(struct host *host)
 
 /* ---- Metrics that rules define with .tap, which are also recreated on each scrape ---- */
 #define TAP_OVERFLOW_METRIC "perun_tap_overflow_total"
-/* Exports at most `series_max` series. Returns the number of series that the instance has. */
-static uint32_t export_taps_of(struct host *host, const struct instance *instance, uint32_t series_max)
+/* Exports at most `series_max` series. Returns the number of series that the runner has. */
+static uint32_t export_taps_of(struct host *host, const struct runner *runner, uint32_t series_max)
 {
     OWNED(text_builder) labels = {0};
-    metric_labels(&labels, "group", instance->group);
-    metric_labels(&labels, "pipeline", instance->name);
-    for (uint32_t i = 0; i < instance->program->metrics_count; i++) {
+    metric_labels(&labels, "group", runner->group);
+    metric_labels(&labels, "pipeline", runner->name);
+    for (uint32_t i = 0; i < runner->program->metrics_count; i++) {
         OWNED(text_builder) named = {0};
-        const char *name = instance->program->metrics[i].name;
+        const char *name = runner->program->metrics[i].name;
         map_put_cstr(&host->rule_metric_names, name, host);
         text_append(&named, text_builder_view(&labels));
         metric_labels(&named, "metric", name);
         metric_set(metrics_counter(host->metrics, TAP_OVERFLOW_METRIC, "Events whose labels exceeded a limit of .tap",
                                    text_builder_cstr(&named)),
-                   (double)rule_metrics_overflows(instance->pipeline, i));
+                   (double)rule_metrics_overflows(runner->pipeline, i));
     }
-    return rule_metrics_export(instance->pipeline, host->metrics, text_builder_cstr(&labels), series_max);
+    return rule_metrics_export(runner->pipeline, host->metrics, text_builder_cstr(&labels), series_max);
 }
 static void export_taps(struct host *host)
 {
@@ -420,8 +419,8 @@ static void export_taps(struct host *host)
     }
     MAP_EACH (at, &host->slots) {
         const struct pipeline_slot *slot = at->value;
-        if (slot->instance == NULL || slot->instance->program->metrics_count == 0) continue;
-        uint32_t count = export_taps_of(host, slot->instance, capacity), exported = count < capacity ? count : capacity;
+        if (slot->runner == NULL || slot->runner->program->metrics_count == 0) continue;
+        uint32_t count = export_taps_of(host, slot->runner, capacity), exported = count < capacity ? count : capacity;
         capacity -= exported;
         omitted += count - exported;
     }
@@ -448,11 +447,11 @@ static const struct {
     {"perun_pipeline_backlog_caught_up_in_seconds", "Estimated time until the backlog is gone",
      offsetof(struct backlog, caught_up_in_ms), 1e-3, true},
 };
-static void export_backlog(struct host *host, const struct instance *instance, const struct backlog *backlog)
+static void export_backlog(struct host *host, const struct runner *runner, const struct backlog *backlog)
 {
     OWNED(text_builder) labels = {0};
-    metric_labels(&labels, "group", instance->group);
-    metric_labels(&labels, "pipeline", instance->name);
+    metric_labels(&labels, "group", runner->group);
+    metric_labels(&labels, "pipeline", runner->name);
     metric_labels(&labels, "connector", backlog->connector == NULL ? "" : backlog->connector);
     for (size_t i = 0; i < ARRAY_COUNT(backlog_series); i++) {
         uint64_t value;
@@ -469,17 +468,17 @@ static void export_backlogs(struct host *host)
     for (size_t i = 0; i < ARRAY_COUNT(backlog_series); i++)
         metrics_remove_named(host->metrics, backlog_series[i].name);
     MAP_EACH (at, &host->slots) {
-        const struct instance *instance = ((const struct pipeline_slot *)at->value)->instance;
-        for (uint32_t i = 0; instance != NULL && i < instance->status.backlogs.count; i++)
-            export_backlog(host, instance, &instance->status.backlogs.items[i]);
+        const struct runner *runner = ((const struct pipeline_slot *)at->value)->runner;
+        for (uint32_t i = 0; runner != NULL && i < runner->status.backlogs.count; i++)
+            export_backlog(host, runner, &runner->status.backlogs.items[i]);
     }
 }
 
-static uint64_t output_age_ms(const struct instance *instance)
+static uint64_t output_age_ms(const struct runner *runner)
 {
-    uint64_t age_ms = stat_read(&instance->shared.output_age_ms);
-    for (uint32_t i = 0; i < instance->status.backlogs.count; i++) {
-        const struct backlog *backlog = &instance->status.backlogs.items[i];
+    uint64_t age_ms = stat_read(&runner->shared.output_age_ms);
+    for (uint32_t i = 0; i < runner->status.backlogs.count; i++) {
+        const struct backlog *backlog = &runner->status.backlogs.items[i];
         if (backlog->connector != NULL && backlog->age_ms > age_ms) age_ms = backlog->age_ms;
     }
     return age_ms;
@@ -497,15 +496,15 @@ void host_collect_metrics(struct host *host)
         if (m->up == NULL) continue;
         metric_set(m->up, shown_state(slot) == RUN_RUNNING ? 1 : 0);
         metric_set(m->epoch, (double)slot->epoch);
-        instance_counts(slot->instance, &counts);
+        runner_counts(slot->runner, &counts);
         export_counts(m, &counts);
-        metric_set(m->backpressure, (double)stat_read(&slot->instance->shared.backpressure_percent) / 100);
-        metric_set(m->lag, (double)stat_read(&slot->instance->shared.lag_records));
-        metric_set(m->output_age, (double)output_age_ms(slot->instance) / 1e3);
+        metric_set(m->backpressure, (double)stat_read(&slot->runner->shared.backpressure_percent) / 100);
+        metric_set(m->lag, (double)stat_read(&slot->runner->shared.lag_records));
+        metric_set(m->output_age, (double)output_age_ms(slot->runner) / 1e3);
         if (m->in_sync != NULL) export_state(slot);
         for (uint32_t i = 0; i < m->channels_count; i++) {
             if (m->channels[i].connected == NULL) continue;
-            struct host_connection_view view = channel_view(slot->instance, i);
+            struct host_connection_view view = channel_view(slot->runner, i);
             metric_set(m->channels[i].connected, view.is_connected ? 1 : 0);
             metric_set(m->channels[i].inflight, (double)view.inflight_messages);
             metric_set(m->channels[i].reconnects, (double)view.reconnects);

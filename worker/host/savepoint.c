@@ -1,4 +1,4 @@
-/* Creates savepoints from instances and journals. A savepoint on disk is a journal whose program has no source and
+/* Creates savepoints from runners and journals. A savepoint on disk is a journal whose program has no source and
  * whose only block is the savepoint. */
 #include "worker/host/savepoint.h"
 
@@ -74,32 +74,32 @@ bool savepoint_is_valid(const struct savepoint *savepoint)
     return savepoint_head(savepoint)->crc == checksum(savepoint);
 }
 
-void savepoint_serialize(const struct instance *instance, struct bytes_buffer *out)
+void savepoint_serialize(const struct runner *runner, struct bytes_buffer *out)
 {
-    const struct state_copy exported = {.generation = instance->epoch, .version = {instance->epoch, 1}};
-    const struct state_copy *copy = instance->is_member ? &exported : &instance->replication->copy;
-    struct savepoint_head head = {.held_epoch = instance->is_member ? instance->epoch : instance->replication->epoch,
+    const struct state_copy exported = {.generation = runner->epoch, .version = {runner->epoch, 1}};
+    const struct state_copy *copy = runner->is_member ? &exported : &runner->replication->copy;
+    struct savepoint_head head = {.held_epoch = runner->is_member ? runner->epoch : runner->replication->epoch,
                                   .generation = copy->generation,
                                   .version = copy->version,
-                                  .name_hash = run_name_hash(instance->group, instance->name),
-                                  .replicas = instance->replicas};
+                                  .name_hash = run_name_hash(runner->group, runner->name),
+                                  .replicas = runner->replicas};
     bytes_buffer_append(out, &head, sizeof head);
-    if (instance->is_member)
-        bytes_buffer_append(out, instance->handoff.state.data, instance->handoff.state.length);
+    if (runner->is_member)
+        bytes_buffer_append(out, runner->handoff.state.data, runner->handoff.state.length);
     else
-        feed_write_state(instance, out);
+        feed_write_state(runner, out);
     const struct savepoint written = {.bytes = *out};
     savepoint_head(&written)->crc = checksum(&written);
 }
 
-struct savepoint *savepoint_take(struct instance *instance)
+struct savepoint *savepoint_take(struct runner *runner)
 {
     struct bytes_buffer bytes = {0};
-    savepoint_serialize(instance, &bytes);
+    savepoint_serialize(runner, &bytes);
     return savepoint_adopt(&bytes);
 }
 
-void savepoint_mask(struct bytes_buffer *bytes, struct instance_spec environment)
+void savepoint_mask(struct bytes_buffer *bytes, struct runner_spec environment)
 {
     const struct savepoint before = {.bytes = *bytes};
     struct savepoint masked = {0};
@@ -125,7 +125,7 @@ static struct journal_file *store(const struct savepoint *savepoint, const struc
                                    .group = owner->group,
                                    .name = owner->name,
                                    .replicas = savepoint_describe(savepoint).replicas};
-    copy_program_write(&program, (struct instance_spec){.spec = &names}, NULL);
+    copy_program_write(&program, (struct runner_spec){.spec = &names}, NULL);
     struct journal_status status = {.generation = head->generation,
                                     .held_epoch = head->held_epoch,
                                     .version = head->version,
@@ -148,19 +148,19 @@ static bool install(struct journal_file *file, const char *label, const char *st
     return false;
 }
 
-int savepoint_write(const struct savepoint *savepoint, const struct instance *instance, struct text_builder *why)
+int savepoint_write(const struct savepoint *savepoint, const struct runner *runner, struct text_builder *why)
 {
-    const struct replication *replication = instance->replication;
+    const struct replication *replication = runner->replication;
     OWNED(arena) arena = {0};
     struct run_assignment assignment;
     if (replication->state_dir == NULL) return 0;
-    INVARIANT(copy_program_read(&assignment, &arena, bytes_buffer_view(&instance->assignment)));
-    struct journal_file *file = store(savepoint, &assignment, replication->state_dir, instance->pipeline_id);
-    bool is_installed = install(file, instance->label, replication->state_dir);
+    INVARIANT(copy_program_read(&assignment, &arena, bytes_buffer_view(&runner->assignment)));
+    struct journal_file *file = store(savepoint, &assignment, replication->state_dir, runner->pipeline_id);
+    bool is_installed = install(file, runner->label, replication->state_dir);
     journal_file_free(file);
     if (is_installed || !replication->is_state_synced) return 0;
     text_builder_clear(why);
-    (void)journal_describe_obstacle(why, replication->state_dir, instance->pipeline_id, JOURNAL_IO_ERROR, errno);
+    (void)journal_describe_obstacle(why, replication->state_dir, runner->pipeline_id, JOURNAL_IO_ERROR, errno);
     return ERR_FULL;
 }
 
@@ -185,7 +185,7 @@ static bool append_block(void *bytes, struct bytes block)
     return true;
 }
 
-static void read_stored(struct reading *r, struct instance_spec environment)
+static void read_stored(struct reading *r, struct runner_spec environment)
 {
     struct bytes_buffer bytes = {0};
     struct journal_status status;
@@ -196,7 +196,7 @@ static void read_stored(struct reading *r, struct instance_spec environment)
     r->savepoint = savepoint_adopt(&bytes);
 }
 
-static void replay(struct reading *r, struct instance_spec environment, struct bytes program)
+static void replay(struct reading *r, struct runner_spec environment, struct bytes program)
 {
     struct feed *feed;
     /* The id selects the files to read, and a standby has received it from another worker. */
@@ -207,7 +207,7 @@ static void replay(struct reading *r, struct instance_spec environment, struct b
     if (feed_create_replay(&feed, environment, program, &r->refusal) != 0) return;
     int rc = journal_read(feed_replication(feed), r->state_dir, &r->verdict, &r->refusal);
     r->error = errno;
-    if (rc == 0 && release_0_3_is_complete(feed, &r->refusal)) r->savepoint = savepoint_take(feed_instance(feed));
+    if (rc == 0 && release_0_3_is_complete(feed, &r->refusal)) r->savepoint = savepoint_take(feed_runner(feed));
     if (r->savepoint != NULL) release_0_3_describe_collisions(feed, &r->savepoint->loss);
     if (rc == ERR_UNSUPPORTED && r->refusal.length == 0) text_append_cstr(&r->refusal, "a record is incomplete");
     feed_discard(feed);
@@ -228,7 +228,7 @@ static void salvage(struct reading *r)
     journal_file_free(file);
 }
 
-int savepoint_read(struct savepoint **out, struct instance_spec environment, const char *name, struct text_builder *why)
+int savepoint_read(struct savepoint **out, struct runner_spec environment, const char *name, struct text_builder *why)
 {
     OWNED(arena) arena = {0};
     OWNED(journal_info) info = {0};

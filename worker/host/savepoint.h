@@ -32,19 +32,19 @@ struct bytes savepoint_state(const struct savepoint *savepoint); /* The bytes fo
 struct run_copy savepoint_describe(const struct savepoint *savepoint);
 bool savepoint_is_valid(const struct savepoint *savepoint); /* Verifies the checksum. */
 
-/* Serializes an instance that is closed or was never opened. A member must have exported its state. */
-struct savepoint *savepoint_take(struct instance *instance);
-/* Fills the empty *out with the bytes of a savepoint. Also accepts an open instance, on its data thread. */
-void savepoint_serialize(const struct instance *instance, struct bytes_buffer *out);
+/* Serializes a runner that is closed or was never opened. A member must have exported its state. */
+struct savepoint *savepoint_take(struct runner *runner);
+/* Fills the empty *out with the bytes of a savepoint. Also accepts an open runner, on its data thread. */
+void savepoint_serialize(const struct runner *runner, struct bytes_buffer *out);
 /* Replaces the secrets that release 0.3 left in the programs of a savepoint's bytes. Leaves damaged bytes unchanged. */
-void savepoint_mask(struct bytes_buffer *bytes, struct instance_spec environment);
-/* Durably replaces the instance's journal with the savepoint, unless its state is not stored on disk. Logs a failure.
+void savepoint_mask(struct bytes_buffer *bytes, struct runner_spec environment);
+/* Durably replaces the runner's journal with the savepoint, unless its state is not stored on disk. Logs a failure.
  * In sync mode, a failure also replaces *why and returns ERR_FULL. */
-MUST_CHECK int savepoint_write(const struct savepoint *savepoint, const struct instance *instance,
+MUST_CHECK int savepoint_write(const struct savepoint *savepoint, const struct runner *runner,
                                struct text_builder *why);
 /* Reads the journal called `name`, replaying it with the program that wrote it. `environment` supplies everything but
  * the assignment. *why stays empty only if the journal is intact. If it is damaged after its snapshot, the file is set
  * aside and the usable part takes its place. Returns ERR_CORRUPT if the journal is missing or has no usable part.
  * Any other error means that the journal may be intact, and *why then names the file, the reason and the fix. */
-MUST_CHECK int savepoint_read(struct savepoint **out, struct instance_spec environment, const char *name,
+MUST_CHECK int savepoint_read(struct savepoint **out, struct runner_spec environment, const char *name,
                               struct text_builder *why);

@@ -25,18 +25,18 @@ struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id
 
 bool slot_is_primary(const struct pipeline_slot *slot)
 {
-    return run_origin_is_primary(&slot->origin) && slot->instance->epoch >= slot->origin.epoch;
+    return run_origin_is_primary(&slot->origin) && slot->runner->epoch >= slot->origin.epoch;
 }
 
 bool slot_can_edit(const struct pipeline_slot *slot)
 {
-    const struct instance *instance = slot->instance, *next = slot->next;
-    if (instance == NULL || next == NULL || slot->is_instance_closing || slot->phase != SLOT_ACTIVE) return false;
+    const struct runner *runner = slot->runner, *next = slot->next;
+    if (runner == NULL || next == NULL || slot->is_runner_closing || slot->phase != SLOT_ACTIVE) return false;
     /* A new shard has no state until it imports one. */
-    if (next->is_member) return instance->reshard.phase != RUN_RESHARD_WAITING && !instance->status.is_draining;
+    if (next->is_member) return runner->reshard.phase != RUN_RESHARD_WAITING && !runner->status.is_draining;
     if (!slot_is_primary(slot)) return false;
-    return instance_is_editable(instance) && instance_is_editable(next) && feed_fits(instance->feed, next) &&
-           !instance->status.is_draining;
+    return runner_is_editable(runner) && runner_is_editable(next) && feed_fits(runner->feed, next) &&
+           !runner->status.is_draining;
 }
 
 /* After an edit, a standby must not take over with the previous program. After a restart, it must not take over at all,
@@ -79,9 +79,8 @@ static bool lists_member(const struct pipeline_slot *carrier, const char *pipeli
 bool slot_is_carried(const struct pipeline_slot *member)
 {
     const struct pipeline_slot *carrier = slot_carrier(member);
-    return carrier != NULL && carrier->phase == SLOT_ACTIVE && carrier->instance != NULL &&
-           carrier->instance->is_carrier && !carrier->is_instance_closing && slot_is_primary(carrier) &&
-           lists_member(carrier, member->pipeline_id);
+    return carrier != NULL && carrier->phase == SLOT_ACTIVE && carrier->runner != NULL && carrier->runner->is_carrier &&
+           !carrier->is_runner_closing && slot_is_primary(carrier) && lists_member(carrier, member->pipeline_id);
 }
 
 bool slot_is_building_members(const struct pipeline_slot *carrier)
@@ -100,14 +99,14 @@ void slot_advance_members(const struct pipeline_slot *carrier)
     if (carrier->members == NULL) return;
     MAP_EACH (at, &carrier->host->slots) {
         struct pipeline_slot *slot = at->value;
-        if (slot->next != NULL && slot->instance == NULL && is_same_text(slot->carrier_id, carrier->pipeline_id))
+        if (slot->next != NULL && slot->runner == NULL && is_same_text(slot->carrier_id, carrier->pipeline_id))
             carrier->host->callbacks->advance_later(slot);
     }
 }
 
 void host_finish_if_closed(struct host *host)
 {
-    if (!host->is_closing || host->jobs > 0 || host->instances > 0 || host->mailbox == NULL) return;
+    if (!host->is_closing || host->jobs > 0 || host->runners > 0 || host->mailbox == NULL) return;
     struct mailbox *mailbox = host->mailbox;
     host->mailbox = NULL;
     mailbox_close(mailbox, host->callbacks->on_idle, host);

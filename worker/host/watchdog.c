@@ -165,7 +165,7 @@ static void check_thread(struct watchdog *watchdog, struct watched_thread *watch
     watched->stuck_ticks = has_progress || has_snapshot_progress ? 0 : watched->stuck_ticks + 1;
     watched->progress = progress;
     if (watched->stuck_ticks == 0 || activity == NULL) return;
-    /* The owner stays valid here, because instances are freed on the control loop. */
+    /* The owner stays valid here, because runners are freed on the control loop. */
     const struct activity_owner *owner = activity->owner, *none = NULL;
     bool is_timeout = watched->stuck_ticks == watchdog->options.timeout_s;
     if (watched->stuck_ticks == STUCK_TICKS || is_timeout)

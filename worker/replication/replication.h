@@ -1,5 +1,5 @@
 /* The copies of one feed's state: its standby and its journal. Both consume the input log (input_log.h). This
- * folder reaches the instance only through struct replication_events.
+ * folder reaches the runner only through struct replication_events.
  *
  * A record is committed once the journal has written it, including the sync in sync mode, and every standby that has
  * caught up has acknowledged it. Records are committed in groups (commit_group.h). */
@@ -131,7 +131,7 @@ static inline void replication_expedite(struct replication *replication)
     replication->group.is_urgent = true;
 }
 
-void replication_open(struct replication *replication); /* Call whenever an instance starts as the primary. */
+void replication_open(struct replication *replication); /* Call whenever a runner starts as the primary. */
 /* Buffers a record for the standby and the journal, if present. Call before the engine processes the record. */
 void replication_append(struct replication *replication, const struct input_record *record);
 /* Ends the current group if it is due, and otherwise starts its timeout. Call after appending records or inputs. */

@@ -18,7 +18,7 @@ struct standby_link {
     uint64_t applied;
     int rc;
     struct text_builder why;
-    /* Used while the thread pool loads a snapshot into the instance. */
+    /* Used while the thread pool loads a snapshot into the runner. */
     bool is_reading;
     uv_work_t work;
     struct journal_file *journal;

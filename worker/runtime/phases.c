@@ -1,22 +1,22 @@
-/* The allowed transitions of instances and channels. runtime.h describes the phases. */
+/* The allowed transitions of runners and channels. runtime.h describes the phases. */
 #include "worker/runtime/runtime.h"
 
 #define TO(phase) (1u << (phase))
 
-static const unsigned instance_transitions[] = {
-    [INSTANCE_BUILT] = TO(INSTANCE_RUNNING),
-    [INSTANCE_RUNNING] = TO(INSTANCE_DRAINING) | TO(INSTANCE_SETTLING),
-    [INSTANCE_DRAINING] = TO(INSTANCE_SETTLING),
-    [INSTANCE_SETTLING] = TO(INSTANCE_CLOSING) | TO(INSTANCE_CLOSED),
-    [INSTANCE_CLOSING] = TO(INSTANCE_FINISHING) | TO(INSTANCE_CLOSED),
-    [INSTANCE_FINISHING] = TO(INSTANCE_CLOSED),
-    [INSTANCE_CLOSED] = 0,
+static const unsigned runner_transitions[] = {
+    [RUNNER_BUILT] = TO(RUNNER_RUNNING),
+    [RUNNER_RUNNING] = TO(RUNNER_DRAINING) | TO(RUNNER_SETTLING),
+    [RUNNER_DRAINING] = TO(RUNNER_SETTLING),
+    [RUNNER_SETTLING] = TO(RUNNER_CLOSING) | TO(RUNNER_CLOSED),
+    [RUNNER_CLOSING] = TO(RUNNER_FINISHING) | TO(RUNNER_CLOSED),
+    [RUNNER_FINISHING] = TO(RUNNER_CLOSED),
+    [RUNNER_CLOSED] = 0,
 };
 
-void instance_enter(struct instance *instance, enum instance_phase phase)
+void runner_enter(struct runner *runner, enum runner_phase phase)
 {
-    INVARIANT((instance_transitions[instance->data->phase] & TO(phase)) != 0);
-    instance->data->phase = phase;
+    INVARIANT((runner_transitions[runner->data->phase] & TO(phase)) != 0);
+    runner->data->phase = phase;
 }
 
 /* A request can be repeated before it completes, so some phases lead to themselves. */

@@ -1,6 +1,6 @@
-/* An instance is one replica of a pipeline at one epoch. It is built on the thread pool and then runs on a data thread.
+/* A runner is one replica of a pipeline at one epoch. It is built on the thread pool and then runs on a data thread.
  *
- * The direct members of struct instance and struct channel are constant while the instance is open. Mutable data is
+ * The direct members of struct runner and struct channel are constant while the runner is open. Mutable data is
  * split by owner: `data` belongs to the data thread and is opaque outside this folder, `status` belongs to the control
  * loop, and `shared` consists of atomics. */
 #pragma once
@@ -25,7 +25,7 @@ struct standby_config;
 struct channel_shared { /* Any thread. */
     _Atomic uint64_t last_message_wall_ms; /* 0 before the first live message. */
     struct connection_stats stats;
-    _Atomic uint64_t dropped_before, expired_before; /* The parts of `stats` that belong to earlier instances. */
+    _Atomic uint64_t dropped_before, expired_before; /* The parts of `stats` that belong to earlier runners. */
     _Atomic uint64_t reconnects;
     _Atomic uint64_t takeovers;
     _Atomic uint64_t sessions_lost; /* Sessions that the broker lost while the channel was disconnected. */
@@ -44,7 +44,7 @@ struct channel_status { /* Control loop only. Derived from reports. */
     char *last_error;
 };
 
-/* One connection of an instance. Connectors with the same connection parameters share a channel. */
+/* One connection of a runner. Connectors with the same connection parameters share a channel. */
 struct channel {
     bool has_inputs; /* False if the channel is only a sink. */
     bool is_retired; /* The channel drains a broker session or the queue of an earlier version, and then closes. */
@@ -56,8 +56,8 @@ struct channel {
     struct targets targets; /* Empty unless the peer is a database. */
     bool has_exactly_once_sink; /* An exactly-once `.to` publishes on this channel. */
 
-    /* An edit can pass the channel to the next instance, so the control loop must not read these fields. */
-    struct instance *instance;
+    /* An edit can pass the channel to the next runner, so the control loop must not read these fields. */
+    struct runner *runner;
     uint32_t index;
     uint32_t first; /* Index of the first channel that differs from this one only in its filters. */
     bool is_sink; /* The channel is the destination of a `.to` or of dead letters. */
@@ -82,9 +82,9 @@ struct shared_counts { /* Updated after each batch under a seqlock. `sequence` i
 
 /* ---- Injections. The same object carries the request and its result. ---- */
 struct injection {
-    struct injection *next; /* The next pending injection of the instance. */
+    struct injection *next; /* The next pending injection of the runner. */
     struct thread_task task; /* Posted to the data thread, then back to the control loop. */
-    struct instance *instance;
+    struct runner *runner;
     void (*on_done)(struct thread_task *task);
     struct text_builder input; /* Owns the strings of `events`. */
     struct host_event *events; /* Owned. */
@@ -114,17 +114,17 @@ struct source_input { /* A `.from` that subscribes. */
     char *stream;
     uint32_t index; /* Index among the inputs of the stream. */
     uint32_t channel;
-    const struct program_from *from; /* NULL if the instance was read from a session record. */
+    const struct program_from *from; /* NULL if the runner was read from a session record. */
 };
-struct instance_shared { /* Any thread. */
+struct runner_shared { /* Any thread. */
     struct shared_counts counts;
     _Atomic uint64_t backpressure_percent, output_age_ms, lag_records; /* As of the last health check. */
     _Atomic uint64_t traced_until_ms; /* Monotonic time at which tracing expires. See trace.h. */
     _Atomic uint32_t traced_count; /* Number of traced pipelines on this thread, including this one. */
 };
 
-struct instance_status { /* Control loop only. */
-    void *owner; /* The instance's pipeline slot. */
+struct runner_status { /* Control loop only. */
+    void *owner; /* The runner's pipeline slot. */
     bool is_paused; /* As last reported by the data thread. */
     bool is_draining; /* A drain was requested. */
     bool is_converting; /* See REPORT_CONVERTING. */
@@ -136,22 +136,22 @@ struct instance_status { /* Control loop only. */
     struct backlog_list backlogs; /* As of the last health check. */
 };
 
-/* An instance that starts with empty state takes no input until the coordinators have recorded its worker. */
+/* A runner that starts with empty state takes no input until the coordinators have recorded its worker. */
 enum input_gate { GATE_OPEN, GATE_CLOSED, GATE_REPORTED };
 
-/* Belongs to the data thread from instance_open, instance_promote or instance_edit until REPORT_CLOSED, and otherwise
+/* Belongs to the data thread from runner_open, runner_promote or runner_edit until REPORT_CLOSED, and otherwise
  * to the control loop. */
-struct instance_handoff {
+struct runner_handoff {
     enum input_gate input_gate;
-    bool is_paused; /* The instance opens as if instance_pause had been called. */
-    uint64_t cleared_before; /* For an instance that joins a feed. See run_origin. */
-    uint64_t sessions_reported; /* For an edit. See instance_inherit. */
+    bool is_paused; /* The runner opens as if runner_pause had been called. */
+    uint64_t cleared_before; /* For a runner that joins a feed. See run_origin. */
+    uint64_t sessions_reported; /* For an edit. See runner_inherit. */
     bool is_state_new; /* No state was restored. */
     bool is_state_outdated; /* The restored state may lack inputs that were already acknowledged. */
     bool has_gap; /* The first INPUT_RESTART opens a gap for all pipelines of the feed. */
-    bool skips_engine_state; /* instance_read_state loads everything except the state of the operators. */
+    bool skips_engine_state; /* runner_read_state loads everything except the state of the operators. */
     bool has_reported_state; /* REPORT_HAS_STATE was sent or is unnecessary. */
-    bool is_handed_over; /* On close, the state and pending outputs pass to the next instance. */
+    bool is_handed_over; /* On close, the state and pending outputs pass to the next runner. */
     enum connection_close how;
     char *members; /* For a carrier, the ids in run_feed.members, separated by spaces. Owned. */
     char *output_readers; /* See run_assignment. Owned. */
@@ -160,7 +160,7 @@ struct instance_handoff {
     struct bytes_buffer state;
 };
 
-struct instance {
+struct runner {
     _Atomic uint32_t references; /* A member has one for its pipeline slot, and one for its feed. */
     char *pipeline_id, *group, *name;
     char *label; /* "group/pipeline", for log lines and dead letters. */
@@ -172,14 +172,14 @@ struct instance {
     uint64_t epoch;
     struct program *program;
     uint32_t *channel_of_connector; /* Indexed like program->connectors. */
-    _Atomic uint32_t *probed_traits; /* Indexed in the same way. Written by instance_set_brokers. */
+    _Atomic uint32_t *probed_traits; /* Indexed in the same way. Written by runner_set_brokers. */
     uint32_t *channel_of_subscription; /* Indexed like the result of pipeline_subscriptions. */
     char *sessions; /* The session record of this version (common/catalog/session_list.h). */
     struct bytes_buffer assignment; /* The result of copy_program_write. Set by the host or by copy_program_build. */
     struct source_input *inputs;
     uint32_t inputs_count;
     struct dead_letter_target *dead_letters; /* Indexed like program->connectors. */
-    bool is_retired; /* The instance only describes a retired version, whose sessions may already be deleted. */
+    bool is_retired; /* The runner only describes a retired version, whose sessions may already be deleted. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
     bool keeps_client_ids; /* See host_options. */
     bool is_carrier, is_member; /* See struct run_feed, which also describes the next field. */
@@ -192,27 +192,27 @@ struct instance {
     void (*on_report)(struct thread_task *task);
     struct metric *processing_seconds; /* NULL if metrics are disabled. */
     struct state_series series;
-    bool is_stateful; /* The pipeline has a feed (vpl/program/feed.h), or instance_make_stateful was called. */
+    bool is_stateful; /* The pipeline has a feed (vpl/program/feed.h), or runner_make_stateful was called. */
     uint64_t buffer_bytes; /* The limit for the queues. */
     bool blocks_when_full; /* A full buffer stops the inputs, and nothing is discarded. */
-    bool reads_ahead; /* The instance has sources, and none of them is a log. */
+    bool reads_ahead; /* The runner has sources, and none of them is a log. */
     bool has_placeholders; /* A secret or a connector type is missing, so a session's address may be wrong. */
     bool is_state_dir_missing; /* The pipeline requests a journal, but the worker has no state directory. */
     struct pipeline *pipeline; /* The engine. See pipeline.h for the functions that other threads may call. */
     struct feed *feed; /* See feed.h. A direct pipeline has this struct too, but writes no log. */
     struct replication *replication; /* The log of the feed. */
-    struct member *member; /* The instance's place in the feed. NULL until a member has joined its carrier's feed. */
-    struct tail *tail; /* Borrowed from the pipeline slot. NULL until the instance opens, and so on a standby. */
+    struct member *member; /* The runner's place in the feed. NULL until a member has joined its carrier's feed. */
+    struct tail *tail; /* Borrowed from the pipeline slot. NULL until the runner opens, and so on a standby. */
 
-    struct instance_data *data;
-    struct instance_status status;
-    struct instance_shared shared;
-    struct instance_handoff handoff;
+    struct runner_data *data;
+    struct runner_status status;
+    struct runner_shared shared;
+    struct runner_handoff handoff;
     struct reshard reshard;
 };
 
 /* ---- Building (any thread) ---- */
-struct instance_spec { /* The pointers after `spec` are borrowed for the lifetime of the instance's feed. */
+struct runner_spec { /* The pointers after `spec` are borrowed for the lifetime of the runner's feed. */
     const struct run_assignment *spec;
     const char *worker_id;
     const struct workdir *workdir;
@@ -221,24 +221,23 @@ struct instance_spec { /* The pointers after `spec` are borrowed for the lifetim
     const char *state_dir;
     const struct tls_files *peers;
     bool is_in_site, keeps_client_ids; /* See host_options. */
-    bool is_replay; /* The instance never connects, so a reference that cannot be resolved is not an error. */
+    bool is_replay; /* The runner never connects, so a reference that cannot be resolved is not an error. */
 };
 /* Compiles the program, resolves parameters and assigns connectors to channels. The caller owns *out. On error, *why
  * contains a message. */
-MUST_CHECK int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why);
-/* Like instance_create, but also inherits the broker sessions in the assignment's session list. */
-MUST_CHECK int instance_create_inheriting(struct instance **out, const struct instance_spec *from,
-                                          struct text_builder *why);
-/* True if the instance may subscribe, because the assignment's session list already covers its subscriptions. */
-bool instance_is_recorded(const struct instance *instance, const struct run_assignment *spec);
-/* Gives the instance a journal and a standby even if its program is stateless. Its state then consists of the pending
+MUST_CHECK int runner_create(struct runner **out, const struct runner_spec *spec, struct text_builder *why);
+/* Like runner_create, but also inherits the broker sessions in the assignment's session list. */
+MUST_CHECK int runner_create_inheriting(struct runner **out, const struct runner_spec *from, struct text_builder *why);
+/* True if the runner may subscribe, because the assignment's session list already covers its subscriptions. */
+bool runner_is_recorded(const struct runner *runner, const struct run_assignment *spec);
+/* Gives the runner a journal and a standby even if its program is stateless. Its state then consists of the pending
  * outputs and the progress of its sources. Call before loading a snapshot. */
-void instance_make_stateful(struct instance *instance);
-/* Returns a file sink of the instance if the worker has no --workdir. Otherwise returns NULL. */
-const struct channel *instance_refused_file_sink(const struct instance *instance);
-/* True if the instance has queues, so that instance_edit can replace it and keep its feed. */
-bool instance_is_editable(const struct instance *instance);
-/* Returns the id and the filters of the channel. Call it only before the instance opens. */
+void runner_make_stateful(struct runner *runner);
+/* Returns a file sink of the runner if the worker has no --workdir. Otherwise returns NULL. */
+const struct channel *runner_refused_file_sink(const struct runner *runner);
+/* True if the runner has queues, so that runner_edit can replace it and keep its feed. */
+bool runner_is_editable(const struct runner *runner);
+/* Returns the id and the filters of the channel. Call it only before the runner opens. */
 const struct source_session *channel_session(const struct channel *channel);
 /* Returns the client id with which the channel connects, or NULL if it has none. It is constant. */
 const char *channel_client_id(const struct channel *channel);
@@ -246,69 +245,69 @@ const char *channel_stored_name(const struct channel *channel); /* See connectio
 /* Starts a probe of the channel's peer. Fills in the parameters, names and targets. Requires class->probe. */
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request);
 /* Returns the number of times that a broker session was missing on connect. Thread-safe. */
-uint64_t instance_sessions_lost(const struct instance *instance);
+uint64_t runner_sessions_lost(const struct runner *runner);
 /* Makes `next` inherit the broker sessions of `before`. It will unsubscribe from obsolete filters, and drain and delete
  * obsolete sessions. Lost sessions in excess of `sessions_reported` are carried over. Call before `next` opens. */
-void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported);
-/* Releases a reference. Call before the instance opens or after REPORT_CLOSED. Accepts NULL. */
-void instance_free(struct instance *instance);
+void runner_inherit(struct runner *next, const struct runner *before, uint64_t sessions_reported);
+/* Releases a reference. Call before the runner opens or after REPORT_CLOSED. Accepts NULL. */
+void runner_free(struct runner *runner);
 /* Returns a carrier's filter at `index` if it replaces narrower ones of `running`, and otherwise NULL. */
-const char *instance_widened_filter(const struct instance *next, const struct instance *running, uint32_t index);
-uint32_t instance_filters_count(const struct instance *instance); /* Of the first source. */
+const char *runner_widened_filter(const struct runner *next, const struct runner *running, uint32_t index);
+uint32_t runner_filters_count(const struct runner *runner); /* Of the first source. */
 /* Replaces that filter with the narrower ones, because the broker refuses it. This moves the later filters. `reason`
  * must be static. Call these three functions only while `running` is neither draining nor being edited. */
-void instance_refuse_filter(struct instance *next, const struct instance *running, uint32_t index, const char *reason);
+void runner_refuse_filter(struct runner *next, const struct runner *running, uint32_t index, const char *reason);
 
 /* ---- Control loop ---- */
 
-/* Pins the instance to a data thread and names the mailbox for its reports. */
-void instance_attach(struct instance *instance, struct data_thread *thread, struct mailbox *control);
-/* Runs `fn` with the instance on its data thread. */
-void instance_post(struct instance *instance, void (*fn)(struct instance *instance));
-/* Passes a copy of `spec` to the data thread. Post instance_open first. */
-void instance_post_coverage(struct instance *instance, struct run_history spec);
-/* These two exchange broker lists (common/catalog/broker_traits.h) with the coordinators. The instance receives the
+/* Pins the runner to a data thread and names the mailbox for its reports. */
+void runner_attach(struct runner *runner, struct data_thread *thread, struct mailbox *control);
+/* Runs `fn` with the runner on its data thread. */
+void runner_post(struct runner *runner, void (*fn)(struct runner *runner));
+/* Passes a copy of `spec` to the data thread. Post runner_open first. */
+void runner_post_coverage(struct runner *runner, struct run_history spec);
+/* These two exchange broker lists (common/catalog/broker_traits.h) with the coordinators. The runner receives the
  * results of probes, and lists what its brokers have announced. Control loop only. */
-void instance_set_brokers(struct instance *instance, const char *list);
-void instance_list_brokers(const struct instance *instance, struct text_builder *list);
+void runner_set_brokers(struct runner *runner, const char *list);
+void runner_list_brokers(const struct runner *runner, struct text_builder *list);
 /* Gets a consistent copy of the counters as of the last batch. */
-void instance_counts(struct instance *instance, struct host_counts *out);
+void runner_counts(struct runner *runner, struct host_counts *out);
 
 /* ---- Data thread ---- */
 
-void instance_open(struct instance *instance);
-void instance_connect(struct instance *instance); /* Opens the connections that an edit has not passed on. */
+void runner_open(struct runner *runner);
+void runner_connect(struct runner *runner); /* Opens the connections that an edit has not passed on. */
 /* Stops inputs and timers. The connections, the standby and the delivery of earlier outputs are unaffected. */
-void instance_pause(struct instance *instance);
-/* Pauses the instance for good, and removes its alarms. Completes with REPORT_ALARMS_REMOVED. May be repeated. */
-void instance_remove_alarms(struct instance *instance);
-void instance_resume(struct instance *instance);
-void instance_open_gate(struct instance *instance); /* Does nothing if the input gate is already open. */
-void instance_allow_reconnect(struct instance *instance); /* Lets the disconnected channels reconnect. */
+void runner_pause(struct runner *runner);
+/* Pauses the runner for good, and removes its alarms. Completes with REPORT_ALARMS_REMOVED. May be repeated. */
+void runner_remove_alarms(struct runner *runner);
+void runner_resume(struct runner *runner);
+void runner_open_gate(struct runner *runner); /* Does nothing if the input gate is already open. */
+void runner_allow_reconnect(struct runner *runner); /* Lets the disconnected channels reconnect. */
 /* Probes the broker of each disconnected channel and sends REPORT_RECOVERED when it is reachable. */
-void instance_await_brokers(struct instance *instance);
+void runner_await_brokers(struct runner *runner);
 /* Sets or removes the standby. Repeating the call with the same epoch has no effect. */
-void instance_set_standby(struct instance *instance, const struct standby_config *config);
+void runner_set_standby(struct runner *runner, const struct standby_config *config);
 /* Processes the events, and posts injection->on_done to the control loop once they are replicated. */
-void instance_inject(struct instance *instance, struct injection *injection);
+void runner_inject(struct runner *runner, struct injection *injection);
 /* Replaces the engine's state and replicates the result. Returns the errors of pipeline_replace_state. */
-MUST_CHECK int instance_restore_checkpoint(struct instance *instance, struct bytes state);
+MUST_CHECK int runner_restore_checkpoint(struct runner *runner, struct bytes state);
 /* Discards the queued outputs of a connector, except those that its current connection may have sent. Returns
- * ERR_NOT_FOUND if the connector has no queue, and ERR_BUSY if the instance is closing. */
-MUST_CHECK int instance_discard_queue(struct instance *instance, struct text connector, struct host_discard *out);
-/* Posts `response` to the control loop once the standby, if any, has acknowledged all records so far. If the instance
+ * ERR_NOT_FOUND if the connector has no queue, and ERR_BUSY if the runner is closing. */
+MUST_CHECK int runner_discard_queue(struct runner *runner, struct text connector, struct host_discard *out);
+/* Posts `response` to the control loop once the standby, if any, has acknowledged all records so far. If the runner
  * closes first, sets *result to ERR_BUSY and then posts the response. */
-void instance_respond(struct instance *instance, struct thread_task *response, int *result);
-void instance_drain(struct instance *instance); /* Call after instance_open. Completes with REPORT_DRAINED. */
-/* Like instance_drain, but leaves timers and buffered events in the state, which then no longer changes. */
-void instance_drain_and_freeze(struct instance *instance);
-void instance_close(struct instance *instance, enum connection_close how); /* Completes with REPORT_CLOSED. */
+void runner_respond(struct runner *runner, struct thread_task *response, int *result);
+void runner_drain(struct runner *runner); /* Call after runner_open. Completes with REPORT_DRAINED. */
+/* Like runner_drain, but leaves timers and buffered events in the state, which then no longer changes. */
+void runner_drain_and_freeze(struct runner *runner);
+void runner_close(struct runner *runner, enum connection_close how); /* Completes with REPORT_CLOSED. */
 
-/* ---- Snapshots. These functions require exclusive access to the instance. ---- */
+/* ---- Snapshots. These functions require exclusive access to the runner. ---- */
 
 /* The result refers to the segment files of this worker. For a carrier, use feed_write_state and feed_read_state. */
-void instance_write_state(const struct instance *instance, struct bytes_buffer *out);
+void runner_write_state(const struct runner *runner, struct bytes_buffer *out);
 /* For a reader that has the same queues. Loading the result leaves them unchanged. */
-void instance_write_state_without_queues(const struct instance *instance, struct bytes_buffer *out);
+void runner_write_state_without_queues(const struct runner *runner, struct bytes_buffer *out);
 /* Loads a serialized state. Errors and reset_streams are the same as for pipeline_read_state. */
-MUST_CHECK int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
+MUST_CHECK int runner_read_state(struct runner *runner, struct bytes in, struct text_builder *reset_streams);

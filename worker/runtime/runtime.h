@@ -1,4 +1,4 @@
-/* The data thread's part of an instance, and the functions that the files of this folder share. The sections are in
+/* The data thread's part of a runner, and the functions that the files of this folder share. The sections are in
  * call order: a file calls the files of earlier sections. */
 #pragma once
 
@@ -20,14 +20,14 @@
 
 /* ---- State machines. phases.c lists the transitions of the first three. ---- */
 
-enum instance_phase {
-    INSTANCE_BUILT, /* No connections yet. The instance may load state or act as a standby. */
-    INSTANCE_RUNNING,
-    INSTANCE_DRAINING, /* Unsubscribes and processes the messages left in its sessions. */
-    INSTANCE_SETTLING, /* Accepts no inputs, and waits until processed inputs can be acknowledged. */
-    INSTANCE_CLOSING, /* Closes the sources, then the sinks. */
-    INSTANCE_FINISHING, /* Waits until the standby has acknowledged the last deliveries. */
-    INSTANCE_CLOSED,
+enum runner_phase {
+    RUNNER_BUILT, /* No connections yet. The runner may load state or act as a standby. */
+    RUNNER_RUNNING,
+    RUNNER_DRAINING, /* Unsubscribes and processes the messages left in its sessions. */
+    RUNNER_SETTLING, /* Accepts no inputs, and waits until processed inputs can be acknowledged. */
+    RUNNER_CLOSING, /* Closes the sources, then the sinks. */
+    RUNNER_FINISHING, /* Waits until the standby has acknowledged the last deliveries. */
+    RUNNER_CLOSED,
 };
 
 enum channel_phase {
@@ -64,7 +64,7 @@ struct deferred_queue { /* See deferred.c. */
 struct output_queue { /* The undelivered outputs of one channel, in the format of pending_output_write. */
     char *connector;
     struct queue records;
-    uint64_t settled_number; /* The number of the last output before the queue. It continues across instances. */
+    uint64_t settled_number; /* The number of the last output before the queue. It continues across runners. */
     /* The index of the queue that takes the outputs of this renamed connector, or PROGRAM_NONE. */
     uint32_t successor;
     /* A standby's last value from the primary. After a takeover, the first connection uses it. */
@@ -103,24 +103,24 @@ struct cursor { /* A pipeline's position in the input backlog. It is part of the
     uint64_t time_ms; /* The wall-clock time that the engine has reached. */
 };
 
-/* A pipeline's place in a feed, which outlives its instances. Number 0 belongs to the feed's own instance. */
+/* A pipeline's place in a feed, which outlives its runners. Number 0 belongs to the feed's own runner. */
 struct member {
     struct feed *feed;
     uint16_t number;
-    struct instance *instance; /* NULL until the log has a program for it. */
+    struct runner *runner; /* NULL until the log has a program for it. */
     struct cursor cursor;
     struct discard_totals discards; /* Of its output queues and of the input backlog. */
-    bool is_converting; /* The thread pool has the state, and the instance's engine is empty. See edit.c. */
-    bool is_touched; /* The current batch has changed the instance by more than a message without outputs. */
+    bool is_converting; /* The thread pool has the state, and the runner's engine is empty. See edit.c. */
+    bool is_touched; /* The current batch has changed the runner by more than a message without outputs. */
     uint32_t batch_inputs; /* The messages of the current batch that match a member of a shared feed. */
-    struct channel *source; /* Caches instance_source() for a member of a shared feed. */
+    struct channel *source; /* Caches runner_source() for a member of a shared feed. */
     uint64_t filters_hash; /* Equal for members whose sources match the same messages in the same way. */
-    uint64_t uncounted_inputs; /* The matching messages that have arrived since instance_publish_counts. */
+    uint64_t uncounted_inputs; /* The matching messages that have arrived since runner_publish_counts. */
     uint64_t last_message_wall_ms; /* Arrival time of the last of those messages. */
 
     /* These are part of the state, and unused for number 0. */
     char *id;
-    uint64_t epoch; /* Of the last instance. */
+    uint64_t epoch; /* Of the last runner. */
     struct bytes_buffer program; /* See copy_program.h. */
     char *fetched; /* The filters whose retained messages were received, one per line. NULL if unknown. */
     struct bytes_buffer retained; /* The payloads of MEMBER_RETAINED. */
@@ -144,12 +144,12 @@ struct member {
 
 struct feed { /* See feed.h. */
     _Atomic uint32_t references;
-    struct instance_spec environment; /* Has no assignment. */
-    struct instance *instance; /* Equals own.instance. */
+    struct runner_spec environment; /* Has no assignment. */
+    struct runner *runner; /* Equals own.runner. */
     struct member own;
     struct member **members; /* Indexed by number. NULL marks an unused number. */
     uint32_t members_count;
-    uint32_t open_members; /* The members' instances that have not sent REPORT_CLOSED. */
+    uint32_t open_members; /* The members' runners that have not sent REPORT_CLOSED. */
     uint32_t conversions; /* The number of members with is_converting. */
     uint64_t member_steps; /* The evaluation steps that the members have taken for broadcast inputs. */
     struct shared_input shared_input; /* The message that is being passed to the members. */
@@ -161,12 +161,12 @@ struct feed { /* See feed.h. */
     struct replication replication;
     struct input_backlog backlog;
     struct deferred_queue deferred;
-    struct bytes_buffer reports; /* Pointers to the instance reports that wait for a sync of the journal. */
+    struct bytes_buffer reports; /* Pointers to the runner reports that wait for a sync of the journal. */
     struct timekeeping time;
-    /* These build and free instances. They are pointers, because direct calls would form a cycle between the files. */
+    /* These build and free runners. They are pointers, because direct calls would form a cycle between the files. */
     int (*apply_program)(struct member *member, const struct input_record *record, struct text_builder *why);
-    int (*read_state)(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
-    void (*free_instance)(struct instance *instance);
+    int (*read_state)(struct runner *runner, struct bytes in, struct text_builder *reset_streams);
+    void (*free_runner)(struct runner *runner);
     struct standby_failure_events failure_events; /* Set while the feed follows a log. */
 };
 
@@ -176,7 +176,7 @@ struct feed { /* See feed.h. */
          member_ = feed_next_member(feed_, member_->number + 1u))
 #define EACH_MEMBER(member_, feed_) EACH_MEMBER_FROM (member_, feed_, 0)
 /* Visits the members that take inputs, which are all but a carrier. */
-#define EACH_READER(member_, feed_) EACH_MEMBER_FROM (member_, feed_, (feed_)->instance->is_carrier)
+#define EACH_READER(member_, feed_) EACH_MEMBER_FROM (member_, feed_, (feed_)->runner->is_carrier)
 
 static inline struct bytes_buffer *member_program(struct member *member)
 {
@@ -199,7 +199,7 @@ static inline struct member *feed_next_member(const struct feed *feed, uint32_t 
 /* Evaluation steps after which a pipeline yields to the others on its thread. This takes about 10 ms. */
 #define SLICE_STEPS 1000000u
 
-struct slice { /* The work of an instance between two yields. See batch.c. */
+struct slice { /* The work of a runner between two yields. See batch.c. */
     uint64_t first_step; /* pipeline_steps() at the start. */
     uint64_t loop_ms; /* Loop time at the start. */
     uint64_t previous_records; /* Number of records that were replicated before the start. */
@@ -213,7 +213,7 @@ struct suspended_input { /* A message that needs another slice. It is part of th
     struct bytes_buffer copy;
     uint64_t now_ms;
     struct pipeline_bookmark bookmark; /* Zeroed if the first event still waits for earlier timers. */
-    bool needs_ack; /* False if another instance received the message. */
+    bool needs_ack; /* False if another runner received the message. */
 };
 
 /* How much of a query's new result is in the state. */
@@ -240,7 +240,7 @@ struct seen_topics { /* See seen_topics.c. */
 struct fetch { /* See fetch.c. */
     enum { FETCH_FIRST_BATCH, FETCH_TRAILING, FETCH_ENDED } phase;
     const struct channel *channel; /* NULL after fetch_close. */
-    struct instance *instance;
+    struct runner *runner;
     struct source_session wanted; /* Has only filters. */
     struct loader *loader; /* Set during an attempt. */
     struct bytes_buffer records; /* The messages since the last fetch_take, as INPUT_ROWS records. */
@@ -325,14 +325,14 @@ struct alarm_resend { /* The progress of a round that resends all active alarms 
 struct channel_data {
     struct channel *channel; /* Set by channel_open. */
     struct connection *connection; /* NULL before opening and after closing. */
-    struct channel *heir; /* During an edit, the next instance's channel that can use this connection, or NULL. */
+    struct channel *heir; /* During an edit, the next runner's channel that can use this connection, or NULL. */
     bool must_subscribe; /* An edit has changed the filters of the connection. */
     uint64_t consumed; /* The number of inputs since the channel was opened. */
     enum channel_phase phase; /* Changed only by channel_enter. */
     enum connect_permission permission;
     enum drain_phase drain;
     struct source_session session;
-    struct source_session refused; /* Has only filters. See instance_refuse_filter. */
+    struct source_session refused; /* Has only filters. See runner_refuse_filter. */
     bool is_reported_ready; /* For a fed channel. */
     /* The session id was used at another address, which may or may not be the same broker. Cleared on connect. */
     bool may_abandon_session;
@@ -351,7 +351,7 @@ struct channel_data {
     uint64_t retired_until_ms;
     bool has_been_up;
     uint64_t connections; /* Number of successful connects. */
-    bool has_session; /* The broker is expected to have a session from this instance or an earlier one. */
+    bool has_session; /* The broker is expected to have a session from this runner or an earlier one. */
     uint32_t failures; /* Consecutive failed attempts. */
     uint32_t short_connections; /* Consecutive short-lived connections to a reachable broker. */
     struct takeover_watch takeover; /* Detects another client with the same client id. */
@@ -363,7 +363,7 @@ struct channel_data {
     uint64_t committed; /* The last number that was passed to channel_commit. */
     uint64_t published, settled; /* Publications passed to the connection, and those acknowledged or discarded. */
     uint64_t responded; /* The value of connection.responded for which all dead letters are published. */
-    uint64_t published_for; /* Value of instance_data.cause at the last publication. */
+    uint64_t published_for; /* Value of runner_data.cause at the last publication. */
     /* Dead letters for refused outputs, in the format of pending_output_write. */
     struct bytes_buffer dead_letters;
     struct gap_watch sequence; /* Tracks sequence numbers per topic. */
@@ -385,34 +385,29 @@ struct channel_data {
 #define DUE_UNKNOWN (UINT64_MAX - 1) /* Forces the `due` timer to be rearmed after a clock step. */
 #define SHOWN_TOPIC_BYTES 128
 
-struct instance_data {
-    enum instance_phase phase; /* Changed only by instance_enter. */
-    bool is_paused; /* See instance_pause. */
+struct runner_data {
+    enum runner_phase phase; /* Changed only by runner_enter. */
+    bool is_paused; /* See runner_pause. */
     bool is_frozen; /* No input or timer changes the state, because other shards own or will own it. */
-    bool leaves_backlog; /* A closing instance passes no more outputs to its connections. */
+    bool leaves_backlog; /* A closing runner passes no more outputs to its connections. */
     struct last_outputs { /* A deleted pipeline waits longer for its sinks, because it has removed its alarms. */
         uint64_t until_ms; /* Loop time, or 0. */
         uint64_t queued; /* The number of queued outputs at the last check. */
     } last_outputs;
-    bool must_freeze; /* See instance_drain_and_freeze. */
-    enum {
-        REMOVAL_NONE,
-        REMOVAL_REQUESTED,
-        REMOVAL_QUEUED,
-        REMOVAL_DELIVERED
-    } removal; /* See instance_remove_alarms. */
+    bool must_freeze; /* See runner_drain_and_freeze. */
+    enum { REMOVAL_NONE, REMOVAL_REQUESTED, REMOVAL_QUEUED, REMOVAL_DELIVERED } removal; /* See runner_remove_alarms. */
     const struct connection_events *channel_events;
     uint32_t holds; /* The handles and jobs that delay REPORT_CLOSED. */
-    bool is_close_pending; /* instance_close waits for a conversion, or for the sinks that an edit replaces. */
-    struct instance *successor; /* Set by instance_edit. */
-    void (*on_ready_for_edit)(struct instance *instance); /* Replaces the end of the close in that case. */
+    bool is_close_pending; /* runner_close waits for a conversion, or for the sinks that an edit replaces. */
+    struct runner *successor; /* Set by runner_edit. */
+    void (*on_ready_for_edit)(struct runner *runner); /* Replaces the end of the close in that case. */
     uv_timer_t timer; /* Fires for connection retries, or for the timeout of a close. */
     uv_timer_t due; /* Fires when the pipeline has time-driven work. */
     uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
     uv_timer_t counts_timer; /* A carrier's timer for feed_publish_counts. */
     struct output_queues queues;
-    void (*on_caught_up)(struct instance *instance); /* Called when the input backlog becomes empty. */
-    void (*on_fetched)(struct instance *instance); /* Called after the first batch of retained messages. */
+    void (*on_caught_up)(struct runner *runner); /* Called when the input backlog becomes empty. */
+    void (*on_fetched)(struct runner *runner); /* Called after the first batch of retained messages. */
     struct output_id last_output_id;
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
@@ -422,8 +417,8 @@ struct instance_data {
     char late_topic[SHOWN_TOPIC_BYTES]; /* Topic of the last late input. */
     struct table_loads loads;
     struct retained_fetch retained;
-    bool borrows_feed; /* The instance is a member that has joined a feed, and has no reference to it. */
-    bool is_start_committed; /* For a member, the log's record of this instance is committed. */
+    bool borrows_feed; /* The runner is a member that has joined a feed, and has no reference to it. */
+    bool is_start_committed; /* For a member, the log's record of this runner is committed. */
     uint64_t drain_started_ms; /* For a member. Loop time. */
     uint64_t clock_steps;
     struct slice slice;
@@ -450,79 +445,77 @@ struct instance_data {
     uint64_t rejected; /* Events that operators rejected at the state budget. */
     struct text_builder scratch;
     struct injection *injection; /* The injection in progress, which captures outputs. */
-    struct injection_keys injection_keys; /* Empty unless the instance is stateful. */
+    struct injection_keys injection_keys; /* Empty unless the runner is stateful. */
     struct tracer *tracer; /* NULL unless the pipeline is being traced. */
     struct traced_deliveries *deliveries; /* NULL unless the pipeline is being traced. */
     const struct channel *input; /* Channel of the current input. NULL for injected events and between inputs. */
     uint32_t last_source; /* Index of the channel that delivered the latest batch of inputs. */
 };
 
-static inline bool instance_is_closing(const struct instance *instance)
+static inline bool runner_is_closing(const struct runner *runner)
 {
-    return instance->data->phase >= INSTANCE_SETTLING;
+    return runner->data->phase >= RUNNER_SETTLING;
 }
 
-static inline bool instance_is_settling(const struct instance *instance)
+static inline bool runner_is_settling(const struct runner *runner)
 {
-    return instance->data->phase == INSTANCE_SETTLING || instance->data->phase == INSTANCE_FINISHING;
+    return runner->data->phase == RUNNER_SETTLING || runner->data->phase == RUNNER_FINISHING;
 }
 
 /* True if outputs wait in queues, so that an input can be acknowledged as soon as it is committed. */
-static inline bool instance_has_queues(const struct instance *instance)
+static inline bool runner_has_queues(const struct runner *runner)
 {
-    return instance->is_stateful;
+    return runner->is_stateful;
 }
 
 /* A log retains its own records, so its pipeline does not read ahead. */
-static inline bool instance_can_queue_inputs(const struct instance *instance)
+static inline bool runner_can_queue_inputs(const struct runner *runner)
 {
-    return instance_has_queues(instance) && instance->reads_ahead;
+    return runner_has_queues(runner) && runner->reads_ahead;
 }
 
-static inline bool instance_is_open(const struct instance *instance) /* Accepts NULL. */
+static inline bool runner_is_open(const struct runner *runner) /* Accepts NULL. */
 {
-    return instance != NULL && instance->data->phase != INSTANCE_BUILT && instance->data->phase != INSTANCE_CLOSED;
+    return runner != NULL && runner->data->phase != RUNNER_BUILT && runner->data->phase != RUNNER_CLOSED;
 }
 
 /* True if new inputs go to the input backlog instead of the engine. */
-static inline bool instance_is_behind(const struct instance *instance)
+static inline bool runner_is_behind(const struct runner *runner)
 {
-    return instance->member->cursor.is_behind ||
-           (instance->data->loads.is_active && instance_can_queue_inputs(instance));
+    return runner->member->cursor.is_behind || (runner->data->loads.is_active && runner_can_queue_inputs(runner));
 }
 
-/* True if neither inputs nor timers may reach the engine. The instance is then behind, if it has an input backlog. */
-static inline bool instance_is_halted(const struct instance *instance)
+/* True if neither inputs nor timers may reach the engine. The runner is then behind, if it has an input backlog. */
+static inline bool runner_is_halted(const struct runner *runner)
 {
-    return instance->data->is_paused || instance->member->is_converting ||
-           (instance->is_member &&
-            (instance->handoff.input_gate != GATE_OPEN || instance->data->retained.is_first_batch));
+    return runner->data->is_paused || runner->member->is_converting ||
+           (runner->is_member && (runner->handoff.input_gate != GATE_OPEN || runner->data->retained.is_first_batch));
 }
 
 /* Returns the evaluation steps so far. Those of a carrier are the work of its members. */
-static inline uint64_t instance_steps(const struct instance *instance)
+static inline uint64_t runner_steps(const struct runner *runner)
 {
-    return instance->is_carrier ? instance->feed->member_steps : pipeline_steps(instance->pipeline);
+    return runner->is_carrier ? runner->feed->member_steps : pipeline_steps(runner->pipeline);
 }
 
-static inline bool instance_must_yield(const struct instance *instance)
+static inline bool runner_must_yield(const struct runner *runner)
 {
-    const struct instance_data *data = instance->data;
+    const struct runner_data *data = runner->data;
     return data->slice.is_yielding || data->suspended.channel != NULL ||
-           instance_steps(instance) - data->slice.first_step >= SLICE_STEPS;
+           runner_steps(runner) - data->slice.first_step >= SLICE_STEPS;
 }
 
 /* Returns the first source. Carriers and members have no other, except for retired channels. */
-static inline struct channel *instance_source(const struct instance *instance)
+static inline struct channel *runner_source(const struct runner *runner)
 {
-    return instance->channels[instance->inputs[0].channel];
+    return runner->channels[runner->inputs[0].channel];
 }
 
 /* Returns the connection that supplies a loader's settings. NULL unless the channel is ready. */
 static inline const struct connection *channel_peer(const struct channel *channel)
 {
     if (channel->data->phase != CHANNEL_READY) return NULL;
-    return (channel->is_fed ? instance_source(channel->instance->feed->instance) : channel)->data->connection;
+    return (channel->is_fed ? runner_source(channel->runner->feed->runner) : channel)->data->connection;
 }
 
 /* True if the channel's source does not mark the last of its stored messages. */
@@ -531,7 +524,7 @@ static inline bool channel_may_pause(const struct channel *channel)
     return channel->class->log == NULL && channel->targets.query == NULL;
 }
 
-/* True if an edit that takes effect now passes the channel's connection to the next instance. */
+/* True if an edit that takes effect now passes the channel's connection to the next runner. */
 static inline bool channel_is_continued(const struct channel *channel)
 {
     return channel->data->heir != NULL && channel->data->phase == CHANNEL_READY;
@@ -540,7 +533,7 @@ static inline bool channel_is_continued(const struct channel *channel)
 /* Returns NULL for a retired channel that is only a source. */
 static inline struct output_queue *channel_queue(const struct channel *channel)
 {
-    const struct output_queues *all = &channel->instance->data->queues;
+    const struct output_queues *all = &channel->runner->data->queues;
     if (LIKELY(channel->index < all->channels_count)) return &all->items[channel->index];
     return channel->is_retired && channel->is_sink ? &all->items[channel->data->retired_queue] : NULL;
 }
@@ -562,27 +555,27 @@ static inline uint64_t output_queue_last_number(const struct output_queue *queue
 
 /* ---- phases.c ---- */
 
-void instance_enter(struct instance *instance, enum instance_phase phase);
+void runner_enter(struct runner *runner, enum runner_phase phase);
 void channel_enter(struct channel *channel, enum channel_phase phase);
 
 /* ---- feed.c ---- */
 
-struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events);
-void member_set_instance(struct member *member, struct instance *instance);
+struct feed *feed_create(const struct runner_spec *from, const struct replication_events *events);
+void member_set_runner(struct member *member, struct runner *runner);
 struct member *feed_find_member(const struct feed *feed, struct text id); /* Or NULL. */
 struct member *feed_member(const struct feed *feed, uint32_t number); /* Or NULL. */
 uint16_t feed_unused_number(const struct feed *feed);
 struct member *feed_add_member(struct feed *feed, uint16_t number, struct text id); /* The number must be unused. */
-void feed_remove_member(struct member *member); /* Frees it. Its instance must not be open or converting. */
+void feed_remove_member(struct member *member); /* Frees it. Its runner must not be open or converting. */
 void feed_clear(struct feed *feed); /* Removes the members and empties the input backlog. */
 
 /* ---- backlog.c ---- */
 
 /* Appends a record to the log, if there is one, and addresses it to the member. */
 void member_log(struct member *member, struct input_record record);
-static inline void instance_log(const struct instance *instance, struct input_record record)
+static inline void runner_log(const struct runner *runner, struct input_record record)
 {
-    member_log(instance->member, record);
+    member_log(runner->member, record);
 }
 void feed_end_run(struct feed *feed, bool has_caught_up); /* Logs feed.run, if there is one. */
 /* Ends a series of cursor_take calls, and removes the inputs that no member needs. */
@@ -593,13 +586,13 @@ void cursor_start(struct member *member, uint64_t time_ms); /* Makes the member 
 uint64_t backlog_count_messages(struct member *member);
 void backlog_append(struct feed *feed, const struct input_record *record);
 void backlog_remove(struct feed *feed, struct queue_range range); /* Adjusts the cursors. */
-/* Reads an input, with the index of its channel in the instance. `instance` may be NULL. The errors are those of
+/* Reads an input, with the index of its channel in the runner. `runner` may be NULL. The errors are those of
  * queue_read. */
-MUST_CHECK int backlog_read(struct feed *feed, const struct instance *instance, uint64_t index,
-                            struct input_record *out, uint64_t *sequence);
+MUST_CHECK int backlog_read(struct feed *feed, const struct runner *runner, uint64_t index, struct input_record *out,
+                            uint64_t *sequence);
 /* Returns the member's filter that matches the topic, or NULL. */
-const struct connection_filter *instance_match(const struct instance *instance, struct text topic);
-/* True for a message that the member subscribes to. A member without an instance reads every message. */
+const struct connection_filter *runner_match(const struct runner *runner, struct text topic);
+/* True for a message that the member subscribes to. A member without a runner reads every message. */
 bool member_reads(const struct member *member, const struct input_record *record);
 /* Writes the payload of the INPUT_DISCARD record for this range to *out, which must be empty. */
 void backlog_count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out);
@@ -608,7 +601,7 @@ bool backlog_load(struct feed *feed, struct bytes in); /* Returns false if the b
 
 /* ---- sessions.c ---- */
 bool channel_has_session_id(const struct channel *channel, struct text id);
-struct channel *instance_find_session(const struct instance *instance, struct text id, uint32_t address); /* Or NULL. */
+struct channel *runner_find_session(const struct runner *runner, struct text id, uint32_t address); /* Or NULL. */
 void channel_mark_siblings(const struct channel *disconnected); /* Sets has_lost_sibling. */
 
 /* ---- seen_topics.c ---- */
@@ -633,8 +626,8 @@ void seen_open(const struct channel *channel, enum seen_kind kind, const char *c
 bool seen_close(const struct channel *channel, enum seen_kind kind); /* Returns false if it was closed. */
 void seen_log(const struct channel *channel, enum seen_kind kind);
 void seen_write(const struct channel *channel, enum seen_kind kind, struct bytes_buffer *out);
-/* Applies a result of seen_write, unless the instance lacks its session. Returns false if it is malformed. */
-bool seen_read(const struct instance *instance, struct bytes in);
+/* Applies a result of seen_write, unless the runner lacks its session. Returns false if it is malformed. */
+bool seen_read(const struct runner *runner, struct bytes in);
 void seen_free(struct seen_topics *seen);
 
 /* ---- fetch.c ---- */
@@ -646,10 +639,10 @@ void fetch_close(struct fetch **owner); /* Cancels and frees *owner, which may b
 
 /* ---- counters.c ---- */
 
-void instance_publish_counts(struct instance *instance);
-void instance_log_counts(struct instance *instance); /* Logs the counters that indicate a problem. Rate-limited. */
+void runner_publish_counts(struct runner *runner);
+void runner_log_counts(struct runner *runner); /* Logs the counters that indicate a problem. Rate-limited. */
 void feed_publish_counts(const struct feed *feed); /* Publishes and logs the counters that members have delayed. */
-uint64_t instance_inputs_dropped(const struct instance *instance); /* Summed over all channels. Thread-safe. */
+uint64_t runner_inputs_dropped(const struct runner *runner); /* Summed over all channels. Thread-safe. */
 
 /* ---- drops.c ---- */
 
@@ -664,16 +657,16 @@ uint64_t drops_total(const struct channel *channel);
 /* Returns why the channel's sink takes no outputs, or NULL. May set *fix. The channel owns both strings. */
 const char *channel_sink_error(const struct channel *channel, const char **fix);
 /* Returns the fix for an engine that is too slow, or NULL if the condition's default applies. */
-const char *instance_overload_fix(const struct instance *instance);
-bool backlogs_check(struct instance *instance); /* Part of a health check. Returns true if the buffer is full. */
+const char *runner_overload_fix(const struct runner *runner);
+bool backlogs_check(struct runner *runner); /* Part of a health check. Returns true if the buffer is full. */
 
 /* ---- brokers.c ---- */
 uint32_t channel_probed_traits(const struct channel *channel); /* See common/catalog/broker_traits.h. */
-void brokers_check(const struct instance *instance); /* Part of the health check. */
+void brokers_check(const struct runner *runner); /* Part of the health check. */
 
 /* ---- coverage.c ---- */
 struct connection_problem coverage_check(const struct channel *channel); /* The cause is NULL if no shard is missing. */
-void coverage_stop(struct instance *instance);
+void coverage_stop(struct runner *runner);
 
 /* ---- sink_positions.c ---- */
 
@@ -683,17 +676,17 @@ bool channel_restore_positions(const struct channel *channel, uint64_t offset, s
 void channel_write_positions(const struct channel *channel, struct bytes_buffer *out);
 /* Adds the result of channel_write_positions to the connector of the same name, if the program still has it. Returns
  * false if the data is malformed. */
-bool instance_add_positions(const struct instance *instance, struct bytes in);
+bool runner_add_positions(const struct runner *runner, struct bytes in);
 
 /* ---- acks.c ---- */
 
 /* Acknowledges the current input as soon as its outputs can no longer be lost. */
 void channel_acknowledge(struct channel *channel, uint64_t ack);
 void channel_acknowledge_duplicate(struct channel *channel, uint64_t ack);
-void instance_release_acks(struct instance *instance); /* Sends the acknowledgements whose outputs have settled. */
+void runner_release_acks(struct runner *runner); /* Sends the acknowledgements whose outputs have settled. */
 /* Makes the inputs that wait for `refusing` also wait for everything published on `dead_letters` so far. */
 void channel_acks_wait_for(const struct channel *refusing, const struct channel *dead_letters);
-bool instance_has_waiting_acks(const struct instance *instance);
+bool runner_has_waiting_acks(const struct runner *runner);
 void channel_drop_acks(struct channel *channel); /* Call after a disconnect. The broker will redeliver the inputs. */
 
 /* ---- output_queue.c ---- */
@@ -701,40 +694,40 @@ void channel_drop_acks(struct channel *channel); /* Call after a disconnect. The
 void pending_output_write(struct bytes_buffer *out, const struct connection_publication *output);
 /* Removes the first output from *in. Returns false if the output is malformed. */
 bool pending_output_read(struct bytes *in, struct connection_publication *out);
-void output_queues_create(struct instance *instance); /* Call before retired channels are added. */
-void output_queues_clear(struct instance *instance);
-void output_queues_free(struct instance *instance);
-uint64_t instance_queued_outputs(const struct instance *instance);
-struct output_queue *output_queue_find(const struct instance *instance, struct text connector); /* Or NULL. */
+void output_queues_create(struct runner *runner); /* Call before retired channels are added. */
+void output_queues_clear(struct runner *runner);
+void output_queues_free(struct runner *runner);
+uint64_t runner_queued_outputs(const struct runner *runner);
+struct output_queue *output_queue_find(const struct runner *runner, struct text connector); /* Or NULL. */
 /* Like output_queue_find, but adds a missing queue. This invalidates pointers to the other queues. */
-struct output_queue *output_queue_named(struct instance *instance, struct text connector);
-/* Returns the carrier's queue that precedes the instance's own for this connector, or NULL. See release_0_3.h. */
-struct output_queue *output_queue_earlier(const struct instance *instance, struct text connector);
-struct channel *output_queue_channel(const struct instance *instance, const struct output_queue *queue); /* Or NULL. */
+struct output_queue *output_queue_named(struct runner *runner, struct text connector);
+/* Returns the carrier's queue that precedes the runner's own for this connector, or NULL. See release_0_3.h. */
+struct output_queue *output_queue_earlier(const struct runner *runner, struct text connector);
+struct channel *output_queue_channel(const struct runner *runner, const struct output_queue *queue); /* Or NULL. */
 /* Returns a log record that refers to the queue. */
-struct input_record output_queue_record(const struct instance *instance, const struct output_queue *queue,
+struct input_record output_queue_record(const struct runner *runner, const struct output_queue *queue,
                                         enum input_kind kind);
 /* Returns the queue that a result of output_queue_record refers to, or NULL. */
-struct output_queue *output_queue_of_record(const struct instance *instance, const struct input_record *record);
+struct output_queue *output_queue_of_record(const struct runner *runner, const struct input_record *record);
 void output_queue_append(struct output_queue *queue, const struct connection_publication *output, uint64_t time_ms);
 void output_queue_settle(struct output_queue *queue, uint64_t number); /* Removes the outputs up to `number`. */
 /* Applies an INPUT_DISCARD record. Returns false if the records do not exist. */
-bool instance_apply_discard(struct instance *instance, const struct input_record *record);
-void instance_log_discard(struct instance *instance, const struct input_record *record); /* Also applies the record. */
+bool runner_apply_discard(struct runner *runner, const struct input_record *record);
+void runner_log_discard(struct runner *runner, const struct input_record *record); /* Also applies the record. */
 /* Logs and counts a discard from the input backlog. `fix` must be static. */
 void backlog_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix);
 void output_queue_write(const struct output_queue *queue, struct bytes_buffer *out);
 /* Adds a result of output_queue_write, after the channels were restored. Returns false if it is malformed. */
-bool output_queue_read(struct instance *instance, struct bytes in);
-/* Moves the outputs of the previous instance of the same feed, after the channels were restored. */
-void output_queues_take(struct instance *instance, struct instance *before);
+bool output_queue_read(struct runner *runner, struct bytes in);
+/* Moves the outputs of the previous runner of the same feed, after the channels were restored. */
+void output_queues_take(struct runner *runner, struct runner *before);
 
 /* ---- send.c, output.c, deferred.c and dead_letter.c ---- */
 
-/* Starts a series of output identities. Call when the instance becomes the primary, before it runs the engine. */
-void instance_start_series(struct instance *instance);
-void instance_on_output(void *self, const struct pipeline_output *output);
-void instance_publish(struct instance *instance, uint32_t channel_index, struct connection_publication *publication);
+/* Starts a series of output identities. Call when the runner becomes the primary, before it runs the engine. */
+void runner_start_series(struct runner *runner);
+void runner_on_output(void *self, const struct pipeline_output *output);
+void runner_publish(struct runner *runner, uint32_t channel_index, struct connection_publication *publication);
 /* Passes an output to the connection. */
 void channel_publish(struct channel *channel, struct connection_publication *publication);
 void channel_send(struct channel *channel); /* Passes committed outputs from the queue until the connection is full. */
@@ -742,11 +735,11 @@ void channel_settle_outputs(struct channel *channel); /* Logs the deliveries, an
 /* Discards inputs or committed outputs if the buffer is full, and returns true if there were any. */
 bool feed_limit_queues(struct feed *feed);
 /* Discards the committed outputs from the index `from` on, at the user's request. Returns their number. */
-uint64_t output_queue_discard(struct instance *instance, struct output_queue *queue, uint64_t from);
-bool instance_queues_have_capacity(const struct instance *instance);
+uint64_t output_queue_discard(struct runner *runner, struct output_queue *queue, uint64_t from);
+bool runner_queues_have_capacity(const struct runner *runner);
 /* Call after outputs were committed or delivered. Returns true if the inputs must be resumed. */
-bool instance_queues_regained_capacity(struct instance *instance);
-void instance_flush(struct instance *instance); /* Sends what the connections can take. Call after replication_flush. */
+bool runner_queues_regained_capacity(struct runner *runner);
+void runner_flush(struct runner *runner); /* Sends what the connections can take. Call after replication_flush. */
 void channel_on_settled(struct channel *channel, uint32_t failed);
 void channel_commit(const struct channel *channel, uint64_t number); /* Calls sink_ops.commit if available. */
 /* Sends connection.recovery_hint to the standby, even if no output has settled. */
@@ -757,65 +750,65 @@ void defer_outputs(struct channel *channel, uint64_t count); /* Applies to the n
 void defer_commit(struct channel *channel, uint64_t number);
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
 void defer_unmute(struct channel *channel);
-void defer_queued_outputs(struct instance *instance); /* Delays unsent outputs until the current records commit. */
+void defer_queued_outputs(struct runner *runner); /* Delays unsent outputs until the current records commit. */
 void defer_start(struct channel *source); /* Sets is_start_committed of a member. */
 bool deferred_has_capacity(struct deferred_queue *queue);
 /* Runs the actions that depend only on the first `count` records. Returns true if there may have been any. */
 bool deferred_release(struct feed *feed, uint64_t count);
-/* True if a record that concerns the instance awaits a standby's acknowledgement or a pending sync. */
-bool instance_has_unacked(const struct instance *instance);
-bool instance_is_committed(const struct instance *instance); /* True if none of its effects waits for a commit. */
+/* True if a record that concerns the runner awaits a standby's acknowledgement or a pending sync. */
+bool runner_has_unacked(const struct runner *runner);
+bool runner_is_committed(const struct runner *runner); /* True if none of its effects waits for a commit. */
 void feed_send_reports(struct feed *feed); /* Sends the reports that have waited for a sync of the journal. */
 /* Drops the actions of the member's channels. Of `keep`, which may be NULL, it drops only the outputs. */
-void deferred_forget(struct member *member, const struct instance *keep);
+void deferred_forget(struct member *member, const struct runner *keep);
 bool deferred_regained_capacity(struct deferred_queue *queue); /* True once after the queue was full. */
-/* Drops the actions of the previous instance, and defers all unsent outputs until the records so far are committed. */
-void deferred_continue(struct instance *instance);
-void deferred_close(struct instance *instance);
+/* Drops the actions of the previous runner, and defers all unsent outputs until the records so far are committed. */
+void deferred_continue(struct runner *runner);
+void deferred_close(struct runner *runner);
 
 /* Handles a rejected or late input. `connector` is the index of its source connector. */
-void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic,
-                          const struct pipeline_result *result, uint64_t now_ms);
+void runner_dead_letter(struct runner *runner, uint32_t connector, struct text topic,
+                        const struct pipeline_result *result, uint64_t now_ms);
 void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason);
 void channel_on_undelivered(void *self, const struct connection_publication *publication);
 void channel_on_downgraded(void *self, struct text topic, const char *feature);
 /* Logs a refused output, with a rate limit. */
-void instance_log_refused(struct instance *instance, struct text connector, struct text topic, const char *reason);
-void instance_on_invalid_output(void *self, uint32_t connector, struct text topic, struct bytes payload,
-                                const char *cause);
+void runner_log_refused(struct runner *runner, struct text connector, struct text topic, const char *reason);
+void runner_on_invalid_output(void *self, uint32_t connector, struct text topic, struct bytes payload,
+                              const char *cause);
 /* Publishes the dead letters that channel_on_refused queued. */
-void instance_send_dead_letters(struct instance *instance);
+void runner_send_dead_letters(struct runner *runner);
 
 /* ---- evaluate.c ---- */
 
 /* Runs a message through the engine, and suspends it if it exceeds a slice. */
 void channel_evaluate(struct channel *channel, const struct connection_message *message, uint64_t now_ms);
 /* Passes a logged message, clock reading or timekeeping record to the engine. */
-void instance_apply_input(struct instance *instance, const struct input_record *record);
-/* Like instance_apply_input, for a message that matches the member's `filter` or an equal one. `shared` may be NULL. */
-void member_evaluate(struct instance *instance, const struct input_record *record,
-                     const struct connection_filter *filter, struct shared_input *shared);
+void runner_apply_input(struct runner *runner, const struct input_record *record);
+/* Like runner_apply_input, for a message that matches the member's `filter` or an equal one. `shared` may be NULL. */
+void member_evaluate(struct runner *runner, const struct input_record *record, const struct connection_filter *filter,
+                     struct shared_input *shared);
 /* Stores a copy of the message as the suspended input. */
 void channel_suspend(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
                      struct pipeline_bookmark bookmark);
 /* Acknowledges an input once it is committed. Without queues, it also waits for its outputs (acks.c). */
 void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplicate);
 /* Runs one slice of the suspended input, or of the due timers if there is none. */
-void instance_advance(struct instance *instance, uint64_t now_ms);
-void instance_finish_input(struct instance *instance); /* Completes the suspended input without yielding. */
-void instance_drop_input(struct instance *instance);
+void runner_advance(struct runner *runner, uint64_t now_ms);
+void runner_finish_input(struct runner *runner); /* Completes the suspended input without yielding. */
+void runner_drop_input(struct runner *runner);
 
 /* ---- alarms.c and resend.c ---- */
 
-bool instance_remove_alarm(struct instance *instance, uint64_t id, uint64_t now_ms); /* False if it is not active. */
-void instance_apply_alarm_removal(struct instance *instance, const struct input_record *record);
+bool runner_remove_alarm(struct runner *runner, uint64_t id, uint64_t now_ms); /* False if it is not active. */
+void runner_apply_alarm_removal(struct runner *runner, const struct input_record *record);
 /* Queues `removed` for the alarms that `next` does not continue. `next` is NULL if the state ends. */
-void instance_end_alarms(struct instance *instance, const struct instance *next, uint64_t now_ms);
+void runner_end_alarms(struct runner *runner, const struct runner *next, uint64_t now_ms);
 /* Applies an INPUT_CHECKPOINT record, and logs it if `must_log` is set. An invalid checkpoint has no effect. */
-MUST_CHECK int instance_restore_alarms(struct instance *instance, const struct input_record *record, bool must_log);
+MUST_CHECK int runner_restore_alarms(struct runner *runner, const struct input_record *record, bool must_log);
 /* Replaces only the engine's state with that of an INPUT_CHECKPOINT record. */
-MUST_CHECK int instance_rewind(struct instance *instance, const struct input_record *record);
-void instance_resend_alarms(struct instance *instance); /* Call about once per second. */
+MUST_CHECK int runner_rewind(struct runner *runner, const struct input_record *record);
+void runner_resend_alarms(struct runner *runner); /* Call about once per second. */
 
 /* ---- members.c ---- */
 
@@ -826,8 +819,8 @@ void member_fall_behind(struct member *member, uint64_t time_ms); /* Does nothin
 void member_delete(struct member *member, uint64_t time_ms); /* Logs and applies MEMBER_DELETED. */
 void member_set_missed_updates(struct member *member, bool has_missed); /* Logs the flag if it changes. */
 struct member *feed_admit(struct feed *feed, struct text id, uint64_t time_ms); /* Finds the member, or adds it. */
-void feed_set_members(struct feed *feed, struct text ids, uint64_t time_ms); /* See instance_handoff.members. */
-void member_on_closed(struct member *member, uint64_t time_ms); /* Call when its instance ends without a successor. */
+void feed_set_members(struct feed *feed, struct text ids, uint64_t time_ms); /* See runner_handoff.members. */
+void member_on_closed(struct member *member, uint64_t time_ms); /* Call when its runner ends without a successor. */
 /* Passes a broadcast input to the pipelines that are not behind, and queues it for the others. */
 void feed_apply_input(struct feed *feed, const struct input_record *record);
 void feed_broadcast(struct feed *feed, struct input_record record); /* Logs and applies an input. Primary only. */
@@ -835,57 +828,57 @@ void feed_broadcast(struct feed *feed, struct input_record record); /* Logs and 
 /* ---- inject.c ---- */
 
 /* Injects the next events for one slice. Returns true if none remain. */
-bool instance_inject_slice(struct instance *instance, struct injection *injection);
-void instance_replay_event(struct instance *instance, const struct input_record *event); /* Applies INPUT_EVENT. */
+bool runner_inject_slice(struct runner *runner, struct injection *injection);
+void runner_replay_event(struct runner *runner, const struct input_record *event); /* Applies INPUT_EVENT. */
 
 /* ---- cursor.c ---- */
 
-bool cursor_can_advance(const struct instance *instance);
-void cursor_advance(struct instance *instance); /* Processes one slice of the input backlog. Primary only. */
-MUST_CHECK int cursor_replay(struct instance *instance, const struct input_record *record); /* Applies INPUT_NEXT. */
-bool cursor_take_retained(struct instance *instance, uint64_t time_ms); /* Applies INPUT_RETAINED, if it is valid. */
+bool cursor_can_advance(const struct runner *runner);
+void cursor_advance(struct runner *runner); /* Processes one slice of the input backlog. Primary only. */
+MUST_CHECK int cursor_replay(struct runner *runner, const struct input_record *record); /* Applies INPUT_NEXT. */
+bool cursor_take_retained(struct runner *runner, uint64_t time_ms); /* Applies INPUT_RETAINED, if it is valid. */
 
 /* ---- batch.c ---- */
 
 bool channel_can_take(void *self);
 void channel_on_batch_end(void *self);
-void instance_batch_end(struct instance *instance);
-void instance_advance_soon(struct instance *instance); /* Advances the clock even if no timer is due. */
-void instance_finish_injection(struct instance *instance); /* Completes pending injections without yielding. */
-void instance_resume_inputs(struct instance *instance); /* Call when backpressure may have ended. */
+void runner_batch_end(struct runner *runner);
+void runner_advance_soon(struct runner *runner); /* Advances the clock even if no timer is due. */
+void runner_finish_injection(struct runner *runner); /* Completes pending injections without yielding. */
+void runner_resume_inputs(struct runner *runner); /* Call when backpressure may have ended. */
 
 /* ---- tables.c ---- */
 
-void tables_start(struct instance *instance, enum table_scope scope); /* Starts loading these tables. */
+void tables_start(struct runner *runner, enum table_scope scope); /* Starts loading these tables. */
 /* Call on every connect. Reloads the channel's tables if its session may have missed updates. */
 void tables_on_connected(struct channel *channel, bool has_session);
-void tables_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the loads and closes their timer. */
+void tables_stop(struct runner *runner, uv_close_cb on_closed); /* Cancels the loads and closes their timer. */
 uint64_t tables_load_ms(const struct input_record *record); /* Identifies the load of INPUT_ROWS or INPUT_ROWS_END. */
-MUST_CHECK int tables_replay(struct instance *instance, const struct input_record *record);
-/* Replaces the staged result from byte `offset` on with a copy of `part`. Call only before the instance is open.
+MUST_CHECK int tables_replay(struct runner *runner, const struct input_record *record);
+/* Replaces the staged result from byte `offset` on with a copy of `part`. Call only before the runner is open.
  * Returns false if the arguments are invalid. */
 bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint64_t offset, struct bytes part);
 
 /* ---- retained.c and fed_channel.c ---- */
 
 /* Fetches the retained messages of the filters that member.fetched lacks. With `is_first`, these messages precede the
- * queued inputs. Also continues the work of an earlier instance. */
-void retained_start(struct instance *instance, bool is_first);
-void retained_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the fetch and closes its timer. */
+ * queued inputs. Also continues the work of an earlier runner. */
+void retained_start(struct runner *runner, bool is_first);
+void retained_stop(struct runner *runner, uv_close_cb on_closed); /* Cancels the fetch and closes its timer. */
 /* Call before a channel subscribes on a new connection, or after an edit of its filters. */
 void retained_on_subscribe(const struct channel *channel, enum subscribe_cause cause);
 /* True if the channel must skip this retained message of its own subscription. */
 bool retained_is_outdated(const struct channel *channel, const struct connection_message *message);
-bool fed_channel_is_refused(const struct instance *instance); /* True if the last SUBSCRIBE lacks a needed filter. */
-void fed_channels_update(struct instance *instance); /* Gives a member's channels the status of the carrier's source. */
+bool fed_channel_is_refused(const struct runner *runner); /* True if the last SUBSCRIBE lacks a needed filter. */
+void fed_channels_update(struct runner *runner); /* Gives a member's channels the status of the carrier's source. */
 void fed_channels_update_all(const struct channel *source); /* Does nothing unless `source` is that of a carrier. */
 void fed_channels_on_connected(const struct channel *source, bool has_session); /* Likewise. */
 
 /* ---- takeover.c ---- */
 
-void takeover_on_in_sync(struct instance *instance, uint64_t epoch);
-void takeover_on_lost(struct instance *instance, uint64_t epoch);
-/* Commits the outputs that the previous instance delivered. The queued ones that it sent are sent again. */
+void takeover_on_in_sync(struct runner *runner, uint64_t epoch);
+void takeover_on_lost(struct runner *runner, uint64_t epoch);
+/* Commits the outputs that the previous runner delivered. The queued ones that it sent are sent again. */
 void takeover_resume_queue(struct channel *channel);
 void takeover_on_connected(struct channel *channel); /* Call on every connect. */
 
@@ -895,7 +888,7 @@ void channel_open(struct channel *channel);
 void channel_continue(struct channel *channel); /* Reports a connection that an edit has passed on. */
 /* Opens the retired channels once all current channels are ready. Until then, a correction may need the old sessions.
  * The order also leaves no gap between the old and new subscriptions. */
-void instance_open_retired(struct instance *instance);
+void runner_open_retired(struct runner *runner);
 void channel_report_if_finished(struct channel *channel); /* Reports a retired channel that is no longer needed. */
 void channel_on_connected(void *self, bool has_session);
 void channel_subscribe(struct channel *channel);
@@ -907,67 +900,66 @@ void channel_close_retired(struct channel *channel, enum connection_close how);
 void channel_open_retired_sink(struct channel *channel); /* Finishes it at once if it has nothing to deliver. */
 void channel_finish_retired(struct channel *channel); /* Closes the channel if its session and its queue are drained. */
 
-/* ---- input.c and instance.c ---- */
+/* ---- input.c and runner.c ---- */
 
 void channel_on_message(void *self, const struct connection_message *message);
 void channel_on_lookahead(void *self, struct bytes payload);
 void channel_on_progress(void *self, struct bytes saved);
 void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count);
-void instance_check_settled(struct instance *instance); /* Continues a drain or a close if nothing is outstanding. */
+void runner_check_settled(struct runner *runner); /* Continues a drain or a close if nothing is outstanding. */
 
-void instance_continue(struct instance *instance); /* Like instance_open, but after an edit. */
-/* Like instance_open, for a member whose state is ready. `is_new` means that this state has not run in the feed. */
-void instance_start_member(struct instance *instance, bool is_new);
-void instance_on_converted(struct instance *instance);
-void instance_release(struct instance *instance); /* Ends one of instance_data.holds. */
+void runner_continue(struct runner *runner); /* Like runner_open, but after an edit. */
+/* Like runner_open, for a member whose state is ready. `is_new` means that this state has not run in the feed. */
+void runner_start_member(struct runner *runner, bool is_new);
+void runner_on_converted(struct runner *runner);
+void runner_release(struct runner *runner); /* Ends one of runner_data.holds. */
 
 /* ---- feed_state.c ---- */
 
 /* Implements feed_read_state. Requires feed.apply_program. */
-MUST_CHECK int feed_read_snapshot(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
+MUST_CHECK int feed_read_snapshot(struct runner *runner, struct bytes in, struct text_builder *reset_streams);
 
 /* ---- saved_alarms.c ---- */
 
 enum saved_state { SAVED_STATE_KEPT, SAVED_STATE_IMPORTED, SAVED_STATE_RESET };
-/* Returns a temporary instance with the snapshot's program and engine state, after it has removed the alarms that
+/* Returns a temporary runner with the snapshot's program and engine state, after it has removed the alarms that
  * `next` does not continue. Returns NULL if there can be no such alarms. */
-struct instance *saved_alarms_remove(struct instance *next, struct bytes snapshot, enum saved_state use);
-/* Appends the outputs of that instance to the queues of `next`, and frees it. Either argument may be NULL. */
-void saved_alarms_finish(struct instance *next, struct instance *before);
+struct runner *saved_alarms_remove(struct runner *next, struct bytes snapshot, enum saved_state use);
+/* Appends the outputs of that runner to the queues of `next`, and frees it. Either argument may be NULL. */
+void saved_alarms_finish(struct runner *next, struct runner *before);
 
 /* ---- replay.c ---- */
 
-extern const struct replication_events instance_replication_events;
-/* Logs the instance's state. If `state` is not empty, it is the snapshot that the instance has just loaded. */
-void instance_replicate_state(struct instance *instance, struct bytes state);
+extern const struct replication_events runner_replication_events;
+/* Logs the runner's state. If `state` is not empty, it is the snapshot that the runner has just loaded. */
+void runner_replicate_state(struct runner *runner, struct bytes state);
 
 /* ---- session_record.c, writing ---- */
 
-void session_record_describe(struct text_builder *out, const struct instance *instance,
-                             const struct run_assignment *spec);
+void session_record_describe(struct text_builder *out, const struct runner *runner, const struct run_assignment *spec);
 
-/* ---- instance_build.c ---- */
+/* ---- runner_build.c ---- */
 
-struct instance *
-instance_create_empty(const struct instance_spec *spec); /* Returns an instance without a program or channels. */
+struct runner *
+runner_create_empty(const struct runner_spec *spec); /* Returns a runner without a program or channels. */
 void channel_free(struct channel *channel); /* Accepts NULL. */
-/* Appends a channel and takes ownership of `params`. Call before the instance opens. */
-struct channel *channel_add(struct instance *instance, const struct connection_class *class,
-                            struct connector_params params, struct text name);
+/* Appends a channel and takes ownership of `params`. Call before the runner opens. */
+struct channel *channel_add(struct runner *runner, const struct connection_class *class, struct connector_params params,
+                            struct text name);
 /* Returns the index of a channel that a connector with these parameters would share, or PROGRAM_NONE. */
-uint32_t channel_find(const struct instance *instance, const struct connection_class *class,
+uint32_t channel_find(const struct runner *runner, const struct connection_class *class,
                       const struct connector_params *params);
-void instance_set_origins(struct instance *instance); /* Passes each channel's origin to the engine. */
+void runner_set_origins(struct runner *runner); /* Passes each channel's origin to the engine. */
 /* Derives the session ids and addresses. With `has_run`, the brokers are expected to have the sessions. */
-void instance_identify_sessions(struct instance *instance, bool has_run);
-void instance_add_input(struct instance *instance, struct text stream, uint32_t index, uint32_t channel,
-                        const struct program_from *from);
+void runner_identify_sessions(struct runner *runner, bool has_run);
+void runner_add_input(struct runner *runner, struct text stream, uint32_t index, uint32_t channel,
+                      const struct program_from *from);
 /* True if the last version that ran had the same sessions as this one. */
-bool instance_ran_last(const struct instance *instance, const struct run_assignment *spec);
+bool runner_ran_last(const struct runner *runner, const struct run_assignment *spec);
 
 /* ---- session_record.c and release_0_3_sessions.c ---- */
 
-/* These return an instance that only instance_inherit may use, or NULL if this worker cannot read the description. */
-struct instance *session_record_read(const struct json *description, const struct instance_spec *from, bool has_run);
-struct instance *release_0_3_read_sessions(const struct json *description, struct text layout,
-                                           struct instance_spec from, bool has_run);
+/* These return a runner that only runner_inherit may use, or NULL if this worker cannot read the description. */
+struct runner *session_record_read(const struct json *description, const struct runner_spec *from, bool has_run);
+struct runner *release_0_3_read_sessions(const struct json *description, struct text layout, struct runner_spec from,
+                                         bool has_run);

@@ -4,7 +4,7 @@
 #include <stdatomic.h>
 #include <stdint.h>
 
-struct activity_owner { /* Immutable. The strings are borrowed from the instance. */
+struct activity_owner { /* Immutable. The strings are borrowed from the runner. */
     const char *pipeline_id, *label;
     uint64_t epoch;
 };

@@ -145,7 +145,7 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     const struct connection_class *class;
     struct data_thread *thread;
     const struct progress *progress; /* The inputs that the state contains. NULL if the channel has no inputs. */
-    /* From the last on_positions of an earlier instance. Those of replaced shards are concatenated. Valid only in
+    /* From the last on_positions of an earlier runner. Those of replaced shards are concatenated. Valid only in
      * `open`. */
     struct bytes positions;
     uint64_t pending_outputs; /* The queued outputs, which the peer may have stored beyond those positions. */
@@ -259,7 +259,7 @@ struct connection { /* The first member of each implementation's struct. */
     bool awaits_responses;
     bool is_negotiating; /* The attempt takes long, although the peer responds. It is not reported as slow. */
     bool was_reached; /* The latest attempt reached the peer, so a failover would not help. */
-    bool has_successor; /* Set before `close` if the next instance will publish the undelivered outputs. */
+    bool has_successor; /* Set before `close` if the next runner will publish the undelivered outputs. */
 };
 
 /* False if an output is plain text, such as the result of `payload: "ON"`. Scans the whole payload. */

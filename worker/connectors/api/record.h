@@ -38,7 +38,7 @@ struct connection_message { /* Valid only during the callback. */
 
 /* Identifies an output of a stateful pipeline to its receivers. An output keeps its identity when it is sent again. */
 struct output_id {
-    uint64_t series; /* A random number. See instance_start_series. */
+    uint64_t series; /* A random number. See runner_start_series. */
     uint64_t count; /* Starts at 1 in each series. 0 if the output has no identity. */
 };
 

@@ -55,14 +55,14 @@ struct session_request {
     const char *connector;
 };
 
-/* Plans sessions while an instance is built. These functions do no I/O and run on any thread. */
+/* Plans sessions while a runner is built. These functions do no I/O and run on any thread. */
 struct session_ops {
     bool (*filters_conflict)(struct text a, struct text b); /* True if the filters need separate sessions. */
     /* Adds a subscription. Sessions with the same non-empty `group` divide the messages among themselves. */
     void (*add_filter)(struct source_session *session, struct text filter, struct text group, enum delivery delivery);
     void (*locate)(struct source_session *session,
                    const struct connector_params *params); /* Sets address and broker. */
-    /* Sets id, address, broker and is_persistent. Receives all channels of an instance after their filters are added.
+    /* Sets id, address, broker and is_persistent. Receives all channels of a runner after their filters are added.
      */
     void (*identify)(const struct session_request *requests, uint32_t count, const char *pipeline_id, bool keeps_ids);
     /* Returns the start of every session id, which borrows from `params`. NULL unless the ids are client ids. */

@@ -13,7 +13,7 @@ struct sink_ops {
     bool (*is_full)(const struct connection *connection); /* True if the owner must apply backpressure. */
     void (*flush)(struct connection *connection); /* Writes queued publications and acknowledgements. */
     /* The second phase of exactly-once delivery. The standby and the journal have recorded the delivery of the outputs
-     * up to `number`, so no later instance will publish them again. May be NULL. */
+     * up to `number`, so no later runner will publish them again. May be NULL. */
     void (*commit)(struct connection *connection, uint64_t number);
     /* The acknowledgement of an input cannot overtake earlier outputs on the same connection. If false, the runtime
      * delays it until those outputs have settled. */

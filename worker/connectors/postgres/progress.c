@@ -174,7 +174,7 @@ bool pg_progress_read_rejected(const struct pg_progress *progress, struct pg_ses
 void pg_progress_send(const struct pg_progress *progress, struct pg_session *session, uint64_t count, uint64_t rows)
 {
     struct number series = series_name(progress->last.series), next = decimal(count);
-    /* If another instance has moved the position, or a restore has removed it, a CASE yields NULL. That violates the
+    /* If another runner has moved the position, or a restore has removed it, a CASE yields NULL. That violates the
      * column's constraint. */
     pg_send(session,
             "INSERT INTO perun_progress AS p VALUES ($1, $2, CASE WHEN $6::bigint = 0 OR EXISTS"

@@ -1,5 +1,5 @@
 /* Each transaction stores consecutive outputs of one series and advances that series' position. The position is read
- * again after a failure, because a commit may have succeeded unnoticed or another instance may have moved it. */
+ * again after a failure, because a commit may have succeeded unnoticed or another runner may have moved it. */
 #include "worker/connectors/postgres/writer.h"
 
 #include "common/base/clock.h"
@@ -293,7 +293,7 @@ static bool store_around_bad_rows(struct pg_writer *writer, struct pg_session *s
 
 /* ---- Attempts ---- */
 
-/* Returns true if another instance has moved the position, which appears as a constraint violation. */
+/* Returns true if another runner has moved the position, which appears as a constraint violation. */
 static bool was_overtaken(struct pg_writer *writer, struct pg_session *session)
 {
     uint64_t expected = writer->progress.last.count;

@@ -1,10 +1,10 @@
-/* Replaces the instance of a feed (docs/internals/adr/0018-edits-are-log-records.md). An edit, a takeover, a standby
+/* Replaces the runner of a feed (docs/internals/adr/0018-edits-are-log-records.md). An edit, a takeover, a standby
  * and a journal replay all do that with take_runtime_state and take_engine_state:
  *
  * - In an edit, the primary closes the connections that the next version cannot use, and passes on the others.
- * - In a takeover, the instance that was built from the assignment replaces the standby's.
- * - A member that opens replaces the last instance that the feed has for its id, which has closed or never ran.
- * - All of these log INPUT_PROGRAM. A standby or a replay builds its next instance from that record.
+ * - In a takeover, the runner that was built from the assignment replaces the standby's.
+ * - A member that opens replaces the last runner that the feed has for its id, which has closed or never ran.
+ * - All of these log INPUT_PROGRAM. A standby or a replay builds its next runner from that record.
  *
  * The state of an operator moves in constant time unless its layout changes. A large conversion runs on the thread
  * pool, and the inputs wait in the input backlog. */
@@ -19,16 +19,16 @@
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/state/snapshot.h"
 
-/* ---- Releasing the previous instance ---- */
+/* ---- Releasing the previous runner ---- */
 
 struct free_job {
     uv_work_t work;
-    struct instance *instance;
+    struct runner *runner;
 };
 
 static void on_free(uv_work_t *work)
 {
-    instance_free(container_of(work, struct free_job, work)->instance);
+    runner_free(container_of(work, struct free_job, work)->runner);
 }
 
 static void on_freed(uv_work_t *work, int status UNUSED)
@@ -42,18 +42,18 @@ static bool is_on_data_thread(const struct feed *feed)
     return feed->replication.standby == NULL || standby_is_live(&feed->replication);
 }
 
-/* Ends the feed's use of an instance. The control loop frees one that was open after REPORT_CLOSED. */
-static void release(struct instance *before)
+/* Ends the feed's use of a runner. The control loop frees one that was open after REPORT_CLOSED. */
+static void release(struct runner *before)
 {
     output_queues_clear(before);
     if (before->data->holds > 0) {
-        if (before->is_member) instance_free(before); /* Its pipeline slot has another reference. */
-        instance_release(before);
+        if (before->is_member) runner_free(before); /* Its pipeline slot has another reference. */
+        runner_release(before);
     } else if (pipeline_memory_bytes(before->pipeline) < SNAPSHOT_INLINE_BYTES || !is_on_data_thread(before->feed)) {
-        instance_free(before);
+        runner_free(before);
     } else {
         struct free_job *job = mem_zalloc(sizeof *job);
-        job->instance = before;
+        job->runner = before;
         INVARIANT(uv_queue_work(&before->replication->thread->loop, &job->work, on_free, on_freed) == 0);
     }
 }
@@ -62,12 +62,12 @@ static void release(struct instance *before)
 
 struct conversion_job {
     uv_work_t work;
-    struct instance *next, *before;
+    struct runner *next, *before;
     struct pipeline *converted; /* A private engine, because the data thread keeps reading that of `next`. */
     struct text_builder loss; /* See REPORT_CONVERTED. */
 };
 
-static void convert(struct instance *next, struct pipeline *to, struct pipeline *from, struct text_builder *loss)
+static void convert(struct runner *next, struct pipeline *to, struct pipeline *from, struct text_builder *loss)
 {
     activity_begin(&next->data->owner);
     int rc = pipeline_take_state(to, from, loss);
@@ -78,14 +78,14 @@ static void convert(struct instance *next, struct pipeline *to, struct pipeline 
 }
 
 /* Reports and logs the end of a conversion. Does nothing on a standby or in a replay. */
-static void finish_conversion(struct instance *next, struct text_builder *loss, bool was_slow)
+static void finish_conversion(struct runner *next, struct text_builder *loss, bool was_slow)
 {
     if (next->replication->standby != NULL) return;
-    struct instance_report *report = mem_zalloc(sizeof *report);
+    struct runner_report *report = mem_zalloc(sizeof *report);
     report->kind = REPORT_CONVERTED;
     text_append(&report->text, text_builder_view(loss));
-    instance_report(next, report);
-    instance_log(next, (struct input_record){.kind = INPUT_CONVERTED, .number = was_slow});
+    runner_report(next, report);
+    runner_log(next, (struct input_record){.kind = INPUT_CONVERTED, .number = was_slow});
 }
 
 static void on_convert(uv_work_t *work)
@@ -98,7 +98,7 @@ static void on_convert(uv_work_t *work)
 static void on_converted(uv_work_t *work, int status UNUSED)
 {
     struct conversion_job *job = container_of(work, struct conversion_job, work);
-    struct instance *next = job->next;
+    struct runner *next = job->next;
     convert(next, next->pipeline, job->converted, &job->loss);
     pipeline_free(job->converted);
     release(job->before);
@@ -110,11 +110,11 @@ static void on_converted(uv_work_t *work, int status UNUSED)
     if (next->replication->standby != NULL)
         standby_link_continue(next->replication);
     else
-        instance_on_converted(next);
+        runner_on_converted(next);
 }
 
 /* Releases `before`. */
-static void take_engine_state(struct instance *next, struct instance *before, enum program_effect effect)
+static void take_engine_state(struct runner *next, struct runner *before, enum program_effect effect)
 {
     OWNED(text_builder) loss = {0};
     bool keeps_state = effect == PROGRAM_KEEPS_STATE && !next->is_carrier;
@@ -130,18 +130,18 @@ static void take_engine_state(struct instance *next, struct instance *before, en
     *job = (struct conversion_job){.next = next, .before = before};
     next->member->is_converting = true;
     next->feed->conversions++;
-    if (next->replication->standby == NULL) instance_report_kind(next, REPORT_CONVERTING);
+    if (next->replication->standby == NULL) runner_report_kind(next, REPORT_CONVERTING);
     INVARIANT(uv_queue_work(&next->replication->thread->loop, &job->work, on_convert, on_converted) == 0);
 }
 
 /* ---- The state of the runtime ---- */
 
 /* Keeps the last sequence number of each topic. The counts of gaps restart, because they belong to one epoch. */
-static void take_sequences(const struct instance *next, const struct instance *before)
+static void take_sequences(const struct runner *next, const struct runner *before)
 {
     for (uint32_t i = 0; i < before->channels_count; i++) {
         struct channel_data *from = before->channels[i]->data;
-        const struct channel *channel = instance_find_session(next, text_of(from->session.id), from->session.address);
+        const struct channel *channel = runner_find_session(next, text_of(from->session.id), from->session.address);
         if (channel == NULL) continue;
         gap_watch_free(&channel->data->sequence);
         channel->data->sequence.streams = from->sequence.streams;
@@ -150,17 +150,16 @@ static void take_sequences(const struct instance *next, const struct instance *b
 }
 
 /* Call before take_runtime_state, which moves the outputs to the queues of `next`. */
-static void end_alarms(const struct instance *next, struct instance *before, enum program_effect effect,
-                       uint64_t now_ms)
+static void end_alarms(const struct runner *next, struct runner *before, enum program_effect effect, uint64_t now_ms)
 {
     bool keeps_state = effect == PROGRAM_KEEPS_STATE;
     if (now_ms == 0 || !before->program->has_alarms || (keeps_state && next->is_carrier)) return;
     before->tail = next->tail;
-    instance_end_alarms(before, keeps_state ? next : NULL, now_ms);
+    runner_end_alarms(before, keeps_state ? next : NULL, now_ms);
     deferred_forget(before->member, before);
 }
 
-static void take_runtime_state(struct instance *next, struct instance *before, enum program_effect effect)
+static void take_runtime_state(struct runner *next, struct runner *before, enum program_effect effect)
 {
     next->handoff.skips_engine_state = effect != PROGRAM_KEEPS_STATE;
     snapshot_copy_runtime(next, before);
@@ -169,12 +168,12 @@ static void take_runtime_state(struct instance *next, struct instance *before, e
     take_sequences(next, before);
 }
 
-/* Releases the member's previous instance, if there is one. */
-static void replace_instance(struct instance *next, enum program_effect effect)
+/* Releases the member's previous runner, if there is one. */
+static void replace_runner(struct runner *next, enum program_effect effect)
 {
     struct member *member = next->member;
-    struct instance *before = member->instance;
-    member_set_instance(member, next);
+    struct runner *before = member->runner;
+    member_set_runner(member, next);
     if (before != NULL && effect == PROGRAM_STARTS_LOG)
         release(before);
     else if (before != NULL)
@@ -187,13 +186,13 @@ static void replace_instance(struct instance *next, enum program_effect effect)
 static int apply_program(struct member *member, const struct input_record *record, struct text_builder *why)
 {
     struct feed *feed = member->feed;
-    struct instance *next;
+    struct runner *next;
     enum program_effect effect = (enum program_effect)record->subscription;
     if (effect > PROGRAM_STARTS_LOG) return ERR_PROTOCOL;
     int rc = copy_program_build(&next, feed->environment, record->payload, why);
     if (rc != 0) return rc;
     if (next->is_member != (member->number != 0)) {
-        instance_free(next);
+        runner_free(next);
         return ERR_PROTOCOL;
     }
     next->data->owner.pipeline_id = feed->replication.pipeline_id;
@@ -202,32 +201,32 @@ static int apply_program(struct member *member, const struct input_record *recor
     next->member = member;
     member_program(member)->length = 0;
     copy_program_append(member_program(member), feed->environment, record->payload);
-    if (member->instance != NULL && effect != PROGRAM_STARTS_LOG) {
-        end_alarms(next, member->instance, effect, record->number);
-        take_runtime_state(next, member->instance, effect);
-        if (next->is_carrier && !member->instance->is_carrier)
+    if (member->runner != NULL && effect != PROGRAM_STARTS_LOG) {
+        end_alarms(next, member->runner, effect, record->number);
+        take_runtime_state(next, member->runner, effect);
+        if (next->is_carrier && !member->runner->is_carrier)
             release_0_3_add_member(next, record->payload, effect == PROGRAM_KEEPS_STATE);
     }
-    replace_instance(next, effect);
+    replace_runner(next, effect);
     return 0;
 }
 
-int feed_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
+int feed_read_state(struct runner *runner, struct bytes in, struct text_builder *reset_streams)
 {
     OWNED(bytes_buffer) edited = {0};
-    bool is_reset = instance->handoff.skips_engine_state;
-    instance->feed->apply_program = apply_program;
-    struct instance *before = saved_alarms_remove(instance, in, is_reset ? SAVED_STATE_RESET : SAVED_STATE_KEPT);
+    bool is_reset = runner->handoff.skips_engine_state;
+    runner->feed->apply_program = apply_program;
+    struct runner *before = saved_alarms_remove(runner, in, is_reset ? SAVED_STATE_RESET : SAVED_STATE_KEPT);
     if (before != NULL) snapshot_replace_engine(in, before, &edited);
-    int rc = feed_read_snapshot(instance, before != NULL ? bytes_buffer_view(&edited) : in, reset_streams);
-    saved_alarms_finish(rc == 0 ? instance : NULL, before);
+    int rc = feed_read_snapshot(runner, before != NULL ? bytes_buffer_view(&edited) : in, reset_streams);
+    saved_alarms_finish(rc == 0 ? runner : NULL, before);
     return rc;
 }
 
-struct feed *feed_follow(struct instance *assigned, struct data_thread *thread, struct standby_failure_events events)
+struct feed *feed_follow(struct runner *assigned, struct data_thread *thread, struct standby_failure_events events)
 {
     struct feed *feed = feed_retain(assigned->feed);
-    feed->instance = feed->own.instance = NULL;
+    feed->runner = feed->own.runner = NULL;
     feed->apply_program = apply_program;
     feed->read_state = feed_read_state;
     feed->failure_events = events;
@@ -241,63 +240,63 @@ void feed_stop_following(struct feed *feed)
     feed->failure_events = (struct standby_failure_events){0};
 }
 
-int feed_create_replay(struct feed **out, struct instance_spec environment, struct bytes program,
+int feed_create_replay(struct feed **out, struct runner_spec environment, struct bytes program,
                        struct text_builder *why)
 {
-    struct instance *instance;
-    int rc = copy_program_build(&instance, environment, program, why);
+    struct runner *runner;
+    int rc = copy_program_build(&runner, environment, program, why);
     if (rc != 0) return rc;
-    instance_make_stateful(instance);
-    *out = feed_follow(instance, NULL, (struct standby_failure_events){0});
-    member_set_instance(instance->member, instance);
+    runner_make_stateful(runner);
+    *out = feed_follow(runner, NULL, (struct standby_failure_events){0});
+    member_set_runner(runner->member, runner);
     return 0;
 }
 
 void feed_discard(struct feed *feed)
 {
-    instance_free(feed->instance);
+    runner_free(feed->runner);
     feed_release(feed);
 }
 
 /* ---- Primaries ---- */
 
-static enum program_effect effect_of(const struct instance *next)
+static enum program_effect effect_of(const struct runner *next)
 {
     uint64_t epoch = next->is_member ? next->member->epoch : next->replication->copy.version.epoch;
     return epoch < next->handoff.cleared_before ? PROGRAM_RESETS_STATE : PROGRAM_KEEPS_STATE;
 }
 
-/* Makes `next` the instance of its member, and logs that. Releases the previous one. `now_ms` is the argument of
+/* Makes `next` the runner of its member, and logs that. Releases the previous one. `now_ms` is the argument of
  * end_alarms. */
-static void switch_to(struct instance *next, enum program_effect effect, uint64_t now_ms)
+static void switch_to(struct runner *next, enum program_effect effect, uint64_t now_ms)
 {
     if (next->is_member)
         next->references++;
     else
         next->replication->epoch = next->epoch;
     copy_program_store(next);
-    instance_log(next, (struct input_record){.kind = INPUT_PROGRAM,
-                                             .subscription = (uint16_t)effect,
-                                             .number = now_ms,
-                                             .payload = bytes_buffer_view(member_program(next->member))});
+    runner_log(next, (struct input_record){.kind = INPUT_PROGRAM,
+                                           .subscription = (uint16_t)effect,
+                                           .number = now_ms,
+                                           .payload = bytes_buffer_view(member_program(next->member))});
     replication_expedite(next->replication);
-    replace_instance(next, effect);
+    replace_runner(next, effect);
 }
 
 /* The primary has published and released no output that an in-sync standby does not know of, so its recovery hints
  * still hold. A journal may have lost its last records, which is why hints are not part of the state. */
-static void take_recovery_hints(const struct instance *next, const struct instance *standby)
+static void take_recovery_hints(const struct runner *next, const struct runner *standby)
 {
     for (uint32_t i = 0; i < standby->channels_count; i++) {
         const struct source_session *session = &standby->channels[i]->data->session;
-        const struct channel *channel = instance_find_session(next, text_of(session->id), session->address);
+        const struct channel *channel = runner_find_session(next, text_of(session->id), session->address);
         const struct output_queue *from = channel_queue(standby->channels[i]);
         if (channel != NULL && !channel->is_retired && from != NULL)
             channel_queue(channel)->recovery_hint = from->recovery_hint;
     }
 }
 
-static void count_repeated_outputs(const struct instance *next)
+static void count_repeated_outputs(const struct runner *next)
 {
     const struct output_queues *queues = &next->data->queues;
     for (uint32_t i = 0; next->series.outputs_repeated != NULL && i < queues->channels_count; i++) {
@@ -306,9 +305,9 @@ static void count_repeated_outputs(const struct instance *next)
     }
 }
 
-void instance_promote(struct instance *next)
+void runner_promote(struct runner *next)
 {
-    struct instance *standby = next->feed->instance;
+    struct runner *standby = next->feed->runner;
     enum program_effect effect = effect_of(next);
     uint64_t now_ms = clock_wall_ms();
     end_alarms(next, standby, effect, now_ms);
@@ -317,37 +316,37 @@ void instance_promote(struct instance *next)
     take_recovery_hints(next, standby);
     count_repeated_outputs(next);
     switch_to(next, effect, now_ms);
-    instance_open(next);
+    runner_open(next);
 }
 
-static void load_first_state(struct instance *next, struct bytes state)
+static void load_first_state(struct runner *next, struct bytes state)
 {
     OWNED(text_builder) loss = {0};
     int rc = feed_read_state(next, state, &loss);
-    instance_replicate_state(next, rc == 0 ? state : (struct bytes){0});
+    runner_replicate_state(next, rc == 0 ? state : (struct bytes){0});
     if (rc != 0) text_append_cstr(&loss, "the state cannot be read");
     finish_conversion(next, &loss, false);
 }
 
 /* True if the engine of `next` must learn the state of the source, because the last one has not run on it. */
-static bool prepare_member(struct instance *next)
+static bool prepare_member(struct runner *next)
 {
     struct member *member = next->member;
     bool is_thawed = member->is_frozen && next->reshard.phase != RUN_RESHARD_EXPORTING;
     next->data->is_frozen |= member->is_frozen && !is_thawed;
     if (!member->is_frozen || is_thawed) member_fall_behind(member, timekeeping_peek(next));
-    if (member->instance == NULL) return true;
+    if (member->runner == NULL) return true;
     /* An earlier epoch has imported the same state, and may have changed it since. */
     if (member->has_imported && next->handoff.state.length > 0) {
         next->handoff.state.length = 0;
-        instance_write_state_without_queues(member->instance, &next->handoff.state);
+        runner_write_state_without_queues(member->runner, &next->handoff.state);
         return false;
     }
     return is_thawed || next->handoff.state.length > 0 ||
-           pipeline_needs_listening(next->pipeline) != pipeline_needs_listening(member->instance->pipeline);
+           pipeline_needs_listening(next->pipeline) != pipeline_needs_listening(member->runner->pipeline);
 }
 
-void instance_open_member(struct instance *next)
+void runner_open_member(struct runner *next)
 {
     struct member *member = next->member = feed_admit(next->feed, text_of(next->pipeline_id), timekeeping_peek(next));
     bool is_new = prepare_member(next);
@@ -355,20 +354,20 @@ void instance_open_member(struct instance *next)
     next->handoff.state = (struct bytes_buffer){0};
     enum program_effect effect = imported.length > 0 ? PROGRAM_RESETS_STATE : effect_of(next);
     uint64_t now_ms = imported.length > 0 ? 0 : clock_wall_ms(); /* An imported state keeps its alarms. */
-    if (member->instance != NULL) {
-        end_alarms(next, member->instance, effect, now_ms);
-        take_runtime_state(next, member->instance, effect);
-        take_recovery_hints(next, member->instance);
-        if (member->instance->data->phase == INSTANCE_BUILT) count_repeated_outputs(next);
+    if (member->runner != NULL) {
+        end_alarms(next, member->runner, effect, now_ms);
+        take_runtime_state(next, member->runner, effect);
+        take_recovery_hints(next, member->runner);
+        if (member->runner->data->phase == RUNNER_BUILT) count_repeated_outputs(next);
     }
-    next->handoff.is_state_new = member->instance == NULL;
-    next->handoff.is_state_outdated = next->feed->instance->handoff.is_state_outdated && member->instance != NULL &&
-                                      member->instance->data->phase == INSTANCE_BUILT;
+    next->handoff.is_state_new = member->runner == NULL;
+    next->handoff.is_state_outdated = next->feed->runner->handoff.is_state_outdated && member->runner != NULL &&
+                                      member->runner->data->phase == RUNNER_BUILT;
     switch_to(next, effect, now_ms);
     struct bytes state = bytes_buffer_view(&imported);
     if (state.length > 0) load_first_state(next, state);
     deferred_continue(next);
-    instance_start_member(next, is_new || (effect == PROGRAM_RESETS_STATE && state.length == 0 && !member->is_frozen));
+    runner_start_member(next, is_new || (effect == PROGRAM_RESETS_STATE && state.length == 0 && !member->is_frozen));
 }
 
 /* ---- Passing on connections ---- */
@@ -403,7 +402,7 @@ static bool can_continue(const struct channel *channel, const struct channel *he
            connector_params_equal(&channel->params, &heir->params, no_params) && has_same_targets(channel, heir) &&
            channel->has_exactly_once_sink == heir->has_exactly_once_sink &&
            (!channel->has_inputs ||
-            channel->instance->program->reads_metadata == heir->instance->program->reads_metadata) &&
+            channel->runner->program->reads_metadata == heir->runner->program->reads_metadata) &&
            can_continue_session(channel, heir);
 }
 
@@ -433,7 +432,7 @@ static void restart_counters(struct channel *channel, const struct channel *heir
     shared->dropped_before = shared->stats.messages_dropped;
     shared->expired_before = shared->stats.outputs_expired;
     shared->sessions_lost = heir->shared.sessions_lost;
-    channel->instance->data->consumed += channel->data->consumed + shared->dropped_before;
+    channel->runner->data->consumed += channel->data->consumed + shared->dropped_before;
     channel->data->redelivered = 0;
 }
 
@@ -441,9 +440,9 @@ static void restart_counters(struct channel *channel, const struct channel *heir
 static void pass_on(struct channel *channel, struct output_queue *queue)
 {
     struct channel *heir = channel->data->heir;
-    struct instance *next = heir->instance;
+    struct runner *next = heir->runner;
     channel_queue(heir)->sent = queue->sent;
-    channel->instance = next;
+    channel->runner = next;
     channel->index = heir->index;
     channel->first = heir->first;
     channel->origin = heir->origin;
@@ -463,41 +462,41 @@ static void pass_on(struct channel *channel, struct output_queue *queue)
     channel_free(heir);
 }
 
-/* Runs when the only open connections are those that the next instance continues. */
-static void on_ready_for_edit(struct instance *before)
+/* Runs when the only open connections are those that the next runner continues. */
+static void on_ready_for_edit(struct runner *before)
 {
-    struct instance *next = before->data->successor;
+    struct runner *next = before->data->successor;
     enum program_effect effect = effect_of(next);
     uint64_t now_ms = clock_wall_ms();
     end_alarms(next, before, effect, now_ms);
-    instance_inherit(next, before, next->handoff.sessions_reported);
+    runner_inherit(next, before, next->handoff.sessions_reported);
     take_runtime_state(next, before, effect);
     for (uint32_t i = 0; i < before->channels_count; i++)
         if (channel_is_continued(before->channels[i])) pass_on(before->channels[i], &before->data->queues.items[i]);
     switch_to(next, effect, now_ms);
-    instance_report_kind(before, REPORT_REPLACED);
+    runner_report_kind(before, REPORT_REPLACED);
     deferred_continue(next);
-    instance_continue(next);
+    runner_continue(next);
 }
 
-void instance_edit(struct instance *next)
+void runner_edit(struct runner *next)
 {
     if (next->is_member) next->member = feed_find_member(next->feed, text_of(next->pipeline_id));
-    struct instance *before = next->member->instance;
+    struct runner *before = next->member->runner;
     for (uint32_t i = 0; i < before->channels_count; i++) {
         struct channel *channel = before->channels[i];
         const struct source_session *session = &channel->data->session;
-        struct channel *heir = instance_find_session(next, text_of(session->id), session->address);
+        struct channel *heir = runner_find_session(next, text_of(session->id), session->address);
         channel->data->heir = heir != NULL && can_continue(channel, heir) ? heir : NULL;
     }
     before->data->successor = next;
     before->data->on_ready_for_edit = on_ready_for_edit;
     before->handoff.is_handed_over = true;
-    instance_close(before, CONNECTION_KEEP_SESSION);
+    runner_close(before, CONNECTION_KEEP_SESSION);
 }
 
-void instance_disown_channels(struct instance *replaced)
+void runner_disown_channels(struct runner *replaced)
 {
     for (uint32_t i = 0; i < replaced->channels_count; i++)
-        if (replaced->channels[i]->instance != replaced) replaced->channels[i] = NULL;
+        if (replaced->channels[i]->runner != replaced) replaced->channels[i] = NULL;
 }

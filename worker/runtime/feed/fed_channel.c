@@ -26,10 +26,10 @@ static bool is_subscribed(const struct channel *source, const struct channel *fe
     return true;
 }
 
-bool fed_channel_is_refused(const struct instance *instance)
+bool fed_channel_is_refused(const struct runner *runner)
 {
-    const struct source_session *wanted = &instance_source(instance)->data->session;
-    const struct source_session *shared = &instance_source(instance->feed->instance)->data->session;
+    const struct source_session *wanted = &runner_source(runner)->data->session;
+    const struct source_session *shared = &runner_source(runner->feed->runner)->data->session;
     for (uint32_t i = 0; i < wanted->filters_count; i++) {
         const struct connection_filter *cover = find_cover(shared, wanted->filters[i].filter);
         if (cover != NULL && cover->refusal != NULL) return true;
@@ -44,19 +44,19 @@ static void report(struct channel *channel, const char *error, bool is_refused)
     if (is_known) return;
     channel->data->is_reported_ready = error == NULL;
     mem_replace(&channel->data->health.error, error);
-    struct instance_report *message = mem_alloc(sizeof *message);
+    struct runner_report *message = mem_alloc(sizeof *message);
     /* A move would take the whole feed along, so the carrier alone decides on that. */
-    *message = (struct instance_report){.kind = error == NULL ? REPORT_READY : REPORT_DOWN,
-                                        .channel = channel,
-                                        .end = is_refused ? CONNECTION_REFUSED : CONNECTION_UNREACHABLE,
-                                        .is_worker_independent = !is_refused};
+    *message = (struct runner_report){.kind = error == NULL ? REPORT_READY : REPORT_DOWN,
+                                      .channel = channel,
+                                      .end = is_refused ? CONNECTION_REFUSED : CONNECTION_UNREACHABLE,
+                                      .is_worker_independent = !is_refused};
     if (error != NULL) text_append_cstr(&message->text, error);
-    instance_report(channel->instance, message);
+    runner_report(channel->runner, message);
 }
 
 static void enter_ready(struct channel *fed)
 {
-    struct member *member = fed->instance->member;
+    struct member *member = fed->runner->member;
     if (fed->data->phase != CHANNEL_READY) {
         channel_enter(fed, CHANNEL_CONNECTING);
         channel_enter(fed, CHANNEL_READY);
@@ -68,16 +68,16 @@ static void enter_ready(struct channel *fed)
         tables_on_connected(fed, false);
         member_set_missed_updates(member, false);
     }
-    retained_start(fed->instance, false);
-    replication_flush(fed->instance->replication);
+    retained_start(fed->runner, false);
+    replication_flush(fed->runner->replication);
 }
 
-void fed_channels_update(struct instance *instance)
+void fed_channels_update(struct runner *runner)
 {
     OWNED(text_builder) refusal = {0};
-    if (!instance_is_open(instance) || instance_is_closing(instance)) return;
-    const struct channel *source = instance_source(instance->feed->instance);
-    struct channel *fed = instance_source(instance);
+    if (!runner_is_open(runner) || runner_is_closing(runner)) return;
+    const struct channel *source = runner_source(runner->feed->runner);
+    struct channel *fed = runner_source(runner);
     bool is_source_up = source->data->phase == CHANNEL_READY;
     if (!is_source_up && source->data->health.error == NULL) return; /* The first attempt or an edit is in progress. */
     bool is_up = is_source_up && is_subscribed(source, fed, &refusal);
@@ -86,29 +86,29 @@ void fed_channels_update(struct instance *instance)
     else
         channel_enter(fed, CHANNEL_DOWN);
     const char *error = !is_source_up ? source->data->health.error : refusal.length > 0 ? refusal.data : NULL;
-    bool is_fetching = instance->data->retained.is_first_batch;
-    if (error == NULL && (!is_up || is_fetching || !instance->data->is_start_committed)) return;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i]->is_fed) report(instance->channels[i], error, refusal.length > 0);
+    bool is_fetching = runner->data->retained.is_first_batch;
+    if (error == NULL && (!is_up || is_fetching || !runner->data->is_start_committed)) return;
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (runner->channels[i]->is_fed) report(runner->channels[i], error, refusal.length > 0);
 }
 
 static bool is_shared_source(const struct channel *channel)
 {
-    return channel->instance->is_carrier && channel == instance_source(channel->instance);
+    return channel->runner->is_carrier && channel == runner_source(channel->runner);
 }
 
 void fed_channels_update_all(const struct channel *source)
 {
     if (!is_shared_source(source)) return;
-    EACH_READER (member, source->instance->feed) fed_channels_update(member->instance);
+    EACH_READER (member, source->runner->feed) fed_channels_update(member->runner);
 }
 
 void fed_channels_on_connected(const struct channel *source, bool has_session)
 {
     if (!is_shared_source(source)) return;
     bool is_resumed = has_session && source->data->session.is_persistent;
-    EACH_READER (member, source->instance->feed)
+    EACH_READER (member, source->runner->feed)
         if (!is_resumed || (member->fetched == NULL && !source->data->has_session))
             member_set_missed_updates(member, true);
-    replication_end_group(source->instance->replication);
+    replication_end_group(source->runner->replication);
 }

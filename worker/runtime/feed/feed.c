@@ -1,10 +1,10 @@
-/* Creates feeds, and links them with their members and instances. */
+/* Creates feeds, and links them with their members and runners. */
 #include "worker/runtime/feed/feed.h"
 
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
 
-struct feed *feed_create(const struct instance_spec *from, const struct replication_events *events)
+struct feed *feed_create(const struct runner_spec *from, const struct replication_events *events)
 {
     const struct run_assignment *spec = from->spec;
     struct text disk = text_of(spec->state_disk);
@@ -52,19 +52,19 @@ struct replication *feed_replication(const struct feed *feed)
     return (struct replication *)(uintptr_t)&feed->replication;
 }
 
-struct instance *feed_instance(const struct feed *feed)
+struct runner *feed_runner(const struct feed *feed)
 {
-    return feed->instance;
+    return feed->runner;
 }
 
-bool feed_fits(const struct feed *feed, const struct instance *next)
+bool feed_fits(const struct feed *feed, const struct runner *next)
 {
     if (next->is_member) return true;
     return feed->replication.state_dir == next->replication->state_dir &&
            feed->replication.is_state_synced == next->replication->is_state_synced;
 }
 
-void feed_join(struct feed *feed, struct instance *next)
+void feed_join(struct feed *feed, struct runner *next)
 {
     struct feed *own = next->feed;
     next->is_stateful = true;
@@ -87,20 +87,20 @@ static uint64_t hash_filters(const struct source_session *session)
     return hash;
 }
 
-void member_set_instance(struct member *member, struct instance *instance)
+void member_set_runner(struct member *member, struct runner *runner)
 {
-    member->instance = instance;
-    member->epoch = instance->epoch;
-    instance->member = member;
+    member->runner = runner;
+    member->epoch = runner->epoch;
+    runner->member = member;
     if (member->number != 0) {
-        member->source = instance_source(instance);
+        member->source = runner_source(runner);
         member->filters_hash = hash_filters(&member->source->data->session);
         member->uncounted_inputs = member->batch_inputs = 0;
         shared_input_forget_pipelines(&member->feed->shared_input);
         return;
     }
-    member->feed->instance = instance;
-    mem_replace(&instance->replication->label, instance->label);
+    member->feed->runner = runner;
+    mem_replace(&runner->replication->label, runner->label);
 }
 
 struct member *feed_find_member(const struct feed *feed, struct text id)
@@ -139,7 +139,7 @@ void feed_remove_member(struct member *member)
     feed->members[member->number] = NULL;
     feed->replication.buffer.members--;
     shared_input_forget_pipelines(&feed->shared_input);
-    if (member->instance != NULL) feed->free_instance(member->instance);
+    if (member->runner != NULL) feed->free_runner(member->runner);
     bytes_buffer_free(&member->program);
     bytes_buffer_free(&member->retained);
     free(member->fetched);

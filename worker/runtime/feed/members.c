@@ -6,11 +6,11 @@
 
 /* ---- Changes ---- */
 
-static void flush_engine(struct instance *instance)
+static void flush_engine(struct runner *runner)
 {
-    instance_finish_input(instance);
-    activity_begin(&instance->data->owner);
-    pipeline_drain_reorder_buffer(instance->pipeline);
+    runner_finish_input(runner);
+    activity_begin(&runner->data->owner);
+    pipeline_drain_reorder_buffer(runner->pipeline);
     activity_end();
 }
 
@@ -18,8 +18,8 @@ static void add_retained(struct member *member, struct bytes messages)
 {
     struct input_record record;
     bytes_buffer_append(&member->retained, messages.data, messages.length);
-    while (member->instance != NULL && input_record_read(&messages, &record) == INPUT_FOUND)
-        seen_note(instance_source(member->instance), record.topic, record.payload);
+    while (member->runner != NULL && input_record_read(&messages, &record) == INPUT_FOUND)
+        seen_note(runner_source(member->runner), record.topic, record.payload);
 }
 
 bool feed_apply_change(struct feed *feed, const struct input_record *record)
@@ -49,10 +49,10 @@ bool feed_apply_change(struct feed *feed, const struct input_record *record)
         add_retained(member, record->payload);
         return true;
     case MEMBER_FLUSHED:
-        if (member->instance != NULL) flush_engine(member->instance);
+        if (member->runner != NULL) flush_engine(member->runner);
         return true;
     case MEMBER_DELETED:
-        if (member->instance != NULL) instance_end_alarms(member->instance, NULL, record->number);
+        if (member->runner != NULL) runner_end_alarms(member->runner, NULL, record->number);
         return true;
     case MEMBER_MISSED_UPDATES: member->has_missed_updates = record->number != 0; return member->number != 0;
     }
@@ -110,7 +110,7 @@ struct member *feed_admit(struct feed *feed, struct text id, uint64_t time_ms)
 
 static bool is_in_use(const struct member *member)
 {
-    return member->instance != NULL && member->instance->data->holds > 0;
+    return member->runner != NULL && member->runner->data->holds > 0;
 }
 
 void feed_set_members(struct feed *feed, struct text ids, uint64_t time_ms)
@@ -145,9 +145,9 @@ static void share_message(struct feed *feed, const struct input_record *record)
     uint64_t filters_hash = 0;
     shared_input_begin(&feed->shared_input);
     EACH_READER (member, feed) {
-        struct instance *instance = member->instance;
-        if (instance == NULL || member->is_frozen) continue;
-        if (member->filters_hash != filters_hash) filter = instance_match(instance, record->topic);
+        struct runner *runner = member->runner;
+        if (runner == NULL || member->is_frozen) continue;
+        if (member->filters_hash != filters_hash) filter = runner_match(runner, record->topic);
         filters_hash = member->filters_hash;
         if (filter == NULL) continue;
         seen_note(member->source, record->topic, record->payload);
@@ -156,34 +156,34 @@ static void share_message(struct feed *feed, const struct input_record *record)
         member->last_message_wall_ms = record->number;
         member->waiting.messages += member->cursor.is_behind != 0;
         if (member->cursor.is_behind) continue;
-        uint64_t first_step = pipeline_steps(instance->pipeline);
-        member_evaluate(instance, record, filter, &feed->shared_input);
-        feed->member_steps += pipeline_steps(instance->pipeline) - first_step;
+        uint64_t first_step = pipeline_steps(runner->pipeline);
+        member_evaluate(runner, record, filter, &feed->shared_input);
+        feed->member_steps += pipeline_steps(runner->pipeline) - first_step;
     }
 }
 
 void feed_apply_input(struct feed *feed, const struct input_record *record)
 {
-    bool is_shared_message = record->kind == INPUT_MESSAGE && feed->instance->is_carrier, is_needed = false;
+    bool is_shared_message = record->kind == INPUT_MESSAGE && feed->runner->is_carrier, is_needed = false;
     if (is_shared_message) share_message(feed, record);
     EACH_READER (member, feed) {
         is_needed |= member->cursor.is_behind != 0;
         if (is_shared_message || record->kind == INPUT_CLOCK) continue;
         member->waiting.messages += record->kind == INPUT_MESSAGE;
-        if (!member->cursor.is_behind && !member->is_frozen && member->instance != NULL)
-            instance_apply_input(member->instance, record);
+        if (!member->cursor.is_behind && !member->is_frozen && member->runner != NULL)
+            runner_apply_input(member->runner, record);
     }
     if (is_needed && !record->is_unqueued) backlog_append(feed, record);
 }
 
-/* The downtime precedes the lookup tables that a starting instance loads. */
-static bool must_wait(const struct instance *instance, enum input_kind kind)
+/* The downtime precedes the lookup tables that a starting runner loads. */
+static bool must_wait(const struct runner *runner, enum input_kind kind)
 {
-    if (instance == NULL) return true;
-    if (!instance->is_member) return kind != INPUT_RESTART && instance_is_behind(instance);
-    const struct instance_data *data = instance->data;
-    return data->phase == INSTANCE_BUILT || instance_is_closing(instance) || data->is_frozen || data->loads.is_active ||
-           instance_is_halted(instance) || instance_must_yield(instance) || pipeline_is_behind(instance->pipeline);
+    if (runner == NULL) return true;
+    if (!runner->is_member) return kind != INPUT_RESTART && runner_is_behind(runner);
+    const struct runner_data *data = runner->data;
+    return data->phase == RUNNER_BUILT || runner_is_closing(runner) || data->is_frozen || data->loads.is_active ||
+           runner_is_halted(runner) || runner_must_yield(runner) || pipeline_is_behind(runner->pipeline);
 }
 
 void feed_broadcast(struct feed *feed, struct input_record record)
@@ -191,7 +191,7 @@ void feed_broadcast(struct feed *feed, struct input_record record)
     uint64_t time_ms = record.kind == INPUT_CLOCK_STEP ? record.position.offset : record.number;
     record.is_unqueued = record.kind == INPUT_MESSAGE;
     EACH_READER (member, feed) {
-        if (!member->cursor.is_behind && !member->is_frozen && must_wait(member->instance, record.kind))
+        if (!member->cursor.is_behind && !member->is_frozen && must_wait(member->runner, record.kind))
             member_fall_behind(member, time_ms);
         if (!member->cursor.is_behind) continue;
         member->is_touched |= member->cursor.index == feed->backlog.records.count;

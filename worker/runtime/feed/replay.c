@@ -12,15 +12,15 @@ static void note_imported(struct member *member)
     member->has_imported = member->number != 0;
 }
 
-static int apply_state(struct instance *instance, const struct input_record *record, struct text_builder *why)
+static int apply_state(struct runner *runner, const struct input_record *record, struct text_builder *why)
 {
     OWNED(text_builder) reset_streams = {0};
-    if (record->number != program_fingerprint(instance->program)) {
+    if (record->number != program_fingerprint(runner->program)) {
         text_append_cstr(why, "the state belongs to a different program");
         return ERR_CONFLICT;
     }
-    int rc = instance->feed->read_state(instance, record->payload, &reset_streams);
-    note_imported(instance->member);
+    int rc = runner->feed->read_state(runner, record->payload, &reset_streams);
+    note_imported(runner->member);
     if (rc != 0) text_append_cstr(why, "the state cannot be read");
     return rc;
 }
@@ -30,62 +30,62 @@ static int apply_letter(const struct channel *channel, const struct input_record
     struct bytes output = record->payload;
     struct connection_publication publication;
     if (channel->is_retired || !pending_output_read(&output, &publication)) return ERR_PROTOCOL;
-    if (record->number != 0) channel->instance->data->logged_ms = record->number;
-    instance_publish(channel->instance, channel->index, &publication);
+    if (record->number != 0) channel->runner->data->logged_ms = record->number;
+    runner_publish(channel->runner, channel->index, &publication);
     return 0;
 }
 
 /* A worker that does not know a removed sink has no queue for it once that queue is empty. */
-static void apply_settled(struct instance *instance, const struct input_record *record)
+static void apply_settled(struct runner *runner, const struct input_record *record)
 {
-    struct output_queue *queue = output_queue_of_record(instance, record);
+    struct output_queue *queue = output_queue_of_record(runner, record);
     struct bytes hint = record->payload;
     if (queue == NULL) return;
-    const struct channel *channel = output_queue_channel(instance, queue);
+    const struct channel *channel = output_queue_channel(runner, queue);
     if (channel != NULL) channel->data->sink_state = record->position.offset;
     if (!bytes_take(&hint, &queue->recovery_hint, sizeof queue->recovery_hint)) queue->recovery_hint = 0;
     output_queue_settle(queue, record->number);
     /* After an upgrade, the same inputs can give fewer outputs. Later outputs must not reuse the numbers of delivered
      * ones, because exactly-once sinks would skip them. */
     if (record->number <= queue->settled_number) return;
-    instance->data->last_output_id.count += record->number - queue->settled_number;
+    runner->data->last_output_id.count += record->number - queue->settled_number;
     queue->settled_number = record->number;
 }
 
-static int apply_positions(const struct instance *instance, const struct input_record *record)
+static int apply_positions(const struct runner *runner, const struct input_record *record)
 {
-    const struct output_queue *queue = output_queue_of_record(instance, record);
-    const struct channel *channel = queue == NULL ? NULL : output_queue_channel(instance, queue);
+    const struct output_queue *queue = output_queue_of_record(runner, record);
+    const struct channel *channel = queue == NULL ? NULL : output_queue_channel(runner, queue);
     return channel == NULL || channel_restore_positions(channel, record->position.offset, record->payload)
                ? 0
                : ERR_PROTOCOL;
 }
 
-static int apply_input(struct instance *instance, const struct input_record *record)
+static int apply_input(struct runner *runner, const struct input_record *record)
 {
     bool is_message = record->kind == INPUT_MESSAGE;
     if (!is_message && (record->subscription > PIPELINE_QUIET || record->position.offset > CLOCK_MS_MAX))
         return ERR_PROTOCOL;
     if (record->kind == INPUT_GAP && record->is_broadcast) return ERR_PROTOCOL;
     if (is_message) {
-        const struct channel *channel = instance->channels[record->channel];
+        const struct channel *channel = runner->channels[record->channel];
         struct connection_message message = input_record_message(record);
         if (!channel->class->source->progress->advance(channel->data->progress, &message)) return 0;
         seen_note(channel, record->topic, record->payload);
         if (record->is_retained) seen_note_retained(channel, &message);
     }
     if (is_message || record->is_broadcast) {
-        feed_apply_input(instance->feed, record);
+        feed_apply_input(runner->feed, record);
         return 0;
     }
     /* A timer between two queued inputs moves the cursor's time, as it does on the primary. */
-    if (record->kind == INPUT_CLOCK && instance->member->cursor.is_behind)
-        instance->member->cursor.time_ms = record->number;
-    instance_apply_input(instance, record);
+    if (record->kind == INPUT_CLOCK && runner->member->cursor.is_behind)
+        runner->member->cursor.time_ms = record->number;
+    runner_apply_input(runner, record);
     return 0;
 }
 
-static int apply_to_instance(struct instance *instance, const struct input_record *record, struct text_builder *why)
+static int apply_to_runner(struct runner *runner, const struct input_record *record, struct text_builder *why)
 {
     uint64_t now_ms = record->number;
     bool has_source =
@@ -93,14 +93,14 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     bool has_sink = record->kind == INPUT_SETTLED || record->kind == INPUT_SINK_POSITIONS;
     bool has_channel = has_source || (has_sink && record->topic.length == 0) || record->kind == INPUT_LETTER ||
                        record->kind == INPUT_STAGED;
-    if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
-    struct channel *channel = has_channel ? instance->channels[record->channel] : NULL;
+    if (has_channel && record->channel >= runner->channels_count) return ERR_PROTOCOL;
+    struct channel *channel = has_channel ? runner->channels[record->channel] : NULL;
     if (has_source && channel->class->source == NULL) return ERR_PROTOCOL;
-    if (input_kind_has_time(record->kind)) instance->data->logged_ms = now_ms;
+    if (input_kind_has_time(record->kind)) runner->data->logged_ms = now_ms;
     switch (record->kind) {
-    case INPUT_SETTLED: apply_settled(instance, record); return 0;
-    case INPUT_DISCARD: return instance_apply_discard(instance, record) ? 0 : ERR_PROTOCOL;
-    case INPUT_NEXT: return cursor_replay(instance, record);
+    case INPUT_SETTLED: apply_settled(runner, record); return 0;
+    case INPUT_DISCARD: return runner_apply_discard(runner, record) ? 0 : ERR_PROTOCOL;
+    case INPUT_NEXT: return cursor_replay(runner, record);
     case INPUT_PROGRAM:
     case INPUT_MEMBER:
     case INPUT_SEGMENT: return ERR_PROTOCOL;
@@ -113,29 +113,29 @@ static int apply_to_instance(struct instance *instance, const struct input_recor
     case INPUT_VERSION:
     case INPUT_HASH:
     case INPUT_PING: return 0;
-    case INPUT_STATE: return apply_state(instance, record, why);
+    case INPUT_STATE: return apply_state(runner, record, why);
     case INPUT_LETTER: return apply_letter(channel, record);
-    case INPUT_SERIES: instance->data->last_output_id = (struct output_id){.series = record->number}; return 0;
-    case INPUT_SEEN: return seen_read(instance, record->payload) ? 0 : ERR_PROTOCOL;
-    case INPUT_RETAINED: return cursor_take_retained(instance, now_ms) ? 0 : ERR_PROTOCOL;
+    case INPUT_SERIES: runner->data->last_output_id = (struct output_id){.series = record->number}; return 0;
+    case INPUT_SEEN: return seen_read(runner, record->payload) ? 0 : ERR_PROTOCOL;
+    case INPUT_RETAINED: return cursor_take_retained(runner, now_ms) ? 0 : ERR_PROTOCOL;
     case INPUT_MESSAGE:
     case INPUT_CLOCK:
     case INPUT_GAP:
     case INPUT_LISTENING:
     case INPUT_PARTITIONS:
     case INPUT_RESTART:
-    case INPUT_CLOCK_STEP: return apply_input(instance, record);
+    case INPUT_CLOCK_STEP: return apply_input(runner, record);
     case INPUT_STAGED:
         return tables_restore_staged(channel, record->number, record->position.offset, record->payload) ? 0
                                                                                                         : ERR_PROTOCOL;
-    case INPUT_SINK_POSITIONS: return apply_positions(instance, record);
+    case INPUT_SINK_POSITIONS: return apply_positions(runner, record);
     case INPUT_ROWS:
     case INPUT_ROWS_END:
     case INPUT_TABLES_STALE:
-    case INPUT_TABLE_LOADED: return tables_replay(instance, record);
-    case INPUT_EVENT: instance_replay_event(instance, record); return 0;
-    case INPUT_ALARM_REMOVED: instance_apply_alarm_removal(instance, record); return 0;
-    case INPUT_CHECKPOINT: return instance_restore_alarms(instance, record, false);
+    case INPUT_TABLE_LOADED: return tables_replay(runner, record);
+    case INPUT_EVENT: runner_replay_event(runner, record); return 0;
+    case INPUT_ALARM_REMOVED: runner_apply_alarm_removal(runner, record); return 0;
+    case INPUT_CHECKPOINT: return runner_restore_alarms(runner, record, false);
     }
     return ERR_PROTOCOL; /* Some numbers are no longer used. */
 }
@@ -152,50 +152,49 @@ static int apply_record(void *self, const struct input_record *record, struct te
     struct member *member = feed_member(feed, record->member);
     /* The primary does not run an engine before INPUT_CONVERTED, so the records until then need no state. */
     if (member != NULL && UNLIKELY(member->is_converting) && needs_engine(record)) return ERR_BUSY;
-    if (record->kind == INPUT_MEMBER && feed->instance != NULL)
-        return feed_apply_change(feed, record) ? 0 : ERR_PROTOCOL;
+    if (record->kind == INPUT_MEMBER && feed->runner != NULL) return feed_apply_change(feed, record) ? 0 : ERR_PROTOCOL;
     if (member != NULL && record->kind == INPUT_PROGRAM) return feed->apply_program(member, record, why);
-    return member == NULL || member->instance == NULL ? ERR_PROTOCOL : apply_to_instance(member->instance, record, why);
+    return member == NULL || member->runner == NULL ? ERR_PROTOCOL : apply_to_runner(member->runner, record, why);
 }
 
 /* ---- Writing snapshots ---- */
 /* Returns an INPUT_STATE record without its payload. */
-static struct input_record state_record(const struct instance *instance)
+static struct input_record state_record(const struct runner *runner)
 {
     return (struct input_record){.kind = INPUT_STATE,
                                  .subscription = 1,
-                                 .number = program_fingerprint(instance->program),
-                                 .topic = state_version_encode(&instance->replication->copy.version)};
+                                 .number = program_fingerprint(runner->program),
+                                 .topic = state_version_encode(&runner->replication->copy.version)};
 }
-void instance_replicate_state(struct instance *instance, struct bytes state)
+void runner_replicate_state(struct runner *runner, struct bytes state)
 {
     OWNED(bytes_buffer) own = {0};
-    struct input_record record = state_record(instance);
-    if (state.length == 0) instance_write_state_without_queues(instance, &own);
+    struct input_record record = state_record(runner);
+    if (state.length == 0) runner_write_state_without_queues(runner, &own);
     record.payload = state.length == 0 ? bytes_buffer_view(&own) : state;
-    instance_log(instance, record);
-    note_imported(instance->member);
+    runner_log(runner, record);
+    note_imported(runner->member);
 }
-int instance_restore_checkpoint(struct instance *instance, struct bytes state)
+int runner_restore_checkpoint(struct runner *runner, struct bytes state)
 {
-    struct input_record record = {.kind = INPUT_CHECKPOINT, .number = timekeeping_peek(instance), .payload = state};
-    int rc = instance->program->has_alarms ? instance_restore_alarms(instance, &record, true)
-                                           : instance_rewind(instance, &record);
+    struct input_record record = {.kind = INPUT_CHECKPOINT, .number = timekeeping_peek(runner), .payload = state};
+    int rc =
+        runner->program->has_alarms ? runner_restore_alarms(runner, &record, true) : runner_rewind(runner, &record);
     if (rc != 0) return rc;
-    instance->replication->copy.version.index++;
-    instance_replicate_state(instance, (struct bytes){0});
-    instance->member->must_restart = instance->member->cursor.is_behind && !instance->is_member;
-    timekeeping_start(instance);
-    tables_start(instance, TABLES_LOADABLE);
-    instance_batch_end(instance); /* Reschedule the timer for the restored state. */
+    runner->replication->copy.version.index++;
+    runner_replicate_state(runner, (struct bytes){0});
+    runner->member->must_restart = runner->member->cursor.is_behind && !runner->is_member;
+    timekeeping_start(runner);
+    tables_start(runner, TABLES_LOADABLE);
+    runner_batch_end(runner); /* Reschedule the timer for the restored state. */
     return rc;
 }
 static void write_snapshot(void *self, struct bytes_buffer *out)
 {
-    const struct instance *instance = feed_instance(self);
-    struct input_record record = state_record(instance);
+    const struct runner *runner = feed_runner(self);
+    struct input_record record = state_record(runner);
     size_t begin = input_record_begin(out, &record);
-    feed_write_state(instance, out);
+    feed_write_state(runner, out);
     input_record_end(out, begin);
 }
 
@@ -205,7 +204,7 @@ static size_t state_bytes(void *self)
     size_t bytes = feed->replication.buffer.memory_bytes;
     EACH_MEMBER (member, feed)
         bytes += member_retained(member).length +
-                 (member->instance == NULL ? 0 : pipeline_memory_bytes(member->instance->pipeline));
+                 (member->runner == NULL ? 0 : pipeline_memory_bytes(member->runner->pipeline));
     return bytes;
 }
 
@@ -220,36 +219,35 @@ static bool is_converting(void *self)
 static void on_committed(void *self, uint64_t count)
 {
     struct feed *feed = self;
-    struct instance *instance = feed->instance;
+    struct runner *runner = feed->runner;
     bool is_released = deferred_release(feed, count);
-    if (is_released && !instance_is_closing(instance) && feed_limit_queues(feed)) replication_flush(&feed->replication);
+    if (is_released && !runner_is_closing(runner) && feed_limit_queues(feed)) replication_flush(&feed->replication);
     EACH_MEMBER (member, feed) {
         bool has_commits = member->has_commits;
         member->has_commits = false;
-        if (has_commits) instance_flush(member->instance);
-        if (has_commits && member->number != 0 && !instance_source(member->instance)->data->is_reported_ready)
-            fed_channels_update(member->instance);
+        if (has_commits) runner_flush(member->runner);
+        if (has_commits && member->number != 0 && !runner_source(member->runner)->data->is_reported_ready)
+            fed_channels_update(member->runner);
     }
     bool must_resume = is_released && deferred_regained_capacity(&feed->deferred);
-    if (instance_queues_regained_capacity(instance) || must_resume) instance_resume_inputs(instance);
+    if (runner_queues_regained_capacity(runner) || must_resume) runner_resume_inputs(runner);
     EACH_MEMBER (member, feed)
-        if (instance_is_open(member->instance) && member->instance->data->is_frozen)
-            instance_check_settled(member->instance);
+        if (runner_is_open(member->runner) && member->runner->data->is_frozen) runner_check_settled(member->runner);
 }
 
 static void on_synced(struct feed *feed)
 {
-    const struct instance *instance = feed->instance;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        source_window_on_synced(&instance->channels[i]->data->window, instance->thread->syncs.duration_ms);
+    const struct runner *runner = feed->runner;
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        source_window_on_synced(&runner->channels[i]->data->window, runner->thread->syncs.duration_ms);
     feed_send_reports(feed);
 }
 
 static void end_standby_batch(const struct feed *feed)
 {
     EACH_MEMBER (member, feed) {
-        if (member->instance != NULL && (member->is_touched || member->batch_inputs > 0 || member->number == 0))
-            pipeline_batch_end(member->instance->pipeline);
+        if (member->runner != NULL && (member->is_touched || member->batch_inputs > 0 || member->number == 0))
+            pipeline_batch_end(member->runner->pipeline);
         member->is_touched = false;
         member->batch_inputs = 0;
     }
@@ -258,10 +256,10 @@ static void end_standby_batch(const struct feed *feed)
 static void on_status(void *self, enum replication_status status)
 {
     struct feed *feed = self;
-    struct instance *instance = feed->instance;
+    struct runner *runner = feed->runner;
     switch (status) {
     case STANDBY_STARTED:
-        if (instance != NULL) output_queues_clear(instance);
+        if (runner != NULL) output_queues_clear(runner);
         feed_clear(feed);
         feed->replication.backlog_error = 0;
         return;
@@ -273,21 +271,21 @@ static void on_status(void *self, enum replication_status status)
     case STANDBY_SYNCED: standby_link_acknowledge(&feed->replication); return;
     case PRIMARY_SYNCED: on_synced(feed); return;
     case PRIMARY_STALL_STATUS:
-        instance_report_kind(instance, feed->replication.is_journal_stalled ? REPORT_STALLED : REPORT_UNSTALLED);
+        runner_report_kind(runner, feed->replication.is_journal_stalled ? REPORT_STALLED : REPORT_UNSTALLED);
         return;
-    case PRIMARY_IN_SYNC: takeover_on_in_sync(instance, primary_standby_epoch(instance->replication)); return;
-    case TARGET_IN_SYNC: takeover_on_in_sync(instance, primary_target_epoch(instance->replication)); return;
-    case PRIMARY_LOST: takeover_on_lost(instance, primary_standby_epoch(instance->replication)); break;
-    case TARGET_LOST: takeover_on_lost(instance, primary_target_epoch(instance->replication)); break;
+    case PRIMARY_IN_SYNC: takeover_on_in_sync(runner, primary_standby_epoch(runner->replication)); return;
+    case TARGET_IN_SYNC: takeover_on_in_sync(runner, primary_target_epoch(runner->replication)); return;
+    case PRIMARY_LOST: takeover_on_lost(runner, primary_standby_epoch(runner->replication)); break;
+    case TARGET_LOST: takeover_on_lost(runner, primary_target_epoch(runner->replication)); break;
     case PRIMARY_ACKED:
     case PRIMARY_RETRYING: break;
     }
     /* A close may have been waiting for the standby or the journal. */
     EACH_MEMBER (member, feed)
-        if (instance_is_open(member->instance)) instance_check_settled(member->instance);
+        if (runner_is_open(member->runner)) runner_check_settled(member->runner);
 }
 
-const struct replication_events instance_replication_events = {
+const struct replication_events runner_replication_events = {
     .write_snapshot = write_snapshot,
     .state_bytes = state_bytes,
     .is_converting = is_converting,

@@ -3,40 +3,40 @@
  *
  * 1. The standby catches up. From then on, the effects of each input wait for its acknowledgement (deferred.c).
  * 2. The primary loses the standby. The effects stay deferred until the coordinators have removed the standby.
- * 3. If the coordinators promote the standby instead, the host stops its acknowledgements. An instance takes over
+ * 3. If the coordinators promote the standby instead, the host stops its acknowledgements. A runner takes over
  *    the feed (edit.c), and sends the queued outputs whose delivery the primary did not report.
- * 4. The instance connects, which takes the sessions from the previous primary. */
+ * 4. The runner connects, which takes the sessions from the previous primary. */
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
 
-static void report_standby(struct instance *instance, enum report_kind kind, uint64_t epoch)
+static void report_standby(struct runner *runner, enum report_kind kind, uint64_t epoch)
 {
-    struct instance_report *report = mem_zalloc(sizeof *report);
+    struct runner_report *report = mem_zalloc(sizeof *report);
     report->kind = kind;
     report->number = epoch;
-    instance_report(instance, report);
+    runner_report(runner, report);
 }
 
 /* ---- 1. The standby catches up ---- */
 
-void instance_set_standby(struct instance *instance, const struct standby_config *config)
+void runner_set_standby(struct runner *runner, const struct standby_config *config)
 {
-    if (!instance_is_closing(instance)) primary_configure(instance->replication, config);
+    if (!runner_is_closing(runner)) primary_configure(runner->replication, config);
 }
 
-void takeover_on_in_sync(struct instance *instance, uint64_t epoch)
+void takeover_on_in_sync(struct runner *runner, uint64_t epoch)
 {
-    report_standby(instance, REPORT_STANDBY_IN_SYNC, epoch);
-    EACH_MEMBER (member, instance->feed)
-        for (uint32_t i = 0; instance_is_open(member->instance) && i < member->instance->channels_count; i++)
-            channel_replicate_hint(member->instance->channels[i]);
+    report_standby(runner, REPORT_STANDBY_IN_SYNC, epoch);
+    EACH_MEMBER (member, runner->feed)
+        for (uint32_t i = 0; runner_is_open(member->runner) && i < member->runner->channels_count; i++)
+            channel_replicate_hint(member->runner->channels[i]);
 }
 
 /* ---- 2. The primary loses its standby ---- */
 
-void takeover_on_lost(struct instance *instance, uint64_t epoch)
+void takeover_on_lost(struct runner *runner, uint64_t epoch)
 {
-    report_standby(instance, REPORT_STANDBY_LOST, epoch);
+    report_standby(runner, REPORT_STANDBY_LOST, epoch);
 }
 
 /* ---- 3. The promoted standby opens ---- */
@@ -54,10 +54,10 @@ void takeover_resume_queue(struct channel *channel)
  * already took over. */
 void takeover_on_connected(struct channel *channel)
 {
-    struct replication *replication = channel->instance->replication;
+    struct replication *replication = channel->runner->replication;
     channel->data->connections++;
     if (channel->class->source == NULL) return;
-    if (!channel->instance->is_member) commit_group_on_connected(&replication->group, &channel->data->window);
+    if (!channel->runner->is_member) commit_group_on_connected(&replication->group, &channel->data->window);
     channel->data->connection->is_muted = primary_awaits_standby(replication);
     if (!channel->data->connection->is_muted) return;
     primary_ping(replication);

@@ -1,4 +1,4 @@
-/* Finds the backlogs among an instance's queues in each health check. It reports them to the control loop, and observes
+/* Finds the backlogs among a runner's queues in each health check. It reports them to the control loop, and observes
  * one condition for all sinks: sink_backlog, or buffer_full once little space or time is left. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
@@ -56,9 +56,9 @@ static struct extent waiting_inputs(const struct member *member)
 }
 
 /* A member reports its earlier queue in the carrier as part of its own. See release_0_3.h. */
-static struct extent waiting_outputs(const struct instance *instance, const struct output_queue *queue)
+static struct extent waiting_outputs(const struct runner *runner, const struct output_queue *queue)
 {
-    const struct output_queue *earlier = output_queue_earlier(instance, text_of(queue->connector));
+    const struct output_queue *earlier = output_queue_earlier(runner, text_of(queue->connector));
     struct extent own = extent_of(&queue->records);
     if (earlier == NULL) return own;
     struct extent first = extent_of(&earlier->records);
@@ -66,17 +66,16 @@ static struct extent waiting_outputs(const struct instance *instance, const stru
 }
 
 /* The input backlog follows the output queues. */
-static struct candidate candidate_at(struct instance *instance, uint32_t index)
+static struct candidate candidate_at(struct runner *runner, uint32_t index)
 {
-    struct instance_data *data = instance->data;
+    struct runner_data *data = runner->data;
     if (index == data->queues.count)
-        return (struct candidate){.queue = waiting_inputs(instance->member),
-                                  .watch = &instance->member->watch,
-                                  .is_stopped = data->is_paused};
+        return (struct candidate){
+            .queue = waiting_inputs(runner->member), .watch = &runner->member->watch, .is_stopped = data->is_paused};
     struct output_queue *queue = &data->queues.items[index];
     struct candidate candidate = {
-        .connector = queue->connector, .queue = waiting_outputs(instance, queue), .watch = &queue->watch};
-    const struct channel *channel = output_queue_channel(instance, queue);
+        .connector = queue->connector, .queue = waiting_outputs(runner, queue), .watch = &queue->watch};
+    const struct channel *channel = output_queue_channel(runner, queue);
     if (channel != NULL && (!channel->is_retired || queue->records.count > 0))
         candidate.error = channel_sink_error(channel, &candidate.fix);
     candidate.is_stopped = candidate.error != NULL;
@@ -130,49 +129,49 @@ static struct backlog describe(const struct candidate *candidate, struct buffer_
 
 /* ---- Conditions ---- */
 
-static bool is_almost_full(const struct instance *instance, const struct candidate *candidate)
+static bool is_almost_full(const struct runner *runner, const struct candidate *candidate)
 {
     const struct backlog *backlog = &candidate->backlog;
-    bool is_active = instance->data->health.conditions[CONDITION_BUFFER_FULL].is_active;
+    bool is_active = runner->data->health.conditions[CONDITION_BUFFER_FULL].is_active;
     bool has_trend = candidate->watch->trend.samples >= SUSTAINED_CHECKS && backlog->full_in_ms > 0;
     return backlog->buffer_percent >= (is_active ? RELIEVED_PERCENT : ALMOST_FULL_PERCENT) ||
            (has_trend && backlog->full_in_ms < (is_active ? RELIEVED_MS : ALMOST_FULL_MS));
 }
 
 /* A pause, and catching up after it, are no problem. A member that waits for a connector has a condition for that. */
-static bool is_engine_behind(const struct instance *instance, const struct candidate *inputs)
+static bool is_engine_behind(const struct runner *runner, const struct candidate *inputs)
 {
-    if (instance->is_member && instance->handoff.input_gate != GATE_OPEN) return false;
+    if (runner->is_member && runner->handoff.input_gate != GATE_OPEN) return false;
     return !inputs->is_stopped && inputs->backlog.records > 0 && inputs->watch->trend.samples >= SUSTAINED_CHECKS &&
            inputs->watch->is_sustained && inputs->backlog.caught_up_in_ms == 0;
 }
 
-const char *instance_overload_fix(const struct instance *instance)
+const char *runner_overload_fix(const struct runner *runner)
 {
-    if (!(instance->is_member || instance->is_carrier) || instance->data->loads.is_active) return NULL;
+    if (!(runner->is_member || runner->is_carrier) || runner->data->loads.is_active) return NULL;
     return "simplify the rule, or move it off the thread that it shares with other rules by setting \"feed: NAME\" on "
            "its pipeline";
 }
 
 /* The error comes last, because a long cause is truncated. */
-static void observe(struct instance *instance, enum condition_type type, const struct candidate *candidate)
+static void observe(struct runner *runner, enum condition_type type, const struct candidate *candidate)
 {
     OWNED(text_builder) cause = {0};
     if (candidate->connector != NULL)
         text_append_format(&cause, "connector %s is %s: ", candidate->connector,
                            candidate->error != NULL ? "down" : "behind");
     if (type == CONDITION_FALLING_BEHIND)
-        text_append_cstr(&cause, instance->data->loads.is_active ? "lookup tables are loading: "
-                                                                 : "evaluating the rules takes too long: ");
+        text_append_cstr(&cause, runner->data->loads.is_active ? "lookup tables are loading: "
+                                                               : "evaluating the rules takes too long: ");
     if (candidate->backlog.records == 0)
         text_append_cstr(&cause, "no outputs are queued");
     else
         backlog_append_summary(&cause, &candidate->backlog);
     if (candidate->error != NULL) text_append_format(&cause, "; %s", candidate->error);
-    const char *fix = type == CONDITION_FALLING_BEHIND ? instance_overload_fix(instance)
+    const char *fix = type == CONDITION_FALLING_BEHIND ? runner_overload_fix(runner)
                       : type == CONDITION_SINK_BACKLOG ? candidate->fix
                                                        : NULL;
-    condition_observe(instance, type, fix, "%s", text_builder_cstr(&cause));
+    condition_observe(runner, type, fix, "%s", text_builder_cstr(&cause));
 }
 
 /* True if `a` is a better explanation than `b`, which may be zeroed. */
@@ -185,9 +184,9 @@ static bool is_worse(const struct candidate *a, const struct candidate *b)
 /* ---- The check ---- */
 
 /* Clock readings and the messages of other members occupy the buffer, but are not this pipeline's backlog. */
-static void add_to_report(struct backlog_list *list, const struct instance *instance, struct backlog backlog)
+static void add_to_report(struct backlog_list *list, const struct runner *runner, struct backlog backlog)
 {
-    if (backlog.connector == NULL) backlog.records = backlog_count_messages(instance->member);
+    if (backlog.connector == NULL) backlog.records = backlog_count_messages(runner->member);
     if (list->count == BACKLOGS_MAX || backlog.records == 0) return;
     if (backlog.connector != NULL) backlog.connector = mem_strdup(backlog.connector);
     list->items = mem_realloc_array(list->items, list->count + 1, sizeof backlog);
@@ -201,34 +200,34 @@ void backlog_list_free(struct backlog_list *list)
     *list = (struct backlog_list){0};
 }
 
-static void report(struct instance *instance, struct backlog_list list)
+static void report(struct runner *runner, struct backlog_list list)
 {
-    if (list.count == 0 && !instance->data->health.has_backlogs) return;
-    instance->data->health.has_backlogs = list.count > 0;
-    struct instance_report *message = mem_zalloc(sizeof *message);
+    if (list.count == 0 && !runner->data->health.has_backlogs) return;
+    runner->data->health.has_backlogs = list.count > 0;
+    struct runner_report *message = mem_zalloc(sizeof *message);
     message->kind = REPORT_BACKLOGS;
     message->backlogs = list;
-    instance_report(instance, message);
+    runner_report(runner, message);
 }
 
-bool backlogs_check(struct instance *instance)
+bool backlogs_check(struct runner *runner)
 {
-    const struct buffer *buffer = &instance->replication->buffer;
+    const struct buffer *buffer = &runner->replication->buffer;
     struct buffer_usage usage = {buffer->memory_bytes + buffer->disk_bytes,
-                                 buffer_capacity(buffer, instance->feed->instance->buffer_bytes), 0};
+                                 buffer_capacity(buffer, runner->feed->runner->buffer_bytes), 0};
     struct candidate largest = {0}, worst_sink = {0}, inputs = {0};
     struct backlog_list list = {0};
-    for (uint32_t i = 0; i <= instance->data->queues.count; i++) {
-        struct candidate candidate = candidate_at(instance, i);
+    for (uint32_t i = 0; i <= runner->data->queues.count; i++) {
+        struct candidate candidate = candidate_at(runner, i);
         measure(&candidate, usage.used_bytes >= usage.capacity_bytes / 100 * ALMOST_FULL_PERCENT);
         if (candidate.watch->is_backlog) usage.bytes_per_ms += candidate.watch->trend.bytes_per_ms;
     }
-    for (uint32_t i = 0; i <= instance->data->queues.count; i++) {
-        struct candidate candidate = candidate_at(instance, i);
+    for (uint32_t i = 0; i <= runner->data->queues.count; i++) {
+        struct candidate candidate = candidate_at(runner, i);
         const struct backlog_watch *watch = candidate.watch;
         if (watch->is_backlog) {
             candidate.backlog = describe(&candidate, usage);
-            add_to_report(&list, instance, candidate.backlog);
+            add_to_report(&list, runner, candidate.backlog);
         }
         if (candidate.backlog.bytes > largest.backlog.bytes) largest = candidate;
         if (candidate.connector == NULL)
@@ -236,12 +235,12 @@ bool backlogs_check(struct instance *instance)
         else if (watch->is_sustained && is_worse(&candidate, &worst_sink))
             worst_sink = candidate;
     }
-    report(instance, list);
-    bool is_full = largest.watch != NULL && largest.watch->is_sustained && is_almost_full(instance, &largest);
+    report(runner, list);
+    bool is_full = largest.watch != NULL && largest.watch->is_sustained && is_almost_full(runner, &largest);
     if (is_full)
-        observe(instance, CONDITION_BUFFER_FULL, &largest);
-    else if (worst_sink.watch != NULL && (worst_sink.error != NULL || !instance->replication->is_journal_stalled))
-        observe(instance, CONDITION_SINK_BACKLOG, &worst_sink);
-    if (!is_full && is_engine_behind(instance, &inputs)) observe(instance, CONDITION_FALLING_BEHIND, &inputs);
+        observe(runner, CONDITION_BUFFER_FULL, &largest);
+    else if (worst_sink.watch != NULL && (worst_sink.error != NULL || !runner->replication->is_journal_stalled))
+        observe(runner, CONDITION_SINK_BACKLOG, &worst_sink);
+    if (!is_full && is_engine_behind(runner, &inputs)) observe(runner, CONDITION_FALLING_BEHIND, &inputs);
     return is_full && largest.backlog.buffer_percent == 100;
 }

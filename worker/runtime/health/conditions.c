@@ -26,13 +26,13 @@ static const uint32_t delays[CONDITION_TYPES] = {
     [CONDITION_LOSS_UNDETECTABLE] = 2 * SUSTAINED_CHECKS, /* mosquitto publishes its statistics every 10 s. */
 };
 
-bool condition_count(struct instance *instance, enum condition_type type, uint64_t count)
+bool condition_count(struct runner *runner, enum condition_type type, uint64_t count)
 {
-    struct condition *condition = &instance->data->health.conditions[type];
-    /* An instance that is not open replays inputs that another instance has already counted. */
-    if (count == 0 || instance->data->phase == INSTANCE_BUILT) return false;
+    struct condition *condition = &runner->data->health.conditions[type];
+    /* A runner that is not open replays inputs that another runner has already counted. */
+    if (count == 0 || runner->data->phase == RUNNER_BUILT) return false;
     condition->new_count += count;
-    instance->data->health.seen_types[type / 64] |= UINT64_C(1) << type % 64;
+    runner->data->health.seen_types[type / 64] |= UINT64_C(1) << type % 64;
     return !condition->is_observed;
 }
 
@@ -48,9 +48,9 @@ static bool store_text(char **stored, const char *text)
     return true;
 }
 
-void condition_observe(struct instance *instance, enum condition_type type, const char *fix, const char *cause, ...)
+void condition_observe(struct runner *runner, enum condition_type type, const char *fix, const char *cause, ...)
 {
-    struct condition *condition = &instance->data->health.conditions[type];
+    struct condition *condition = &runner->data->health.conditions[type];
     if (condition->is_observed) return;
     char line[2 * CONDITION_TEXT_BYTES_MAX];
     va_list arguments;
@@ -58,7 +58,7 @@ void condition_observe(struct instance *instance, enum condition_type type, cons
     (void)vsnprintf(line, sizeof line, cause, arguments);
     va_end(arguments);
     condition->is_observed = true;
-    instance->data->health.seen_types[type / 64] |= UINT64_C(1) << type % 64;
+    runner->data->health.seen_types[type / 64] |= UINT64_C(1) << type % 64;
     condition->is_changed = store_text(&condition->cause, line);
     condition->is_changed |= store_text(&condition->fix, fix);
 }
@@ -92,27 +92,27 @@ static bool evaluate(struct condition *condition, enum condition_type type, uint
     UNREACHABLE();
 }
 
-static void log_change(const struct instance *instance, enum condition_type type, const struct condition *condition)
+static void log_change(const struct runner *runner, enum condition_type type, const struct condition *condition)
 {
     struct condition_def def = condition_def(type);
-    if (def.severity == SEVERITY_INFO || instance_is_closing(instance)) return;
+    if (def.severity == SEVERITY_INFO || runner_is_closing(runner)) return;
     if (type == CONDITION_INPUTS_IGNORED) return; /* The coordinators decide whether another pipeline reads them. */
     if (condition->is_active)
-        log_event(EVENT_CONDITION_RAISED, "pipeline=%s type=%s cause=%s", log_quote(instance->label), def.name,
+        log_event(EVENT_CONDITION_RAISED, "pipeline=%s type=%s cause=%s", log_quote(runner->label), def.name,
                   log_quote(condition->cause == NULL ? def.problem : condition->cause));
     else
-        log_event(EVENT_CONDITION_CLEARED, "pipeline=%s type=%s", log_quote(instance->label), def.name);
+        log_event(EVENT_CONDITION_CLEARED, "pipeline=%s type=%s", log_quote(runner->label), def.name);
 }
 
-/* The coordinators need the readings even if this instance has counted no drops. */
+/* The coordinators need the readings even if this runner has counted no drops. */
 static bool is_reported(enum condition_type type, const struct condition *condition)
 {
     return condition->is_active || condition->drops.first > 0 || type == CONDITION_BROKER_DROPS;
 }
 
-static void send_change(struct instance *instance, enum condition_type type, const struct condition *condition)
+static void send_change(struct runner *runner, enum condition_type type, const struct condition *condition)
 {
-    struct instance_report *report = mem_zalloc(sizeof *report);
+    struct runner_report *report = mem_zalloc(sizeof *report);
     report->drops = condition->drops;
     report->kind = is_reported(type, condition) ? REPORT_CONDITION : REPORT_CONDITION_CLEARED;
     report->condition = type;
@@ -120,21 +120,21 @@ static void send_change(struct instance *instance, enum condition_type type, con
     if (report->kind == REPORT_CONDITION)
         text_append_format(&report->text, "%s\n%s", condition->cause == NULL ? "" : condition->cause,
                            condition->fix == NULL ? "" : condition->fix);
-    instance_report(instance, report);
+    runner_report(runner, report);
 }
 
-void conditions_report(struct instance *instance, uint64_t inputs, uint64_t outputs)
+void conditions_report(struct runner *runner, uint64_t inputs, uint64_t outputs)
 {
     for (enum condition_type type = 0; type < CONDITION_TYPES; type++) {
-        if ((instance->data->health.seen_types[type / 64] >> type % 64 & 1) == 0) continue;
-        struct condition *condition = &instance->data->health.conditions[type];
+        if ((runner->data->health.seen_types[type / 64] >> type % 64 & 1) == 0) continue;
+        struct condition *condition = &runner->data->health.conditions[type];
         bool was_active = condition->is_active, is_changed = condition->is_changed || condition->new_count > 0;
         condition->is_active = evaluate(condition, type, type == CONDITION_OUTPUTS_REJECTED ? outputs : inputs);
         condition->count += condition->new_count;
         condition->new_count = 0;
         condition->is_observed = condition->is_changed = false;
-        if (condition->is_active != was_active) log_change(instance, type, condition);
+        if (condition->is_active != was_active) log_change(runner, type, condition);
         if (condition->is_active != was_active || (is_reported(type, condition) && is_changed))
-            send_change(instance, type, condition);
+            send_change(runner, type, condition);
     }
 }

@@ -1,4 +1,4 @@
-/* Tracks the health conditions of an open instance. Observations are collected between two health checks, and each
+/* Tracks the health conditions of an open runner. Observations are collected between two health checks, and each
  * check reports the changes to the control loop. Data thread only. */
 #pragma once
 
@@ -8,7 +8,7 @@
 #define CHECK_MS 900u
 #define SUSTAINED_CHECKS 10u /* A symptom that also occurs in normal operation must last this long. */
 
-struct instance;
+struct runner;
 
 struct condition {
     char *cause, *fix; /* Owned. May be NULL. */
@@ -23,10 +23,10 @@ struct condition {
 };
 
 /* Counts occurrences. Returns true if the caller should describe them, which happens at most once per check. */
-bool condition_count(struct instance *instance, enum condition_type type, uint64_t count);
+bool condition_count(struct runner *runner, enum condition_type type, uint64_t count);
 /* Describes a counted occurrence, or records that an ongoing condition holds in this check. The first description
  * since the last check is kept. `fix` may be NULL. */
-void condition_observe(struct instance *instance, enum condition_type type, const char *fix, const char *cause, ...)
+void condition_observe(struct runner *runner, enum condition_type type, const char *fix, const char *cause, ...)
     PRINTF_LIKE(4, 5);
 /* Ends a check. The arguments are the inputs processed and the outputs settled since the previous check. */
-void conditions_report(struct instance *instance, uint64_t inputs, uint64_t outputs);
+void conditions_report(struct runner *runner, uint64_t inputs, uint64_t outputs);

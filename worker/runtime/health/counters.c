@@ -1,4 +1,4 @@
-/* Publishes the counters of an instance to other threads, and logs those that indicate a problem. */
+/* Publishes the counters of a runner to other threads, and logs those that indicate a problem. */
 #include <inttypes.h>
 
 #include "common/base/log.h"
@@ -14,9 +14,9 @@ _Static_assert(sizeof(struct host_counts) % sizeof(uint64_t) == 0, "struct host_
 _Static_assert((int)HOST_DEAD_LETTERS == PIPELINE_REJECT_REASONS,
                "the host and the engine must have the same reject reasons");
 
-static void counts_collect(const struct instance *instance, struct host_counts *out)
+static void counts_collect(const struct runner *runner, struct host_counts *out)
 {
-    const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
+    const struct pipeline_counters *c = pipeline_counters(runner->pipeline);
     *out = (struct host_counts){.events_in = c->events_in,
                                 .events_matched = c->events_passed,
                                 .events_filtered = c->events_filtered + c->events_unrouted,
@@ -27,60 +27,60 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                 .events_dead_lettered = c->events_rejected,
                                 .events_failed = c->events_failed,
                                 .events_out = c->outputs_published + c->outputs_terminal,
-                                .outputs_refused = instance->data->outputs_refused,
-                                .tables_incomplete = instance->data->loads.incomplete,
-                                .lost = instance->data->refused_lost + instance->data->outputs_undelivered +
-                                        instance->data->confirmed_lost + instance->data->outputs_discarded +
-                                        instance->data->inputs_discarded + c->outputs_dropped_size +
+                                .outputs_refused = runner->data->outputs_refused,
+                                .tables_incomplete = runner->data->loads.incomplete,
+                                .lost = runner->data->refused_lost + runner->data->outputs_undelivered +
+                                        runner->data->confirmed_lost + runner->data->outputs_discarded +
+                                        runner->data->inputs_discarded + c->outputs_dropped_size +
                                         c->outputs_dropped_incomplete,
-                                .state_rejected = instance->data->rejected,
+                                .state_rejected = runner->data->rejected,
                                 .watermark_forced = c->watermark_forced,
                                 .timer_periods_skipped = c->timer_periods_skipped,
                                 .events_reduced = c->events_reduced,
-                                .clock_steps = instance->data->clock_steps,
-                                .listening_pauses = instance->is_member ? 0 : instance->feed->time.pauses,
+                                .clock_steps = runner->data->clock_steps,
+                                .listening_pauses = runner->is_member ? 0 : runner->feed->time.pauses,
                                 .errors_eval = c->errors_eval,
-                                .errors_publish = instance->data->errors_publish + c->outputs_dropped_format +
+                                .errors_publish = runner->data->errors_publish + c->outputs_dropped_format +
                                                   c->outputs_dropped_topic + c->outputs_dropped_size,
                                 .last_event_wall_ms = c->last_event_ms};
     for (uint32_t i = 0; i < HOST_DEAD_LETTERS; i++) out->dead_letters[i] = c->rejected_by_reason[i];
-    for (uint32_t i = 0; i < TIME_PROBLEM_KINDS; i++) out->invalid_times += instance->data->time_problems.of[i].count;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel_listening *listening = &instance->channels[i]->data->listening;
+    for (uint32_t i = 0; i < TIME_PROBLEM_KINDS; i++) out->invalid_times += runner->data->time_problems.of[i].count;
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel_listening *listening = &runner->channels[i]->data->listening;
         out->sources_not_listening +=
-            !instance->data->is_paused && listening->is_tracked && listening->applied == PIPELINE_NOT_LISTENING;
-        const struct gap_counts *numbers = &instance->channels[i]->data->sequence.counts;
+            !runner->data->is_paused && listening->is_tracked && listening->applied == PIPELINE_NOT_LISTENING;
+        const struct gap_counts *numbers = &runner->channels[i]->data->sequence.counts;
         out->input_gaps += numbers->missing;
-        out->input_repeats += numbers->repeated + instance->channels[i]->data->redelivered;
+        out->input_repeats += numbers->repeated + runner->channels[i]->data->redelivered;
         out->input_restarts += numbers->restarts;
         out->input_unnumbered += numbers->unnumbered;
     }
 }
 /* A member's source has no connection, so this is the only writer of its statistics. */
-static void count_inputs(struct instance *instance)
+static void count_inputs(struct runner *runner)
 {
-    uint64_t count = instance->member->uncounted_inputs;
+    uint64_t count = runner->member->uncounted_inputs;
     if (count == 0) return;
-    struct channel_shared *shared = &instance_source(instance)->shared;
-    instance->member->uncounted_inputs = 0;
-    instance->data->consumed += count;
-    atomic_store_explicit(&shared->stats.messages_received, instance->data->consumed, memory_order_relaxed);
-    atomic_store_explicit(&shared->last_message_wall_ms, instance->member->last_message_wall_ms, memory_order_relaxed);
+    struct channel_shared *shared = &runner_source(runner)->shared;
+    runner->member->uncounted_inputs = 0;
+    runner->data->consumed += count;
+    atomic_store_explicit(&shared->stats.messages_received, runner->data->consumed, memory_order_relaxed);
+    atomic_store_explicit(&shared->last_message_wall_ms, runner->member->last_message_wall_ms, memory_order_relaxed);
 }
-void instance_publish_counts(struct instance *instance)
+void runner_publish_counts(struct runner *runner)
 {
-    count_inputs(instance);
-    instance->data->rejected = pipeline_measure(instance->pipeline);
+    count_inputs(runner);
+    runner->data->rejected = pipeline_measure(runner->pipeline);
     struct host_counts now;
     uint64_t words[SHARED_WORDS];
-    struct shared_counts *shared = &instance->shared.counts;
-    counts_collect(instance, &now);
+    struct shared_counts *shared = &runner->shared.counts;
+    counts_collect(runner, &now);
     memcpy(words, &now, sizeof words);
     uint64_t sequence = atomic_load_explicit(&shared->sequence, memory_order_relaxed);
     atomic_store_explicit(&shared->sequence, sequence + 1, memory_order_relaxed);
     atomic_thread_fence(memory_order_release);
     for (size_t i = 0; i < SHARED_WORDS; i++) atomic_store_explicit(&shared->words[i], words[i], memory_order_relaxed);
-    atomic_store_explicit(&shared->consumed, instance->data->consumed, memory_order_relaxed);
+    atomic_store_explicit(&shared->consumed, runner->data->consumed, memory_order_relaxed);
     atomic_store_explicit(&shared->sequence, sequence + 2, memory_order_release);
 }
 /* Reads the counters under the seqlock. The reader retries during a write, so the writer never blocks. */
@@ -102,25 +102,25 @@ static uint64_t growth_of(const _Atomic uint64_t *counter, const _Atomic uint64_
     uint64_t base = *before; /* Reading it first keeps the result from being negative. */
     return *counter - base;
 }
-uint64_t instance_inputs_dropped(const struct instance *instance)
+uint64_t runner_inputs_dropped(const struct runner *runner)
 {
     uint64_t dropped = 0;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel_shared *shared = &instance->channels[i]->shared;
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel_shared *shared = &runner->channels[i]->shared;
         dropped += growth_of(&shared->stats.messages_dropped, &shared->dropped_before);
     }
     return dropped;
 }
-void instance_counts(struct instance *instance, struct host_counts *out)
+void runner_counts(struct runner *runner, struct host_counts *out)
 {
     uint64_t words[SHARED_WORDS], received = 0;
-    uint64_t consumed = counts_read(&instance->shared.counts, words);
+    uint64_t consumed = counts_read(&runner->shared.counts, words);
     memcpy(out, words, sizeof words);
-    uint64_t dropped = instance_inputs_dropped(instance);
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct connection_stats *stats = &instance->channels[i]->shared.stats;
+    uint64_t dropped = runner_inputs_dropped(runner);
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct connection_stats *stats = &runner->channels[i]->shared.stats;
         received += atomic_load_explicit(&stats->messages_received, memory_order_relaxed);
-        out->outputs_expired += growth_of(&stats->outputs_expired, &instance->channels[i]->shared.expired_before);
+        out->outputs_expired += growth_of(&stats->outputs_expired, &runner->channels[i]->shared.expired_before);
     }
     out->events_in_flight = received > consumed + dropped ? received - consumed - dropped : 0;
     out->events_failed += dropped;
@@ -129,200 +129,198 @@ void instance_counts(struct instance *instance, struct host_counts *out)
     out->events_in += dropped + out->events_in_flight;
 }
 
-uint64_t instance_sessions_lost(const struct instance *instance)
+uint64_t runner_sessions_lost(const struct runner *runner)
 {
     uint64_t sum = 0;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        sum += atomic_load_explicit(&instance->channels[i]->shared.sessions_lost, memory_order_relaxed);
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        sum += atomic_load_explicit(&runner->channels[i]->shared.sessions_lost, memory_order_relaxed);
     return sum;
 }
 
 /* ---- Logging ---- */
 
 /* True if the counter grew and was last logged over a minute ago. */
-static bool should_log(const struct instance *instance, struct log_throttle *throttle, uint64_t count)
+static bool should_log(const struct runner *runner, struct log_throttle *throttle, uint64_t count)
 {
-    uint64_t now_ms = uv_now(&instance->thread->loop);
+    uint64_t now_ms = uv_now(&runner->thread->loop);
     if (count == throttle->count || (throttle->at_ms != 0 && now_ms - throttle->at_ms < LOG_INTERVAL_MS)) return false;
     *throttle = (struct log_throttle){.at_ms = now_ms, .count = count};
     return true;
 }
 
 /* Logs the cumulative counts of evaluation errors and exceeded runtime limits. */
-static void log_limits(struct instance *instance)
+static void log_limits(struct runner *runner)
 {
-    const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
+    const struct pipeline_counters *c = pipeline_counters(runner->pipeline);
     uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + c->watermark_forced +
                        c->timer_periods_skipped + c->events_reduced + c->outputs_dropped_incomplete;
-    if (!should_log(instance, &instance->data->limits_log, reached)) return;
+    if (!should_log(runner, &runner->data->limits_log, reached)) return;
     log_event(EVENT_PIPELINE_ERROR,
               "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64
               " watermark_forced=%" PRIu64 " timer_periods_skipped=%" PRIu64 " events_reduced=%" PRIu64
               " outputs_withheld=%" PRIu64 " fix=%s",
-              log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
+              log_quote(runner->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
               c->watermark_forced, c->timer_periods_skipped, c->events_reduced, c->outputs_dropped_incomplete,
               log_quote("run perun trace to inspect the inputs"));
 }
 
-static void log_budget(struct instance *instance)
+static void log_budget(struct runner *runner)
 {
-    if (!should_log(instance, &instance->data->budget_log, instance->data->rejected)) return;
+    if (!should_log(runner, &runner->data->budget_log, runner->data->rejected)) return;
     log_event(EVENT_STATE_BUDGET_REACHED,
               "pipeline=%s rejected=%" PRIu64 " state_bytes=%" PRIu64 " budget_bytes=%" PRIu64 " fix=%s",
-              log_quote(instance->label), instance->data->rejected, pipeline_memory_bytes(instance->pipeline),
-              pipeline_budget_bytes(instance->pipeline),
+              log_quote(runner->label), runner->data->rejected, pipeline_memory_bytes(runner->pipeline),
+              pipeline_budget_bytes(runner->pipeline),
               log_quote("raise state.budget, or use shorter windows or more replicas with a partition_key"));
 }
 
-static void log_discarded(struct instance *instance)
+static void log_discarded(struct runner *runner)
 {
-    struct instance_data *data = instance->data;
-    if (should_log(instance, &data->discard_log, data->outputs_discarded))
-        log_event(EVENT_OUTPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(instance->label),
+    struct runner_data *data = runner->data;
+    if (should_log(runner, &data->discard_log, data->outputs_discarded))
+        log_event(EVENT_OUTPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(runner->label),
                   data->outputs_discarded, log_quote(data->health.conditions[CONDITION_OUTPUTS_LOST].cause));
-    if (should_log(instance, &data->input_discard_log, data->inputs_discarded))
-        log_event(EVENT_INPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(instance->label),
+    if (should_log(runner, &data->input_discard_log, data->inputs_discarded))
+        log_event(EVENT_INPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(runner->label),
                   data->inputs_discarded, log_quote(data->health.conditions[CONDITION_INPUTS_LOST].cause));
 }
 
-static void log_dropped(struct instance *instance)
+static void log_dropped(struct runner *runner)
 {
-    uint64_t dropped = instance_inputs_dropped(instance);
-    if (!should_log(instance, &instance->data->dropped_log, dropped)) return;
+    uint64_t dropped = runner_inputs_dropped(runner);
+    if (!should_log(runner, &runner->data->dropped_log, dropped)) return;
     const char *fix = NULL;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (atomic_load_explicit(&instance->channels[i]->shared.stats.messages_dropped, memory_order_relaxed) > 0)
-            fix = instance->channels[i]->class->source->dropped_fix;
-    log_event(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(instance->label), dropped,
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (atomic_load_explicit(&runner->channels[i]->shared.stats.messages_dropped, memory_order_relaxed) > 0)
+            fix = runner->channels[i]->class->source->dropped_fix;
+    log_event(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(runner->label), dropped,
               log_quote(fix));
 }
 
-static void log_late_redeliveries(struct instance *instance)
+static void log_late_redeliveries(struct runner *runner)
 {
     uint64_t count = 0;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        count += atomic_load_explicit(&instance->channels[i]->shared.stats.late_redeliveries, memory_order_relaxed);
-    if (!should_log(instance, &instance->data->redelivery_log, count)) return;
-    log_event(EVENT_LATE_REDELIVERY, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(instance->label), count,
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        count += atomic_load_explicit(&runner->channels[i]->shared.stats.late_redeliveries, memory_order_relaxed);
+    if (!should_log(runner, &runner->data->redelivery_log, count)) return;
+    log_event(EVENT_LATE_REDELIVERY, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(runner->label), count,
               log_quote("use a broker that redelivers as soon as a client reconnects"));
 }
 
-static void log_late(struct instance *instance)
+static void log_late(struct runner *runner)
 {
-    const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
-    if (!should_log(instance, &instance->data->late_log, c->events_late)) return;
+    const struct pipeline_counters *c = pipeline_counters(runner->pipeline);
+    if (!should_log(runner, &runner->data->late_log, c->events_late)) return;
     log_event(EVENT_EVENTS_LATE, "pipeline=%s events=%" PRIu64 " last_late_by_ms=%" PRIu64 " last_topic=%s fix=%s",
-              log_quote(instance->label), c->events_late, c->last_late_by_ms, log_quote(instance->data->late_topic),
+              log_quote(runner->label), c->events_late, c->last_late_by_ms, log_quote(runner->data->late_topic),
               log_quote("increase allowed_lateness, or correct the device's clock"));
 }
 
-static void log_time_problems(struct instance *instance)
+static void log_time_problems(struct runner *runner)
 {
     for (uint32_t kind = 0; kind < TIME_PROBLEM_KINDS; kind++) {
-        struct time_problem *problem = &instance->data->time_problems.of[kind];
-        if (!problem->has_sample || !should_log(instance, &instance->data->time_logs[kind], problem->count)) continue;
+        struct time_problem *problem = &runner->data->time_problems.of[kind];
+        if (!problem->has_sample || !should_log(runner, &runner->data->time_logs[kind], problem->count)) continue;
         log_event(EVENT_EVENT_TIME_INVALID, "pipeline=%s events=%" PRIu64 " topic=%s cause=%s fix=%s",
-                  log_quote(instance->label), problem->count, log_quote(problem->topic), log_quote(problem->cause),
+                  log_quote(runner->label), problem->count, log_quote(problem->topic), log_quote(problem->cause),
                   log_quote(problem->fix));
         problem->has_sample = false;
     }
 }
 
-static void log_mistyped(struct instance *instance)
+static void log_mistyped(struct runner *runner)
 {
-    if (instance->replication->standby != NULL) return;
-    if (!should_log(instance, &instance->data->mistyped_log, pipeline_mistyped(instance->pipeline))) return;
-    for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(instance->pipeline) && lines < OPERATOR_LINES_MAX;
-         i++) {
-        struct pipeline_operator op = pipeline_operator(instance->pipeline, i);
+    if (runner->replication->standby != NULL) return;
+    if (!should_log(runner, &runner->data->mistyped_log, pipeline_mistyped(runner->pipeline))) return;
+    for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(runner->pipeline) && lines < OPERATOR_LINES_MAX; i++) {
+        struct pipeline_operator op = pipeline_operator(runner->pipeline, i);
         if (op.mistyped == 0) continue;
         log_event(EVENT_VALUES_MISTYPED, "pipeline=%s stream=%.*s operator=%s line=%u values=%" PRIu64 " fix=%s",
-                  log_quote(instance->label), TEXT_ARGS(op.stream), op.name, op.line, op.mistyped,
+                  log_quote(runner->label), TEXT_ARGS(op.stream), op.name, op.line, op.mistyped,
                   log_quote(op.mistyped_fix));
         lines++;
     }
 }
 
-static void log_expired(struct instance *instance)
+static void log_expired(struct runner *runner)
 {
-    const struct pipeline *pipeline = instance->pipeline;
-    if (instance->replication->standby != NULL) return;
-    if (!should_log(instance, &instance->data->expired_log, pipeline_counters(pipeline)->values_expired)) return;
+    const struct pipeline *pipeline = runner->pipeline;
+    if (runner->replication->standby != NULL) return;
+    if (!should_log(runner, &runner->data->expired_log, pipeline_counters(pipeline)->values_expired)) return;
     for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(pipeline) && lines < OPERATOR_LINES_MAX; i++) {
         struct pipeline_operator op = pipeline_operator(pipeline, i);
         if (op.expired == 0) continue;
         log_event(EVENT_VALUES_EXPIRED, "pipeline=%s stream=%.*s line=%u values=%" PRIu64 " fix=%s",
-                  log_quote(instance->label), TEXT_ARGS(op.stream), op.line, op.expired,
-                  log_quote(PIPELINE_EXPIRED_FIX));
+                  log_quote(runner->label), TEXT_ARGS(op.stream), op.line, op.expired, log_quote(PIPELINE_EXPIRED_FIX));
         lines++;
     }
 }
 
-static void log_impossible_rises(struct instance *instance)
+static void log_impossible_rises(struct runner *runner)
 {
-    const struct pipeline *pipeline = instance->pipeline;
-    if (instance->replication->standby != NULL) return;
-    if (!should_log(instance, &instance->data->rises_log, pipeline_counters(pipeline)->impossible_rises)) return;
+    const struct pipeline *pipeline = runner->pipeline;
+    if (runner->replication->standby != NULL) return;
+    if (!should_log(runner, &runner->data->rises_log, pipeline_counters(pipeline)->impossible_rises)) return;
     for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(pipeline) && lines < OPERATOR_LINES_MAX; i++) {
         struct pipeline_operator op = pipeline_operator(pipeline, i);
         if (op.impossible_rises == 0) continue;
         log_event(EVENT_IMPOSSIBLE_RISES, "pipeline=%s stream=%.*s line=%u readings=%" PRIu64 " fix=%s",
-                  log_quote(instance->label), TEXT_ARGS(op.stream), op.line, op.impossible_rises,
+                  log_quote(runner->label), TEXT_ARGS(op.stream), op.line, op.impossible_rises,
                   log_quote(PIPELINE_IMPOSSIBLE_RISES_FIX));
         lines++;
     }
 }
 
-static void log_tap_overflows(struct instance *instance)
+static void log_tap_overflows(struct runner *runner)
 {
-    const struct program *program = instance->program;
+    const struct program *program = runner->program;
     uint64_t total = 0;
-    for (uint32_t i = 0; i < program->metrics_count; i++) total += rule_metrics_overflows(instance->pipeline, i);
-    if (instance->replication->standby != NULL || !should_log(instance, &instance->data->tap_log, total)) return;
+    for (uint32_t i = 0; i < program->metrics_count; i++) total += rule_metrics_overflows(runner->pipeline, i);
+    if (runner->replication->standby != NULL || !should_log(runner, &runner->data->tap_log, total)) return;
     for (uint32_t i = 0; i < program->metrics_count; i++) {
-        uint64_t count = rule_metrics_overflows(instance->pipeline, i);
+        uint64_t count = rule_metrics_overflows(runner->pipeline, i);
         if (count > 0)
-            log_event(EVENT_TAP_OVERFLOW, "pipeline=%s metric=%s events=%" PRIu64 " fix=%s", log_quote(instance->label),
+            log_event(EVENT_TAP_OVERFLOW, "pipeline=%s metric=%s events=%" PRIu64 " fix=%s", log_quote(runner->label),
                       program->metrics[i].name, count, log_quote(RULE_METRICS_OVERFLOW_FIX));
     }
 }
 
-static void log_mismatches(struct instance *instance)
+static void log_mismatches(struct runner *runner)
 {
     struct pipeline_mismatch found;
-    while (instance->replication->standby == NULL && pipeline_next_mismatch(instance->pipeline, &found)) {
+    while (runner->replication->standby == NULL && pipeline_next_mismatch(runner->pipeline, &found)) {
         OWNED(text_builder) filter = {0}, received = {0}, fix = {0};
         text_append(&filter, found.filter);
         text_append(&received, found.received);
         program_append_type_fix(&fix, found.stream, found.received);
         log_event(EVENT_TYPE_MISMATCH, "pipeline=%s stream=%.*s topic=%s expected=%.*s received=%s fix=%s",
-                  log_quote(instance->label), TEXT_ARGS(found.stream), log_quote(text_builder_cstr(&filter)),
+                  log_quote(runner->label), TEXT_ARGS(found.stream), log_quote(text_builder_cstr(&filter)),
                   TEXT_ARGS(found.expected), log_quote(text_builder_cstr(&received)),
                   log_quote(text_builder_cstr(&fix)));
     }
 }
 
-void instance_log_counts(struct instance *instance)
+void runner_log_counts(struct runner *runner)
 {
-    log_limits(instance);
-    log_budget(instance);
-    log_late(instance);
-    log_time_problems(instance);
-    log_mismatches(instance);
-    log_mistyped(instance);
-    log_expired(instance);
-    log_impossible_rises(instance);
-    log_tap_overflows(instance);
-    log_dropped(instance);
-    log_discarded(instance);
-    log_late_redeliveries(instance);
+    log_limits(runner);
+    log_budget(runner);
+    log_late(runner);
+    log_time_problems(runner);
+    log_mismatches(runner);
+    log_mistyped(runner);
+    log_expired(runner);
+    log_impossible_rises(runner);
+    log_tap_overflows(runner);
+    log_dropped(runner);
+    log_discarded(runner);
+    log_late_redeliveries(runner);
 }
 
 void feed_publish_counts(const struct feed *feed)
 {
     EACH_MEMBER (member, feed) {
-        if (member->uncounted_inputs == 0 || !instance_is_open(member->instance)) continue;
-        instance_publish_counts(member->instance);
-        instance_log_counts(member->instance);
+        if (member->uncounted_inputs == 0 || !runner_is_open(member->runner)) continue;
+        runner_publish_counts(member->runner);
+        runner_log_counts(member->runner);
     }
 }

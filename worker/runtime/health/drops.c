@@ -31,7 +31,7 @@ static void on_message(void *self, const struct connection_message *message)
 static void on_done(void *self, const char *error)
 {
     const struct channel *channel = self;
-    struct health *health = &channel->instance->data->health;
+    struct health *health = &channel->runner->data->health;
     struct peer_drops *drops = breaker_drops(&channel->data->breaker);
     (void)error;
     channel->data->health.drops_watch = NULL;
@@ -43,11 +43,11 @@ static void on_done(void *self, const char *error)
 
 void drops_watch(struct channel *channel)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     struct channel_data *data = channel->data;
     struct peer_drops *drops = breaker_drops(&data->breaker);
-    if (!instance->thread->watches_drops || !channel->has_inputs || channel->is_retired || drops == NULL) return;
-    if (channel->class->source->drops_topic == NULL || uv_now(&instance->thread->loop) < drops->watch_at_ms) return;
+    if (!runner->thread->watches_drops || !channel->has_inputs || channel->is_retired || drops == NULL) return;
+    if (channel->class->source->drops_topic == NULL || uv_now(&runner->thread->loop) < drops->watch_at_ms) return;
     /* Lookup tables go first, in case the broker limits the number of connections. */
     if (data->phase != CHANNEL_READY || data->load.phase > LOAD_TRAILING || data->load.error != NULL) return;
     OWNED(text_builder) why = {0};
@@ -60,7 +60,7 @@ void drops_watch(struct channel *channel)
                                    .on_done = on_done,
                                    .self = channel};
     data->health.drops_watch = channel->class->source->load(&request, &why);
-    instance->data->health.drops_watches += data->health.drops_watch != NULL;
+    runner->data->health.drops_watches += data->health.drops_watch != NULL;
     drops->watch_at_ms = UINT64_MAX;
 }
 
@@ -84,7 +84,7 @@ uint64_t drops_total(const struct channel *channel)
 static bool was_busy(const struct channel *channel, bool has_backlog)
 {
     struct channel_drops *seen = &channel->data->health.drops;
-    uint64_t now_ms = uv_now(&channel->instance->thread->loop);
+    uint64_t now_ms = uv_now(&channel->runner->thread->loop);
     uint64_t inputs = channel->shared.stats.messages_received - seen->received;
     bool has_burst_ended = seen->previous_inputs > BURST_INPUTS + 2 * inputs;
     if (has_backlog || has_burst_ended || inputs + seen->previous_inputs >= QUEUE_INPUTS)
@@ -97,7 +97,7 @@ static bool was_busy(const struct channel *channel, bool has_backlog)
 static bool is_first_source(const struct channel *channel)
 {
     for (uint32_t i = 0; i < channel->index; i++) {
-        const struct channel *other = channel->instance->channels[i];
+        const struct channel *other = channel->runner->channels[i];
         if (other->has_inputs && !other->is_retired && other->class->source->drops_topic != NULL) return false;
     }
     return true;
@@ -105,13 +105,13 @@ static bool is_first_source(const struct channel *channel)
 
 static void describe(const struct channel *channel)
 {
-    condition_observe(channel->instance, CONDITION_BROKER_DROPS, NULL, "connector %s: %s", channel->name,
+    condition_observe(channel->runner, CONDITION_BROKER_DROPS, NULL, "connector %s: %s", channel->name,
                       channel->data->connection->address);
 }
 
 static void report_reading(const struct channel *channel, uint64_t reading)
 {
-    struct condition *condition = &channel->instance->data->health.conditions[CONDITION_BROKER_DROPS];
+    struct condition *condition = &channel->runner->data->health.conditions[CONDITION_BROKER_DROPS];
     if (condition->drops.latest == reading || !is_first_source(channel)) return;
     condition->drops.latest = reading;
     describe(channel);
@@ -122,13 +122,13 @@ static void check_detection(const struct channel *channel, const struct peer_dro
 {
     const char *topic = channel->class->source->drops_topic;
     if (topic == NULL || channel->is_retired || (drops != NULL && drops->has_reading)) return;
-    if (channel->instance->thread->watches_drops)
-        condition_observe(channel->instance, CONDITION_LOSS_UNDETECTABLE, NULL,
+    if (channel->runner->thread->watches_drops)
+        condition_observe(channel->runner, CONDITION_LOSS_UNDETECTABLE, NULL,
                           "connector %s: %s has not arrived; this is harmless on Mosquitto, which publishes it when "
                           "it changes, if the worker may read it",
                           channel->name, topic);
     else
-        condition_observe(channel->instance, CONDITION_LOSS_UNDETECTABLE, NULL,
+        condition_observe(channel->runner, CONDITION_LOSS_UNDETECTABLE, NULL,
                           "connector %s: the worker runs with --no-broker-stats", channel->name);
 }
 
@@ -149,12 +149,12 @@ void drops_check(struct channel *channel, bool has_backlog)
     if (counts_first_reading && seen->ready_checks < EVIDENCE_CHECKS) {
         if (!is_busy && ++seen->ready_checks < EVIDENCE_CHECKS) return;
         if (is_busy && is_first_source(channel) && drops->reading > seen->undecided)
-            channel->instance->data->health.conditions[CONDITION_BROKER_DROPS].drops.first =
+            channel->runner->data->health.conditions[CONDITION_BROKER_DROPS].drops.first =
                 drops->reading - seen->undecided;
     }
     seen->ready_checks = EVIDENCE_CHECKS;
     if (!is_busy && seen->undecided > 0 && ++seen->undecided_checks < EVIDENCE_CHECKS) return;
-    if (is_busy && condition_count(channel->instance, CONDITION_BROKER_DROPS, seen->undecided)) describe(channel);
+    if (is_busy && condition_count(channel->runner, CONDITION_BROKER_DROPS, seen->undecided)) describe(channel);
     seen->undecided = seen->undecided_checks = 0;
     report_reading(channel, drops->reading);
 }

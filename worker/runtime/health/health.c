@@ -41,15 +41,15 @@ static uint64_t growth(uint64_t *last, uint64_t now)
     return now > before ? now - before : 0;
 }
 
-static void count_with_cause(struct instance *instance, enum condition_type type, uint64_t count, const char *cause,
+static void count_with_cause(struct runner *runner, enum condition_type type, uint64_t count, const char *cause,
                              const char *fix)
 {
-    if (condition_count(instance, type, count)) condition_observe(instance, type, fix, "%s", cause);
+    if (condition_count(runner, type, count)) condition_observe(runner, type, fix, "%s", cause);
 }
 
 static void observe_channel(const struct channel *channel, enum condition_type type, const char *cause, const char *fix)
 {
-    condition_observe(channel->instance, type, fix, "connector %s%s%s", channel->name, cause == NULL ? "" : ": ",
+    condition_observe(channel->runner, type, fix, "connector %s%s%s", channel->name, cause == NULL ? "" : ": ",
                       cause == NULL ? "" : cause);
 }
 
@@ -59,7 +59,7 @@ void health_on_problem(void *self, const struct connection_problem *problem)
 {
     struct channel *channel = self;
     if (condition_def(problem->type).kind != CONDITION_KIND_ONGOING) {
-        if (condition_count(channel->instance, problem->type, problem->count == 0 ? 1 : problem->count))
+        if (condition_count(channel->runner, problem->type, problem->count == 0 ? 1 : problem->count))
             observe_channel(channel, problem->type, problem->cause, problem->fix);
         return;
     }
@@ -73,21 +73,21 @@ void health_on_problem(void *self, const struct connection_problem *problem)
 
 void health_on_volatile_input(struct channel *channel, struct text topic)
 {
-    struct instance *instance = channel->instance;
-    instance->data->health.has_volatile_input = true;
-    if (channel->data->health.expects_durable && condition_count(instance, CONDITION_INPUTS_AT_MOST_ONCE, 1))
-        condition_observe(instance, CONDITION_INPUTS_AT_MOST_ONCE, NULL, "topic %.*s", TEXT_ARGS(topic));
+    struct runner *runner = channel->runner;
+    runner->data->health.has_volatile_input = true;
+    if (channel->data->health.expects_durable && condition_count(runner, CONDITION_INPUTS_AT_MOST_ONCE, 1))
+        condition_observe(runner, CONDITION_INPUTS_AT_MOST_ONCE, NULL, "topic %.*s", TEXT_ARGS(topic));
 }
 
 /* Sparkplug nodes must publish at most once. A source with `rebirth` detects losses and requests current values. */
 static bool requests_lost_inputs(const struct channel *channel)
 {
-    const struct instance *instance = channel->instance;
-    for (uint32_t s = 0; s < instance->program->streams_count; s++) {
-        const struct program_stream *stream = &instance->program->streams[s];
+    const struct runner *runner = channel->runner;
+    for (uint32_t s = 0; s < runner->program->streams_count; s++) {
+        const struct program_stream *stream = &runner->program->streams[s];
         for (uint32_t i = 0; i < stream->inputs_count; i++) {
             const struct program_from *from = &stream->inputs[i].from;
-            if (from->may_reply && instance->channel_of_connector[from->connector] == channel->first) return true;
+            if (from->may_reply && runner->channel_of_connector[from->connector] == channel->first) return true;
         }
     }
     return false;
@@ -100,8 +100,8 @@ static void check_refusals(const struct channel *channel, uint64_t settled)
     health->refused_streak = settled > health->refused ? 0 : health->refused_streak + health->refused;
     health->refused = 0;
     if (health->refused_streak >= (health->has_delivered ? REFUSED_STREAK : 1))
-        condition_observe(channel->instance, CONDITION_SINK_FAILING, NULL, "%s",
-                          channel->instance->data->health.conditions[CONDITION_OUTPUTS_REJECTED].cause);
+        condition_observe(channel->runner, CONDITION_SINK_FAILING, NULL, "%s",
+                          channel->runner->data->health.conditions[CONDITION_OUTPUTS_REJECTED].cause);
 }
 
 static void count_throttling(const struct channel *channel)
@@ -109,7 +109,7 @@ static void count_throttling(const struct channel *channel)
     struct channel_health *health = &channel->data->health;
     const struct connection_refusal *refusal = &channel->data->connection->last_refusal;
     bool is_throttled =
-        refusal->reason != NULL && uv_now(&channel->instance->thread->loop) - refusal->at_ms < THROTTLED_MS;
+        refusal->reason != NULL && uv_now(&channel->runner->thread->loop) - refusal->at_ms < THROTTLED_MS;
     health->throttled_checks = is_throttled ? health->throttled_checks + 1 : 0;
 }
 
@@ -120,7 +120,7 @@ static void check_direct_sink(const struct channel *channel, uint64_t settled, s
     const struct outbox *outbox = channel->data->connection->outbox;
     flow->has_full_sink |= channel->class->sink->is_full(channel->data->connection);
     if (health->throttled_checks >= THROTTLED_CHECKS)
-        condition_observe(channel->instance, settled == 0 ? CONDITION_SINK_FAILING : CONDITION_FALLING_BEHIND,
+        condition_observe(channel->runner, settled == 0 ? CONDITION_SINK_FAILING : CONDITION_FALLING_BEHIND,
                           THROTTLED_FIX, "connector %s: outputs are refused and retried: %s", channel->name,
                           channel->data->connection->last_refusal.reason);
     if (outbox == NULL || outbox_is_empty(outbox)) {
@@ -152,7 +152,7 @@ static void check_sink(const struct channel *channel, struct flow *flow)
     if (health->unsupported_feature != NULL)
         observe_channel(channel, CONDITION_GUARANTEE_WEAKENED, health->unsupported_feature,
                         channel->class->sink->downgraded_fix);
-    if (!instance_has_queues(channel->instance)) check_direct_sink(channel, settled, flow);
+    if (!runner_has_queues(channel->runner)) check_direct_sink(channel, settled, flow);
 }
 
 /* True if inputs wait at the source. The source's window looks full before each sync and empty after it. This function
@@ -163,7 +163,7 @@ static bool check_source_backlog(struct channel *channel)
     const struct source_ops *source = channel->class->source;
     struct source_window *window = &channel->data->window;
     bool has_backlog = source->has_backlog != NULL && source->has_backlog(channel->data->connection);
-    bool is_misleading = journal_is_syncing(channel->instance->replication) && channel->class->log == NULL &&
+    bool is_misleading = journal_is_syncing(channel->runner->replication) && channel->class->log == NULL &&
                          window->unacked > 0 && channel_can_take(channel);
     bool was_full = window->full_ms >= FULL_WINDOW_MS;
     window->full_ms = 0;
@@ -181,31 +181,31 @@ static void check_source(struct channel *channel, struct flow *flow)
     uint8_t granted = data->connection->delivery_max;
     for (uint32_t i = 0; i < data->session.filters_count; i++)
         if (data->session.filters[i].delivery > granted)
-            condition_observe(channel->instance, CONDITION_GUARANTEE_WEAKENED, NULL,
+            condition_observe(channel->runner, CONDITION_GUARANTEE_WEAKENED, NULL,
                               "connector %s: the subscription requested %s delivery and was granted %s", channel->name,
                               names[data->session.filters[i].delivery], names[granted]);
     if (data->load.error != NULL) observe_channel(channel, CONDITION_TABLE_INCOMPLETE, data->load.error, NULL);
     struct connection_problem uncovered = coverage_check(channel);
     if (uncovered.cause != NULL) observe_channel(channel, uncovered.type, uncovered.cause, uncovered.fix);
-    if (channel->instance->data->is_paused) return;
+    if (channel->runner->data->is_paused) return;
     flow->has_waiting_inputs |= has_backlog;
-    if (channel->instance->replication->is_journal_stalled) return;
+    if (channel->runner->replication->is_journal_stalled) return;
     if (data->listening.is_tracked && data->listening.applied == PIPELINE_NOT_LISTENING && !has_backlog)
         observe_channel(channel, CONDITION_LISTENING_PAUSED, NULL, NULL);
 }
 
-static struct flow check_channels(struct instance *instance)
+static struct flow check_channels(struct runner *runner)
 {
     struct flow flow = {0};
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = instance->channels[i];
-        if (!instance_is_closing(instance)) channel_finish_retired(channel);
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel *channel = runner->channels[i];
+        if (!runner_is_closing(runner)) channel_finish_retired(channel);
         if (channel->is_fed && channel->data->load.error != NULL)
             observe_channel(channel, CONDITION_TABLE_INCOMPLETE, channel->data->load.error, NULL);
         if (channel->data->connection == NULL || (channel->is_retired && !channel_has_queued_outputs(channel)))
             continue;
         for (const struct channel_problem *p = channel->data->health.problems; p != NULL; p = p->next)
-            if (p->cause != NULL && (p->type != CONDITION_SINK_FAILING || !instance_has_queues(instance)))
+            if (p->cause != NULL && (p->type != CONDITION_SINK_FAILING || !runner_has_queues(runner)))
                 observe_channel(channel, p->type, p->cause, p->fix);
         check_sink(channel, &flow);
         if (channel->has_inputs) check_source(channel, &flow);
@@ -213,77 +213,77 @@ static struct flow check_channels(struct instance *instance)
             observe_channel(channel, CONDITION_TABLE_INCOMPLETE, channel->data->load.error,
                             "check the database and the query");
     }
-    flow.is_buffer_full = instance_has_queues(instance) && backlogs_check(instance);
+    flow.is_buffer_full = runner_has_queues(runner) && backlogs_check(runner);
     return flow;
 }
 
 /* ---- Progress ---- */
 
-static bool is_limited_by_disk(const struct instance *instance)
+static bool is_limited_by_disk(const struct runner *runner)
 {
-    return replication_has_synced_journal(instance->replication) &&
-           instance->thread->syncs.duration_ms >= LIMITING_SYNC_MS &&
-           primary_phase(instance->replication) != REPLICATION_LOST;
+    return replication_has_synced_journal(runner->replication) &&
+           runner->thread->syncs.duration_ms >= LIMITING_SYNC_MS &&
+           primary_phase(runner->replication) != REPLICATION_LOST;
 }
 
-static void observe_bottleneck(struct instance *instance, enum condition_type type, const struct flow *flow)
+static void observe_bottleneck(struct runner *runner, enum condition_type type, const struct flow *flow)
 {
-    const struct instance_data *data = instance->data;
+    const struct runner_data *data = runner->data;
     const char *cause = NULL, *fix = NULL;
-    if (instance->replication->is_journal_stalled) {
+    if (runner->replication->is_journal_stalled) {
         cause = "the journal cannot be written, so no input is acknowledged and no result is sent";
         fix = "free space in the worker's state directory, repair the disk, or add a worker";
     } else if (data->loads.is_active)
         cause = "lookup tables are loading";
     else if (data->is_frozen)
         cause = "waiting for the replaced shards to deliver their outputs and stop";
-    else if (instance->handoff.input_gate != GATE_OPEN)
+    else if (runner->handoff.input_gate != GATE_OPEN)
         cause = "the pipeline's ownership is not confirmed yet";
     else if (data->slice.is_yielding && flow->wait_checks == 0) {
         cause = "evaluating the rules takes too long";
-        fix = instance_overload_fix(instance);
-    } else if (is_limited_by_disk(instance)) {
-        condition_observe(instance, type,
+        fix = runner_overload_fix(runner);
+    } else if (is_limited_by_disk(runner)) {
+        condition_observe(runner, type,
                           "use a faster disk for the worker's state directory, or let the broker send more inputs "
                           "without an acknowledgement",
                           "inputs wait for the disk: a sync takes %" PRIu64 " ms (worker %s)",
-                          instance->thread->syncs.duration_ms, instance->worker_id);
+                          runner->thread->syncs.duration_ms, runner->worker_id);
         return;
-    } else if (flow->slowest == NULL || (flow->wait_checks == 0 && !instance_has_waiting_acks(instance)))
-        cause = instance->feed->deferred.count > 0 && primary_awaits_standby(instance->replication)
+    } else if (flow->slowest == NULL || (flow->wait_checks == 0 && !runner_has_waiting_acks(runner)))
+        cause = runner->feed->deferred.count > 0 && primary_awaits_standby(runner->replication)
                     ? "outputs are waiting for the standby"
                     : "the window of inputs in flight is full";
     if (cause != NULL)
-        condition_observe(instance, type, fix, "%s", cause);
+        condition_observe(runner, type, fix, "%s", cause);
     else
         observe_channel(flow->slowest, type, "the sink is slower than the inputs", NULL);
 }
 
-static void check_progress(struct instance *instance, const struct flow *flow, uint64_t inputs)
+static void check_progress(struct runner *runner, const struct flow *flow, uint64_t inputs)
 {
-    struct health *health = &instance->data->health;
-    bool has_progress = growth(&health->steps, instance_steps(instance)) + inputs + flow->settled > 0;
-    bool is_deferring = instance->feed->deferred.count > 0 && !instance->is_member;
-    bool is_blocked = flow->is_buffer_full && !instance_queues_have_capacity(instance); /* See buffer_full. */
-    if (instance->replication->is_journal_stalled ||
+    struct health *health = &runner->data->health;
+    bool has_progress = growth(&health->steps, runner_steps(runner)) + inputs + flow->settled > 0;
+    bool is_deferring = runner->feed->deferred.count > 0 && !runner->is_member;
+    bool is_blocked = flow->is_buffer_full && !runner_queues_have_capacity(runner); /* See buffer_full. */
+    if (runner->replication->is_journal_stalled ||
         (!has_progress && ((flow->has_waiting_inputs && !is_blocked) || is_deferring)) ||
-        (is_deferring && primary_phase(instance->replication) == REPLICATION_LOST))
-        observe_bottleneck(instance, CONDITION_STALLED, flow);
+        (is_deferring && primary_phase(runner->replication) == REPLICATION_LOST))
+        observe_bottleneck(runner, CONDITION_STALLED, flow);
     health->backlog_samples =
         (health->backlog_samples << 1 | flow->has_waiting_inputs) & ((1u << SUSTAINED_CHECKS) - 1);
     uint32_t samples = (uint32_t)__builtin_popcount(health->backlog_samples);
-    instance->shared.backpressure_percent = 100 * samples / SUSTAINED_CHECKS;
-    instance->shared.lag_records = flow->lag_records;
-    instance->shared.output_age_ms = (uint64_t)flow->wait_checks * CHECK_MS;
+    runner->shared.backpressure_percent = 100 * samples / SUSTAINED_CHECKS;
+    runner->shared.lag_records = flow->lag_records;
+    runner->shared.output_age_ms = (uint64_t)flow->wait_checks * CHECK_MS;
     if (is_blocked) return;
     bool is_behind = health->conditions[CONDITION_FALLING_BEHIND].is_active
                          ? samples > CAUGHT_UP_SAMPLES
                          : samples >= BEHIND_SAMPLES && flow->has_waiting_inputs && has_progress;
     if (is_behind && flow->lag_records > 0 && !flow->has_full_sink && flow->wait_checks == 0 &&
         !health->conditions[CONDITION_STALLED].is_active)
-        condition_observe(instance, CONDITION_CONSUMER_LAG, NULL, "%" PRIu64 " records are unread", flow->lag_records);
+        condition_observe(runner, CONDITION_CONSUMER_LAG, NULL, "%" PRIu64 " records are unread", flow->lag_records);
     else if ((is_behind || flow->wait_checks >= SUSTAINED_CHECKS) && !health->conditions[CONDITION_STALLED].is_active)
-        observe_bottleneck(instance, CONDITION_FALLING_BEHIND, flow);
+        observe_bottleneck(runner, CONDITION_FALLING_BEHIND, flow);
 }
 
 /* Also measures the steps of devices that round their time, such as meters that report 15-minute intervals. */
@@ -299,15 +299,15 @@ static bool has_watermark_moved(struct health *health)
     return true;
 }
 
-static void check_watermark(struct instance *instance)
+static void check_watermark(struct runner *runner)
 {
-    struct health *health = &instance->data->health;
+    struct health *health = &runner->data->health;
     struct pipeline_time_progress before = health->time;
     char at[CLOCK_RFC3339_BYTES] = "not set";
-    health->time = pipeline_time_progress(instance->pipeline);
+    health->time = pipeline_time_progress(runner->pipeline);
     if (health->time.watermark_ms > (int64_t)clock_wall_ms() + LIMIT_TIME_AHEAD_MS) {
         clock_format_rfc3339(health->time.watermark_ms, at);
-        condition_observe(instance, CONDITION_WATERMARK_AHEAD, NULL, "the watermark is %s", at);
+        condition_observe(runner, CONDITION_WATERMARK_AHEAD, NULL, "the watermark is %s", at);
     }
     health->watermark_idle_checks++;
     health->watermark_input_checks += health->time.events > before.events;
@@ -319,116 +319,115 @@ static void check_watermark(struct instance *instance)
     /* A silent partition delays the watermark on purpose, until it is idle. */
     uint64_t idle_ms = health->time.partition_idle_ms;
     if (idle_ms > 0 && health->watermark_age_ms < idle_ms + SUSTAINED_CHECKS * CHECK_MS) return;
-    const struct time_problem *unit = &instance->data->time_problems.of[TIME_WRONG_UNIT];
-    if (unit->count > 0) condition_observe(instance, CONDITION_WATERMARK_STALLED, unit->fix, "%s", unit->cause);
+    const struct time_problem *unit = &runner->data->time_problems.of[TIME_WRONG_UNIT];
+    if (unit->count > 0) condition_observe(runner, CONDITION_WATERMARK_STALLED, unit->fix, "%s", unit->cause);
     if (clock_is_valid(health->time.watermark_ms)) clock_format_rfc3339(health->time.watermark_ms, at);
     if (idle_ms > 0)
-        condition_observe(instance, CONDITION_WATERMARK_STALLED, NULL,
+        condition_observe(runner, CONDITION_WATERMARK_STALLED, NULL,
                           "the watermark is %s, and waits for partition %u of topic \"%.*s\"", at,
                           health->time.slowest_partition, TEXT_ARGS(health->time.slowest_topic));
     else
-        condition_observe(instance, CONDITION_WATERMARK_STALLED, NULL, "the watermark is %s", at);
+        condition_observe(runner, CONDITION_WATERMARK_STALLED, NULL, "the watermark is %s", at);
 }
 
 /* ---- Inputs and state ---- */
 
-static void check_future_events(struct instance *instance)
+static void check_future_events(struct runner *runner)
 {
-    const struct time_problem *ahead = &instance->data->time_problems.of[TIME_WAITING];
-    if (condition_count(instance, CONDITION_INPUTS_AHEAD, growth(&instance->data->health.future_events, ahead->count)))
-        condition_observe(instance, CONDITION_INPUTS_AHEAD, NULL, "topic %s: %s", ahead->topic, ahead->cause);
+    const struct time_problem *ahead = &runner->data->time_problems.of[TIME_WAITING];
+    if (condition_count(runner, CONDITION_INPUTS_AHEAD, growth(&runner->data->health.future_events, ahead->count)))
+        condition_observe(runner, CONDITION_INPUTS_AHEAD, NULL, "topic %s: %s", ahead->topic, ahead->cause);
 }
 
-static void check_streams(struct instance *instance)
+static void check_streams(struct runner *runner)
 {
     struct pipeline_mismatch source;
     OWNED(text_builder) ignored = {0};
-    if (type_watch_describe(instance->pipeline, IGNORED_TYPE_CHECKS, CONDITION_TEXT_BYTES_MAX, &ignored))
-        condition_observe(instance, CONDITION_INPUTS_IGNORED, NULL, "%s", text_builder_cstr(&ignored));
-    for (uint32_t at = 0; pipeline_next_unused_source(instance->pipeline, &at, &source);) {
+    if (type_watch_describe(runner->pipeline, IGNORED_TYPE_CHECKS, CONDITION_TEXT_BYTES_MAX, &ignored))
+        condition_observe(runner, CONDITION_INPUTS_IGNORED, NULL, "%s", text_builder_cstr(&ignored));
+    for (uint32_t at = 0; pipeline_next_unused_source(runner->pipeline, &at, &source);) {
         if (source.received.length == 0) {
-            condition_observe(instance, CONDITION_NO_INPUT, NULL, "stream %.*s, topic %.*s", TEXT_ARGS(source.stream),
+            condition_observe(runner, CONDITION_NO_INPUT, NULL, "stream %.*s, topic %.*s", TEXT_ARGS(source.stream),
                               TEXT_ARGS(source.filter));
             continue;
         }
         OWNED(text_builder) fix = {0};
         program_append_type_fix(&fix, source.stream, source.received);
-        condition_observe(instance, CONDITION_INPUTS_UNROUTED, text_builder_cstr(&fix),
+        condition_observe(runner, CONDITION_INPUTS_UNROUTED, text_builder_cstr(&fix),
                           "stream %.*s expects %.*s on %.*s, but received %.*s", TEXT_ARGS(source.stream),
                           TEXT_ARGS(source.expected), TEXT_ARGS(source.filter), TEXT_ARGS(source.received));
     }
 }
 
-/* True if the instance, or the carrier of its feed, does not take its inputs as they are published. */
-static bool is_input_disturbed(const struct instance *instance)
+/* True if the runner, or the carrier of its feed, does not take its inputs as they are published. */
+static bool is_input_disturbed(const struct runner *runner)
 {
     static const enum condition_type causes[] = {
         CONDITION_POSITION_LOST, CONDITION_BUFFER_FULL,    CONDITION_STALLED,         CONDITION_INPUTS_UNUSABLE,
         CONDITION_CONSUMER_LAG,  CONDITION_FALLING_BEHIND, CONDITION_LISTENING_PAUSED};
-    const struct instance_data *data = instance->data;
+    const struct runner_data *data = runner->data;
     bool is_disturbed =
-        data->is_paused || data->is_frozen || data->loads.is_active || instance->handoff.input_gate != GATE_OPEN;
+        data->is_paused || data->is_frozen || data->loads.is_active || runner->handoff.input_gate != GATE_OPEN;
     for (size_t i = 0; i < ARRAY_COUNT(causes); i++) is_disturbed |= data->health.conditions[causes[i]].is_active;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         is_disturbed |= channel->has_inputs && !channel->is_retired && channel->data->phase != CHANNEL_READY;
     }
-    return is_disturbed || (instance->is_member && is_input_disturbed(instance->feed->instance));
+    return is_disturbed || (runner->is_member && is_input_disturbed(runner->feed->runner));
 }
 
-static void check_silence(struct instance *instance)
+static void check_silence(struct runner *runner)
 {
     OWNED(text_builder) source = {0};
-    if (silence_watch_check(&instance->data->health.silence, instance->pipeline, CHECK_MS, is_input_disturbed(instance),
+    if (silence_watch_check(&runner->data->health.silence, runner->pipeline, CHECK_MS, is_input_disturbed(runner),
                             &source))
-        condition_observe(instance, CONDITION_SOURCE_SILENT, NULL, "%s", text_builder_cstr(&source));
+        condition_observe(runner, CONDITION_SOURCE_SILENT, NULL, "%s", text_builder_cstr(&source));
 }
 
-static void check_aliases(struct instance *instance)
+static void check_aliases(struct runner *runner)
 {
     OWNED(text_builder) cause = {0};
     bool may_reply;
-    if (pipeline_describe_stale_aliases(instance->pipeline, &cause, &may_reply))
-        condition_observe(instance, CONDITION_ALIASES_UNCONFIRMED,
+    if (pipeline_describe_stale_aliases(runner->pipeline, &cause, &may_reply))
+        condition_observe(runner, CONDITION_ALIASES_UNCONFIRMED,
                           may_reply ? "if the node ignores the requests of `rebirth: true`, allow perun to publish to "
                                       "its NCMD topic, or restart the node"
                                     : NULL,
                           "%s", text_builder_cstr(&cause));
 }
 
-static void check_fields(struct instance *instance)
+static void check_fields(struct runner *runner)
 {
     static const enum condition_type types[FIELD_PROBLEMS] = {[FIELD_VANISHED] = CONDITION_FIELD_MISMATCH,
                                                               [FIELD_MISSPELLED] = CONDITION_FIELD_MISSPELLED,
                                                               [FIELD_MISSING] = CONDITION_FIELD_MISSING};
     OWNED(text_builder) key = {0};
-    if (value_watch_describe(instance->pipeline, &key))
-        condition_observe(instance, CONDITION_KEY_MISSING, NULL, "%s", text_builder_cstr(&key));
+    if (value_watch_describe(runner->pipeline, &key))
+        condition_observe(runner, CONDITION_KEY_MISSING, NULL, "%s", text_builder_cstr(&key));
     for (enum field_problem problem = 0; problem < FIELD_PROBLEMS; problem++) {
         OWNED(text_builder) field = {0};
-        if (field_watch_describe(instance->pipeline, problem, &field))
-            condition_observe(instance, types[problem], NULL, "%s", text_builder_cstr(&field));
+        if (field_watch_describe(runner->pipeline, problem, &field))
+            condition_observe(runner, types[problem], NULL, "%s", text_builder_cstr(&field));
     }
-    const struct program_new_error *error = &instance->program->new_error;
+    const struct program_new_error *error = &runner->program->new_error;
     if (error->message != NULL)
-        condition_observe(instance, CONDITION_PROGRAM_OUTDATED, error->hint, "%s", error->message);
-    const struct program_split_state *split = &instance->program->split_state;
-    if (split->name != NULL && instance->partition_replicas > 1)
-        condition_observe(instance, CONDITION_STATE_SPLIT, NULL,
-                          "`%s` on line %u is not keyed by the partition key `%s`", split->name, split->line,
-                          instance->partition_key);
-    else if (pipeline_has_foreign_element(instance->pipeline))
-        condition_observe(instance, CONDITION_STATE_SPLIT,
+        condition_observe(runner, CONDITION_PROGRAM_OUTDATED, error->hint, "%s", error->message);
+    const struct program_split_state *split = &runner->program->split_state;
+    if (split->name != NULL && runner->partition_replicas > 1)
+        condition_observe(runner, CONDITION_STATE_SPLIT, NULL, "`%s` on line %u is not keyed by the partition key `%s`",
+                          split->name, split->line, runner->partition_key);
+    else if (pipeline_has_foreign_element(runner->pipeline))
+        condition_observe(runner, CONDITION_STATE_SPLIT,
                           "partition by a field of the whole message that its elements do not have, or use one replica",
-                          "an element of `.unnest` overrides the partition key `%s`", instance->partition_key);
-    field_watch_sample(instance->pipeline, CHECK_MS);
-    value_watch_sample(instance->pipeline);
+                          "an element of `.unnest` overrides the partition key `%s`", runner->partition_key);
+    field_watch_sample(runner->pipeline, CHECK_MS);
+    value_watch_sample(runner->pipeline);
 }
 
 /* Once an input has been usable, unrouted inputs prove nothing, because the expected event type may just be rare. */
-static void check_usable(struct instance *instance, const struct pipeline_counters *now)
+static void check_usable(struct runner *runner, const struct pipeline_counters *now)
 {
-    struct health *health = &instance->data->health;
+    struct health *health = &runner->data->health;
     const struct pipeline_counters *last = &health->counters;
     uint64_t invalid = now->events_rejected + now->events_failed - last->events_rejected - last->events_failed;
     uint64_t unusable = invalid + now->events_unrouted - last->events_unrouted;
@@ -437,15 +436,15 @@ static void check_usable(struct instance *instance, const struct pipeline_counte
     health->invalid_streak = is_usable ? 0 : health->invalid_streak + invalid;
     health->unusable_streak = is_usable ? 0 : health->unusable_streak + unusable;
     if (health->has_usable_input ? health->invalid_streak >= INVALID_STREAK : health->unusable_streak > 0)
-        condition_observe(instance, CONDITION_INPUTS_UNUSABLE, NULL, "%s",
+        condition_observe(runner, CONDITION_INPUTS_UNUSABLE, NULL, "%s",
                           health->invalid_streak > 0 ? "the inputs are invalid or exceed a limit"
                                                      : "no stream reads their event type");
 }
 
 /* Detects devices that always sent the expected event type and now send only others. */
-static void check_type_change(struct instance *instance, const struct pipeline_counters *now)
+static void check_type_change(struct runner *runner, const struct pipeline_counters *now)
 {
-    struct health *health = &instance->data->health;
+    struct health *health = &runner->data->health;
     const struct pipeline_counters *last = &health->counters;
     uint64_t unrouted = now->events_unrouted - last->events_unrouted;
     uint64_t others =
@@ -455,76 +454,76 @@ static void check_type_change(struct instance *instance, const struct pipeline_c
     health->routed += unrouted == 0 ? routed : 0;
     health->unrouted += routed == 0 ? unrouted : 0;
     if (!health->has_mixed_types && health->routed >= INVALID_STREAK && health->unrouted >= INVALID_STREAK)
-        condition_observe(instance, CONDITION_INPUTS_UNUSABLE, NULL, "the event type of the inputs has changed");
+        condition_observe(runner, CONDITION_INPUTS_UNUSABLE, NULL, "the event type of the inputs has changed");
 }
 
-static void check_mistyped(struct instance *instance)
+static void check_mistyped(struct runner *runner)
 {
-    struct health *health = &instance->data->health;
-    const struct pipeline *pipeline = instance->pipeline;
-    if (!condition_count(instance, CONDITION_INPUTS_MISTYPED, growth(&health->mistyped, pipeline_mistyped(pipeline))))
+    struct health *health = &runner->data->health;
+    const struct pipeline *pipeline = runner->pipeline;
+    if (!condition_count(runner, CONDITION_INPUTS_MISTYPED, growth(&health->mistyped, pipeline_mistyped(pipeline))))
         return;
     if (health->operators_mistyped == NULL)
         health->operators_mistyped = mem_zalloc_array(pipeline_operators_count(pipeline) + 1, sizeof(uint64_t));
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
         struct pipeline_operator op = pipeline_operator(pipeline, i);
         if (growth(&health->operators_mistyped[i], op.mistyped) > 0)
-            condition_observe(instance, CONDITION_INPUTS_MISTYPED, op.mistyped_fix, "stream %.*s, %s on line %u",
+            condition_observe(runner, CONDITION_INPUTS_MISTYPED, op.mistyped_fix, "stream %.*s, %s on line %u",
                               TEXT_ARGS(op.stream), op.name, op.line);
     }
 }
 
 /* The carrier reports these for all of its members. */
-static void check_copies(struct instance *instance)
+static void check_copies(struct runner *runner)
 {
-    const struct replication *replication = instance->replication;
+    const struct replication *replication = runner->replication;
     const char *sync_problem = primary_sync_problem(replication);
     if (sync_problem != NULL)
-        condition_observe(instance, CONDITION_STANDBY_MISSING, NULL, "the standby is not in sync: %s", sync_problem);
+        condition_observe(runner, CONDITION_STANDBY_MISSING, NULL, "the standby is not in sync: %s", sync_problem);
     /* A sync delays all pipelines of the thread, also those without a journal. */
-    if (uv_now(&instance->thread->loop) < instance->thread->syncs.slow_until_ms)
-        condition_observe(instance, CONDITION_DISK_SLOW, NULL, "syncing the disk took %.1f s (worker %s)",
-                          (double)instance->thread->syncs.slow_ms / 1000, instance->worker_id);
+    if (uv_now(&runner->thread->loop) < runner->thread->syncs.slow_until_ms)
+        condition_observe(runner, CONDITION_DISK_SLOW, NULL, "syncing the disk took %.1f s (worker %s)",
+                          (double)runner->thread->syncs.slow_ms / 1000, runner->worker_id);
     OWNED(text_builder) move = {0};
     if (state_dir_describe_move(&move))
-        condition_observe(instance, CONDITION_DIRECTORY_MOVED, NULL, "%s (worker %s)", move.data, instance->worker_id);
+        condition_observe(runner, CONDITION_DIRECTORY_MOVED, NULL, "%s (worker %s)", move.data, runner->worker_id);
     if (replication->journal_errno != 0)
-        condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)%s",
-                          strerror(replication->journal_errno), instance->worker_id,
+        condition_observe(runner, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)%s",
+                          strerror(replication->journal_errno), runner->worker_id,
                           replication->is_journal_stalled ? "; the pipeline is stalled until the write succeeds" : "");
     if (replication->buffer.error != 0 &&
         replication->buffer.memory_bytes > (3 + replication->buffer.members) * (uint64_t)SEGMENT_BYTES)
-        condition_observe(instance, CONDITION_JOURNAL_FAILED,
+        condition_observe(runner, CONDITION_JOURNAL_FAILED,
                           "repair the disk of the worker's state directory, or free space until more than 256 MiB are "
                           "available; until then, the backlog can grow to 64 MiB in memory",
                           "the backlog cannot be written: %s (worker %s)", strerror(replication->buffer.error),
-                          instance->worker_id);
+                          runner->worker_id);
 }
 
-static void check_reads(struct instance *instance)
+static void check_reads(struct runner *runner)
 {
-    int error = instance->member->read_error;
-    for (uint32_t i = 0; error == 0 && i < instance->data->queues.count; i++)
-        error = instance->data->queues.items[i].read_error;
+    int error = runner->member->read_error;
+    for (uint32_t i = 0; error == 0 && i < runner->data->queues.count; i++)
+        error = runner->data->queues.items[i].read_error;
     if (error != 0)
-        condition_observe(instance, CONDITION_JOURNAL_FAILED,
+        condition_observe(runner, CONDITION_JOURNAL_FAILED,
                           "repair the disk of the worker's state directory; the read is retried every second",
-                          "the backlog cannot be read: %s (worker %s)", strerror(error), instance->worker_id);
+                          "the backlog cannot be read: %s (worker %s)", strerror(error), runner->worker_id);
 }
 
-static void check_state(struct instance *instance)
+static void check_state(struct runner *runner)
 {
-    const struct pipeline *pipeline = instance->pipeline;
+    const struct pipeline *pipeline = runner->pipeline;
     if (pipeline_memory_bytes(pipeline) * 100 >= pipeline_budget_bytes(pipeline) * STATE_LIMIT_PERCENT)
-        condition_observe(instance, CONDITION_STATE_AT_LIMIT, NULL, "the budget is %" PRIu64 " bytes",
+        condition_observe(runner, CONDITION_STATE_AT_LIMIT, NULL, "the budget is %" PRIu64 " bytes",
                           pipeline_budget_bytes(pipeline));
     for (uint32_t i = 0;
-         !instance->data->loads.is_active && !instance->data->is_paused && i < pipeline_tables_count(pipeline); i++) {
+         !runner->data->loads.is_active && !runner->data->is_paused && i < pipeline_tables_count(pipeline); i++) {
         struct pipeline_table table = pipeline_table(pipeline, i);
-        if (table.rows == 0 && !field_watch_is_table_optional(instance->program, table.name))
-            condition_observe(instance, CONDITION_TABLE_EMPTY, NULL, "table %.*s", TEXT_ARGS(table.name));
+        if (table.rows == 0 && !field_watch_is_table_optional(runner->program, table.name))
+            condition_observe(runner, CONDITION_TABLE_EMPTY, NULL, "table %.*s", TEXT_ARGS(table.name));
         if (table.duplicates > 0)
-            condition_observe(instance, CONDITION_TABLE_INCOMPLETE,
+            condition_observe(runner, CONDITION_TABLE_INCOMPLETE,
                               "make the query return one row per key, as with array_agg and GROUP BY, or add another "
                               "key to the lookup",
                               "table %.*s: the query returned duplicate keys, so %u of its rows were replaced",
@@ -532,70 +531,68 @@ static void check_state(struct instance *instance)
     }
 }
 
-static void check_marks(struct instance *instance)
+static void check_marks(struct runner *runner)
 {
     struct pipeline_mark mark;
     char until[CLOCK_RFC3339_BYTES] = "the state is reset";
-    if (!pipeline_find_mark(instance->pipeline, clock_wall_ms(), &mark)) return;
+    if (!pipeline_find_mark(runner->pipeline, clock_wall_ms(), &mark)) return;
     if (mark.until_ms <= CLOCK_MS_MAX) clock_format_rfc3339(mark.until_ms, until);
-    condition_observe(instance, CONDITION_RESULTS_INCOMPLETE, NULL, "stream %.*s, %s: %s keys are marked until %s",
+    condition_observe(runner, CONDITION_RESULTS_INCOMPLETE, NULL, "stream %.*s, %s: %s keys are marked until %s",
                       TEXT_ARGS(mark.stream), mark.name, mark.has_all_keys ? "all" : "some", until);
 }
 
-static void count_discards(struct instance *instance, enum condition_type type, uint64_t total)
+static void count_discards(struct runner *runner, enum condition_type type, uint64_t total)
 {
-    (void)condition_count(instance, type, growth(&instance->data->health.conditions[type].drops.latest, total));
+    (void)condition_count(runner, type, growth(&runner->data->health.conditions[type].drops.latest, total));
 }
 
 /* A discard counts only once it is committed. Otherwise a successor could still deliver those records. */
-static void count_committed_discards(struct instance *instance)
+static void count_committed_discards(struct runner *runner)
 {
-    const struct member *member = instance->member;
-    if (replication_is_logging(instance->replication) && instance->feed->deferred.committed < member->last_discard)
-        return;
-    count_discards(instance, CONDITION_OUTPUTS_LOST, member->discards.outputs);
-    count_discards(instance, CONDITION_INPUTS_LOST, member->discards.inputs);
+    const struct member *member = runner->member;
+    if (replication_is_logging(runner->replication) && runner->feed->deferred.committed < member->last_discard) return;
+    count_discards(runner, CONDITION_OUTPUTS_LOST, member->discards.outputs);
+    count_discards(runner, CONDITION_INPUTS_LOST, member->discards.inputs);
 }
 
-static void inherit_discards(struct instance *instance, enum condition_type type, uint64_t total)
+static void inherit_discards(struct runner *runner, enum condition_type type, uint64_t total)
 {
     if (total == 0) return;
-    instance->data->health.conditions[type].drops = (struct drop_readings){total, total};
-    condition_observe(instance, type, "look for the cause in the log of the previous worker",
+    runner->data->health.conditions[type].drops = (struct drop_readings){total, total};
+    condition_observe(runner, type, "look for the cause in the log of the previous worker",
                       "queued records were discarded shortly before a restart or failover");
-    instance->data->health.conditions[type].is_observed = false; /* A new loss replaces this description. */
+    runner->data->health.conditions[type].is_observed = false; /* A new loss replaces this description. */
 }
 
-void health_inherit_discards(struct instance *instance)
+void health_inherit_discards(struct runner *runner)
 {
-    inherit_discards(instance, CONDITION_OUTPUTS_LOST, instance->member->discards.outputs);
-    inherit_discards(instance, CONDITION_INPUTS_LOST, instance->member->discards.inputs);
+    inherit_discards(runner, CONDITION_OUTPUTS_LOST, runner->member->discards.outputs);
+    inherit_discards(runner, CONDITION_INPUTS_LOST, runner->member->discards.inputs);
 }
 
-static void count_losses(struct instance *instance, const struct pipeline_counters *now)
+static void count_losses(struct runner *runner, const struct pipeline_counters *now)
 {
-    struct health *health = &instance->data->health;
+    struct health *health = &runner->data->health;
     const struct pipeline_counters *last = &health->counters;
     OWNED(text_builder) streams = {0};
-    if (condition_count(instance, CONDITION_KEYS_COLLIDED, pipeline_take_collisions(instance->pipeline, &streams)))
-        condition_observe(instance, CONDITION_KEYS_COLLIDED, NULL, "%s", text_builder_cstr(&streams));
-    count_committed_discards(instance);
-    (void)condition_count(instance, CONDITION_STATE_OVERFLOW,
-                          growth(&health->rejected, instance->data->rejected + now->watermark_forced));
-    count_with_cause(instance, CONDITION_OUTPUTS_LOST, now->outputs_dropped_size - last->outputs_dropped_size,
+    if (condition_count(runner, CONDITION_KEYS_COLLIDED, pipeline_take_collisions(runner->pipeline, &streams)))
+        condition_observe(runner, CONDITION_KEYS_COLLIDED, NULL, "%s", text_builder_cstr(&streams));
+    count_committed_discards(runner);
+    (void)condition_count(runner, CONDITION_STATE_OVERFLOW,
+                          growth(&health->rejected, runner->data->rejected + now->watermark_forced));
+    count_with_cause(runner, CONDITION_OUTPUTS_LOST, now->outputs_dropped_size - last->outputs_dropped_size,
                      "the payload is too large", "emit fewer or smaller fields");
-    count_with_cause(instance, CONDITION_OUTPUTS_LOST,
-                     now->outputs_dropped_incomplete - last->outputs_dropped_incomplete,
+    count_with_cause(runner, CONDITION_OUTPUTS_LOST, now->outputs_dropped_incomplete - last->outputs_dropped_incomplete,
                      "incomplete results are withheld, because only a JSON object can be marked",
                      "use an object as the payload, and see results_incomplete or state_lost for the cause");
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         const struct connection_stats *stats = &channel->shared.stats;
         struct channel_health *seen = &channel->data->health;
-        if (condition_count(instance, CONDITION_INPUTS_LOST, growth(&seen->dropped, stats->messages_dropped)))
+        if (condition_count(runner, CONDITION_INPUTS_LOST, growth(&seen->dropped, stats->messages_dropped)))
             observe_channel(channel, CONDITION_INPUTS_LOST, "the worker dropped queued inputs",
                             channel->class->source->dropped_fix);
-        if (condition_count(instance, CONDITION_LATE_REDELIVERY,
+        if (condition_count(runner, CONDITION_LATE_REDELIVERY,
                             growth(&seen->late_redeliveries, stats->late_redeliveries)))
             observe_channel(channel, CONDITION_LATE_REDELIVERY, NULL, NULL);
     }
@@ -603,23 +600,23 @@ static void count_losses(struct instance *instance, const struct pipeline_counte
 
 /* ---- The check ---- */
 
-static void check_volatile_inputs(struct instance *instance)
+static void check_volatile_inputs(struct runner *runner)
 {
-    struct health *health = &instance->data->health;
+    struct health *health = &runner->data->health;
     bool is_volatile = health->has_volatile_input;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         is_volatile |=
             channel->has_inputs && (!channel->data->session.is_persistent || channel->class->source->acks_early);
     }
-    if (!is_volatile || health->has_reported_volatile_input || instance->is_member) return;
+    if (!is_volatile || health->has_reported_volatile_input || runner->is_member) return;
     health->has_reported_volatile_input = true;
-    instance_report_kind(instance, REPORT_VOLATILE_INPUTS);
+    runner_report_kind(runner, REPORT_VOLATILE_INPUTS);
 }
 
 static void on_check(uv_timer_t *timer);
 
-/* All instances of a thread are checked in the same wake-up. */
+/* All runners of a thread are checked in the same wake-up. */
 static void schedule(uv_timer_t *timer)
 {
     (void)uv_timer_start(timer, on_check, timer_aligned_ms(CHECK_MS, uv_now(timer->loop)), 0);
@@ -627,79 +624,79 @@ static void schedule(uv_timer_t *timer)
 
 static void on_check(uv_timer_t *timer)
 {
-    struct instance *instance = timer->data;
-    struct health *health = &instance->data->health;
-    if (instance_is_closing(instance)) return;
-    const struct pipeline_counters *now = pipeline_counters(instance->pipeline);
-    uint64_t inputs = instance->is_carrier ? growth(&health->consumed, instance->data->consumed)
-                                           : now->events_in - health->counters.events_in;
-    if (instance_has_queues(instance)) instance_flush(instance); /* Retries a segment file that could not be read. */
-    instance_resend_alarms(instance);
-    struct flow flow = check_channels(instance);
-    brokers_check(instance);
-    check_volatile_inputs(instance);
-    check_progress(instance, &flow, inputs);
-    if (!instance->data->is_paused && !instance->is_carrier) {
-        check_watermark(instance);
-        check_streams(instance);
+    struct runner *runner = timer->data;
+    struct health *health = &runner->data->health;
+    if (runner_is_closing(runner)) return;
+    const struct pipeline_counters *now = pipeline_counters(runner->pipeline);
+    uint64_t inputs = runner->is_carrier ? growth(&health->consumed, runner->data->consumed)
+                                         : now->events_in - health->counters.events_in;
+    if (runner_has_queues(runner)) runner_flush(runner); /* Retries a segment file that could not be read. */
+    runner_resend_alarms(runner);
+    struct flow flow = check_channels(runner);
+    brokers_check(runner);
+    check_volatile_inputs(runner);
+    check_progress(runner, &flow, inputs);
+    if (!runner->data->is_paused && !runner->is_carrier) {
+        check_watermark(runner);
+        check_streams(runner);
     }
-    check_usable(instance, now);
-    check_type_change(instance, now);
-    if (!instance->is_carrier) check_silence(instance);
-    check_fields(instance);
-    check_aliases(instance);
-    check_mistyped(instance);
-    check_future_events(instance);
-    (void)condition_count(instance, CONDITION_EVALUATION_FAILED, now->errors_eval - health->counters.errors_eval);
-    if (!instance->is_member) check_copies(instance);
-    check_reads(instance);
-    check_state(instance);
-    check_marks(instance);
-    count_losses(instance, now);
+    check_usable(runner, now);
+    check_type_change(runner, now);
+    if (!runner->is_carrier) check_silence(runner);
+    check_fields(runner);
+    check_aliases(runner);
+    check_mistyped(runner);
+    check_future_events(runner);
+    (void)condition_count(runner, CONDITION_EVALUATION_FAILED, now->errors_eval - health->counters.errors_eval);
+    if (!runner->is_member) check_copies(runner);
+    check_reads(runner);
+    check_state(runner);
+    check_marks(runner);
+    count_losses(runner, now);
     health->counters = *now;
-    conditions_report(instance, inputs, flow.settled);
+    conditions_report(runner, inputs, flow.settled);
     /* This check may have found a queue overdue. */
-    if (instance_has_queues(instance) && feed_limit_queues(instance->feed)) instance_batch_end(instance);
+    if (runner_has_queues(runner) && feed_limit_queues(runner->feed)) runner_batch_end(runner);
     schedule(timer);
 }
 
-void health_start(struct instance *instance)
+void health_start(struct runner *runner)
 {
-    struct health *health = &instance->data->health;
-    health->counters = *pipeline_counters(instance->pipeline);
-    health->mistyped = pipeline_mistyped(instance->pipeline);
-    health->rejected = instance->data->rejected + health->counters.watermark_forced;
-    health->has_usable_input = pipeline_has_state(instance->pipeline);
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel_data *data = instance->channels[i]->data;
+    struct health *health = &runner->data->health;
+    health->counters = *pipeline_counters(runner->pipeline);
+    health->mistyped = pipeline_mistyped(runner->pipeline);
+    health->rejected = runner->data->rejected + health->counters.watermark_forced;
+    health->has_usable_input = pipeline_has_state(runner->pipeline);
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel_data *data = runner->channels[i]->data;
         bool expects_durable = data->session.is_persistent && data->session.filters_count > 0 &&
-                               !instance->channels[i]->class->source->acks_early;
+                               !runner->channels[i]->class->source->acks_early;
         for (uint32_t f = 0; f < data->session.filters_count; f++)
             expects_durable &= data->session.filters[f].delivery > DELIVERY_AT_MOST_ONCE;
-        data->health.expects_durable = expects_durable && !requests_lost_inputs(instance->channels[i]);
-        data->health.drops.total = drops_total(instance->channels[i]);
+        data->health.expects_durable = expects_durable && !requests_lost_inputs(runner->channels[i]);
+        data->health.drops.total = drops_total(runner->channels[i]);
     }
-    field_watch_sample(instance->pipeline, CHECK_MS);
-    value_watch_sample(instance->pipeline);
+    field_watch_sample(runner->pipeline, CHECK_MS);
+    value_watch_sample(runner->pipeline);
     schedule(&health->timer);
 }
 
-void health_stop(struct instance *instance, uv_close_cb on_closed)
+void health_stop(struct runner *runner, uv_close_cb on_closed)
 {
-    struct health *health = &instance->data->health;
-    count_losses(instance, pipeline_counters(instance->pipeline));
+    struct health *health = &runner->data->health;
+    count_losses(runner, pipeline_counters(runner->pipeline));
     /* Other undelivered outputs are part of the state, or are produced again from redelivered inputs. */
-    if (!instance->is_stateful && health->has_volatile_input)
-        count_with_cause(instance, CONDITION_OUTPUTS_LOST, instance->data->outputs_undelivered,
+    if (!runner->is_stateful && health->has_volatile_input)
+        count_with_cause(runner, CONDITION_OUTPUTS_LOST, runner->data->outputs_undelivered,
                          "the pipeline stopped before the sink accepted them",
                          "use at-least-once delivery for the inputs");
-    conditions_report(instance, 0, 0);
-    coverage_stop(instance);
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        if (!channel_is_continued(instance->channels[i]) || instance->channels[i]->data->health.drops_watch == NULL)
+    conditions_report(runner, 0, 0);
+    coverage_stop(runner);
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        if (!channel_is_continued(runner->channels[i]) || runner->channels[i]->data->health.drops_watch == NULL)
             continue;
         health->drops_watches--;
-        instance->data->successor->data->health.drops_watches++;
+        runner->data->successor->data->health.drops_watches++;
     }
     health->on_closed = on_closed;
     if (health->drops_watches == 0) uv_close((uv_handle_t *)&health->timer, on_closed);

@@ -1,4 +1,4 @@
-/* The periodic health check of an instance. It samples counters and queues, so it adds no work per event. Data thread
+/* The periodic health check of a runner. It samples counters and queues, so it adds no work per event. Data thread
  * only. */
 #pragma once
 
@@ -63,7 +63,7 @@ struct channel_health {
 };
 
 struct health {
-    uint64_t consumed; /* For a carrier, the value of instance_data.consumed at the last check. */
+    uint64_t consumed; /* For a carrier, the value of runner_data.consumed at the last check. */
     uv_timer_t timer;
     uint32_t drops_watches;
     struct coverage *coverage; /* See coverage.c. May be NULL. */
@@ -85,16 +85,16 @@ struct health {
     uint64_t routed, unrouted; /* This replica's inputs, in the checks that saw only one of the two kinds. */
     bool has_mixed_types; /* Routed inputs have followed unrouted ones. */
     bool has_backlogs; /* The last REPORT_BACKLOGS was not empty. */
-    bool has_volatile_input; /* The instance has received an input that its source would not redeliver. */
+    bool has_volatile_input; /* The runner has received an input that its source would not redeliver. */
     bool has_reported_volatile_input; /* REPORT_VOLATILE_INPUTS was sent. */
 };
 
-/* Reports the discard totals of the restored state. Must precede the first discard of this instance. */
-void health_inherit_discards(struct instance *instance);
-void health_start(struct instance *instance); /* The timer must be open. */
+/* Reports the discard totals of the restored state. Must precede the first discard of this runner. */
+void health_inherit_discards(struct runner *runner);
+void health_start(struct runner *runner); /* The timer must be open. */
 /* Reports the last losses, frees the data of the checks and closes the timer. The channels must be closed,
  * except for those that an edit passes on. */
-void health_stop(struct instance *instance, uv_close_cb on_closed);
+void health_stop(struct runner *runner, uv_close_cb on_closed);
 void channel_health_free(struct channel_health *health);
 void health_on_problem(void *self, const struct connection_problem *problem); /* See connection_events.on_problem. */
 void health_on_volatile_input(struct channel *channel, struct text topic);

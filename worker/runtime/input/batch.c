@@ -1,4 +1,4 @@
-/* Applies backpressure, runs time-driven work and finishes each batch of inputs. An instance that has used up its slice
+/* Applies backpressure, runs time-driven work and finishes each batch of inputs. A runner that has used up its slice
  * yields: it pauses its inputs and continues from a timer, after the other pipelines of the thread have run. If it
  * keeps yielding, its engine falls behind and the inputs go to the input backlog. */
 #include "common/base/clock.h"
@@ -18,312 +18,309 @@ static void on_due(uv_timer_t *timer);
 static bool channel_has_capacity(const struct channel *channel)
 {
     if (channel->is_retired) return true; /* A retired channel receives no new outputs. */
-    if (channel->data->connection == NULL) return instance_is_closing(channel->instance);
+    if (channel->data->connection == NULL) return runner_is_closing(channel->runner);
     return !channel->class->sink->is_full(channel->data->connection);
 }
 
-static bool instance_has_capacity(const struct instance *instance)
+static bool runner_has_capacity(const struct runner *runner)
 {
-    if (instance->data->is_frozen || instance->data->loads.is_active || instance->member->is_converting) return false;
-    if (instance_is_settling(instance) || !deferred_has_capacity(&instance->feed->deferred)) return false;
-    if (instance_has_queues(instance)) return instance_queues_have_capacity(instance);
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (!channel_has_capacity(instance->channels[i])) return false;
+    if (runner->data->is_frozen || runner->data->loads.is_active || runner->member->is_converting) return false;
+    if (runner_is_settling(runner) || !deferred_has_capacity(&runner->feed->deferred)) return false;
+    if (runner_has_queues(runner)) return runner_queues_have_capacity(runner);
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (!channel_has_capacity(runner->channels[i])) return false;
     return true;
 }
 
 static bool engine_can_take(const struct channel *channel)
 {
-    const struct instance *instance = channel->instance;
+    const struct runner *runner = channel->runner;
     /* An update that precedes a pause finishes draining its retired sessions. */
-    bool is_paused = instance->data->is_paused && !channel->is_retired;
+    bool is_paused = runner->data->is_paused && !channel->is_retired;
     /* A closing source delivers only inputs that it has already acknowledged, which would otherwise be lost. */
-    if ((is_paused || instance_must_yield(instance)) && !instance_is_closing(instance)) return false;
-    return !pipeline_is_behind(instance->pipeline) && instance_has_capacity(instance);
+    if ((is_paused || runner_must_yield(runner)) && !runner_is_closing(runner)) return false;
+    return !pipeline_is_behind(runner->pipeline) && runner_has_capacity(runner);
 }
 
 /* Inputs are acknowledged in order, so none may pass a suspended input. */
-static bool backlog_can_take(const struct instance *instance)
+static bool backlog_can_take(const struct runner *runner)
 {
-    struct instance_data *data = instance->data;
-    if (data->is_frozen || instance_is_settling(instance) || !instance->reads_ahead) return false;
-    if (instance_is_closing(instance)) return true;
-    return !data->slice.is_yielding && !data->suspended.needs_ack && deferred_has_capacity(&instance->feed->deferred) &&
-           instance_queues_have_capacity(instance);
+    struct runner_data *data = runner->data;
+    if (data->is_frozen || runner_is_settling(runner) || !runner->reads_ahead) return false;
+    if (runner_is_closing(runner)) return true;
+    return !data->slice.is_yielding && !data->suspended.needs_ack && deferred_has_capacity(&runner->feed->deferred) &&
+           runner_queues_have_capacity(runner);
 }
 
 bool channel_can_take(void *self)
 {
     const struct channel *channel = self;
-    struct instance *instance = channel->instance;
-    if (UNLIKELY(instance_is_closing(instance)) && channel_is_continued(channel)) return false;
-    if (UNLIKELY(instance_is_behind(instance)) ? !backlog_can_take(instance) : !engine_can_take(channel)) return false;
+    struct runner *runner = channel->runner;
+    if (UNLIKELY(runner_is_closing(runner)) && channel_is_continued(channel)) return false;
+    if (UNLIKELY(runner_is_behind(runner)) ? !backlog_can_take(runner) : !engine_can_take(channel)) return false;
     /* The input may precede the subscription's acknowledgement, so the claim cannot wait for the running state. */
-    if (instance->handoff.input_gate == GATE_CLOSED) {
-        instance->handoff.input_gate = GATE_REPORTED;
-        instance_report_kind(instance, REPORT_INPUT_WAITING);
+    if (runner->handoff.input_gate == GATE_CLOSED) {
+        runner->handoff.input_gate = GATE_REPORTED;
+        runner_report_kind(runner, REPORT_INPUT_WAITING);
     }
-    return instance->handoff.input_gate == GATE_OPEN;
+    return runner->handoff.input_gate == GATE_OPEN;
 }
 
-void instance_open_gate(struct instance *instance)
+void runner_open_gate(struct runner *runner)
 {
-    if (instance->handoff.input_gate == GATE_OPEN || instance_is_closing(instance)) return;
-    instance->handoff.input_gate = GATE_OPEN;
-    if (instance->is_member) instance_batch_end(instance);
-    instance_resume_inputs(instance);
+    if (runner->handoff.input_gate == GATE_OPEN || runner_is_closing(runner)) return;
+    runner->handoff.input_gate = GATE_OPEN;
+    if (runner->is_member) runner_batch_end(runner);
+    runner_resume_inputs(runner);
 }
 
 /* Rearms the timer only if the deadline changed, which most batches do not cause. */
-static void instance_set_due(struct instance *instance, uint64_t due_ms)
+static void runner_set_due(struct runner *runner, uint64_t due_ms)
 {
-    if (due_ms == instance->data->due_ms || instance_is_closing(instance)) return;
-    uint64_t now_ms = timekeeping_peek(instance);
-    instance->data->due_ms = due_ms;
+    if (due_ms == runner->data->due_ms || runner_is_closing(runner)) return;
+    uint64_t now_ms = timekeeping_peek(runner);
+    runner->data->due_ms = due_ms;
     if (due_ms == UINT64_MAX)
-        (void)uv_timer_stop(&instance->data->due);
+        (void)uv_timer_stop(&runner->data->due);
     else
-        (void)uv_timer_start(&instance->data->due, on_due, timer_wait_ms(due_ms, now_ms), 0);
+        (void)uv_timer_start(&runner->data->due, on_due, timer_wait_ms(due_ms, now_ms), 0);
 }
 
-void instance_advance_soon(struct instance *instance)
+void runner_advance_soon(struct runner *runner)
 {
-    instance_set_due(instance, 0);
+    runner_set_due(runner, 0);
 }
 
-static void start_slice(struct instance *instance)
+static void start_slice(struct runner *runner)
 {
-    struct slice *slice = &instance->data->slice;
-    *slice = (struct slice){.first_step = instance_steps(instance),
-                            .loop_ms = uv_now(&instance->thread->loop),
-                            .previous_records = instance->replication->records,
+    struct slice *slice = &runner->data->slice;
+    *slice = (struct slice){.first_step = runner_steps(runner),
+                            .loop_ms = uv_now(&runner->thread->loop),
+                            .previous_records = runner->replication->records,
                             .yields = slice->is_yielding ? slice->yields + 1 : 0};
 }
 
-static void schedule_catch_up(struct instance *instance)
+static void schedule_catch_up(struct runner *runner)
 {
-    struct instance_data *data = instance->data;
+    struct runner_data *data = runner->data;
     /* Only the timer may end a yield, because it also resumes the inputs. */
-    data->slice.is_yielding |= primary_is_ahead(instance->replication, 0);
-    if (data->slice.is_yielding ||
-        (data->is_paused ? data->pending_injection != NULL
-                         : cursor_can_advance(instance) && instance->member->read_error == 0))
-        instance_set_due(instance, 0);
+    data->slice.is_yielding |= primary_is_ahead(runner->replication, 0);
+    if (data->slice.is_yielding || (data->is_paused ? data->pending_injection != NULL
+                                                    : cursor_can_advance(runner) && runner->member->read_error == 0))
+        runner_set_due(runner, 0);
     else
-        instance_set_due(instance, instance_is_halted(instance) || data->is_frozen
-                                       ? UINT64_MAX
-                                       : timekeeping_peek(instance) + DUE_RETRY_MS);
+        runner_set_due(runner, runner_is_halted(runner) || data->is_frozen ? UINT64_MAX
+                                                                           : timekeeping_peek(runner) + DUE_RETRY_MS);
 }
 
-static void instance_schedule_due(struct instance *instance)
+static void runner_schedule_due(struct runner *runner)
 {
-    struct slice *slice = &instance->data->slice;
-    if (UNLIKELY(instance_is_behind(instance))) {
-        schedule_catch_up(instance);
+    struct slice *slice = &runner->data->slice;
+    if (UNLIKELY(runner_is_behind(runner))) {
+        schedule_catch_up(runner);
         return;
     }
-    slice->is_yielding = instance_must_yield(instance) || pipeline_is_behind(instance->pipeline) ||
-                         instance->data->pending_injection != NULL || primary_is_ahead(instance->replication, 0);
-    if (!slice->is_yielding && slice->loop_ms != uv_now(&instance->thread->loop)) start_slice(instance);
-    int64_t due_ms = slice->is_yielding ? 0 : pipeline_due_ms(instance->pipeline);
-    instance_set_due(instance, due_ms == INT64_MAX ? UINT64_MAX : (uint64_t)due_ms);
+    slice->is_yielding = runner_must_yield(runner) || pipeline_is_behind(runner->pipeline) ||
+                         runner->data->pending_injection != NULL || primary_is_ahead(runner->replication, 0);
+    if (!slice->is_yielding && slice->loop_ms != uv_now(&runner->thread->loop)) start_slice(runner);
+    int64_t due_ms = slice->is_yielding ? 0 : pipeline_due_ms(runner->pipeline);
+    runner_set_due(runner, due_ms == INT64_MAX ? UINT64_MAX : (uint64_t)due_ms);
 }
 
-void instance_resume_inputs(struct instance *instance)
+void runner_resume_inputs(struct runner *runner)
 {
-    instance = instance->feed->instance;
+    runner = runner->feed->runner;
     /* The timer finishes the pending work first and then resumes the inputs. */
-    if (instance->data->slice.is_yielding && !instance_is_closing(instance)) {
-        instance_set_due(instance, 0);
+    if (runner->data->slice.is_yielding && !runner_is_closing(runner)) {
+        runner_set_due(runner, 0);
         return;
     }
     /* Resume the sources round-robin, because the first one may use up all the capacity. */
-    for (uint32_t i = 0, first = instance->data->last_source + 1; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[(first + i) % instance->channels_count];
+    for (uint32_t i = 0, first = runner->data->last_source + 1; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[(first + i) % runner->channels_count];
         if (channel->data->connection != NULL && channel->class->source != NULL)
             channel->class->source->resume(channel->data->connection);
     }
 }
 
-static void continue_injection(struct instance *instance)
+static void continue_injection(struct runner *runner)
 {
-    struct injection *injection = instance->data->pending_injection;
-    if (instance_inject_slice(instance, injection)) instance->data->pending_injection = injection->next;
-    instance_batch_end(instance);
-    if (instance->data->pending_injection == injection) return;
+    struct injection *injection = runner->data->pending_injection;
+    if (runner_inject_slice(runner, injection)) runner->data->pending_injection = injection->next;
+    runner_batch_end(runner);
+    if (runner->data->pending_injection == injection) return;
     injection->task.run = injection->on_done;
-    instance_respond(instance, &injection->task, &injection->result);
+    runner_respond(runner, &injection->task, &injection->result);
 }
 
-void instance_finish_injection(struct instance *instance)
+void runner_finish_injection(struct runner *runner)
 {
-    while (instance->data->pending_injection != NULL) continue_injection(instance);
+    while (runner->data->pending_injection != NULL) continue_injection(runner);
 }
 
-void instance_inject(struct instance *instance, struct injection *injection)
+void runner_inject(struct runner *runner, struct injection *injection)
 {
-    struct injection **last = &instance->data->pending_injection;
+    struct injection **last = &runner->data->pending_injection;
     while (*last != NULL) last = &(*last)->next;
     *last = injection;
     /* An injected event waits for the inputs that arrived before it. */
-    if (instance->data->pending_injection == injection &&
-        (instance->data->loads.is_active || instance_is_behind(instance)))
-        instance_set_due(instance, 0);
-    else if (instance->data->pending_injection == injection)
-        continue_injection(instance);
-    if (instance_is_closing(instance)) instance_finish_injection(instance);
+    if (runner->data->pending_injection == injection && (runner->data->loads.is_active || runner_is_behind(runner)))
+        runner_set_due(runner, 0);
+    else if (runner->data->pending_injection == injection)
+        continue_injection(runner);
+    if (runner_is_closing(runner)) runner_finish_injection(runner);
 }
 
-static bool has_retired_connection(const struct instance *instance)
+static bool has_retired_connection(const struct runner *runner)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i]->is_retired && instance->channels[i]->data->connection != NULL) return true;
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (runner->channels[i]->is_retired && runner->channels[i]->data->connection != NULL) return true;
     return false;
 }
 
-static void catch_up(struct instance *instance)
+static void catch_up(struct runner *runner)
 {
-    struct instance_data *data = instance->data;
-    primary_flush(instance->replication);
-    if (primary_is_ahead(instance->replication, data->slice.previous_records)) {
-        instance_set_due(instance, 0);
+    struct runner_data *data = runner->data;
+    primary_flush(runner->replication);
+    if (primary_is_ahead(runner->replication, data->slice.previous_records)) {
+        runner_set_due(runner, 0);
         return;
     }
-    start_slice(instance);
-    if (data->is_paused && data->pending_injection != NULL) continue_injection(instance);
-    cursor_advance(instance);
-    instance_batch_end(instance);
-    instance_resume_inputs(instance);
-    if (!instance_is_behind(instance)) data->on_caught_up(instance);
+    start_slice(runner);
+    if (data->is_paused && data->pending_injection != NULL) continue_injection(runner);
+    cursor_advance(runner);
+    runner_batch_end(runner);
+    runner_resume_inputs(runner);
+    if (!runner_is_behind(runner)) data->on_caught_up(runner);
 }
 
-static bool is_overloaded(const struct instance *instance)
+static bool is_overloaded(const struct runner *runner)
 {
-    const struct instance_data *data = instance->data;
-    return data->slice.yields >= OVERLOAD_YIELDS && data->phase == INSTANCE_RUNNING && !data->is_paused &&
-           instance_can_queue_inputs(instance);
+    const struct runner_data *data = runner->data;
+    return data->slice.yields >= OVERLOAD_YIELDS && data->phase == RUNNER_RUNNING && !data->is_paused &&
+           runner_can_queue_inputs(runner);
 }
 
 /* Moves the inputs from the broker's queue to the input backlog. */
-static void fall_behind(struct instance *instance)
+static void fall_behind(struct runner *runner)
 {
-    EACH_READER (member, instance->feed)
-        if (!member->is_frozen) member_fall_behind(member, timekeeping_peek(instance));
+    EACH_READER (member, runner->feed)
+        if (!member->is_frozen) member_fall_behind(member, timekeeping_peek(runner));
 }
 
 /* Reading the clock can make a member fall behind. */
-static void run_timers(struct instance *instance)
+static void run_timers(struct runner *runner)
 {
-    uint64_t now_ms = timekeeping_read(instance);
-    if (!instance_is_behind(instance) && !instance->is_carrier) instance_advance(instance, now_ms);
-    if (is_overloaded(instance) && !instance->is_member) fall_behind(instance);
-    instance_batch_end(instance);
+    uint64_t now_ms = timekeeping_read(runner);
+    if (!runner_is_behind(runner) && !runner->is_carrier) runner_advance(runner, now_ms);
+    if (is_overloaded(runner) && !runner->is_member) fall_behind(runner);
+    runner_batch_end(runner);
 }
 
 static void on_due(uv_timer_t *timer)
 {
-    struct instance *instance = timer->data;
-    instance->data->due_ms = UINT64_MAX;
-    if (instance_is_closing(instance)) return;
-    if (instance_is_behind(instance)) {
-        catch_up(instance);
+    struct runner *runner = timer->data;
+    runner->data->due_ms = UINT64_MAX;
+    if (runner_is_closing(runner)) return;
+    if (runner_is_behind(runner)) {
+        catch_up(runner);
         return;
     }
-    bool was_yielding = instance->data->slice.is_yielding, is_injecting = instance->data->pending_injection != NULL;
-    if (instance->data->is_paused && !is_injecting && !(was_yielding && has_retired_connection(instance))) return;
+    bool was_yielding = runner->data->slice.is_yielding, is_injecting = runner->data->pending_injection != NULL;
+    if (runner->data->is_paused && !is_injecting && !(was_yielding && has_retired_connection(runner))) return;
     /* Stay at most two slices ahead of the standby, which applies each group of records without yielding. */
-    if (was_yielding) primary_flush(instance->replication);
-    if (was_yielding && primary_is_ahead(instance->replication, instance->data->slice.previous_records)) {
-        instance_set_due(instance, 0);
+    if (was_yielding) primary_flush(runner->replication);
+    if (was_yielding && primary_is_ahead(runner->replication, runner->data->slice.previous_records)) {
+        runner_set_due(runner, 0);
         return;
     }
-    if (is_injecting ? instance->data->loads.is_active : !instance_has_capacity(instance)) {
-        instance_set_due(instance, timekeeping_peek(instance) + DUE_RETRY_MS);
+    if (is_injecting ? runner->data->loads.is_active : !runner_has_capacity(runner)) {
+        runner_set_due(runner, timekeeping_peek(runner) + DUE_RETRY_MS);
         return;
     }
-    start_slice(instance);
+    start_slice(runner);
     if (is_injecting)
-        continue_injection(instance);
+        continue_injection(runner);
     else
-        run_timers(instance);
-    if (was_yielding) instance_resume_inputs(instance);
+        run_timers(runner);
+    if (was_yielding) runner_resume_inputs(runner);
 }
 
-static void report_has_state(struct instance *instance)
+static void report_has_state(struct runner *runner)
 {
-    if (instance->reshard.phase == RUN_RESHARD_WAITING) return; /* Its empty tables must not count as a copy. */
-    instance->handoff.has_reported_state = true;
-    instance_report_kind(instance, REPORT_HAS_STATE);
+    if (runner->reshard.phase == RUN_RESHARD_WAITING) return; /* Its empty tables must not count as a copy. */
+    runner->handoff.has_reported_state = true;
+    runner_report_kind(runner, REPORT_HAS_STATE);
 }
 
 /* `delays_counts` leaves the counters to the carrier's timer. The batch must then have produced no outputs. */
-static void finish_batch(struct instance *instance, bool delays_counts)
+static void finish_batch(struct runner *runner, bool delays_counts)
 {
     if (!delays_counts) {
-        instance_flush(instance);
-        instance_publish_counts(instance);
-        instance_log_counts(instance);
+        runner_flush(runner);
+        runner_publish_counts(runner);
+        runner_log_counts(runner);
     }
-    if (instance->data->tracer != NULL) trace_flush(instance);
-    instance_schedule_due(instance);
-    if (!instance->handoff.has_reported_state && pipeline_has_state(instance->pipeline)) report_has_state(instance);
+    if (runner->data->tracer != NULL) trace_flush(runner);
+    runner_schedule_due(runner);
+    if (!runner->handoff.has_reported_state && pipeline_has_state(runner->pipeline)) report_has_state(runner);
 }
 
 static void on_counts_timer(uv_timer_t *timer)
 {
-    const struct instance *carrier = timer->data;
+    const struct runner *carrier = timer->data;
     feed_publish_counts(carrier->feed);
 }
 
 /* Finishes the batch for the members that it has changed. `readers` counts the members that have received messages. */
 static void finish_members(struct feed *feed, uint32_t readers)
 {
-    struct instance *carrier = feed->instance;
-    bool may_delay = readers > PROMPT_MEMBERS_MAX && instance_is_open(carrier);
+    struct runner *carrier = feed->runner;
+    bool may_delay = readers > PROMPT_MEMBERS_MAX && runner_is_open(carrier);
     if (may_delay && !uv_is_active((uv_handle_t *)&carrier->data->counts_timer))
         (void)uv_timer_start(&carrier->data->counts_timer, on_counts_timer, COUNTS_DELAY_MS, 0);
     /* The time is 0 if the messages came from a retired channel. */
-    uint64_t received_ns = readers == 0 ? 0 : instance_source(carrier)->data->received_ns;
+    uint64_t received_ns = readers == 0 ? 0 : runner_source(carrier)->data->received_ns;
     double seconds = received_ns == 0 ? 0 : (double)(clock_monotonic_ns() - received_ns) / 1e9;
     EACH_MEMBER (member, feed) {
         bool is_touched = member->is_touched;
         uint32_t inputs = member->batch_inputs;
         member->is_touched = false;
         member->batch_inputs = 0;
-        if ((!is_touched && inputs == 0) || !instance_is_open(member->instance)) continue;
-        if (inputs > 0 && received_ns != 0 && member->instance->processing_seconds != NULL)
-            metric_observe_many(member->instance->processing_seconds, seconds, inputs);
-        finish_batch(member->instance, may_delay && !is_touched);
+        if ((!is_touched && inputs == 0) || !runner_is_open(member->runner)) continue;
+        if (inputs > 0 && received_ns != 0 && member->runner->processing_seconds != NULL)
+            metric_observe_many(member->runner->processing_seconds, seconds, inputs);
+        finish_batch(member->runner, may_delay && !is_touched);
     }
 }
 
-/* A batch of one instance can also change the other members, for example through a reading of the clock. */
-void instance_batch_end(struct instance *instance)
+/* A batch of one runner can also change the other members, for example through a reading of the clock. */
+void runner_batch_end(struct runner *runner)
 {
-    struct feed *feed = instance->feed;
+    struct feed *feed = runner->feed;
     uint32_t readers = 0;
-    pipeline_batch_end(instance->pipeline);
+    pipeline_batch_end(runner->pipeline);
     EACH_MEMBER (member, feed) {
         readers += member->batch_inputs > 0;
-        if ((member->is_touched || member->batch_inputs > 0) && member->instance != instance &&
-            instance_is_open(member->instance))
-            pipeline_batch_end(member->instance->pipeline);
+        if ((member->is_touched || member->batch_inputs > 0) && member->runner != runner &&
+            runner_is_open(member->runner))
+            pipeline_batch_end(member->runner->pipeline);
     }
     (void)feed_limit_queues(feed);
-    if (instance->replication->primary != NULL) primary_replicate_hash(instance->replication);
-    replication_flush(instance->replication);
-    instance->member->is_touched = false;
-    finish_batch(instance, false);
+    if (runner->replication->primary != NULL) primary_replicate_hash(runner->replication);
+    replication_flush(runner->replication);
+    runner->member->is_touched = false;
+    finish_batch(runner, false);
     finish_members(feed, readers);
-    if (instance_queues_regained_capacity(instance)) instance_resume_inputs(instance);
+    if (runner_queues_regained_capacity(runner)) runner_resume_inputs(runner);
 }
 
 void channel_on_batch_end(void *self)
 {
     const struct channel *channel = self;
-    channel->instance->data->last_source = channel->index;
-    if (channel->instance->is_stateful && !channel->instance->is_carrier)
+    channel->runner->data->last_source = channel->index;
+    if (channel->runner->is_stateful && !channel->runner->is_carrier)
         channel->data->connection->lookahead =
-            pipeline_should_prefetch(channel->instance->pipeline) ? PIPELINE_PREFETCH_DISTANCE : 0;
-    instance_batch_end(channel->instance);
+            pipeline_should_prefetch(channel->runner->pipeline) ? PIPELINE_PREFETCH_DISTANCE : 0;
+    runner_batch_end(channel->runner);
 }

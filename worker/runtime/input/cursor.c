@@ -12,14 +12,14 @@
 
 /* To the engine, a gap is downtime. The devices were not silent, but the lookup tables may have missed
  * updates. */
-static void cross_gap(struct instance *instance, const struct input_record *next, uint64_t sequence)
+static void cross_gap(struct runner *runner, const struct input_record *next, uint64_t sequence)
 {
     struct input_record gap = {.kind = INPUT_GAP, .position.offset = sequence - 1, .number = next->number};
-    instance_log(instance, gap);
-    instance_apply_input(instance, &gap);
-    instance->member->must_restart = false;
-    for (uint32_t i = 0; i < instance->channels_count; i++) instance->channels[i]->data->listening.is_in_gap = true;
-    tables_start(instance, TABLES_LOADABLE);
+    runner_log(runner, gap);
+    runner_apply_input(runner, &gap);
+    runner->member->must_restart = false;
+    for (uint32_t i = 0; i < runner->channels_count; i++) runner->channels[i]->data->listening.is_in_gap = true;
+    tables_start(runner, TABLES_LOADABLE);
 }
 
 /* The record that started the listening may have been in the gap. A message proves that its source was listening. */
@@ -30,48 +30,48 @@ static void resume_listening(struct channel *channel, uint64_t time_ms)
                                      .subscription = PIPELINE_LISTENING,
                                      .number = time_ms};
     channel->data->listening.is_in_gap = false;
-    instance_log(channel->instance, listening);
-    instance_apply_input(channel->instance, &listening);
+    runner_log(channel->runner, listening);
+    runner_apply_input(channel->runner, &listening);
 }
 
 /* Fires the next timer before `next`, and returns false if there is none. A single jump would skip timer periods. */
-static bool fire_timer(struct instance *instance, const struct input_record *next)
+static bool fire_timer(struct runner *runner, const struct input_record *next)
 {
-    uint64_t *cursor_ms = &instance->member->cursor.time_ms;
+    uint64_t *cursor_ms = &runner->member->cursor.time_ms;
     if (next->kind == INPUT_RESTART) return false;
     uint64_t until_ms = next->kind == INPUT_CLOCK_STEP ? next->position.offset : next->number;
-    if (!pipeline_is_behind(instance->pipeline)) {
-        int64_t due_ms = pipeline_due_ms(instance->pipeline);
+    if (!pipeline_is_behind(runner->pipeline)) {
+        int64_t due_ms = pipeline_due_ms(runner->pipeline);
         uint64_t at_ms = due_ms > (int64_t)*cursor_ms ? (uint64_t)due_ms : *cursor_ms + 1;
         if (at_ms >= until_ms) return false;
         *cursor_ms = at_ms;
     }
-    instance_advance(instance, *cursor_ms);
+    runner_advance(runner, *cursor_ms);
     return true;
 }
 
-bool cursor_take_retained(struct instance *instance, uint64_t time_ms)
+bool cursor_take_retained(struct runner *runner, uint64_t time_ms)
 {
-    struct member *member = instance->member;
+    struct member *member = runner->member;
     struct bytes rest = member_retained(member);
     struct input_record record;
     if (input_record_read(&rest, &record) != INPUT_FOUND || record.kind != INPUT_RETAINED) return false;
     record.number = time_ms;
-    instance_apply_input(instance, &record);
+    runner_apply_input(runner, &record);
     if (rest.length == 0) bytes_buffer_free(&member->retained);
     member->retained_from = member->retained.length - rest.length;
     return true;
 }
 
 /* Processes the next retained message, and returns false if there is none at the cursor. */
-static bool step_retained(struct instance *instance)
+static bool step_retained(struct runner *runner)
 {
-    const struct cursor *cursor = &instance->member->cursor;
-    struct bytes rest = member_retained(instance->member);
+    const struct cursor *cursor = &runner->member->cursor;
+    struct bytes rest = member_retained(runner->member);
     struct input_record next;
     if (input_record_read(&rest, &next) != INPUT_FOUND || next.position.offset > cursor->sequence) return false;
-    instance_log(instance, (struct input_record){.kind = INPUT_RETAINED, .number = cursor->time_ms});
-    return cursor_take_retained(instance, cursor->time_ms);
+    runner_log(runner, (struct input_record){.kind = INPUT_RETAINED, .number = cursor->time_ms});
+    return cursor_take_retained(runner, cursor->time_ms);
 }
 
 static void extend_run(struct member *member, uint64_t count)
@@ -80,13 +80,13 @@ static void extend_run(struct member *member, uint64_t count)
 }
 
 /* Returns false if the backlog cannot be read now. A record stays valid only until the next one is logged. */
-static bool step(struct instance *instance)
+static bool step(struct runner *runner)
 {
-    struct member *member = instance->member;
-    struct feed *feed = instance->feed;
+    struct member *member = runner->member;
+    struct feed *feed = runner->feed;
     struct input_record record;
     uint64_t sequence;
-    int rc = backlog_read(feed, instance, member->cursor.index, &record, &sequence);
+    int rc = backlog_read(feed, runner, member->cursor.index, &record, &sequence);
     member->read_error = rc == ERR_IO ? errno : 0;
     if (rc == ERR_IO) return false;
     if (rc != 0) {
@@ -94,84 +94,82 @@ static bool step(struct instance *instance)
         backlog_discard(feed, queue_rest_of_span(&feed->backlog.records, member->cursor.index),
                         "a file of the input backlog is missing or damaged", DAMAGED_QUEUE_FIX);
     } else if (sequence != member->cursor.sequence + 1 || member->must_restart) {
-        cross_gap(instance, &record, sequence);
-    } else if (fire_timer(instance, &record)) {
+        cross_gap(runner, &record, sequence);
+    } else if (fire_timer(runner, &record)) {
         return true;
-    } else if (record.kind == INPUT_MESSAGE && instance->channels[record.channel]->data->listening.is_in_gap) {
-        resume_listening(instance->channels[record.channel], record.number);
+    } else if (record.kind == INPUT_MESSAGE && runner->channels[record.channel]->data->listening.is_in_gap) {
+        resume_listening(runner->channels[record.channel], record.number);
     } else {
         extend_run(member, 1);
         cursor_take(member, record.number);
-        instance_apply_input(instance, &record);
+        runner_apply_input(runner, &record);
     }
     return true;
 }
 
 /* A backlog that fills the buffer must still be processed, because nothing else would free that space. */
-bool cursor_can_advance(const struct instance *instance)
+bool cursor_can_advance(const struct runner *runner)
 {
-    struct instance_data *data = instance->data;
-    return !instance_is_halted(instance) && !data->is_frozen && !data->loads.is_active &&
-           deferred_has_capacity(&instance->feed->deferred) &&
-           (instance_queues_have_capacity(instance) || instance_queued_outputs(instance) <= SEND_WINDOW);
+    struct runner_data *data = runner->data;
+    return !runner_is_halted(runner) && !data->is_frozen && !data->loads.is_active &&
+           deferred_has_capacity(&runner->feed->deferred) &&
+           (runner_queues_have_capacity(runner) || runner_queued_outputs(runner) <= SEND_WINDOW);
 }
 
 /* A damaged file can end the backlog with a gap. The added clock reading then reveals it. */
-static void reach_end(struct instance *instance)
+static void reach_end(struct runner *runner)
 {
-    struct member *member = instance->member;
-    if (member->cursor.sequence != instance->feed->backlog.last || member->must_restart ||
-        pipeline_is_behind(instance->pipeline) || timekeeping_peek(instance) > member->cursor.time_ms + CAUGHT_UP_MS) {
-        timekeeping_queue_clock(instance);
+    struct member *member = runner->member;
+    if (member->cursor.sequence != runner->feed->backlog.last || member->must_restart ||
+        pipeline_is_behind(runner->pipeline) || timekeeping_peek(runner) > member->cursor.time_ms + CAUGHT_UP_MS) {
+        timekeeping_queue_clock(runner);
         return;
     }
     extend_run(member, 0);
-    feed_end_run(instance->feed, true);
+    feed_end_run(runner->feed, true);
 }
 
 static uint32_t slice_shares(const struct feed *feed)
 {
     uint32_t count = 0;
     EACH_READER (member, feed)
-        count +=
-            member->cursor.is_behind && instance_is_open(member->instance) && !instance_is_halted(member->instance);
+        count += member->cursor.is_behind && runner_is_open(member->runner) && !runner_is_halted(member->runner);
     return count == 0 ? 1 : count < SLICE_SHARES_MAX ? count : SLICE_SHARES_MAX;
 }
 
-void cursor_advance(struct instance *instance)
+void cursor_advance(struct runner *runner)
 {
-    struct instance_data *data = instance->data;
-    const struct cursor *cursor = &instance->member->cursor;
-    uint32_t shares = slice_shares(instance->feed);
-    uint64_t last_step = pipeline_steps(instance->pipeline) + SLICE_STEPS / shares;
-    for (uint32_t i = 0; i < SLICE_RECORDS / shares && cursor->is_behind && cursor_can_advance(instance); i++) {
-        if (pipeline_steps(instance->pipeline) >= last_step) break;
+    struct runner_data *data = runner->data;
+    const struct cursor *cursor = &runner->member->cursor;
+    uint32_t shares = slice_shares(runner->feed);
+    uint64_t last_step = pipeline_steps(runner->pipeline) + SLICE_STEPS / shares;
+    for (uint32_t i = 0; i < SLICE_RECORDS / shares && cursor->is_behind && cursor_can_advance(runner); i++) {
+        if (pipeline_steps(runner->pipeline) >= last_step) break;
         if (data->suspended.channel != NULL)
-            instance_advance(instance, data->suspended.now_ms);
-        else if (step_retained(instance))
+            runner_advance(runner, data->suspended.now_ms);
+        else if (step_retained(runner))
             continue;
-        else if (cursor->index == instance->feed->backlog.records.count)
-            reach_end(instance);
-        else if (!step(instance))
+        else if (cursor->index == runner->feed->backlog.records.count)
+            reach_end(runner);
+        else if (!step(runner))
             break;
     }
-    feed_end_run(instance->feed, false);
+    feed_end_run(runner->feed, false);
 }
 
-int cursor_replay(struct instance *instance, const struct input_record *record)
+int cursor_replay(struct runner *runner, const struct input_record *record)
 {
-    struct member *member = instance->member;
-    struct feed *feed = instance->feed;
+    struct member *member = runner->member;
+    struct feed *feed = runner->feed;
     if (!member->cursor.is_behind || record->number > feed->backlog.records.count - member->cursor.index)
         return ERR_PROTOCOL;
     for (uint64_t i = 0; i < record->number; i++) {
         struct input_record input;
         uint64_t sequence;
-        int rc = feed->replication.backlog_error =
-            backlog_read(feed, instance, member->cursor.index, &input, &sequence);
+        int rc = feed->replication.backlog_error = backlog_read(feed, runner, member->cursor.index, &input, &sequence);
         if (rc != 0) return rc;
         cursor_take(member, input.number);
-        instance_apply_input(instance, &input);
+        runner_apply_input(runner, &input);
     }
     cursor_finish(member, record->subscription != 0);
     return 0;

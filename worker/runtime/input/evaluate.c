@@ -14,42 +14,42 @@
  * can match any connector. */
 static uint32_t channel_connector(const struct channel *channel, struct text topic)
 {
-    const struct instance *instance = channel->instance;
+    const struct runner *runner = channel->runner;
     uint32_t first = PROGRAM_NONE;
-    for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
-        if (instance->channel_of_connector[i] != channel->first && !channel->is_retired) continue;
-        if (pipeline_is_subscribed(instance->pipeline, i, topic)) return i;
+    for (uint32_t i = 0; i < runner->program->connectors_count; i++) {
+        if (runner->channel_of_connector[i] != channel->first && !channel->is_retired) continue;
+        if (pipeline_is_subscribed(runner->pipeline, i, topic)) return i;
         if (first == PROGRAM_NONE) first = i;
     }
     return first;
 }
 /* Logs a sequence gap, at most once per second and pipeline. The metric counts all gaps. */
-static void log_gap(struct instance *instance, struct text topic, uint64_t number, uint64_t missing, uint64_t now_ms)
+static void log_gap(struct runner *runner, struct text topic, uint64_t number, uint64_t missing, uint64_t now_ms)
 {
-    if (instance->replication->standby != NULL ||
-        (instance->data->last_gap_line_ms != 0 && now_ms - instance->data->last_gap_line_ms < GAP_LINE_EVERY_MS))
+    if (runner->replication->standby != NULL ||
+        (runner->data->last_gap_line_ms != 0 && now_ms - runner->data->last_gap_line_ms < GAP_LINE_EVERY_MS))
         return;
-    instance->data->last_gap_line_ms = now_ms;
-    text_builder_clear(&instance->data->scratch);
-    text_append(&instance->data->scratch, topic);
+    runner->data->last_gap_line_ms = now_ms;
+    text_builder_clear(&runner->data->scratch);
+    text_append(&runner->data->scratch, topic);
     log_event(EVENT_INPUT_GAP, "pipeline=%s topic=%s missing=%" PRIu64 " before=%" PRIu64 " fix=%s",
-              log_quote(instance->label), log_quote(text_builder_cstr(&instance->data->scratch)), missing, number,
+              log_quote(runner->label), log_quote(text_builder_cstr(&runner->data->scratch)), missing, number,
               log_quote("check the device, and the broker's queue limit and message expiry"));
 }
 static void channel_check_sequence(struct channel *channel, const struct connection_message *message,
                                    const struct pipeline_result *result, uint64_t now_ms)
 {
-    if (result->sequence_status == PIPELINE_SEQUENCE_UNUSED || channel->instance->is_load_balanced) return;
+    if (result->sequence_status == PIPELINE_SEQUENCE_UNUSED || channel->runner->is_load_balanced) return;
     if (result->sequence_status == PIPELINE_SEQUENCE_MISSING) {
         channel->data->sequence.counts.unnumbered++;
         return;
     }
     uint64_t missing =
         gap_watch_record(&channel->data->sequence, message->topic, result->sequence_number, message->is_duplicate);
-    if (condition_count(channel->instance, CONDITION_INPUTS_LOST, missing))
-        condition_observe(channel->instance, CONDITION_INPUTS_LOST, NULL,
-                          "the sequence numbers on topic %.*s have a gap", TEXT_ARGS(message->topic));
-    if (missing > 0) log_gap(channel->instance, message->topic, result->sequence_number, missing, now_ms);
+    if (condition_count(channel->runner, CONDITION_INPUTS_LOST, missing))
+        condition_observe(channel->runner, CONDITION_INPUTS_LOST, NULL, "the sequence numbers on topic %.*s have a gap",
+                          TEXT_ARGS(message->topic));
+    if (missing > 0) log_gap(channel->runner, message->topic, result->sequence_number, missing, now_ms);
 }
 static void channel_handle_result(struct channel *channel, const struct connection_message *message,
                                   const struct pipeline_result *result, uint64_t now_ms)
@@ -57,29 +57,28 @@ static void channel_handle_result(struct channel *channel, const struct connecti
     channel->data->redelivered += message->is_duplicate;
     channel_check_sequence(channel, message, result, now_ms);
     if (result->outcome == PIPELINE_REJECTED || result->is_late)
-        instance_dead_letter(channel->instance, channel_connector(channel, message->topic), message->topic, result,
-                             now_ms);
+        runner_dead_letter(channel->runner, channel_connector(channel, message->topic), message->topic, result, now_ms);
 }
 
 /* Processes a message from *bookmark for one slice. Returns false and updates the bookmark if work remains. */
 static inline bool evaluate(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
                             struct pipeline_bookmark *bookmark)
 {
-    struct instance *instance = channel->instance;
-    struct pipeline *pipeline = instance->pipeline;
+    struct runner *runner = channel->runner;
+    struct pipeline *pipeline = runner->pipeline;
     struct pipeline_result result;
     struct metadata metadata = {message->headers, message->is_retained};
     if (UNLIKELY(!metadata_is_empty(&metadata))) pipeline_set_metadata(pipeline, &metadata);
     if (channel->class->log != NULL) pipeline_set_partition(pipeline, message->position.partition);
-    instance->data->input = channel;
-    instance->data->logged_ms = now_ms;
-    activity_begin(&instance->data->owner);
+    runner->data->input = channel;
+    runner->data->logged_ms = now_ms;
+    activity_begin(&runner->data->owner);
     bool is_started = bookmark->format != 0;
-    bool is_ready = is_started || !instance->is_stateful || pipeline_catch_up(pipeline, now_ms);
+    bool is_ready = is_started || !runner->is_stateful || pipeline_catch_up(pipeline, now_ms);
     result.has_more =
         is_started && pipeline_seek(pipeline, channel->index, message->topic, message->payload, now_ms, *bookmark);
     if (LIKELY(is_ready && !is_started)) {
-        if (instance->data->tracer != NULL) trace_message(instance, channel, message, now_ms);
+        if (runner->data->tracer != NULL) trace_message(runner, channel, message, now_ms);
         pipeline_input(pipeline, channel->index, message->topic, message->payload, now_ms, &result);
         is_ready = !result.is_postponed;
         if (is_ready) channel_handle_result(channel, message, &result, now_ms);
@@ -91,7 +90,7 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     }
     if (result.has_more) *bookmark = pipeline_suspend(pipeline);
     activity_end();
-    instance->data->input = NULL;
+    runner->data->input = NULL;
     if (UNLIKELY(!metadata_is_empty(&metadata))) pipeline_set_metadata(pipeline, NULL);
     return is_ready && !result.has_more;
 }
@@ -99,8 +98,8 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
 void channel_suspend(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
                      struct pipeline_bookmark bookmark)
 {
-    struct suspended_input *input = &channel->instance->data->suspended;
-    instance_drop_input(channel->instance);
+    struct suspended_input *input = &channel->runner->data->suspended;
+    runner_drop_input(channel->runner);
     *input = (struct suspended_input){.channel = channel, .message = *message, .now_ms = now_ms, .bookmark = bookmark};
     (void)bytes_buffer_reserve(&input->copy, message->topic.length + message->payload.length + 1);
     bytes_buffer_append(&input->copy, message->topic.data, message->topic.length);
@@ -119,7 +118,7 @@ void channel_evaluate(struct channel *channel, const struct connection_message *
 
 void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplicate)
 {
-    if (replication_is_deferring(channel->instance->replication))
+    if (replication_is_deferring(channel->runner->replication))
         defer_ack(channel, ack, is_duplicate);
     else if (is_duplicate)
         channel_acknowledge_duplicate(channel, ack);
@@ -127,115 +126,113 @@ void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplic
         channel_acknowledge(channel, ack);
 }
 
-static void resume_input(struct instance *instance)
+static void resume_input(struct runner *runner)
 {
-    struct suspended_input *input = &instance->data->suspended;
+    struct suspended_input *input = &runner->data->suspended;
     if (!evaluate(input->channel, &input->message, input->now_ms, &input->bookmark)) return;
-    if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
+    if (runner->data->has_dead_letters) runner_send_dead_letters(runner);
     if (input->needs_ack && input->channel->data->connection != NULL)
         channel_ack_when_safe(input->channel, input->message.ack, false);
-    instance_drop_input(instance);
+    runner_drop_input(runner);
 }
 
-static void advance(struct instance *instance, uint64_t now_ms)
+static void advance(struct runner *runner, uint64_t now_ms)
 {
-    if (instance->data->suspended.channel != NULL) {
-        resume_input(instance);
+    if (runner->data->suspended.channel != NULL) {
+        resume_input(runner);
         return;
     }
-    instance->data->logged_ms = now_ms;
-    activity_begin(&instance->data->owner);
-    pipeline_advance(instance->pipeline, now_ms);
+    runner->data->logged_ms = now_ms;
+    activity_begin(&runner->data->owner);
+    pipeline_advance(runner->pipeline, now_ms);
     activity_end();
 }
 
-void instance_advance(struct instance *instance, uint64_t now_ms)
+void runner_advance(struct runner *runner, uint64_t now_ms)
 {
-    if (instance->replication->standby == NULL)
-        instance_log(instance, (struct input_record){.kind = INPUT_CLOCK, .number = now_ms});
-    advance(instance, now_ms);
+    if (runner->replication->standby == NULL)
+        runner_log(runner, (struct input_record){.kind = INPUT_CLOCK, .number = now_ms});
+    advance(runner, now_ms);
 }
 
-static void on_clock_step(struct instance *instance, enum input_kind kind, int64_t step_ms)
+static void on_clock_step(struct runner *runner, enum input_kind kind, int64_t step_ms)
 {
-    if (!instance_is_open(instance)) return;
-    instance->data->clock_steps++;
-    instance->data->due_ms = DUE_UNKNOWN;
-    log_event(EVENT_CLOCK_STEPPED, "pipeline=%s by_ms=%" PRId64 " cause=%s fix=%s", log_quote(instance->label), step_ms,
+    if (!runner_is_open(runner)) return;
+    runner->data->clock_steps++;
+    runner->data->due_ms = DUE_UNKNOWN;
+    log_event(EVENT_CLOCK_STEPPED, "pipeline=%s by_ms=%" PRId64 " cause=%s fix=%s", log_quote(runner->label), step_ms,
               log_quote(kind == INPUT_CLOCK_STEP ? "the system clock was set"
                                                  : "the state was written by a clock that was ahead of this one"),
               log_quote("synchronize the clocks of all workers with NTP"));
 }
 
-static void apply_time(struct instance *instance, const struct input_record *record)
+static void apply_time(struct runner *runner, const struct input_record *record)
 {
     int64_t step_ms = 0;
-    instance->data->logged_ms = record->number;
-    activity_begin(&instance->data->owner);
+    runner->data->logged_ms = record->number;
+    activity_begin(&runner->data->owner);
     if (record->kind == INPUT_LISTENING) {
-        uint32_t channel = instance->is_member ? instance_source(instance)->index : record->channel;
-        pipeline_set_listening(instance->pipeline, channel, record->subscription, record->number);
+        uint32_t channel = runner->is_member ? runner_source(runner)->index : record->channel;
+        pipeline_set_listening(runner->pipeline, channel, record->subscription, record->number);
     } else if (record->kind == INPUT_PARTITIONS) {
-        pipeline_report_partitions(instance->pipeline, record->channel,
+        pipeline_report_partitions(runner->pipeline, record->channel,
                                    (struct partition_report){record->payload, record->position.offset}, record->number);
     } else if (record->kind == INPUT_CLOCK_STEP) {
-        pipeline_step_clock(instance->pipeline, record->position.offset, record->number);
+        pipeline_step_clock(runner->pipeline, record->position.offset, record->number);
         step_ms = (int64_t)record->number - (int64_t)record->position.offset;
     } else {
-        if (record->subscription != 0) pipeline_open_gap(instance->pipeline, record->number);
-        step_ms = pipeline_restart(instance->pipeline, record->number);
+        if (record->subscription != 0) pipeline_open_gap(runner->pipeline, record->number);
+        step_ms = pipeline_restart(runner->pipeline, record->number);
     }
     activity_end();
     if (record->kind == INPUT_GAP) {
-        instance->member->cursor.sequence = record->position.offset;
-        instance->member->cursor.time_ms = record->number;
+        runner->member->cursor.sequence = record->position.offset;
+        runner->member->cursor.time_ms = record->number;
     }
-    if (step_ms != 0) on_clock_step(instance, record->kind, step_ms);
+    if (step_ms != 0) on_clock_step(runner, record->kind, step_ms);
 }
 
 /* A member sees a message as its own subscription would have delivered it. Only a subscription for a lookup table
  * keeps the retain flag of a live message. */
-void member_evaluate(struct instance *instance, const struct input_record *record,
-                     const struct connection_filter *filter, struct shared_input *shared)
+void member_evaluate(struct runner *runner, const struct input_record *record, const struct connection_filter *filter,
+                     struct shared_input *shared)
 {
-    instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
+    runner_finish_input(runner); /* Another version of perun may have needed fewer slices. */
     struct connection_message message = input_record_message(record);
     message.is_retained &= filter->skips_stored || record->kind == INPUT_RETAINED;
-    if (message.headers.length > 0 && !instance->program->reads_metadata) message.headers = (struct text){0};
-    pipeline_share_input(instance->pipeline, shared);
-    channel_evaluate(instance->member->source, &message, record->number);
-    pipeline_share_input(instance->pipeline, NULL);
+    if (message.headers.length > 0 && !runner->program->reads_metadata) message.headers = (struct text){0};
+    pipeline_share_input(runner->pipeline, shared);
+    channel_evaluate(runner->member->source, &message, record->number);
+    pipeline_share_input(runner->pipeline, NULL);
 }
 
-void instance_apply_input(struct instance *instance, const struct input_record *record)
+void runner_apply_input(struct runner *runner, const struct input_record *record)
 {
     bool is_message = record->kind == INPUT_MESSAGE || record->kind == INPUT_RETAINED;
-    instance->member->is_touched = true;
+    runner->member->is_touched = true;
     if (record->kind == INPUT_CLOCK) {
-        advance(instance, record->number);
+        advance(runner, record->number);
         return;
     }
-    instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
-    if (is_message && instance->is_member) {
-        const struct connection_filter *filter = instance_match(instance, record->topic);
-        if (filter != NULL) member_evaluate(instance, record, filter, NULL);
+    runner_finish_input(runner); /* Another version of perun may have needed fewer slices. */
+    if (is_message && runner->is_member) {
+        const struct connection_filter *filter = runner_match(runner, record->topic);
+        if (filter != NULL) member_evaluate(runner, record, filter, NULL);
     } else if (is_message) {
         struct connection_message message = input_record_message(record);
-        channel_evaluate(instance->channels[record->channel], &message, record->number);
-    } else if (record->kind != INPUT_LISTENING || !instance->is_member ||
-               pipeline_needs_listening(instance->pipeline)) {
-        apply_time(instance, record);
+        channel_evaluate(runner->channels[record->channel], &message, record->number);
+    } else if (record->kind != INPUT_LISTENING || !runner->is_member || pipeline_needs_listening(runner->pipeline)) {
+        apply_time(runner, record);
     }
 }
 
-void instance_finish_input(struct instance *instance)
+void runner_finish_input(struct runner *runner)
 {
-    while (UNLIKELY(instance->data->suspended.channel != NULL))
-        instance_advance(instance, instance->data->suspended.now_ms);
+    while (UNLIKELY(runner->data->suspended.channel != NULL)) runner_advance(runner, runner->data->suspended.now_ms);
 }
 
-void instance_drop_input(struct instance *instance)
+void runner_drop_input(struct runner *runner)
 {
-    bytes_buffer_free(&instance->data->suspended.copy);
-    instance->data->suspended = (struct suspended_input){0};
+    bytes_buffer_free(&runner->data->suspended.copy);
+    runner->data->suspended = (struct suspended_input){0};
 }

@@ -5,39 +5,38 @@
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/inspect/trace.h"
 
-static void run_event(struct instance *instance, const struct input_record *event, struct injection *injection)
+static void run_event(struct runner *runner, const struct input_record *event, struct injection *injection)
 {
     struct pipeline_result result;
     struct text_builder *outputs = &injection->outputs;
     size_t outputs_at = outputs->length;
-    instance->data->injection = injection;
-    instance->data->logged_ms = event->number;
-    activity_begin(&instance->data->owner);
-    if (instance->data->tracer != NULL) trace_event(instance, event->topic, event->payload, event->number);
-    pipeline_inject(instance->pipeline, event->topic, event->payload, event->number, &result);
+    runner->data->injection = injection;
+    runner->data->logged_ms = event->number;
+    activity_begin(&runner->data->owner);
+    if (runner->data->tracer != NULL) trace_event(runner, event->topic, event->payload, event->number);
+    pipeline_inject(runner->pipeline, event->topic, event->payload, event->number, &result);
     activity_end();
-    instance->data->injection = NULL;
+    runner->data->injection = NULL;
     struct injection_counts counts = {.failed =
                                           result.outcome == PIPELINE_REJECTED || result.outcome == PIPELINE_FAILED,
                                       .unrouted = result.outcome == PIPELINE_UNROUTED};
     counts.accepted = injection_processed(counts) == 0;
     injection_counts_add(&injection->counts, counts);
-    injection_keys_add(&instance->data->injection_keys, event->headers, event->position.offset, event->number, counts,
+    injection_keys_add(&runner->data->injection_keys, event->headers, event->position.offset, event->number, counts,
                        text_slice(text_builder_cstr(outputs) + outputs_at, outputs->length - outputs_at));
 }
 
-void instance_replay_event(struct instance *instance, const struct input_record *event)
+void runner_replay_event(struct runner *runner, const struct input_record *event)
 {
     struct injection injection = {0};
-    run_event(instance, event, &injection);
+    run_event(runner, event, &injection);
     text_builder_free(&injection.outputs);
 }
 
 /* Starts the injection with the result of the earlier attempts. */
-static int resume(const struct instance *instance, struct injection *injection, struct text tag)
+static int resume(const struct runner *runner, struct injection *injection, struct text tag)
 {
-    const struct injection_key *key =
-        injection_keys_find(&instance->data->injection_keys, tag, timekeeping_peek(instance));
+    const struct injection_key *key = injection_keys_find(&runner->data->injection_keys, tag, timekeeping_peek(runner));
     struct injection_tag own;
     if (key == NULL) return 0;
     memcpy(&own, tag.data, sizeof own);
@@ -52,38 +51,38 @@ static int resume(const struct instance *instance, struct injection *injection, 
 }
 
 /* An injection normally waits for the input backlog, but not during a pause or a close. */
-static uint64_t event_time_ms(struct instance *instance)
+static uint64_t event_time_ms(struct runner *runner)
 {
-    const struct cursor *cursor = &instance->member->cursor;
-    uint64_t now_ms = cursor->is_behind ? 0 : timekeeping_read(instance);
+    const struct cursor *cursor = &runner->member->cursor;
+    uint64_t now_ms = cursor->is_behind ? 0 : timekeeping_read(runner);
     return cursor->is_behind ? cursor->time_ms : now_ms; /* Reading the clock can make a member fall behind. */
 }
 
-bool instance_inject_slice(struct instance *instance, struct injection *injection)
+bool runner_inject_slice(struct runner *runner, struct injection *injection)
 {
-    uint64_t start_ns = clock_monotonic_ns(), first_step = pipeline_steps(instance->pipeline);
+    uint64_t start_ns = clock_monotonic_ns(), first_step = pipeline_steps(runner->pipeline);
     if (injection->removes_alarm) {
-        injection->counts.accepted = instance_remove_alarm(instance, injection->alarm_id, event_time_ms(instance));
+        injection->counts.accepted = runner_remove_alarm(runner, injection->alarm_id, event_time_ms(runner));
         return true;
     }
-    struct text tag = instance->is_stateful ? text_builder_view(&injection->tag) : TEXT("");
-    if (injection_processed(injection->counts) == 0) injection->result = resume(instance, injection, tag);
+    struct text tag = runner->is_stateful ? text_builder_view(&injection->tag) : TEXT("");
+    if (injection_processed(injection->counts) == 0) injection->result = resume(runner, injection, tag);
     uint64_t i = injection_processed(injection->counts);
     if (injection->result != 0 || i >= injection->events_count) {
         /* The standby may have taken over and know more, so the response waits for its acknowledgement. */
-        if (primary_awaits_standby(instance->replication)) primary_ping(instance->replication);
+        if (primary_awaits_standby(runner->replication)) primary_ping(runner->replication);
         return true;
     }
-    for (; i < injection->events_count && pipeline_steps(instance->pipeline) - first_step < SLICE_STEPS; i++) {
+    for (; i < injection->events_count && pipeline_steps(runner->pipeline) - first_step < SLICE_STEPS; i++) {
         struct text fields = injection->events[i].fields;
         struct input_record event = {.kind = INPUT_EVENT,
-                                     .number = event_time_ms(instance),
+                                     .number = event_time_ms(runner),
                                      .position.offset = i,
                                      .topic = injection->events[i].type,
                                      .payload = bytes_of(fields.data, fields.length),
                                      .headers = tag};
-        instance_log(instance, event);
-        run_event(instance, &event, injection);
+        runner_log(runner, event);
+        run_event(runner, &event, injection);
     }
     injection->processing_us += (clock_monotonic_ns() - start_ns) / 1000;
     return i == injection->events_count;

@@ -18,14 +18,14 @@ static struct input_record record_of(const struct channel *channel, const struct
 
 static void count_volatile_input(struct channel *source, struct text topic)
 {
-    if (!source->instance->is_carrier) {
+    if (!source->runner->is_carrier) {
         health_on_volatile_input(source, topic);
         return;
     }
-    source->instance->data->health.has_volatile_input = true;
-    EACH_READER (member, source->instance->feed) {
-        struct channel *channel = instance_is_open(member->instance) ? instance_source(member->instance) : NULL;
-        if (channel != NULL && channel->data->health.expects_durable && instance_match(member->instance, topic) != NULL)
+    source->runner->data->health.has_volatile_input = true;
+    EACH_READER (member, source->runner->feed) {
+        struct channel *channel = runner_is_open(member->runner) ? runner_source(member->runner) : NULL;
+        if (channel != NULL && channel->data->health.expects_durable && runner_match(member->runner, topic) != NULL)
             health_on_volatile_input(channel, topic);
     }
 }
@@ -35,7 +35,7 @@ static void count_volatile_input(struct channel *source, struct text topic)
  * table's row is harmless. */
 static bool needs_stored(const struct channel *channel, const struct connection_message *message)
 {
-    if (channel->instance->is_carrier) return false;
+    if (channel->runner->is_carrier) return false;
     const struct connection_filter *filter = source_session_find_filter(&channel->data->session, message->topic);
     if (filter == NULL || !filter->is_in_session || filter->repeats_stored) return true;
     if (filter->skips_stored || !message->is_durable) return true;
@@ -46,24 +46,24 @@ static bool needs_stored(const struct channel *channel, const struct connection_
 /* Returns false if the message was skipped as a duplicate. */
 static bool process(struct channel *channel, const struct connection_message *message)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     if (UNLIKELY(message->is_probe)) return true;
     if (UNLIKELY(message->is_redundant)) return false;
     if (UNLIKELY(message->is_stored) && !needs_stored(channel, message)) return true;
     if (UNLIKELY(message->is_retained) && retained_is_outdated(channel, message)) return false;
-    if (instance->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
+    if (runner->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
         return false;
     seen_note(channel, message->topic, message->payload);
     if (UNLIKELY(message->is_retained)) seen_note_retained(channel, message);
-    if (instance->is_carrier || UNLIKELY(instance_is_behind(instance))) {
-        feed_broadcast(instance->feed, record_of(channel, message));
+    if (runner->is_carrier || UNLIKELY(runner_is_behind(runner))) {
+        feed_broadcast(runner->feed, record_of(channel, message));
     } else {
-        if (replication_is_logging(instance->replication)) instance_log(instance, record_of(channel, message));
+        if (replication_is_logging(runner->replication)) runner_log(runner, record_of(channel, message));
         channel_evaluate(channel, message, channel->data->received_wall_ms);
     }
     if (!message->is_durable) count_volatile_input(channel, message->topic);
-    if (instance->processing_seconds != NULL)
-        metric_observe(instance->processing_seconds, (double)(clock_monotonic_ns() - message->received_ns) / 1e9);
+    if (runner->processing_seconds != NULL)
+        metric_observe(runner->processing_seconds, (double)(clock_monotonic_ns() - message->received_ns) / 1e9);
     return true;
 }
 
@@ -80,7 +80,7 @@ static bool is_live(const struct channel *channel, const struct connection_messa
 void channel_on_message(void *self, const struct connection_message *message)
 {
     struct channel *channel = self;
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     /* Read the clock once per batch, because that costs as much as evaluating a filter. */
     if (message->received_ns != channel->data->received_ns || channel->data->listening.observed == PIPELINE_QUIET) {
         channel->data->received_ns = message->received_ns;
@@ -91,32 +91,32 @@ void channel_on_message(void *self, const struct connection_message *message)
                               memory_order_relaxed);
     /* A closing source delivers its last inputs without waiting for the next slice. A queued input need not wait for
      * an acknowledged one, which may be the cause of a quarantine. */
-    bool is_closing = instance_is_closing(instance), is_queued = instance_is_behind(instance);
-    if (is_closing && (!is_queued || instance->data->suspended.needs_ack)) instance_finish_input(instance);
-    instance->data->cause = ++instance->data->consumed;
+    bool is_closing = runner_is_closing(runner), is_queued = runner_is_behind(runner);
+    if (is_closing && (!is_queued || runner->data->suspended.needs_ack)) runner_finish_input(runner);
+    runner->data->cause = ++runner->data->consumed;
     channel->data->consumed++;
     bool is_new = process(channel, message);
-    if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
-    if (LIKELY(instance->data->suspended.channel == NULL) || is_queued) {
+    if (runner->data->has_dead_letters) runner_send_dead_letters(runner);
+    if (LIKELY(runner->data->suspended.channel == NULL) || is_queued) {
         channel_ack_when_safe(channel, message->ack, !is_new);
         return;
     }
-    instance->data->suspended.needs_ack = true;
-    if (is_closing) instance_finish_input(instance);
+    runner->data->suspended.needs_ack = true;
+    if (is_closing) runner_finish_input(runner);
 }
 void channel_on_lookahead(void *self, struct bytes payload)
 {
     const struct channel *channel = self;
-    pipeline_prefetch(channel->instance->pipeline, payload);
+    pipeline_prefetch(channel->runner->pipeline, payload);
 }
 void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count)
 {
     struct channel *channel = self;
     channel->class->source->progress->trim(channel->data->progress, unconfirmed_count);
-    instance_log(channel->instance, (struct input_record){.kind = INPUT_ACKS_CONFIRMED,
-                                                          .channel = (uint16_t)channel->index,
-                                                          .number = unconfirmed_count});
-    replication_flush(channel->instance->replication);
+    runner_log(channel->runner, (struct input_record){.kind = INPUT_ACKS_CONFIRMED,
+                                                      .channel = (uint16_t)channel->index,
+                                                      .number = unconfirmed_count});
+    replication_flush(channel->runner->replication);
 }
 
 void channel_on_progress(void *self, struct bytes saved)
@@ -124,6 +124,6 @@ void channel_on_progress(void *self, struct bytes saved)
     const struct channel *channel = self;
     bool is_valid = channel->class->source->progress->load(channel->data->progress, saved);
     INVARIANT(is_valid);
-    instance_log(channel->instance,
-                 (struct input_record){.kind = INPUT_PROGRESS, .channel = (uint16_t)channel->index, .payload = saved});
+    runner_log(channel->runner,
+               (struct input_record){.kind = INPUT_PROGRESS, .channel = (uint16_t)channel->index, .payload = saved});
 }

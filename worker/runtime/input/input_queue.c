@@ -97,9 +97,9 @@ void backlog_append(struct feed *feed, const struct input_record *record)
 {
     struct input_backlog *backlog = &feed->backlog;
     struct backlog_head head = {.sequence = ++backlog->last};
-    if (has_channel(record) && record->channel < feed->instance->channels_count) {
-        head.session = session_hash(feed->instance->channels[record->channel]);
-        head.address = feed->instance->channels[record->channel]->data->session.address;
+    if (has_channel(record) && record->channel < feed->runner->channels_count) {
+        head.session = session_hash(feed->runner->channels[record->channel]);
+        head.address = feed->runner->channels[record->channel]->data->session.address;
     }
     backlog->scratch.length = 0;
     bytes_buffer_append(&backlog->scratch, &head, sizeof head);
@@ -109,11 +109,11 @@ void backlog_append(struct feed *feed, const struct input_record *record)
 }
 
 /* Prefers the same address, because a retired channel can have the session id of its successor. */
-static uint32_t find_channel(const struct instance *instance, const struct backlog_head *head)
+static uint32_t find_channel(const struct runner *runner, const struct backlog_head *head)
 {
     uint32_t found = PROGRAM_NONE;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         if (channel->class->source == NULL || session_hash(channel) != head->session) continue;
         if (found == PROGRAM_NONE || channel->data->session.address == head->address) found = i;
     }
@@ -121,12 +121,12 @@ static uint32_t find_channel(const struct instance *instance, const struct backl
 }
 
 /* Returns the first source, whose streams then receive the message if their filters match. */
-static uint32_t any_source(const struct instance *instance)
+static uint32_t any_source(const struct runner *runner)
 {
-    return instance->inputs_count == 0 ? PROGRAM_NONE : instance->inputs[0].channel;
+    return runner->inputs_count == 0 ? PROGRAM_NONE : runner->inputs[0].channel;
 }
 
-int backlog_read(struct feed *feed, const struct instance *instance, uint64_t index, struct input_record *out,
+int backlog_read(struct feed *feed, const struct runner *runner, uint64_t index, struct input_record *out,
                  uint64_t *sequence)
 {
     struct queue_record stored;
@@ -136,17 +136,17 @@ int backlog_read(struct feed *feed, const struct instance *instance, uint64_t in
     if (!bytes_take(&stored.content, &head, sizeof head) || input_record_read(&stored.content, out) != INPUT_FOUND)
         return ERR_CORRUPT;
     *sequence = head.sequence;
-    if (!has_channel(out) || instance == NULL) return 0;
-    uint32_t channel = instance->is_member ? any_source(instance) : find_channel(instance, &head);
-    if (channel == PROGRAM_NONE && out->kind == INPUT_MESSAGE) channel = any_source(instance);
+    if (!has_channel(out) || runner == NULL) return 0;
+    uint32_t channel = runner->is_member ? any_source(runner) : find_channel(runner, &head);
+    if (channel == PROGRAM_NONE && out->kind == INPUT_MESSAGE) channel = any_source(runner);
     out->channel = (uint16_t)channel;
     if (channel == PROGRAM_NONE) *out = (struct input_record){.kind = INPUT_CLOCK, .number = out->number};
     return 0;
 }
 
-const struct connection_filter *instance_match(const struct instance *instance, struct text topic)
+const struct connection_filter *runner_match(const struct runner *runner, struct text topic)
 {
-    const struct source_session *session = &instance_source(instance)->data->session;
+    const struct source_session *session = &runner_source(runner)->data->session;
     for (uint32_t i = 0; i < session->filters_count; i++)
         if (topic_matches(text_of(session->filters[i].filter), topic)) return &session->filters[i];
     return NULL;
@@ -155,7 +155,7 @@ const struct connection_filter *instance_match(const struct instance *instance, 
 bool member_reads(const struct member *member, const struct input_record *record)
 {
     if (record->kind != INPUT_MESSAGE) return false;
-    return member->number == 0 || member->instance == NULL || instance_match(member->instance, record->topic) != NULL;
+    return member->number == 0 || member->runner == NULL || runner_match(member->runner, record->topic) != NULL;
 }
 
 uint64_t backlog_count_messages(struct member *member)
@@ -169,7 +169,7 @@ uint64_t backlog_count_messages(struct member *member)
                                         .processed = member->processed,
                                         .filters_hash = member->filters_hash,
                                         .end = member->feed->backlog.records.count - member->cursor.index};
-        if (!member->instance->data->is_paused) return count->end; /* The cursor is probably still moving. */
+        if (!member->runner->data->is_paused) return count->end; /* The cursor is probably still moving. */
     }
     for (uint32_t i = 0; i < COUNTED_RECORDS_MAX && count->next < count->end; i++, count->next++) {
         if (backlog_read(member->feed, NULL, member->cursor.index + count->next, &record, &sequence) != 0) break;

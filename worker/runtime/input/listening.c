@@ -1,4 +1,4 @@
-/* Schedules the pings of an instance's sources. */
+/* Schedules the pings of a runner's sources. */
 #include "worker/runtime/input/listening.h"
 
 #include "common/base/clock.h"
@@ -10,12 +10,11 @@
  * the time at this interval, which bounds the resulting delay of those timers. */
 #define IDLE_RECORD_MS 10000u
 
-static void record_idle_time(struct instance *instance, uint64_t now_ms)
+static void record_idle_time(struct runner *runner, uint64_t now_ms)
 {
-    if (!instance_is_open(instance) || instance_is_closing(instance) || !pipeline_needs_listening(instance->pipeline))
-        return;
-    struct listening *listening = &instance->data->listening;
-    uint64_t progress = instance_is_behind(instance) ? instance->feed->backlog.last : instance->data->logged_ms;
+    if (!runner_is_open(runner) || runner_is_closing(runner) || !pipeline_needs_listening(runner->pipeline)) return;
+    struct listening *listening = &runner->data->listening;
+    uint64_t progress = runner_is_behind(runner) ? runner->feed->backlog.last : runner->data->logged_ms;
     if (listening->progress != progress) {
         listening->progress = progress;
         listening->progress_ms = now_ms;
@@ -23,29 +22,29 @@ static void record_idle_time(struct instance *instance, uint64_t now_ms)
     /* Idle pipelines record the time at the start of the same period, so the members of a feed share one sync. */
     uint64_t period_ms = IDLE_RECORD_MS - PING_MS;
     if (now_ms / period_ms == listening->progress_ms / period_ms) return;
-    if (instance_is_behind(instance) && !instance->data->is_frozen) {
-        timekeeping_queue_clock(instance);
-        instance_batch_end(instance);
-    } else if (pipeline_due_ms(instance->pipeline) != INT64_MAX) {
-        instance_advance_soon(instance);
+    if (runner_is_behind(runner) && !runner->data->is_frozen) {
+        timekeeping_queue_clock(runner);
+        runner_batch_end(runner);
+    } else if (pipeline_due_ms(runner->pipeline) != INT64_MAX) {
+        runner_advance_soon(runner);
     }
 }
 
 static void on_ping_timer(uv_timer_t *timer)
 {
-    struct instance *instance = timer->data;
-    uint64_t now_ms = clock_monotonic_ms(), next_ms = UINT64_MAX, records = instance->feed->time.records;
-    if (instance_is_closing(instance)) return;
-    (void)timekeeping_read(instance);
-    if (instance->feed->time.records != records) instance_batch_end(instance);
-    EACH_READER (member, instance->feed) record_idle_time(member->instance, now_ms);
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel_data *data = instance->channels[i]->data;
+    struct runner *runner = timer->data;
+    uint64_t now_ms = clock_monotonic_ms(), next_ms = UINT64_MAX, records = runner->feed->time.records;
+    if (runner_is_closing(runner)) return;
+    (void)timekeeping_read(runner);
+    if (runner->feed->time.records != records) runner_batch_end(runner);
+    EACH_READER (member, runner->feed) record_idle_time(member->runner, now_ms);
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel_data *data = runner->channels[i]->data;
         if (!data->listening.is_tracked || data->phase != CHANNEL_READY) continue;
         if (data->listening.ping_at_ms <= now_ms) {
             /* A response would advance the clock, but timers must wait for the lookup tables. */
-            bool is_sent = (!instance->data->loads.is_active || instance_is_behind(instance)) &&
-                           instance->channels[i]->class->source->ping(data->connection);
+            bool is_sent = (!runner->data->loads.is_active || runner_is_behind(runner)) &&
+                           runner->channels[i]->class->source->ping(data->connection);
             data->listening.ping_at_ms = now_ms + timer_aligned_ms(is_sent ? PING_MS : PING_RETRY_MS, now_ms);
         }
         if (data->listening.ping_at_ms < next_ms) next_ms = data->listening.ping_at_ms;
@@ -57,28 +56,28 @@ void listening_on_ready(struct channel *channel)
 {
     channel->data->listening.ping_at_ms = 0;
     if (channel->data->listening.is_tracked)
-        (void)uv_timer_start(&channel->instance->data->listening.timer, on_ping_timer, 0, 0);
+        (void)uv_timer_start(&channel->runner->data->listening.timer, on_ping_timer, 0, 0);
 }
 
 uint64_t listening_on_input(struct channel *channel)
 {
     uint64_t wall_ms = timekeeping_observe(channel, PIPELINE_LISTENING);
-    channel->data->listening.ping_at_ms = channel->instance->feed->time.monotonic_ms + PING_MS;
+    channel->data->listening.ping_at_ms = channel->runner->feed->time.monotonic_ms + PING_MS;
     return wall_ms;
 }
 
 static void observe(struct channel *channel, enum pipeline_listening state)
 {
-    uint64_t records = channel->instance->feed->time.records;
+    uint64_t records = channel->runner->feed->time.records;
     if (!channel->data->listening.is_tracked) return;
     (void)timekeeping_observe(channel, state);
-    if (channel->instance->feed->time.records != records) instance_batch_end(channel->instance);
+    if (channel->runner->feed->time.records != records) runner_batch_end(channel->runner);
 }
 
 void listening_on_quiet(void *self)
 {
     struct channel *channel = self;
-    channel->instance->feed->time.quiet_ms = uv_now(&channel->instance->thread->loop);
+    channel->runner->feed->time.quiet_ms = uv_now(&channel->runner->thread->loop);
     observe(channel, PIPELINE_QUIET);
 }
 

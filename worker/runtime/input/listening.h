@@ -6,7 +6,7 @@
 
 struct listening {
     uv_timer_t timer; /* Fires for the next ping. */
-    /* A value that changes with each logged input of the instance, and the monotonic time at which it was first seen.
+    /* A value that changes with each logged input of the runner, and the monotonic time at which it was first seen.
      */
     uint64_t progress, progress_ms;
 };

@@ -31,20 +31,20 @@ struct timekeeping {
     uint64_t next_pause_log_ms;
 };
 
-/* Call when the instance opens or its state is replaced. The time since the state was written counts as downtime. */
-void timekeeping_start(struct instance *instance);
+/* Call when the runner opens or its state is replaced. The time since the state was written counts as downtime. */
+void timekeeping_start(struct runner *runner);
 /* Call instead after an edit, which is no downtime for the connections that it passes on. */
-void timekeeping_continue(struct instance *instance);
+void timekeeping_continue(struct runner *runner);
 /* Ends the listening time before a graceful close, except for the connections that an edit passes on. */
-void timekeeping_stop(struct instance *instance);
+void timekeeping_stop(struct runner *runner);
 /* Returns the wall-clock time for the next call into the engine, after applying any clock step and listening change.
- * This can produce outputs, so instance_batch_end must follow. */
-uint64_t timekeeping_read(struct instance *instance);
+ * This can produce outputs, so runner_batch_end must follow. */
+uint64_t timekeeping_read(struct runner *runner);
 /* Like timekeeping_read, but also records an input, an answered ping or a disconnect. */
 uint64_t timekeeping_observe(struct channel *channel, enum pipeline_listening state);
 void timekeeping_on_partitions(void *self,
                                struct partition_report report); /* Implements connection_events.on_partitions. */
 /* Returns the engine's current wall-clock time without side effects. It excludes steps that are not yet applied. */
-uint64_t timekeeping_peek(const struct instance *instance);
-/* Makes the instance fall behind, and adds the current time to the input backlog. */
-void timekeeping_queue_clock(struct instance *instance);
+uint64_t timekeeping_peek(const struct runner *runner);
+/* Makes the runner fall behind, and adds the current time to the input backlog. */
+void timekeeping_queue_clock(struct runner *runner);

@@ -55,7 +55,7 @@ enum reader_phase { READER_NEW, READER_READING, READER_SCOUTING, READER_SCOUTING
 
 struct history_reader {
     struct history_query query;
-    struct instance_spec environment;
+    struct runner_spec environment;
     struct arena arena; /* Owns the strings and the sources. */
     const struct sources *known; /* A list. */
     struct text_builder directory;
@@ -80,24 +80,23 @@ struct history_reader {
 
 /* ---- Programs ---- */
 
-static const struct sources *describe(struct history_reader *r, const struct instance *instance, uint64_t hash)
+static const struct sources *describe(struct history_reader *r, const struct runner *runner, uint64_t hash)
 {
     uint32_t count;
-    const struct program_subscription *all = pipeline_subscriptions(instance->pipeline, &count);
+    const struct program_subscription *all = pipeline_subscriptions(runner->pipeline, &count);
     struct sources *sources = arena_zalloc(&r->arena, sizeof *sources + count * sizeof *sources->items);
-    *sources =
-        (struct sources){.next = r->known,
-                         .program_hash = hash,
-                         .is_carrier = instance->is_carrier,
-                         .is_own = !instance->is_carrier && (strcmp(instance->name, r->query.name) == 0 ||
-                                                             strcmp(r->query.feed_id, r->query.pipeline_id) == 0),
-                         .fed_channel = instance->is_member ? instance_source(instance)->index : PROGRAM_NONE,
-                         .count = count};
+    *sources = (struct sources){.next = r->known,
+                                .program_hash = hash,
+                                .is_carrier = runner->is_carrier,
+                                .is_own = !runner->is_carrier && (strcmp(runner->name, r->query.name) == 0 ||
+                                                                  strcmp(r->query.feed_id, r->query.pipeline_id) == 0),
+                                .fed_channel = runner->is_member ? runner_source(runner)->index : PROGRAM_NONE,
+                                .count = count};
     for (uint32_t i = 0; i < count; i++)
         sources->items[i] = (struct subscription){
-            .channel = instance->channel_of_subscription[i],
-            .connection = instance->channel_of_connector[all[i].connector],
-            .connector = arena_text(&r->arena, instance->program->connectors[all[i].connector].name),
+            .channel = runner->channel_of_subscription[i],
+            .connection = runner->channel_of_connector[all[i].connector],
+            .connector = arena_text(&r->arena, runner->program->connectors[all[i].connector].name),
             .filter = arena_text(&r->arena, all[i].filter),
             .topics = all[i].topics,
             .is_query = all[i].query != NULL};
@@ -108,15 +107,15 @@ static const struct sources *describe(struct history_reader *r, const struct ins
 static const struct sources *sources_of(struct history_reader *r, struct bytes program)
 {
     OWNED(text_builder) why = {0};
-    struct instance *instance;
-    struct instance_spec environment = r->environment;
+    struct runner *runner;
+    struct runner_spec environment = r->environment;
     uint64_t hash = bytes_hash(BYTES_HASH_SEED, program.data, program.length);
     for (const struct sources *known = r->known; known != NULL; known = known->next)
         if (known->program_hash == hash) return known;
     environment.state_dir = NULL;
-    if (program.length == 0 || copy_program_build(&instance, environment, program, &why) != 0) return NULL;
-    const struct sources *sources = describe(r, instance, hash);
-    instance_free(instance);
+    if (program.length == 0 || copy_program_build(&runner, environment, program, &why) != 0) return NULL;
+    const struct sources *sources = describe(r, runner, hash);
+    runner_free(runner);
     return sources;
 }
 
@@ -607,7 +606,7 @@ static void step_main(struct history_reader *r)
 
 /* ---- The reader ---- */
 
-struct history_reader *history_reader_new(const struct history_query *query, struct instance_spec environment)
+struct history_reader *history_reader_new(const struct history_query *query, struct runner_spec environment)
 {
     struct history_reader *r = mem_zalloc(sizeof *r);
     *r = (struct history_reader){

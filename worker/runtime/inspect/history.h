@@ -19,7 +19,7 @@ struct history_query { /* The strings are copied. */
 
 struct history_reader;
 /* `environment` is that of copy_program_build, and has the state directory. Does no I/O. */
-struct history_reader *history_reader_new(const struct history_query *query, struct instance_spec environment);
+struct history_reader *history_reader_new(const struct history_query *query, struct runner_spec environment);
 /* Appends the next records, or none if it has only skipped others. Returns false at the end of the stream.
  *
  * The first record is HISTORY_BEGIN. Its time is later than `since_ms` if the history starts later, even after

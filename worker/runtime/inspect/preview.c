@@ -22,13 +22,13 @@ void preview_message(struct json_writer *w, struct text topic, struct bytes payl
     json_field_bool(w, "truncated", length < payload.length);
 }
 
-struct output_preview preview_of_output(const struct instance *instance, const struct pipeline_output *output)
+struct output_preview preview_of_output(const struct runner *runner, const struct pipeline_output *output)
 {
     bool has_sink = output->kind == PIPELINE_OUTPUT_PUBLISH;
     return (struct output_preview){.time_ms = output->time_ms,
                                    .stream = output->stream,
                                    .connector =
-                                       has_sink ? instance->program->connectors[output->connector].name : TEXT(""),
+                                       has_sink ? runner->program->connectors[output->connector].name : TEXT(""),
                                    .topic = output->topic,
                                    .key = inspect_output_key(output),
                                    .payload = output->payload};
@@ -57,16 +57,16 @@ void preview_refusal(struct json_writer *w, const struct channel *channel,
     preview_message(w, publication->topic, publication->payload, PREVIEW_SHORT_BYTES);
 }
 
-/* Uses the feed's thread. A standby's instance has none of its own, and it emits the end of its alarms when an edited
+/* Uses the feed's thread. A standby's runner has none of its own, and it emits the end of its alarms when an edited
  * program replaces it. */
-uint64_t preview_now_ms(const struct instance *instance)
+uint64_t preview_now_ms(const struct runner *runner)
 {
-    return uv_now(&instance->replication->thread->loop);
+    return uv_now(&runner->replication->thread->loop);
 }
 
-bool preview_budget_take(struct preview_budget *budget, const struct instance *instance)
+bool preview_budget_take(struct preview_budget *budget, const struct runner *runner)
 {
-    uint64_t now_us = preview_now_ms(instance) * 1000;
+    uint64_t now_us = preview_now_ms(runner) * 1000;
     if (budget->spent_until_us >= now_us + budget->burst_us) return false;
     budget->spent_until_us = (budget->spent_until_us > now_us ? budget->spent_until_us : now_us) + budget->interval_us;
     return true;

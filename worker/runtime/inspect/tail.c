@@ -171,13 +171,13 @@ static void on_recent_task(struct thread_task *task)
     free(request);
 }
 
-/* The tail outlives the task, because a close of the instance follows the task in the thread's mailbox. */
-void tail_send_recent(struct tail *tail, const struct instance *instance)
+/* The tail outlives the task, because a close of the runner follows the task in the thread's mailbox. */
+void tail_send_recent(struct tail *tail, const struct runner *runner)
 {
     struct recent_task *request = mem_alloc(sizeof *request);
     *request = (struct recent_task){.task.run = on_recent_task, .tail = tail};
-    if (instance != NULL)
-        data_thread_post(instance->thread, &request->task);
+    if (runner != NULL)
+        data_thread_post(runner->thread, &request->task);
     else
         on_recent_task(&request->task);
 }
@@ -208,17 +208,17 @@ static void add_preview(struct reader *reader, const struct tail *tail, const st
     text_append_cstr(w.out, "}\n\n");
 }
 
-static void add_to_readers(const struct instance *instance, const struct pipeline_output *output,
+static void add_to_readers(const struct runner *runner, const struct pipeline_output *output,
                            const struct output_preview *preview)
 {
-    struct tail *tail = instance->tail;
+    struct tail *tail = runner->tail;
     (void)pthread_mutex_lock(&tail->lock);
-    drop_idle_readers(tail, preview_now_ms(instance));
+    drop_idle_readers(tail, preview_now_ms(runner));
     MAP_EACH (entry, &tail->readers) {
         struct reader *reader = entry->value;
         add_recent(tail, reader);
         if (!is_selected(reader, preview)) continue;
-        if (reader->batch.events.length >= BUFFER_BYTES_MAX || !preview_budget_take(&reader->outputs, instance)) {
+        if (reader->batch.events.length >= BUFFER_BYTES_MAX || !preview_budget_take(&reader->outputs, runner)) {
             reader->batch.skipped++;
             continue;
         }
@@ -261,25 +261,25 @@ static void store_recent(struct tail *tail, struct output_preview preview, struc
     recent->loop_ms = loop_ms;
 }
 
-void tail_on_output(const struct instance *instance, const struct pipeline_output *output)
+void tail_on_output(const struct runner *runner, const struct pipeline_output *output)
 {
-    struct tail *tail = instance->tail;
-    struct output_preview preview = preview_of_output(instance, output);
-    tail->replica = instance->replica;
-    if (UNLIKELY(tail_is_active(tail))) add_to_readers(instance, output, &preview);
-    store_recent(tail, preview, inspect_output_json(output, &tail->scratch), preview_now_ms(instance));
+    struct tail *tail = runner->tail;
+    struct output_preview preview = preview_of_output(runner, output);
+    tail->replica = runner->replica;
+    if (UNLIKELY(tail_is_active(tail))) add_to_readers(runner, output, &preview);
+    store_recent(tail, preview, inspect_output_json(output, &tail->scratch), preview_now_ms(runner));
 }
 
 void tail_on_refused(const struct channel *channel, const struct connection_publication *publication,
                      const char *response)
 {
-    struct tail *tail = channel->instance->tail;
+    struct tail *tail = channel->runner->tail;
     (void)pthread_mutex_lock(&tail->lock);
-    drop_idle_readers(tail, preview_now_ms(channel->instance));
+    drop_idle_readers(tail, preview_now_ms(channel->runner));
     MAP_EACH (entry, &tail->readers) {
         struct reader *reader = entry->value;
-        if (reader->format != TAIL_PREVIEWS || !preview_budget_take(&reader->refusals, channel->instance)) continue;
-        struct json_writer w = begin_event(reader, "refused", channel->instance->replica);
+        if (reader->format != TAIL_PREVIEWS || !preview_budget_take(&reader->refusals, channel->runner)) continue;
+        struct json_writer w = begin_event(reader, "refused", channel->runner->replica);
         preview_refusal(&w, channel, publication, response);
         text_append_cstr(w.out, "}\n\n");
     }

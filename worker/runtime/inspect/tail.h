@@ -2,9 +2,9 @@
  * rate or buffer are counted and skipped.
  *
  * A tail also keeps copies of the most recent outputs, with which a new reader can start. They belong to the data
- * thread while an instance is open, so storing them needs no lock.
+ * thread while a runner is open, so storing them needs no lock.
  *
- * A tail outlives the instances of its pipeline on a worker, so readers miss nothing in an update or a takeover. */
+ * A tail outlives the runners of its pipeline on a worker, so readers miss nothing in an update or a takeover. */
 #pragma once
 
 #include <pthread.h>
@@ -56,14 +56,14 @@ struct tail_batch {
 /* ---- Control loop ---- */
 
 struct tail *tail_create(void);
-void tail_free(struct tail *tail); /* No open instance may use the tail. Accepts NULL. */
+void tail_free(struct tail *tail); /* No open runner may use the tail. Accepts NULL. */
 /* Empties the reader's buffer into *out. A reader is dropped after a few seconds without a poll. Returns ERR_FULL if
  * there are too many readers of TAIL_PREVIEWS. The caller limits the number of other readers. */
 MUST_CHECK int tail_poll(struct tail *tail, const struct tail_request *request, struct tail_batch *out);
 void tail_drop_reader(struct tail *tail, const char *reader); /* Ignores an unknown reader. */
-/* Adds the recent outputs to the buffers of the readers that await them, unless a new output does so first. `instance`
- * is the open instance that uses the tail, and must not be closing. It is NULL if there is none. */
-void tail_send_recent(struct tail *tail, const struct instance *instance);
+/* Adds the recent outputs to the buffers of the readers that await them, unless a new output does so first. `runner`
+ * is the open runner that uses the tail, and must not be closing. It is NULL if there is none. */
+void tail_send_recent(struct tail *tail, const struct runner *runner);
 
 /* ---- Data thread ---- */
 
@@ -71,6 +71,6 @@ static inline bool tail_is_active(const struct tail *tail)
 {
     return tail != NULL && atomic_load_explicit(&tail->has_readers, memory_order_relaxed);
 }
-void tail_on_output(const struct instance *instance, const struct pipeline_output *output);
+void tail_on_output(const struct runner *runner, const struct pipeline_output *output);
 void tail_on_refused(const struct channel *channel, const struct connection_publication *publication,
                      const char *response);

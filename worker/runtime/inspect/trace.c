@@ -22,14 +22,14 @@
 
 struct tracer {
     struct thread_task task;
-    struct instance *instance;
+    struct runner *runner;
     struct pipeline *pipeline;
     uint64_t spent_until_ns; /* Time up to which the tracing budget has been spent. */
     struct bytes_buffer state;
     struct metadata metadata; /* Belongs to the message that is being explained, and is otherwise empty. */
     struct text_builder resolved; /* The JSON of the current message's "resolved" field, or empty. */
     struct explanation explanation; /* Describes the current event. */
-    struct instance_report **explained; /* The reports of the current batch. Owned. */
+    struct runner_report **explained; /* The reports of the current batch. Owned. */
     size_t explained_count;
 };
 
@@ -60,10 +60,10 @@ void tracer_free(struct tracer *tracer)
 static void on_start(struct thread_task *task) /* Runs on the data thread. */
 {
     struct tracer *tracer = container_of(task, struct tracer, task);
-    tracer_free(tracer->instance->data->tracer);
-    tracer->instance->data->tracer = tracer;
+    tracer_free(tracer->runner->data->tracer);
+    tracer->runner->data->tracer = tracer;
 }
-int tracer_start(struct instance *instance)
+int tracer_start(struct runner *runner)
 {
     OWNED(diag_list) why = {0};
     uint32_t subscriptions;
@@ -71,24 +71,24 @@ int tracer_start(struct instance *instance)
     struct pipeline_options options = {.on_output = on_output,
                                        .on_reason = on_reason,
                                        .self = tracer,
-                                       .partition_key = instance->partition_key,
-                                       .replica = instance->replica,
-                                       .replicas = instance->partition_replicas,
-                                       .state_budget_bytes = pipeline_budget_bytes(instance->pipeline),
+                                       .partition_key = runner->partition_key,
+                                       .replica = runner->replica,
+                                       .replicas = runner->partition_replicas,
+                                       .state_budget_bytes = pipeline_budget_bytes(runner->pipeline),
                                        .seed = rng_seed_from_system()};
-    int rc = pipeline_create(&tracer->pipeline, instance->program, &options, &why);
+    int rc = pipeline_create(&tracer->pipeline, runner->program, &options, &why);
     if (rc != 0) {
         free(tracer);
         return rc;
     }
     (void)pipeline_subscriptions(tracer->pipeline, &subscriptions);
     for (uint32_t i = 0; i < subscriptions; i++) {
-        uint32_t channel = instance->channel_of_subscription[i];
-        pipeline_set_route(tracer->pipeline, i, channel, instance->channels[channel]->first);
+        uint32_t channel = runner->channel_of_subscription[i];
+        pipeline_set_route(tracer->pipeline, i, channel, runner->channels[channel]->first);
     }
-    tracer->instance = instance;
+    tracer->runner = runner;
     tracer->task.run = on_start;
-    data_thread_post(instance->thread, &tracer->task);
+    data_thread_post(runner->thread, &tracer->task);
     return 0;
 }
 
@@ -99,21 +99,21 @@ static bool has_budget(const struct tracer *t, uint64_t now_ns)
 }
 
 /* Frees the tracer and returns false if tracing has expired. */
-static bool check_active(struct instance *instance, uint64_t now_ns)
+static bool check_active(struct runner *runner, uint64_t now_ns)
 {
-    if (now_ns / 1000000 > atomic_load_explicit(&instance->shared.traced_until_ms, memory_order_relaxed)) {
-        tracer_free(instance->data->tracer);
-        instance->data->tracer = NULL;
+    if (now_ns / 1000000 > atomic_load_explicit(&runner->shared.traced_until_ms, memory_order_relaxed)) {
+        tracer_free(runner->data->tracer);
+        runner->data->tracer = NULL;
         return false;
     }
     return true;
 }
 static bool copy_state(struct tracer *t)
 {
-    if (!t->instance->is_stateful) return true;
-    if (pipeline_memory_bytes(t->instance->pipeline) > STATE_BYTES_MAX) return false;
+    if (!t->runner->is_stateful) return true;
+    if (pipeline_memory_bytes(t->runner->pipeline) > STATE_BYTES_MAX) return false;
     t->state.length = 0;
-    pipeline_write_state(t->instance->pipeline, &t->state);
+    pipeline_write_state(t->runner->pipeline, &t->state);
     return pipeline_replace_state(t->pipeline, bytes_buffer_view(&t->state)) == 0;
 }
 static void put_payload(struct json_writer *w, struct text payload)
@@ -148,7 +148,7 @@ static void queue_report(struct tracer *t, struct text topic, struct text payloa
                          const struct pipeline_result *result)
 {
     if (result != NULL && result->is_for_other_replica) return; /* Each replica reports only its own inputs. */
-    struct instance_report *report = mem_zalloc(sizeof *report);
+    struct runner_report *report = mem_zalloc(sizeof *report);
     struct json_writer w = json_writer_of(&report->text);
     report->number = result != NULL && result->outcome == PIPELINE_PASSED &&
                      explanation_outcome(&t->explanation, result) == OUTCOME_FILTERED;
@@ -169,10 +169,10 @@ static void queue_report(struct tracer *t, struct text topic, struct text payloa
     t->explained = mem_realloc_array((void *)t->explained, t->explained_count + 1, sizeof *t->explained);
     t->explained[t->explained_count++] = report;
 }
-void trace_flush(struct instance *instance)
+void trace_flush(struct runner *runner)
 {
-    struct tracer *t = instance->data->tracer;
-    for (size_t i = 0; i < t->explained_count; i++) instance_report(instance, t->explained[i]);
+    struct tracer *t = runner->data->tracer;
+    for (size_t i = 0; i < t->explained_count; i++) runner_report(runner, t->explained[i]);
     t->explained_count = 0;
 }
 /* Charges a traced input to the budget. began_ns is thread CPU time, so preemption is normally not charged. After
@@ -183,7 +183,7 @@ static void charge_budget(struct tracer *t, uint64_t now_ns, uint64_t began_ns)
         (clock_thread_ns() - began_ns) * (t->state.length > LARGE_STATE_BYTES ? LARGE_STATE_COST_FACTOR : COST_FACTOR);
     uint64_t delay_ns = t->state.length > LARGE_STATE_BYTES ? (clock_monotonic_ns() - now_ns) * COST_FACTOR : 0;
     used_ns += delay_ns < DELAY_NS_MAX ? delay_ns : DELAY_NS_MAX;
-    used_ns *= atomic_load_explicit(&t->instance->shared.traced_count, memory_order_relaxed);
+    used_ns *= atomic_load_explicit(&t->runner->shared.traced_count, memory_order_relaxed);
     t->spent_until_ns = (t->spent_until_ns > now_ns ? t->spent_until_ns : now_ns) +
                         (used_ns > SAMPLE_INTERVAL_NS ? used_ns : SAMPLE_INTERVAL_NS);
 }
@@ -192,19 +192,19 @@ static void resolve_payload(struct tracer *t, uint32_t route, const struct conne
 {
     OWNED(bytes_buffer) payload = {0};
     OWNED(text_builder) notation = {0};
-    if (!pipeline_resolve_payload(t->instance->pipeline, route, message->topic, message->payload, &payload))
+    if (!pipeline_resolve_payload(t->runner->pipeline, route, message->topic, message->payload, &payload))
         text_append_cstr(&t->resolved, "null");
     if (payload.length == 0) return;
     payload_text_append(&notation, text_slice((const char *)payload.data, payload.length));
     json_append_text(&t->resolved, text_builder_view(&notation));
 }
-__attribute__((noinline)) static void explain_message(struct instance *instance, const struct channel *channel,
+__attribute__((noinline)) static void explain_message(struct runner *runner, const struct channel *channel,
                                                       const struct connection_message *message, uint64_t now_ms,
                                                       uint64_t now_ns)
 {
     struct pipeline_result result;
-    if (!check_active(instance, now_ns)) return;
-    struct tracer *t = instance->data->tracer;
+    if (!check_active(runner, now_ns)) return;
+    struct tracer *t = runner->data->tracer;
     struct text payload = text_slice((const char *)message->payload.data, message->payload.length);
     uint64_t began_ns = clock_thread_ns();
     t->metadata = (struct metadata){message->headers, message->is_retained};
@@ -230,19 +230,19 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
     charge_budget(t, now_ns, began_ns);
 }
 /* Most inputs incur only this budget check. */
-void trace_message(struct instance *instance, const struct channel *channel, const struct connection_message *message,
+void trace_message(struct runner *runner, const struct channel *channel, const struct connection_message *message,
                    uint64_t now_ms)
 {
     /* A message from the input backlog or from a carrier has no time of receipt. */
     uint64_t now_ns = message->received_ns != 0 ? message->received_ns : clock_monotonic_ns();
-    if (has_budget(instance->data->tracer, now_ns)) explain_message(instance, channel, message, now_ms, now_ns);
+    if (has_budget(runner->data->tracer, now_ns)) explain_message(runner, channel, message, now_ms, now_ns);
 }
-void trace_event(struct instance *instance, struct text type, struct bytes fields, uint64_t now_ms)
+void trace_event(struct runner *runner, struct text type, struct bytes fields, uint64_t now_ms)
 {
     struct pipeline_result result;
     uint64_t now_ns = clock_monotonic_ns();
-    if (!has_budget(instance->data->tracer, now_ns) || !check_active(instance, now_ns)) return;
-    struct tracer *t = instance->data->tracer;
+    if (!has_budget(runner->data->tracer, now_ns) || !check_active(runner, now_ns)) return;
+    struct tracer *t = runner->data->tracer;
     uint64_t began_ns = clock_thread_ns();
     bool is_copied = copy_state(t);
     if (is_copied) pipeline_inject(t->pipeline, type, fields, now_ms, &result);

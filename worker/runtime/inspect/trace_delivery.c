@@ -34,80 +34,80 @@ static uint64_t hash_content(struct text topic, struct bytes payload)
     return bytes_hash(text_hash(BYTES_HASH_SEED, topic), payload.data, payload.length);
 }
 
-static void report(struct instance *instance, const struct followed *output, const char *status, const char *response)
+static void report(struct runner *runner, const struct followed *output, const char *status, const char *response)
 {
-    struct instance_report *message = mem_zalloc(sizeof *message);
+    struct runner_report *message = mem_zalloc(sizeof *message);
     struct json_writer w = {.out = &message->text, .needs_comma = true};
     message->kind = REPORT_TRACED_DELIVERY;
     text_append(&message->text, text_builder_view(&output->json));
     json_field_cstr(&w, "status", status);
     json_field_cstr(&w, "response", response);
-    json_field_u64(&w, "after_ms", uv_now(&instance->thread->loop) - output->since_ms);
+    json_field_u64(&w, "after_ms", uv_now(&runner->thread->loop) - output->since_ms);
     json_end_object(&w);
-    instance_report(instance, message);
+    runner_report(runner, message);
 }
 
-static void finish(struct instance *instance, struct followed *output, const char *status, const char *response)
+static void finish(struct runner *runner, struct followed *output, const char *status, const char *response)
 {
-    struct traced_deliveries *d = instance->data->deliveries;
-    report(instance, output, status, response);
+    struct traced_deliveries *d = runner->data->deliveries;
+    report(runner, output, status, response);
     text_builder_free(&output->json);
     memmove(output, output + 1, (size_t)(d->followed + --d->count - output) * sizeof *output);
 }
 
-void trace_delivery_poll(struct instance *instance)
+void trace_delivery_poll(struct runner *runner)
 {
-    struct traced_deliveries *d = instance->data->deliveries;
+    struct traced_deliveries *d = runner->data->deliveries;
     if (d == NULL) {
-        d = instance->data->deliveries = mem_zalloc(sizeof *d);
+        d = runner->data->deliveries = mem_zalloc(sizeof *d);
         d->of_inputs = d->of_timers = d->of_refusals = (struct preview_budget)SAMPLE_BUDGET;
     }
     for (struct followed *output = d->followed; output < d->followed + d->count; output++) {
-        if (output->is_overdue || uv_now(&instance->thread->loop) < output->since_ms + OVERDUE_MS) continue;
+        if (output->is_overdue || uv_now(&runner->thread->loop) < output->since_ms + OVERDUE_MS) continue;
         output->is_overdue = true;
         const char *fix;
-        report(instance, output, "pending", channel_sink_error(instance->channels[output->channel], &fix));
+        report(runner, output, "pending", channel_sink_error(runner->channels[output->channel], &fix));
     }
 }
 
-void trace_delivery_stop(struct instance *instance)
+void trace_delivery_stop(struct runner *runner)
 {
-    struct traced_deliveries *d = instance->data->deliveries;
+    struct traced_deliveries *d = runner->data->deliveries;
     for (uint32_t i = 0; d != NULL && i < d->count; i++) text_builder_free(&d->followed[i].json);
     free(d);
-    instance->data->deliveries = NULL;
+    runner->data->deliveries = NULL;
 }
 
-void trace_delivery_on_output(struct instance *instance, const struct pipeline_output *output)
+void trace_delivery_on_output(struct runner *runner, const struct pipeline_output *output)
 {
-    struct traced_deliveries *d = instance->data->deliveries;
-    uint64_t now_ms = uv_now(&instance->thread->loop);
-    if (now_ms > atomic_load_explicit(&instance->shared.traced_until_ms, memory_order_relaxed)) {
-        trace_delivery_stop(instance);
+    struct traced_deliveries *d = runner->data->deliveries;
+    uint64_t now_ms = uv_now(&runner->thread->loop);
+    if (now_ms > atomic_load_explicit(&runner->shared.traced_until_ms, memory_order_relaxed)) {
+        trace_delivery_stop(runner);
         return;
     }
     bool is_timed = inspect_output_is_timed(output);
-    if (d->count == FOLLOWED_MAX || !preview_budget_take(is_timed ? &d->of_timers : &d->of_inputs, instance)) return;
+    if (d->count == FOLLOWED_MAX || !preview_budget_take(is_timed ? &d->of_timers : &d->of_inputs, runner)) return;
 
     struct followed *followed = &d->followed[d->count++];
-    *followed = (struct followed){.id_count = instance->is_stateful ? instance->data->last_output_id.count + 1 : 0,
+    *followed = (struct followed){.id_count = runner->is_stateful ? runner->data->last_output_id.count + 1 : 0,
                                   .content_hash = hash_content(output->topic, output->payload),
                                   .since_ms = now_ms};
     struct json_writer w = json_writer_of(&followed->json);
     json_begin_object(&w);
-    preview_output(&w, preview_of_output(instance, output), clock_wall_ms(), PREVIEW_SHORT_BYTES);
+    preview_output(&w, preview_of_output(runner, output), clock_wall_ms(), PREVIEW_SHORT_BYTES);
     json_field_cstr(&w, "cause", is_timed ? "timer" : "input");
     if (output->kind == PIPELINE_OUTPUT_PUBLISH)
-        followed->channel = instance->channel_of_connector[output->connector];
+        followed->channel = runner->channel_of_connector[output->connector];
     else
-        finish(instance, followed, "no_sink", NULL);
+        finish(runner, followed, "no_sink", NULL);
 }
 
 /* Returns the oldest followed output that equals the publication, or NULL. */
 static struct followed *find(const struct channel *channel, const struct connection_publication *publication,
                              bool is_published)
 {
-    struct traced_deliveries *d = channel->instance->data->deliveries;
+    struct traced_deliveries *d = channel->runner->data->deliveries;
     uint64_t hash = 0;
     for (struct followed *output = d->followed; output < d->followed + d->count; output++) {
         if ((output->ordinal != 0) != is_published || output->id_count != publication->id.count) continue;
@@ -130,28 +130,28 @@ void trace_delivery_on_publish(const struct channel *channel, const struct conne
 void trace_delivery_on_refused(const struct channel *channel, const struct connection_publication *publication,
                                const char *response)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     struct followed *output = find(channel, publication, true);
     if (output != NULL) {
-        finish(instance, output, "refused", response);
-    } else if (preview_budget_take(&instance->data->deliveries->of_refusals, instance)) {
-        struct instance_report *message = mem_zalloc(sizeof *message);
+        finish(runner, output, "refused", response);
+    } else if (preview_budget_take(&runner->data->deliveries->of_refusals, runner)) {
+        struct runner_report *message = mem_zalloc(sizeof *message);
         struct json_writer w = json_writer_of(&message->text);
         message->kind = REPORT_TRACED_DELIVERY;
         json_begin_object(&w);
         preview_refusal(&w, channel, publication, response);
         json_field_cstr(&w, "status", "refused");
         json_end_object(&w);
-        instance_report(instance, message);
+        runner_report(runner, message);
     }
 }
 
 void trace_delivery_on_settled(const struct channel *channel)
 {
-    struct traced_deliveries *d = channel->instance->data->deliveries;
+    struct traced_deliveries *d = channel->runner->data->deliveries;
     for (struct followed *output = d->followed; output < d->followed + d->count;) {
         if (output->channel == channel->index && output->ordinal != 0 && output->ordinal <= channel->data->settled)
-            finish(channel->instance, output, "delivered", NULL);
+            finish(channel->runner, output, "delivered", NULL);
         else
             output++;
     }

@@ -4,12 +4,12 @@
 
 #include "worker/runtime/runner.h"
 
-/* Starts following outputs until instance.traced_until_ms, and reports those whose response is overdue. */
-void trace_delivery_poll(struct instance *instance);
-void trace_delivery_stop(struct instance *instance);
+/* Starts following outputs until runner.traced_until_ms, and reports those whose response is overdue. */
+void trace_delivery_poll(struct runner *runner);
+void trace_delivery_stop(struct runner *runner);
 
-/* The steps of an output, in order. Call these only if instance_data.deliveries is set. */
-void trace_delivery_on_output(struct instance *instance, const struct pipeline_output *output);
+/* The steps of an output, in order. Call these only if runner_data.deliveries is set. */
+void trace_delivery_on_output(struct runner *runner, const struct pipeline_output *output);
 void trace_delivery_on_publish(const struct channel *channel, const struct connection_publication *publication);
 void trace_delivery_on_refused(const struct channel *channel, const struct connection_publication *publication,
                                const char *response);

@@ -56,7 +56,7 @@ static void schedule_retry(struct fetch *fetch, const char *error)
         fetch->phase = FETCH_TRAILING;
         mem_replace(&fetch->error, error);
     }
-    fetch->retry_at_ms = uv_now(&fetch->instance->thread->loop) + delay_ms;
+    fetch->retry_at_ms = uv_now(&fetch->runner->thread->loop) + delay_ms;
 }
 
 static void end_attempt(struct fetch *fetch, const char *error)
@@ -72,7 +72,7 @@ static void end_attempt(struct fetch *fetch, const char *error)
 static void on_done(void *self, const char *error)
 {
     struct fetch *fetch = self;
-    struct table_loads *loads = &fetch->instance->data->loads;
+    struct table_loads *loads = &fetch->runner->data->loads;
     fetch->loader = NULL;
     if (fetch->channel != NULL)
         end_attempt(fetch, error);
@@ -99,7 +99,7 @@ static void start_attempt(struct fetch *fetch)
     if (request.filters_count > 0)
         fetch->loader = channel->targets.query != NULL ? channel->class->query(&request, &why)
                                                        : channel->class->source->load(&request, &why);
-    fetch->instance->data->loads.loaders += fetch->loader != NULL;
+    fetch->runner->data->loads.loaders += fetch->loader != NULL;
     if (fetch->loader == NULL) end_attempt(fetch, why.length > 0 ? text_builder_cstr(&why) : NULL);
     free(filters);
 }
@@ -107,7 +107,7 @@ static void start_attempt(struct fetch *fetch)
 struct fetch *fetch_open(const struct channel *channel, const struct text *filters, uint32_t count)
 {
     struct fetch *fetch = mem_alloc(sizeof *fetch);
-    *fetch = (struct fetch){.channel = channel, .instance = channel->instance, .hash = BYTES_HASH_SEED};
+    *fetch = (struct fetch){.channel = channel, .runner = channel->runner, .hash = BYTES_HASH_SEED};
     for (uint32_t i = 0; i < count; i++)
         source_session_add_filter(
             &fetch->wanted, (struct connection_filter){.filter = mem_strndup(filters[i].data, filters[i].length)});
@@ -122,7 +122,7 @@ void fetch_poll(struct fetch *fetch)
         fetch->failures = 0;
         fetch->retry_at_ms = 0;
     } else if (fetch->loader == NULL && fetch->phase != FETCH_ENDED &&
-               uv_now(&fetch->instance->thread->loop) >= fetch->retry_at_ms) {
+               uv_now(&fetch->runner->thread->loop) >= fetch->retry_at_ms) {
         start_attempt(fetch);
     }
 }

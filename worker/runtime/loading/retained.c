@@ -34,40 +34,40 @@ static bool is_covered(const char *filters, struct text filter)
     return false;
 }
 
-static struct seen_topics *seen_of(const struct instance *instance)
+static struct seen_topics *seen_of(const struct runner *runner)
 {
-    return &instance_source(instance)->data->seen[SEEN_MESSAGES];
+    return &runner_source(runner)->data->seen[SEEN_MESSAGES];
 }
 
 /* True if the member may still lack retained messages for the filter or topic. */
-static bool is_pending(const struct instance *instance, struct text filter)
+static bool is_pending(const struct runner *runner, struct text filter)
 {
-    const struct seen_topics *seen = seen_of(instance);
-    return !is_covered(instance->member->fetched, filter) ||
+    const struct seen_topics *seen = seen_of(runner);
+    return !is_covered(runner->member->fetched, filter) ||
            (seen->phase != SEEN_CLOSED && !is_covered(seen->complete, filter));
 }
 
 /* Returns the filters that need a fetch. Sets *has_new if one has had no first batch. The caller frees the array. */
-static struct text *pending_filters(const struct instance *instance, uint32_t *count, bool *has_new)
+static struct text *pending_filters(const struct runner *runner, uint32_t *count, bool *has_new)
 {
-    const struct source_session *session = &instance_source(instance)->data->session;
+    const struct source_session *session = &runner_source(runner)->data->session;
     struct text *filters = mem_zalloc_array(session->filters_count, sizeof *filters);
     for (const struct connection_filter *at = session->filters; at < session->filters + session->filters_count; at++) {
-        if (at->skips_stored || at->has_read_stored || !is_pending(instance, text_of(at->filter))) continue;
+        if (at->skips_stored || at->has_read_stored || !is_pending(runner, text_of(at->filter))) continue;
         filters[(*count)++] = text_of(at->filter);
-        *has_new |= !is_covered(instance->member->fetched, text_of(at->filter));
+        *has_new |= !is_covered(runner->member->fetched, text_of(at->filter));
     }
     return filters;
 }
 
-static void record_fetched(const struct instance *instance)
+static void record_fetched(const struct runner *runner)
 {
     OWNED(text_builder) list = {0};
-    const struct source_session *session = &instance_source(instance)->data->session;
+    const struct source_session *session = &runner_source(runner)->data->session;
     for (uint32_t i = 0; i < session->filters_count; i++)
         if (!session->filters[i].skips_stored) text_append_format(&list, "%s\n", session->filters[i].filter);
-    if (instance->member->fetched == NULL || strcmp(instance->member->fetched, text_builder_cstr(&list)) != 0)
-        member_change(instance->member, MEMBER_FETCHED, bytes_of(text_builder_cstr(&list), list.length));
+    if (runner->member->fetched == NULL || strcmp(runner->member->fetched, text_builder_cstr(&list)) != 0)
+        member_change(runner->member, MEMBER_FETCHED, bytes_of(text_builder_cstr(&list), list.length));
 }
 
 /* ---- The fetch of a member ---- */
@@ -82,61 +82,61 @@ static struct text message_key(const struct input_record *record, struct text_bu
 
 /* Collects the messages that the carrier has received, because the input backlog delivers them. An input
  * before the position of the fetch does not count, because another value may have followed it. */
-static void find_queued(struct instance *instance, struct map *queued)
+static void find_queued(struct runner *runner, struct map *queued)
 {
     OWNED(text_builder) key = {0};
-    const struct cursor *cursor = &instance->member->cursor;
-    uint64_t end = instance->feed->backlog.records.count, sequence;
+    const struct cursor *cursor = &runner->member->cursor;
+    uint64_t end = runner->feed->backlog.records.count, sequence;
     uint64_t index = end - cursor->index > COMPARED_INPUTS_MAX ? end - COMPARED_INPUTS_MAX : cursor->index;
     struct input_record record;
-    while (index < end && backlog_read(instance->feed, NULL, index++, &record, &sequence) == 0) {
-        if (sequence <= instance->data->retained.after || !member_reads(instance->member, &record)) continue;
-        (void)topic_set_add(&seen_of(instance)->topics, record.topic);
-        (void)map_put(queued, message_key(&record, &key), instance);
+    while (index < end && backlog_read(runner->feed, NULL, index++, &record, &sequence) == 0) {
+        if (sequence <= runner->data->retained.after || !member_reads(runner->member, &record)) continue;
+        (void)topic_set_add(&seen_of(runner)->topics, record.topic);
+        (void)map_put(queued, message_key(&record, &key), runner);
     }
 }
 
 /* The filters count as fetched from here on, so a successor treats the messages that are not logged yet as late. */
-static void take_first_batch(struct instance *instance)
+static void take_first_batch(struct runner *runner)
 {
     OWNED(map) queued = {0};
     OWNED(text_builder) key = {0};
     OWNED(topic_set) taken = {0};
-    struct retained_fetch *retained = &instance->data->retained;
+    struct retained_fetch *retained = &runner->data->retained;
     OWNED(bytes_buffer) fetched = fetch_take(retained->fetch);
     struct input_record record;
-    find_queued(instance, &queued);
+    find_queued(runner, &queued);
     for (struct bytes rest = bytes_buffer_view(&fetched); input_record_read(&rest, &record) == INPUT_FOUND;) {
         bool is_wanted =
-            is_covered(instance->member->fetched, record.topic)
-                ? is_pending(instance, record.topic) && !topic_set_has(&seen_of(instance)->topics, record.topic)
+            is_covered(runner->member->fetched, record.topic)
+                ? is_pending(runner, record.topic) && !topic_set_has(&seen_of(runner)->topics, record.topic)
                 : map_get(&queued, message_key(&record, &key)) == NULL;
         if (topic_set_add(&taken, record.topic) && is_wanted) input_record_write(&retained->batch, &record);
     }
-    seen_log(instance_source(instance), SEEN_MESSAGES);
-    record_fetched(instance);
+    seen_log(runner_source(runner), SEEN_MESSAGES);
+    record_fetched(runner);
 }
 
-static void log_slice(struct instance *instance)
+static void log_slice(struct runner *runner)
 {
     OWNED(bytes_buffer) slice = {0};
-    struct retained_fetch *retained = &instance->data->retained;
+    struct retained_fetch *retained = &runner->data->retained;
     struct bytes rest = bytes_buffer_view(&retained->batch), logged;
     struct input_record record;
     INVARIANT(bytes_cut(&rest, retained->logged_bytes, &logged));
     for (size_t length = rest.length;
          length - rest.length < SLICE_BYTES && input_record_read(&rest, &record) == INPUT_FOUND;) {
         if (!retained->is_first_batch &&
-            !(is_pending(instance, record.topic) && topic_set_add(&seen_of(instance)->topics, record.topic)))
+            !(is_pending(runner, record.topic) && topic_set_add(&seen_of(runner)->topics, record.topic)))
             continue;
         record.kind = INPUT_RETAINED;
         record.is_retained = true;
-        record.position.offset = retained->is_first_batch ? retained->after : instance->feed->backlog.last;
+        record.position.offset = retained->is_first_batch ? retained->after : runner->feed->backlog.last;
         input_record_write(&slice, &record);
     }
     if (slice.length > 0) {
-        member_fall_behind(instance->member, timekeeping_peek(instance));
-        member_change(instance->member, MEMBER_RETAINED, bytes_buffer_view(&slice));
+        member_fall_behind(runner->member, timekeeping_peek(runner));
+        member_change(runner->member, MEMBER_RETAINED, bytes_buffer_view(&slice));
     }
     retained->logged_bytes = retained->batch.length - rest.length;
     if (rest.length > 0) return;
@@ -144,52 +144,52 @@ static void log_slice(struct instance *instance)
     retained->logged_bytes = 0;
     if (!retained->is_first_batch) return;
     retained->is_first_batch = false;
-    instance->data->on_fetched(instance);
+    runner->data->on_fetched(runner);
 }
 
 /* Returns true if the step has changed the state. */
-static bool step_fetch(struct instance *instance)
+static bool step_fetch(struct runner *runner)
 {
-    struct retained_fetch *retained = &instance->data->retained;
+    struct retained_fetch *retained = &runner->data->retained;
     struct fetch *fetch = retained->fetch;
-    uint64_t now_ms = uv_now(&instance->thread->loop);
+    uint64_t now_ms = uv_now(&runner->thread->loop);
     /* A message that the broker has queued for the carrier may be the same as a fetched one. */
     bool is_lagging =
-        channel_peer(instance_source(instance)) == NULL || (instance->feed->instance->data->health.backlog_samples & 1);
+        channel_peer(runner_source(runner)) == NULL || (runner->feed->runner->data->health.backlog_samples & 1);
     if (retained->batch.length == 0 || (is_lagging && !retained->is_first_batch))
         retained->log_at_ms = now_ms + LIVE_COPY_MS;
     if (retained->is_first_batch) {
         if (fetch->phase == FETCH_FIRST_BATCH) return false;
-        if (retained->batch.length == 0) take_first_batch(instance);
+        if (retained->batch.length == 0) take_first_batch(runner);
     } else if (retained->batch.length == 0) {
         retained->batch = fetch_take(fetch);
         if (retained->batch.length > 0 || fetch->phase != FETCH_ENDED) return false;
         fetch_close(&retained->fetch);
-        return seen_close(instance_source(instance), SEEN_MESSAGES);
+        return seen_close(runner_source(runner), SEEN_MESSAGES);
     } else if (now_ms < retained->log_at_ms) {
         return false;
     }
-    log_slice(instance);
+    log_slice(runner);
     return true;
 }
 
 static void on_fetch_timer(uv_timer_t *timer)
 {
-    struct instance *instance = timer->data;
-    struct retained_fetch *retained = &instance->data->retained;
-    if (instance_is_closing(instance) || instance->member->is_frozen) return;
+    struct runner *runner = timer->data;
+    struct retained_fetch *retained = &runner->data->retained;
+    if (runner_is_closing(runner) || runner->member->is_frozen) return;
     fetch_poll(retained->fetch);
     if (retained->fetch->error != NULL && !retained->has_reported) {
         retained->has_reported = true;
-        if (condition_count(instance, CONDITION_INPUTS_LOST, 1))
-            condition_observe(instance, CONDITION_INPUTS_LOST,
+        if (condition_count(runner, CONDITION_INPUTS_LOST, 1))
+            condition_observe(runner, CONDITION_INPUTS_LOST,
                               "check the broker's access rules and connection limit; the worker keeps trying",
                               "the retained messages could not be read: %s", retained->fetch->error);
     }
-    bool has_changed = !primary_is_ahead(instance->replication, 0) && step_fetch(instance);
+    bool has_changed = !primary_is_ahead(runner->replication, 0) && step_fetch(runner);
     uint64_t poll_ms = retained->is_first_batch ? POLL_MS : timer_aligned_ms(IDLE_POLL_MS, uv_now(timer->loop));
     if (retained->fetch != NULL) (void)uv_timer_start(timer, on_fetch_timer, has_changed ? 1 : poll_ms, 0);
-    if (has_changed) instance_batch_end(instance);
+    if (has_changed) runner_batch_end(runner);
 }
 
 static void stop_fetch(struct retained_fetch *retained)
@@ -200,34 +200,33 @@ static void stop_fetch(struct retained_fetch *retained)
     (void)uv_timer_stop(&retained->timer);
 }
 
-static void start_fetch(struct instance *instance, bool is_first)
+static void start_fetch(struct runner *runner, bool is_first)
 {
-    struct retained_fetch *retained = &instance->data->retained;
-    struct member *member = instance->member;
+    struct retained_fetch *retained = &runner->data->retained;
+    struct member *member = runner->member;
     uint32_t count = 0;
-    bool has_new = false, has_lost_record = member->fetched == NULL && instance->handoff.has_started;
+    bool has_new = false, has_lost_record = member->fetched == NULL && runner->handoff.has_started;
     /* Only the carrier's connection shows whether the session still exists. See fed_channels_on_connected. */
-    if (has_lost_record && !instance_source(instance->feed->instance)->data->has_been_up) return;
-    if (has_lost_record) record_fetched(instance);
-    struct text *filters = pending_filters(instance, &count, &has_new);
+    if (has_lost_record && !runner_source(runner->feed->runner)->data->has_been_up) return;
+    if (has_lost_record) record_fetched(runner);
+    struct text *filters = pending_filters(runner, &count, &has_new);
     stop_fetch(retained);
-    if (count > 0) retained->fetch = fetch_open(instance_source(instance), filters, count);
+    if (count > 0) retained->fetch = fetch_open(runner_source(runner), filters, count);
     free(filters);
     if (has_new) {
         if (member->fetched == NULL) member_change(member, MEMBER_FETCHED, bytes_of("", 0));
-        if (seen_of(instance)->phase == SEEN_CLOSED)
-            seen_open(instance_source(instance), SEEN_MESSAGES, member->fetched);
-        member_fall_behind(member, timekeeping_peek(instance));
-        if (!retained->is_first_batch) retained->after = is_first ? 0 : instance->feed->backlog.last;
+        if (seen_of(runner)->phase == SEEN_CLOSED) seen_open(runner_source(runner), SEEN_MESSAGES, member->fetched);
+        member_fall_behind(member, timekeeping_peek(runner));
+        if (!retained->is_first_batch) retained->after = is_first ? 0 : runner->feed->backlog.last;
     } else {
-        record_fetched(instance);
+        record_fetched(runner);
     }
     retained->is_first_batch = has_new;
     retained->has_reported = false;
     if (count > 0)
         (void)uv_timer_start(&retained->timer, on_fetch_timer, 0, 0);
     else
-        (void)seen_close(instance_source(instance), SEEN_MESSAGES);
+        (void)seen_close(runner_source(runner), SEEN_MESSAGES);
 }
 
 /* ---- A pipeline's own subscription ---- */
@@ -235,19 +234,19 @@ static void start_fetch(struct instance *instance, bool is_first)
 static void close_own(const struct channel *channel)
 {
     topic_set_free(&channel->data->retained.topics);
-    if (seen_close(channel, SEEN_MESSAGES)) replication_flush(channel->instance->replication);
+    if (seen_close(channel, SEEN_MESSAGES)) replication_flush(channel->runner->replication);
 }
 
 static void on_own_timer(uv_timer_t *timer)
 {
-    const struct instance *instance = timer->data;
-    if (instance_is_closing(instance)) return;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel_data *data = instance->channels[i]->data;
+    const struct runner *runner = timer->data;
+    if (runner_is_closing(runner)) return;
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel_data *data = runner->channels[i]->data;
         if (data->seen[SEEN_MESSAGES].phase == SEEN_CLOSED) continue;
         if (data->phase == CHANNEL_READY) data->retained.silent_ms += OWN_POLL_MS;
         if (data->retained.silent_ms > LOAD_PAUSE_MS_MAX)
-            close_own(instance->channels[i]);
+            close_own(runner->channels[i]);
         else
             (void)uv_timer_start(timer, on_own_timer, timer_aligned_ms(OWN_POLL_MS, uv_now(timer->loop)), 0);
     }
@@ -256,11 +255,10 @@ static void on_own_timer(uv_timer_t *timer)
 void retained_on_subscribe(const struct channel *channel, enum subscribe_cause cause)
 {
     OWNED(text_builder) complete = {0};
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     const struct source_session *session = &channel->data->session;
     const struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];
-    if (instance->is_carrier || channel->is_retired || session->filters_count == 0 || !channel_may_pause(channel))
-        return;
+    if (runner->is_carrier || channel->is_retired || session->filters_count == 0 || !channel_may_pause(channel)) return;
     bool is_interrupted = cause == SUBSCRIBE_RESUMED_SESSION && seen->phase == SEEN_RECEIVING;
     /* The broker still sends the rest for the filters that an edit keeps. */
     bool is_continued = is_interrupted ||
@@ -275,8 +273,8 @@ void retained_on_subscribe(const struct channel *channel, enum subscribe_cause c
     channel->data->retained = (struct own_retained){.cause = cause};
     if (!is_continued && has_new) seen_open(channel, SEEN_MESSAGES, complete.data);
     if (!is_continued && !has_new) close_own(channel);
-    replication_flush(instance->replication);
-    (void)uv_timer_start(&instance->data->retained.timer, on_own_timer, OWN_POLL_MS, 0);
+    replication_flush(runner->replication);
+    (void)uv_timer_start(&runner->data->retained.timer, on_own_timer, OWN_POLL_MS, 0);
 }
 
 /* A live message has the retain flag only if its filter skips the stored messages. */
@@ -303,22 +301,22 @@ bool retained_is_outdated(const struct channel *channel, const struct connection
         message->may_be_queued || (message->is_stored && !message->is_durable && !seen_has_retained(channel, message));
     bool may_be_live =
         own->cause == SUBSCRIBE_RESUMED_SESSION ? may_be_missed || (message->is_stored && !is_first) : !is_first;
-    bool needs_outputs = message->is_duplicate && !channel->instance->is_stateful;
+    bool needs_outputs = message->is_duplicate && !channel->runner->is_stateful;
     return !may_be_live && !needs_outputs && topic_set_has(&seen->topics, message->topic);
 }
 
 /* ---- Starting and stopping ---- */
 
-void retained_start(struct instance *instance, bool is_first)
+void retained_start(struct runner *runner, bool is_first)
 {
-    if (!instance->is_member)
-        (void)uv_timer_start(&instance->data->retained.timer, on_own_timer, OWN_POLL_MS, 0);
-    else if (!instance->member->is_frozen)
-        start_fetch(instance, is_first);
+    if (!runner->is_member)
+        (void)uv_timer_start(&runner->data->retained.timer, on_own_timer, OWN_POLL_MS, 0);
+    else if (!runner->member->is_frozen)
+        start_fetch(runner, is_first);
 }
 
-void retained_stop(struct instance *instance, uv_close_cb on_closed)
+void retained_stop(struct runner *runner, uv_close_cb on_closed)
 {
-    stop_fetch(&instance->data->retained);
-    uv_close((uv_handle_t *)&instance->data->retained.timer, on_closed);
+    stop_fetch(&runner->data->retained);
+    uv_close((uv_handle_t *)&runner->data->retained.timer, on_closed);
 }

@@ -93,7 +93,7 @@ void seen_log(const struct channel *channel, enum seen_kind kind)
 {
     OWNED(bytes_buffer) saved = {0};
     seen_write(channel, kind, &saved);
-    instance_log(channel->instance, (struct input_record){.kind = INPUT_SEEN, .payload = bytes_buffer_view(&saved)});
+    runner_log(channel->runner, (struct input_record){.kind = INPUT_SEEN, .payload = bytes_buffer_view(&saved)});
 }
 
 void seen_open(const struct channel *channel, enum seen_kind kind, const char *complete)
@@ -127,7 +127,7 @@ void seen_write(const struct channel *channel, enum seen_kind kind, struct bytes
         if (seen->topics.slots[i] != 0) bytes_buffer_append(out, &seen->topics.slots[i], sizeof(uint64_t));
 }
 
-bool seen_read(const struct instance *instance, struct bytes in)
+bool seen_read(const struct runner *runner, struct bytes in)
 {
     struct seen_head head;
     struct bytes id, complete;
@@ -135,8 +135,8 @@ bool seen_read(const struct instance *instance, struct bytes in)
     if (!bytes_take(&in, &head, sizeof head) || head.kind > SEEN_DELETIONS || head.phase > SEEN_RECEIVING ||
         !bytes_cut(&in, head.session_bytes, &id) || !bytes_cut(&in, head.complete_bytes, &complete))
         return false;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         if (channel->is_retired || !channel_has_session_id(channel, text_slice((const char *)id.data, id.length)))
             continue;
         struct seen_topics *seen = &channel->data->seen[head.kind];

@@ -2,18 +2,18 @@
  *
  * A channel's load starts after the channel has subscribed, so that no update falls between the two. The messages are
  * buffered, because a loader cannot pause, and then pass through the input log in slices. A table counts as loaded only
- * after a final record. An instance that takes over before that record repeats the load.
+ * after a final record. A runner that takes over before that record repeats the load.
  *
  * A broker may send its messages in batches, so inputs wait only for the first. The tables are then partial, and
  * later rows are applied between inputs unless an input has written their key or deleted their topic. Missing rows are
- * deleted when the fetch has ended. An instance that takes over a partial table fetches again without pausing.
+ * deleted when the fetch has ended. A runner that takes over a partial table fetches again without pausing.
  *
  * Failed and frequent loads are postponed with exponential backoff, so that they cannot starve the inputs.
  *
  * A database query is also refreshed on an interval. Inputs continue while it runs. They pause only to apply a complete
  * result that differs from the previous one, so no input sees a mix of two results.
  *
- * A refresh is staged first: the whole result becomes part of the state before any row changes. An instance that takes
+ * A refresh is staged first: the whole result becomes part of the state before any row changes. A runner that takes
  * over therefore needs no database. It either has the old rows, or repeats the load from the staged result. */
 #include <inttypes.h>
 
@@ -62,8 +62,8 @@ static void replicate_staged(const struct channel *channel, size_t offset)
         .kind = INPUT_STAGED, .channel = (uint16_t)channel->index, .position.offset = offset, .number = load->staging};
     if (offset < load->staged_bytes)
         record.payload = bytes_of(load->records.data + offset, load->staged_bytes - offset);
-    instance_log(channel->instance, record);
-    replication_flush(channel->instance->replication);
+    runner_log(channel->runner, record);
+    replication_flush(channel->runner->replication);
 }
 
 /* Returns false if there is nothing to stage. */
@@ -107,82 +107,81 @@ static uint64_t offset_of(const struct table_load *load)
 }
 
 /* A row must not be newer than the queued inputs that look it up. */
-static uint64_t engine_time_ms(const struct instance *instance)
+static uint64_t engine_time_ms(const struct runner *runner)
 {
-    const struct cursor *cursor = &instance->member->cursor;
-    return cursor->is_behind ? cursor->time_ms : timekeeping_peek(instance);
+    const struct cursor *cursor = &runner->member->cursor;
+    return cursor->is_behind ? cursor->time_ms : timekeeping_peek(runner);
 }
 
-static const char *load_rows(struct instance *instance, const struct input_record *record)
+static const char *load_rows(struct runner *runner, const struct input_record *record)
 {
-    activity_begin(&instance->data->owner);
+    activity_begin(&runner->data->owner);
     struct metadata metadata = {record->headers, .is_retained = true};
-    pipeline_set_metadata(instance->pipeline, &metadata);
-    const char *rejection = pipeline_load_rows(instance->pipeline, scope_of(record), record->channel, record->topic,
+    pipeline_set_metadata(runner->pipeline, &metadata);
+    const char *rejection = pipeline_load_rows(runner->pipeline, scope_of(record), record->channel, record->topic,
                                                record->payload, record->number, tables_load_ms(record));
-    pipeline_set_metadata(instance->pipeline, NULL);
+    pipeline_set_metadata(runner->pipeline, NULL);
     activity_end();
     return rejection;
 }
 
-static bool mark_table(const struct instance *instance, const struct input_record *record)
+static bool mark_table(const struct runner *runner, const struct input_record *record)
 {
     uint32_t table = (uint32_t)record->position.offset;
-    return record->subscription != 0 ? pipeline_mark_partial(instance->pipeline, table)
-                                     : pipeline_mark_loaded(instance->pipeline, table);
+    return record->subscription != 0 ? pipeline_mark_partial(runner->pipeline, table)
+                                     : pipeline_mark_loaded(runner->pipeline, table);
 }
 
-int tables_replay(struct instance *instance, const struct input_record *record)
+int tables_replay(struct runner *runner, const struct input_record *record)
 {
     enum table_scope scope = scope_of(record);
-    if (record->kind == INPUT_TABLE_LOADED) return mark_table(instance, record) ? 0 : ERR_PROTOCOL;
-    if (record->channel >= instance->channels_count || scope == TABLES_NONE || scope > TABLES_LOADABLE)
+    if (record->kind == INPUT_TABLE_LOADED) return mark_table(runner, record) ? 0 : ERR_PROTOCOL;
+    if (record->channel >= runner->channels_count || scope == TABLES_NONE || scope > TABLES_LOADABLE)
         return ERR_PROTOCOL;
     if (record->kind == INPUT_TABLES_STALE)
-        (void)pipeline_mark_stale(instance->pipeline, record->channel);
+        (void)pipeline_mark_stale(runner->pipeline, record->channel);
     else if (record->kind == INPUT_ROWS_END)
-        (void)pipeline_sweep_rows(instance->pipeline, scope, record->channel, tables_load_ms(record));
+        (void)pipeline_sweep_rows(runner->pipeline, scope, record->channel, tables_load_ms(record));
     else
-        (void)load_rows(instance, record);
+        (void)load_rows(runner, record);
     return 0;
 }
 
-static void log_rejection(struct instance *instance, struct text topic, const char *reason)
+static void log_rejection(struct runner *runner, struct text topic, const char *reason)
 {
-    if (instance->data->loads.rejected++ >= REJECTIONS_LOGGED_MAX) return;
-    text_builder_clear(&instance->data->scratch);
-    text_append(&instance->data->scratch, topic);
-    log_event(EVENT_TABLE_ROW_REJECTED, "pipeline=%s topic=%s reason=%s fix=%s", log_quote(instance->label),
-              log_quote(text_builder_cstr(&instance->data->scratch)), reason,
+    if (runner->data->loads.rejected++ >= REJECTIONS_LOGGED_MAX) return;
+    text_builder_clear(&runner->data->scratch);
+    text_append(&runner->data->scratch, topic);
+    log_event(EVENT_TABLE_ROW_REJECTED, "pipeline=%s topic=%s reason=%s fix=%s", log_quote(runner->label),
+              log_quote(text_builder_cstr(&runner->data->scratch)), reason,
               log_quote("replace or delete the retained message or database row"));
 }
 
 static void append_record(const struct channel *channel, enum input_kind kind, uint64_t time_ms)
 {
-    instance_log(channel->instance, (struct input_record){.kind = kind,
-                                                          .channel = (uint16_t)channel->index,
-                                                          .position.offset = offset_of(&channel->data->load),
-                                                          .number = time_ms});
+    runner_log(channel->runner, (struct input_record){.kind = kind,
+                                                      .channel = (uint16_t)channel->index,
+                                                      .position.offset = offset_of(&channel->data->load),
+                                                      .number = time_ms});
 }
 
 /* Records a pending reload in the state, so that it survives a takeover. Returns true if the state has changed. */
 static bool mark_stale(const struct channel *channel)
 {
-    if (channel->data->load.scope != TABLES_LOADABLE ||
-        !pipeline_mark_stale(channel->instance->pipeline, channel->index))
+    if (channel->data->load.scope != TABLES_LOADABLE || !pipeline_mark_stale(channel->runner->pipeline, channel->index))
         return false;
-    append_record(channel, INPUT_TABLES_STALE, engine_time_ms(channel->instance));
+    append_record(channel, INPUT_TABLES_STALE, engine_time_ms(channel->runner));
     return true;
 }
 
 /* Applies a slice of load.records, and returns true if none remain. */
 static bool apply_rows(const struct channel *channel)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     struct table_load *load = &channel->data->load;
-    uint64_t first_step = pipeline_steps(instance->pipeline);
+    uint64_t first_step = pipeline_steps(runner->pipeline);
     for (size_t end = load->applied_bytes + SLICE_BYTES; load->applied_bytes < load->records.length;) {
-        if (load->applied_bytes >= end || pipeline_steps(instance->pipeline) - first_step >= SLICE_STEPS) return false;
+        if (load->applied_bytes >= end || pipeline_steps(runner->pipeline) - first_step >= SLICE_STEPS) return false;
         struct bytes rest =
             bytes_of(load->records.data + load->applied_bytes, load->records.length - load->applied_bytes);
         struct input_record record;
@@ -193,9 +192,9 @@ static bool apply_rows(const struct channel *channel)
         record.channel = (uint16_t)channel->index;
         record.number = load->rows_ms;
         record.position.offset = offset_of(load);
-        instance_log(instance, record);
-        const char *rejection = load_rows(instance, &record);
-        if (rejection != NULL) log_rejection(instance, record.topic, rejection);
+        runner_log(runner, record);
+        const char *rejection = load_rows(runner, &record);
+        if (rejection != NULL) log_rejection(runner, record.topic, rejection);
     }
     if (load->staging == STAGED_NONE) bytes_buffer_free(&load->records);
     load->applied_bytes = 0;
@@ -206,16 +205,16 @@ static void sweep_rows(const struct channel *channel)
 {
     const struct table_load *load = &channel->data->load;
     append_record(channel, INPUT_ROWS_END, load->rows_ms);
-    channel->instance->data->loads.deleted +=
-        pipeline_sweep_rows(channel->instance->pipeline, load->scope, channel->index, load->load_ms);
+    channel->runner->data->loads.deleted +=
+        pipeline_sweep_rows(channel->runner->pipeline, load->scope, channel->index, load->load_ms);
 }
 
 static void apply_slice(struct channel *channel)
 {
     struct table_load *load = &channel->data->load;
     if (load->applied_bytes == 0) {
-        load->rows_ms = engine_time_ms(channel->instance);
-        load->load_ms = timekeeping_peek(channel->instance);
+        load->rows_ms = engine_time_ms(channel->runner);
+        load->load_ms = timekeeping_peek(channel->runner);
     }
     if (!apply_rows(channel)) return;
     if (load->fetch == NULL && load->error == NULL) sweep_rows(channel);
@@ -232,13 +231,13 @@ static void end_query(const struct channel *channel, bool is_refresh, uint64_t h
     struct table_load *load = &channel->data->load;
     bool is_new = load->error == NULL && hash != load->rows_hash;
     uint64_t delay_ms = load->error != NULL && load->refresh_ms > BACKOFF_MS_MIN ? BACKOFF_MS_MIN : load->refresh_ms;
-    load->refresh_at_ms = uv_now(&channel->instance->thread->loop) + delay_ms;
+    load->refresh_at_ms = uv_now(&channel->runner->thread->loop) + delay_ms;
     if (load->error != NULL && load->attempts >= ATTEMPTS_MAX) load->retry_at_ms = load->refresh_at_ms;
     if (load->error == NULL) load->rows_hash = hash;
     if (is_refresh) load->phase = load->must_repeat ? LOAD_POSTPONED : is_new ? LOAD_REFRESHED : LOAD_IDLE;
     if (load->error != NULL || (is_refresh && load->phase != LOAD_REFRESHED)) bytes_buffer_free(&load->records);
-    if (load->error != NULL && !instance_is_closing(channel->instance))
-        log_event(EVENT_TABLE_REFRESH_FAILED, "pipeline=%s connector=%s cause=%s", log_quote(channel->instance->label),
+    if (load->error != NULL && !runner_is_closing(channel->runner))
+        log_event(EVENT_TABLE_REFRESH_FAILED, "pipeline=%s connector=%s cause=%s", log_quote(channel->runner->label),
                   channel->name, log_quote(load->error));
 }
 
@@ -252,7 +251,7 @@ static void read_first_batch(const struct channel *channel)
     if (load->fetch->phase == FETCH_FIRST_BATCH) return;
     load->phase = LOAD_APPLYING;
     load->records = fetch_take(load->fetch);
-    load->retry_at_ms = uv_now(&channel->instance->thread->loop) + RETRY_MS;
+    load->retry_at_ms = uv_now(&channel->runner->thread->loop) + RETRY_MS;
     if (load->fetch->is_too_large) load->attempts = ATTEMPTS_MAX;
     mem_replace(&load->error, load->fetch->error);
     if (load->refresh_ms > 0) end_query(channel, is_refresh, load->fetch->hash);
@@ -263,7 +262,7 @@ static void open_fetch(const struct channel *channel, enum table_scope scope)
 {
     struct table_load *load = &channel->data->load;
     uint32_t count;
-    struct text *filters = pipeline_table_filters(channel->instance->pipeline, scope, channel->index, &count);
+    struct text *filters = pipeline_table_filters(channel->runner->pipeline, scope, channel->index, &count);
     fetch_close(&load->fetch);
     load->fetch = fetch_open(channel, filters, count);
     free(filters);
@@ -286,32 +285,31 @@ static void start_attempt(struct channel *channel, bool is_refresh)
 
 /* ---- Coordinating the channels ---- */
 
-static void log_table(struct instance *instance, uint32_t index, const char *error)
+static void log_table(struct runner *runner, uint32_t index, const char *error)
 {
-    struct pipeline_table table = pipeline_table(instance->pipeline, index);
-    struct table_loads *loads = &instance->data->loads;
+    struct pipeline_table table = pipeline_table(runner->pipeline, index);
+    struct table_loads *loads = &runner->data->loads;
     loads->incomplete += error != NULL;
     if (error != NULL)
         log_event(
-            EVENT_TABLE_INCOMPLETE, "pipeline=%s table=%.*s rows=%u cause=%s fix=%s", log_quote(instance->label),
+            EVENT_TABLE_INCOMPLETE, "pipeline=%s table=%.*s rows=%u cause=%s fix=%s", log_quote(runner->label),
             TEXT_ARGS(table.name), table.rows, log_quote(error),
             log_quote(
                 "check the query, or the broker's access rules and queue limit; the load is retried automatically"));
     else
         log_event(EVENT_TABLE_LOADED, "pipeline=%s table=%.*s rows=%u rejected=%" PRIu64 " deleted=%" PRIu64,
-                  log_quote(instance->label), TEXT_ARGS(table.name), table.rows, loads->rejected, loads->deleted);
+                  log_quote(runner->label), TEXT_ARGS(table.name), table.rows, loads->rejected, loads->deleted);
 }
 
 /* Marks the table as loaded or partial, if a channel has just stopped reading for it and no other is still reading. */
-static void finish_table(struct instance *instance, uint32_t index, bool should_log)
+static void finish_table(struct runner *runner, uint32_t index, bool should_log)
 {
-    struct input_record mark = {
-        .kind = INPUT_TABLE_LOADED, .position.offset = index, .number = engine_time_ms(instance)};
+    struct input_record mark = {.kind = INPUT_TABLE_LOADED, .position.offset = index, .number = engine_time_ms(runner)};
     const char *error = NULL;
     bool was_loading = false, has_failed = false;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct table_load *load = &instance->channels[i]->data->load;
-        if (!pipeline_table_reads(instance->pipeline, index, load->scope, i)) continue;
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct table_load *load = &runner->channels[i]->data->load;
+        if (!pipeline_table_reads(runner->pipeline, index, load->scope, i)) continue;
         if (load->phase > LOAD_TRAILING) return;
         was_loading |= load->phase == LOAD_IDLE;
         if (load->error != NULL) error = load->error;
@@ -323,14 +321,14 @@ static void finish_table(struct instance *instance, uint32_t index, bool should_
         }
     }
     if (!was_loading) return;
-    if (!has_failed && mark_table(instance, &mark)) instance_log(instance, mark);
-    if (error != NULL || should_log) log_table(instance, index, error);
+    if (!has_failed && mark_table(runner, &mark)) runner_log(runner, mark);
+    if (error != NULL || should_log) log_table(runner, index, error);
 }
 
-static void finish_tables(struct instance *instance, bool should_log)
+static void finish_tables(struct runner *runner, bool should_log)
 {
-    struct table_loads *loads = &instance->data->loads;
-    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++) finish_table(instance, i, should_log);
+    struct table_loads *loads = &runner->data->loads;
+    for (uint32_t i = 0; i < pipeline_tables_count(runner->pipeline); i++) finish_table(runner, i, should_log);
     loads->rejected = loads->added = loads->deleted = 0;
 }
 
@@ -351,11 +349,11 @@ static void finish_load(const struct channel *channel, uint64_t now_ms)
     if (!is_pending) load->scope = load->fetch != NULL ? TABLES_UNLOADED : TABLES_NONE;
 }
 
-static uint64_t count_rows(const struct instance *instance)
+static uint64_t count_rows(const struct runner *runner)
 {
     uint64_t rows = 0;
-    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++)
-        rows += pipeline_table(instance->pipeline, i).rows;
+    for (uint32_t i = 0; i < pipeline_tables_count(runner->pipeline); i++)
+        rows += pipeline_table(runner->pipeline, i).rows;
     return rows;
 }
 
@@ -368,41 +366,41 @@ static bool has_late_rows(const struct table_load *load)
 /* Logs the failure of a fetch that continues, or its recovery. */
 static void report_late_error(const struct channel *channel)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     struct table_load *load = &channel->data->load;
     const char *error = load->fetch->error;
     if ((error == NULL) == (load->error == NULL)) return;
     mem_replace(&load->error, error);
-    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++)
-        if (pipeline_table_reads(instance->pipeline, i, load->scope, channel->index)) log_table(instance, i, error);
+    for (uint32_t i = 0; i < pipeline_tables_count(runner->pipeline); i++)
+        if (pipeline_table_reads(runner->pipeline, i, load->scope, channel->index)) log_table(runner, i, error);
 }
 
 /* Applies a slice of the rows that follow the first batch, or ends the load. Returns false if there was neither. */
 static bool continue_trailing(const struct channel *channel)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     struct table_load *load = &channel->data->load;
-    struct table_loads *loads = &instance->data->loads;
+    struct table_loads *loads = &runner->data->loads;
     if (load->fetch == NULL) {
         open_fetch(channel, load->scope);
-        load->load_ms = timekeeping_peek(instance);
+        load->load_ms = timekeeping_peek(runner);
     }
     fetch_poll(load->fetch);
     if (!has_late_rows(load)) report_late_error(channel);
     if (!has_late_rows(load) && (load->fetch->phase != FETCH_ENDED || loads->is_active)) return false;
-    if (instance->data->suspended.channel != NULL && !loads->is_active) return false;
-    load->rows_ms = engine_time_ms(instance);
+    if (runner->data->suspended.channel != NULL && !loads->is_active) return false;
+    load->rows_ms = engine_time_ms(runner);
     if (has_late_rows(load)) {
-        uint64_t rows = count_rows(instance);
+        uint64_t rows = count_rows(runner);
         if (load->records.length == 0) load->records = fetch_take(load->fetch);
         (void)apply_rows(channel);
-        loads->added += count_rows(instance) > rows ? count_rows(instance) - rows : 0;
+        loads->added += count_rows(runner) > rows ? count_rows(runner) - rows : 0;
         return true;
     }
     fetch_close(&load->fetch);
     sweep_rows(channel);
     load->phase = LOAD_IDLE;
-    finish_tables(instance, loads->added + loads->deleted > 0);
+    finish_tables(runner, loads->added + loads->deleted > 0);
     load->scope = TABLES_NONE;
     return true;
 }
@@ -411,49 +409,48 @@ static bool continue_trailing(const struct channel *channel)
 static void begin_if_due(struct channel *channel)
 {
     struct table_load *load = &channel->data->load;
-    if (load->phase != LOAD_POSTPONED || uv_now(&channel->instance->thread->loop) < load->ended_ms + load->backoff_ms)
+    if (load->phase != LOAD_POSTPONED || uv_now(&channel->runner->thread->loop) < load->ended_ms + load->backoff_ms)
         return;
     load->phase = LOAD_WAITING;
     load->attempts = load->error == NULL ? 0 : ATTEMPTS_MAX - 1;
-    channel->instance->data->loads.is_active = true;
+    channel->runner->data->loads.is_active = true;
 }
 
 static void begin_staged(const struct channel *channel)
 {
     channel->data->load.phase = LOAD_APPLYING;
     channel->data->load.scope = TABLES_LOADABLE;
-    channel->instance->data->loads.is_active = true;
+    channel->runner->data->loads.is_active = true;
 }
 
 static void refresh_if_due(struct channel *channel)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     struct table_load *load = &channel->data->load;
-    if (load->phase == LOAD_REFRESHED && load->staging == STAGED_COMPLETE &&
-        instance->data->suspended.channel == NULL) {
+    if (load->phase == LOAD_REFRESHED && load->staging == STAGED_COMPLETE && runner->data->suspended.channel == NULL) {
         begin_staged(channel);
     } else if (load->refresh_ms > 0 && load->phase == LOAD_IDLE && load->scope == TABLES_NONE &&
-               uv_now(&instance->thread->loop) >= load->refresh_at_ms) {
+               uv_now(&runner->thread->loop) >= load->refresh_at_ms) {
         start_attempt(channel, true);
     }
 }
 
-static void finish(struct instance *instance)
+static void finish(struct runner *runner)
 {
-    finish_tables(instance, true);
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        finish_load(instance->channels[i], uv_now(&instance->thread->loop));
-    instance->data->loads.is_active = false;
-    instance_batch_end(instance);
-    instance_resume_inputs(instance);
+    finish_tables(runner, true);
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        finish_load(runner->channels[i], uv_now(&runner->thread->loop));
+    runner->data->loads.is_active = false;
+    runner_batch_end(runner);
+    runner_resume_inputs(runner);
 }
 
 /* Returns true if the step has changed the state. */
 static bool step_load(struct channel *channel, bool may_apply)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     const struct table_load *load = &channel->data->load;
-    bool has_applied = false, may_change = may_apply && !instance->data->is_frozen;
+    bool has_applied = false, may_change = may_apply && !runner->data->is_frozen;
     if (may_change && channel_peer(channel) != NULL) {
         has_applied |= stage_slice(channel);
         refresh_if_due(channel);
@@ -461,7 +458,7 @@ static bool step_load(struct channel *channel, bool may_apply)
         begin_if_due(channel);
     }
     if (load->phase == LOAD_WAITING && channel_peer(channel) != NULL &&
-        uv_now(&instance->thread->loop) >= load->retry_at_ms)
+        uv_now(&runner->thread->loop) >= load->retry_at_ms)
         start_attempt(channel, false);
     if (load->phase == LOAD_READING || load->phase == LOAD_REFRESHING) read_first_batch(channel);
     if (load->phase == LOAD_APPLYING && may_apply) {
@@ -475,45 +472,45 @@ static bool step_load(struct channel *channel, bool may_apply)
 
 static void on_timer(uv_timer_t *timer)
 {
-    struct instance *instance = timer->data;
-    struct table_loads *loads = &instance->data->loads;
+    struct runner *runner = timer->data;
+    struct table_loads *loads = &runner->data->loads;
     bool is_done = true, has_applied = false, has_loads = false;
     uint64_t idle_ms = timer_aligned_ms(IDLE_POLL_MS, uv_now(timer->loop));
-    if (instance_is_closing(instance)) return;
-    if ((instance->data->is_paused && instance_is_behind(instance)) || instance->member->is_converting) {
+    if (runner_is_closing(runner)) return;
+    if ((runner->data->is_paused && runner_is_behind(runner)) || runner->member->is_converting) {
         /* The rows that arrive during a pause precede the queued inputs. */
-        for (uint32_t i = 0; i < instance->channels_count; i++)
-            loads->is_active |= has_late_rows(&instance->channels[i]->data->load);
+        for (uint32_t i = 0; i < runner->channels_count; i++)
+            loads->is_active |= has_late_rows(&runner->channels[i]->data->load);
         (void)uv_timer_start(timer, on_timer, idle_ms, 0);
         return;
     }
-    bool may_apply = !primary_is_ahead(instance->replication, 0);
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct table_load *load = &instance->channels[i]->data->load;
-        has_applied |= step_load(instance->channels[i], may_apply);
+    bool may_apply = !primary_is_ahead(runner->replication, 0);
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct table_load *load = &runner->channels[i]->data->load;
+        has_applied |= step_load(runner->channels[i], may_apply);
         has_loads |= load->scope != TABLES_NONE || load->refresh_ms > 0;
-        is_done &= load->phase <= LOAD_POSTPONED && (!has_late_rows(load) || instance->data->is_frozen);
+        is_done &= load->phase <= LOAD_POSTPONED && (!has_late_rows(load) || runner->data->is_frozen);
     }
-    if (has_applied) instance_batch_end(instance);
-    if (has_loads && !instance_is_closing(instance))
+    if (has_applied) runner_batch_end(runner);
+    if (has_loads && !runner_is_closing(runner))
         (void)uv_timer_start(timer, on_timer, has_applied ? 1 : is_done ? idle_ms : POLL_MS, 0);
-    if (is_done && loads->is_active) finish(instance);
+    if (is_done && loads->is_active) finish(runner);
 }
 
 static void request_load(struct channel *channel, enum table_scope scope)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     struct table_load *load = &channel->data->load;
     bool is_needed = false, is_partial = channel_may_pause(channel);
     if (scope < load->scope) scope = load->scope;
-    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++) {
-        if (!pipeline_table_reads(instance->pipeline, i, scope, channel->index)) continue;
+    for (uint32_t i = 0; i < pipeline_tables_count(runner->pipeline); i++) {
+        if (!pipeline_table_reads(runner->pipeline, i, scope, channel->index)) continue;
         is_needed = true;
-        is_partial &= scope == TABLES_UNLOADED && pipeline_table(instance->pipeline, i).is_partial;
+        is_partial &= scope == TABLES_UNLOADED && pipeline_table(runner->pipeline, i).is_partial;
     }
-    if (instance_is_closing(instance)) return;
+    if (runner_is_closing(runner)) return;
     if (is_needed || load->refresh_ms > 0 || channel->data->seen[SEEN_DELETIONS].phase != SEEN_CLOSED)
-        (void)uv_timer_start(&instance->data->loads.timer, on_timer, POLL_MS, 0);
+        (void)uv_timer_start(&runner->data->loads.timer, on_timer, POLL_MS, 0);
     if (!is_needed || (load->refresh_ms == 0 && channel->class->source->load == NULL)) return;
     if (scope == TABLES_UNLOADED && load->staging == STAGED_COMPLETE && are_rows(bytes_buffer_view(&load->records))) {
         begin_staged(channel);
@@ -531,9 +528,9 @@ static void request_load(struct channel *channel, enum table_scope scope)
     begin_if_due(channel);
 }
 
-void tables_start(struct instance *instance, enum table_scope scope)
+void tables_start(struct runner *runner, enum table_scope scope)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++) request_load(instance->channels[i], scope);
+    for (uint32_t i = 0; i < runner->channels_count; i++) request_load(runner->channels[i], scope);
 }
 
 void tables_on_connected(struct channel *channel, bool has_session)
@@ -545,15 +542,15 @@ void tables_on_connected(struct channel *channel, bool has_session)
     if (has_all_updates || channel->data->load.refresh_ms > 0) return;
     request_load(channel, TABLES_LOADABLE);
     /* The next primary would find a session and not reload. The timer is too late, because it waits during a pause. */
-    const struct instance *instance = channel->instance;
-    if (!instance->data->is_frozen && !instance->member->is_converting && mark_stale(channel))
-        replication_end_group(instance->replication);
+    const struct runner *runner = channel->runner;
+    if (!runner->data->is_frozen && !runner->member->is_converting && mark_stale(channel))
+        replication_end_group(runner->replication);
 }
 
-void tables_stop(struct instance *instance, uv_close_cb on_closed)
+void tables_stop(struct runner *runner, uv_close_cb on_closed)
 {
-    struct table_loads *loads = &instance->data->loads;
-    for (uint32_t i = 0; i < instance->channels_count; i++) fetch_close(&instance->channels[i]->data->load.fetch);
+    struct table_loads *loads = &runner->data->loads;
+    for (uint32_t i = 0; i < runner->channels_count; i++) fetch_close(&runner->channels[i]->data->load.fetch);
     loads->on_closed = on_closed;
     if (loads->loaders == 0) uv_close((uv_handle_t *)&loads->timer, on_closed);
 }

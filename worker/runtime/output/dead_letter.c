@@ -59,23 +59,23 @@ static void copy_topic(char shown[SHOWN_TOPIC_BYTES], struct text topic)
     memcpy(shown, topic.data == NULL ? "" : topic.data, length);
     shown[length] = '\0';
 }
-static void dead_letter_sample(struct instance *instance, const char *reason, struct text topic, struct bytes payload,
+static void dead_letter_sample(struct runner *runner, const char *reason, struct text topic, struct bytes payload,
                                uint64_t now_ms)
 {
-    if (instance->replication->standby != NULL) return; /* Only the primary logs. */
-    if (instance->data->last_sample_ms != 0 && now_ms - instance->data->last_sample_ms < SAMPLE_EVERY_MS) {
-        instance->data->samples_skipped++;
+    if (runner->replication->standby != NULL) return; /* Only the primary logs. */
+    if (runner->data->last_sample_ms != 0 && now_ms - runner->data->last_sample_ms < SAMPLE_EVERY_MS) {
+        runner->data->samples_skipped++;
         return;
     }
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
-    text_builder_clear(&instance->data->scratch);
-    dead_letter_append_sample(&instance->data->scratch, payload, SAMPLE_BYTES_MAX);
+    text_builder_clear(&runner->data->scratch);
+    dead_letter_append_sample(&runner->data->scratch, payload, SAMPLE_BYTES_MAX);
     log_event(EVENT_DEAD_LETTER, "pipeline=%s reason=%s topic=%s bytes=%zu suppressed=%" PRIu64 " payload=%s",
-              log_quote(instance->label), reason, log_quote(shown_topic), payload.length,
-              instance->data->samples_skipped, text_builder_cstr(&instance->data->scratch));
-    instance->data->last_sample_ms = now_ms;
-    instance->data->samples_skipped = 0;
+              log_quote(runner->label), reason, log_quote(shown_topic), payload.length, runner->data->samples_skipped,
+              text_builder_cstr(&runner->data->scratch));
+    runner->data->last_sample_ms = now_ms;
+    runner->data->samples_skipped = 0;
 }
 /* Returns NULL if the usual fix applies. */
 static const char *fix_of_rejection(const char *reason)
@@ -86,86 +86,86 @@ static const char *fix_of_rejection(const char *reason)
     return "split the message at the publisher; the fixed limits are 1 MiB, 1,024 fields and 10,000 events, and "
            "some formats have further limits";
 }
-static void count_input(struct instance *instance, struct text topic, const struct pipeline_result *result)
+static void count_input(struct runner *runner, struct text topic, const struct pipeline_result *result)
 {
     if (result->outcome == PIPELINE_REJECTED) {
-        if (condition_count(instance, CONDITION_INPUTS_REJECTED, 1))
-            condition_observe(instance, CONDITION_INPUTS_REJECTED, fix_of_rejection(result->reason),
+        if (condition_count(runner, CONDITION_INPUTS_REJECTED, 1))
+            condition_observe(runner, CONDITION_INPUTS_REJECTED, fix_of_rejection(result->reason),
                               "%s on topic %.*s%s%s", result->reason, TEXT_ARGS(topic),
                               result->cause == NULL ? "" : RESTRICTED_DETAIL,
                               result->cause == NULL ? "" : result->cause);
-    } else if (condition_count(instance, CONDITION_INPUTS_LATE, 1)) {
-        condition_observe(instance, CONDITION_INPUTS_LATE, NULL, "%" PRIu64 " ms late on topic %.*s",
-                          pipeline_counters(instance->pipeline)->last_late_by_ms, TEXT_ARGS(topic));
+    } else if (condition_count(runner, CONDITION_INPUTS_LATE, 1)) {
+        condition_observe(runner, CONDITION_INPUTS_LATE, NULL, "%" PRIu64 " ms late on topic %.*s",
+                          pipeline_counters(runner->pipeline)->last_late_by_ms, TEXT_ARGS(topic));
     }
 }
-void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic,
-                          const struct pipeline_result *result, uint64_t now_ms)
+void runner_dead_letter(struct runner *runner, uint32_t connector, struct text topic,
+                        const struct pipeline_result *result, uint64_t now_ms)
 {
-    const struct dead_letter_target *target = &instance->dead_letters[connector];
+    const struct dead_letter_target *target = &runner->dead_letters[connector];
     const char *reason = result->outcome == PIPELINE_REJECTED ? result->reason : PIPELINE_LATE_REASON;
-    count_input(instance, topic, result);
+    count_input(runner, topic, result);
     if (result->outcome == PIPELINE_REJECTED)
-        dead_letter_sample(instance, reason, topic, result->rejected, now_ms);
+        dead_letter_sample(runner, reason, topic, result->rejected, now_ms);
     else
-        copy_topic(instance->data->late_topic, topic);
+        copy_topic(runner->data->late_topic, topic);
     if (result->dead_letter_topic.length > 0) /* A dead-letter topic set in the program receives the raw payload. */
-        instance_publish(instance, instance->channel_of_connector[result->dead_letter_connector],
-                         &(struct connection_publication){.topic = result->dead_letter_topic,
-                                                          .payload = result->rejected,
-                                                          .reason = dead_letter_reason_code(reason),
-                                                          .delivery = DELIVERY_AT_LEAST_ONCE});
+        runner_publish(runner, runner->channel_of_connector[result->dead_letter_connector],
+                       &(struct connection_publication){.topic = result->dead_letter_topic,
+                                                        .payload = result->rejected,
+                                                        .reason = dead_letter_reason_code(reason),
+                                                        .delivery = DELIVERY_AT_LEAST_ONCE});
     if (target->channel == PROGRAM_NONE) return;
-    text_builder_clear(&instance->data->scratch);
-    dead_letter_append(&instance->data->scratch, &(struct dead_letter){.reason = reason,
-                                                                       .cause = result->cause,
-                                                                       .topic = topic,
-                                                                       .pipeline = instance->label,
-                                                                       .worker = instance->worker_id,
-                                                                       .at_wall_ms = now_ms,
-                                                                       .payload = result->rejected});
-    instance_publish(instance, target->channel,
-                     &(struct connection_publication){
-                         .topic = text_of(target->topic),
-                         .reason = dead_letter_reason_code(reason),
-                         .delivery = DELIVERY_AT_LEAST_ONCE,
-                         .payload = bytes_of(instance->data->scratch.data, instance->data->scratch.length)});
+    text_builder_clear(&runner->data->scratch);
+    dead_letter_append(&runner->data->scratch, &(struct dead_letter){.reason = reason,
+                                                                     .cause = result->cause,
+                                                                     .topic = topic,
+                                                                     .pipeline = runner->label,
+                                                                     .worker = runner->worker_id,
+                                                                     .at_wall_ms = now_ms,
+                                                                     .payload = result->rejected});
+    runner_publish(runner, target->channel,
+                   &(struct connection_publication){
+                       .topic = text_of(target->topic),
+                       .reason = dead_letter_reason_code(reason),
+                       .delivery = DELIVERY_AT_LEAST_ONCE,
+                       .payload = bytes_of(runner->data->scratch.data, runner->data->scratch.length)});
 }
 
 /* ---- Refused outputs ---- */
-void instance_log_refused(struct instance *instance, struct text connector, struct text topic, const char *reason)
+void runner_log_refused(struct runner *runner, struct text connector, struct text topic, const char *reason)
 {
-    uint64_t now_ms = uv_now(&instance->thread->loop);
-    if (instance->data->last_refusal_ms != 0 && now_ms - instance->data->last_refusal_ms < SAMPLE_EVERY_MS) {
-        instance->data->refusals_skipped++;
+    uint64_t now_ms = uv_now(&runner->thread->loop);
+    if (runner->data->last_refusal_ms != 0 && now_ms - runner->data->last_refusal_ms < SAMPLE_EVERY_MS) {
+        runner->data->refusals_skipped++;
         return;
     }
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
     log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%.*s topic=%s reason=%s suppressed=%" PRIu64,
-              log_quote(instance->label), TEXT_ARGS(connector), log_quote(shown_topic), log_quote(reason),
-              instance->data->refusals_skipped);
-    instance->data->last_refusal_ms = now_ms;
-    instance->data->refusals_skipped = 0;
+              log_quote(runner->label), TEXT_ARGS(connector), log_quote(shown_topic), log_quote(reason),
+              runner->data->refusals_skipped);
+    runner->data->last_refusal_ms = now_ms;
+    runner->data->refusals_skipped = 0;
 }
 static void count_output(const struct channel *channel, enum condition_type type, struct text topic, const char *reason)
 {
-    if (!condition_count(channel->instance, type, 1)) return;
+    if (!condition_count(channel->runner, type, 1)) return;
     const struct topic_syntax *syntax = connector_type_find(text_of(channel->class->type))->topics;
     if (topic.length == 0 || syntax == NULL || syntax->is_optional || channel->targets.tables_count > 0)
-        condition_observe(channel->instance, type, NULL, "connector %s: %s", channel->name, reason);
+        condition_observe(channel->runner, type, NULL, "connector %s: %s", channel->name, reason);
     else
-        condition_observe(channel->instance, type, NULL, "connector %s: %s (%s %.*s)", channel->name, reason,
+        condition_observe(channel->runner, type, NULL, "connector %s: %s (%s %.*s)", channel->name, reason,
                           syntax->argument, TEXT_ARGS(text_prefix(topic, SHOWN_TOPIC_BYTES)));
 }
 
 static void report_refusal(struct channel *channel, const struct connection_publication *output, const char *cause,
                            bool is_lost)
 {
-    struct instance *instance = channel->instance;
-    instance_log_refused(instance, text_of(channel->name), output->topic, cause);
-    if (tail_is_active(instance->tail)) tail_on_refused(channel, output, cause);
-    instance->data->refused_lost += is_lost;
+    struct runner *runner = channel->runner;
+    runner_log_refused(runner, text_of(channel->name), output->topic, cause);
+    if (tail_is_active(runner->tail)) tail_on_refused(channel, output, cause);
+    runner->data->refused_lost += is_lost;
     count_output(channel, CONDITION_OUTPUTS_REJECTED, output->topic, cause);
     if (is_lost) count_output(channel, CONDITION_OUTPUTS_LOST, output->topic, cause);
 }
@@ -179,8 +179,8 @@ static struct connection_publication letter_of(const struct channel *channel,
                                                      .cause = cause,
                                                      .connector = channel->name,
                                                      .topic = output->topic,
-                                                     .pipeline = channel->instance->label,
-                                                     .worker = channel->instance->worker_id,
+                                                     .pipeline = channel->runner->label,
+                                                     .worker = channel->runner->worker_id,
                                                      .at_wall_ms = clock_wall_ms(),
                                                      .payload = output->payload});
     return (struct connection_publication){.topic = text_of(channel->outputs_dead_letter->topic),
@@ -192,34 +192,34 @@ static struct connection_publication letter_of(const struct channel *channel,
 void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason)
 {
     struct channel *channel = self;
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     bool was_dead_letter = publication->reason != 0, is_lost = channel->outputs_dead_letter == NULL || was_dead_letter;
     report_refusal(channel, publication, reason, is_lost);
-    if (instance->data->deliveries != NULL) trace_delivery_on_refused(channel, publication, reason);
-    instance->data->outputs_refused += !was_dead_letter;
+    if (runner->data->deliveries != NULL) trace_delivery_on_refused(channel, publication, reason);
+    runner->data->outputs_refused += !was_dead_letter;
     channel->data->health.refused++;
     if (is_lost) return; /* A refused dead letter never produces another dead letter. */
     OWNED(text_builder) buffer = {0};
     struct connection_publication letter = letter_of(channel, publication, reason, &buffer);
     pending_output_write(&channel->data->dead_letters, &letter);
-    instance->data->has_dead_letters = true;
+    runner->data->has_dead_letters = true;
 }
 
 /* A standby finds the same invalid outputs, so their dead letters need no INPUT_LETTER record. */
-void instance_on_invalid_output(void *self, uint32_t connector, struct text topic, struct bytes payload,
-                                const char *cause)
+void runner_on_invalid_output(void *self, uint32_t connector, struct text topic, struct bytes payload,
+                              const char *cause)
 {
-    struct instance *instance = self;
-    struct channel *channel = instance->channels[instance->channel_of_connector[connector]];
+    struct runner *runner = self;
+    struct channel *channel = runner->channels[runner->channel_of_connector[connector]];
     struct connection_publication output = {
         .topic = topic.length == 0 ? TEXT("") : text_prefix(topic, SHOWN_TOPIC_BYTES), .payload = payload};
     bool is_lost = channel->outputs_dead_letter == NULL;
-    if (instance->replication->standby == NULL && instance->thread != NULL)
+    if (runner->replication->standby == NULL && runner->thread != NULL)
         report_refusal(channel, &output, cause, is_lost);
     if (is_lost) return;
     OWNED(text_builder) buffer = {0};
     struct connection_publication letter = letter_of(channel, &output, cause, &buffer);
-    instance_publish(instance, channel->outputs_dead_letter->channel, &letter);
+    runner_publish(runner, channel->outputs_dead_letter->channel, &letter);
 }
 
 /* Publishes the channel's queued dead letters. channel_on_refused cannot do this, because it may run inside a publish
@@ -227,38 +227,38 @@ void instance_on_invalid_output(void *self, uint32_t connector, struct text topi
  * outputs. A stateless pipeline relies on delaying the acknowledgements of the inputs. */
 static void channel_send_dead_letters(struct channel *channel)
 {
-    struct instance *instance = channel->instance;
-    const struct channel *to = instance->channels[channel->outputs_dead_letter->channel];
+    struct runner *runner = channel->runner;
+    const struct channel *to = runner->channels[channel->outputs_dead_letter->channel];
     OWNED(bytes_buffer) letters = channel->data->dead_letters;
     channel->data->dead_letters = (struct bytes_buffer){0};
     struct connection_publication letter;
     struct bytes left = bytes_buffer_view(&letters);
     for (struct bytes written = left; pending_output_read(&left, &letter); written = left) {
         written.length -= left.length;
-        instance_log(instance,
-                     (struct input_record){.kind = INPUT_LETTER, .channel = (uint16_t)to->index, .payload = written});
-        instance_publish(instance, to->index, &letter);
+        runner_log(runner,
+                   (struct input_record){.kind = INPUT_LETTER, .channel = (uint16_t)to->index, .payload = written});
+        runner_publish(runner, to->index, &letter);
     }
-    replication_flush(instance->replication);
+    replication_flush(runner->replication);
     if (to->data->connection != NULL) to->class->sink->flush(to->data->connection);
     channel_acks_wait_for(channel, to);
 }
 
-void instance_send_dead_letters(struct instance *instance)
+void runner_send_dead_letters(struct runner *runner)
 {
-    instance->data->has_dead_letters = false;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i]->data->dead_letters.length > 0) channel_send_dead_letters(instance->channels[i]);
+    runner->data->has_dead_letters = false;
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (runner->channels[i]->data->dead_letters.length > 0) channel_send_dead_letters(runner->channels[i]);
 }
 
 /* The output of a direct pipeline is lost only if its input was acknowledged on arrival. */
 void channel_on_undelivered(void *self, const struct connection_publication *publication UNUSED)
 {
-    struct instance *instance = ((const struct channel *)self)->instance;
+    struct runner *runner = ((const struct channel *)self)->runner;
     bool is_lost = false;
-    for (uint32_t i = 0; !instance_has_queues(instance) && i < instance->channels_count; i++)
-        is_lost |= instance->channels[i]->class->source != NULL && instance->channels[i]->class->source->acks_early;
-    instance->data->outputs_undelivered += is_lost;
+    for (uint32_t i = 0; !runner_has_queues(runner) && i < runner->channels_count; i++)
+        is_lost |= runner->channels[i]->class->source != NULL && runner->channels[i]->class->source->acks_early;
+    runner->data->outputs_undelivered += is_lost;
 }
 
 void channel_on_downgraded(void *self, struct text topic, const char *feature)
@@ -268,6 +268,6 @@ void channel_on_downgraded(void *self, struct text topic, const char *feature)
     copy_topic(shown_topic, topic);
     channel->data->health.unsupported_feature = feature;
     log_event(EVENT_OUTPUT_DOWNGRADED, "pipeline=%s connector=%s topic=%s unsupported=%s fix=%s",
-              log_quote(channel->instance->label), channel->name, log_quote(shown_topic), log_quote(feature),
+              log_quote(channel->runner->label), channel->name, log_quote(shown_topic), log_quote(feature),
               log_quote(channel->class->sink->downgraded_fix));
 }

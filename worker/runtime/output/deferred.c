@@ -34,10 +34,10 @@ bool deferred_has_capacity(struct deferred_queue *queue)
     return false;
 }
 
-static void defer(struct instance *instance, struct deferred action)
+static void defer(struct runner *runner, struct deferred action)
 {
-    struct deferred_queue *queue = &instance->feed->deferred;
-    action.after = instance->replication->records + (instance->feed->run.member != NULL);
+    struct deferred_queue *queue = &runner->feed->deferred;
+    action.after = runner->replication->records + (runner->feed->run.member != NULL);
     bytes_buffer_append(&queue->actions, &action, sizeof action);
     queue->count++;
 }
@@ -45,59 +45,59 @@ static void defer(struct instance *instance, struct deferred action)
 void defer_outputs(struct channel *channel, uint64_t count)
 {
     channel_queue(channel)->uncommitted += count;
-    replication_expedite(channel->instance->replication);
-    defer(channel->instance, (struct deferred){.kind = DEFERRED_OUTPUT, .channel = channel, .number = count});
+    replication_expedite(channel->runner->replication);
+    defer(channel->runner, (struct deferred){.kind = DEFERRED_OUTPUT, .channel = channel, .number = count});
 }
 
 void defer_commit(struct channel *channel, uint64_t number)
 {
-    if (channel->has_exactly_once_sink) replication_expedite(channel->instance->replication);
-    defer(channel->instance, (struct deferred){.kind = DEFERRED_COMMIT, .channel = channel, .number = number});
+    if (channel->has_exactly_once_sink) replication_expedite(channel->runner->replication);
+    defer(channel->runner, (struct deferred){.kind = DEFERRED_COMMIT, .channel = channel, .number = number});
 }
 
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate)
 {
-    struct instance *instance = channel->instance;
-    commit_group_add_input(&instance->replication->group, ack == ACK_NONE ? NULL : &channel->data->window,
-                           uv_now(&instance->thread->loop));
+    struct runner *runner = channel->runner;
+    commit_group_add_input(&runner->replication->group, ack == ACK_NONE ? NULL : &channel->data->window,
+                           uv_now(&runner->thread->loop));
     enum deferred_kind kind = is_duplicate ? DEFERRED_DUPLICATE_ACK : DEFERRED_ACK;
-    defer(instance, (struct deferred){.kind = kind, .channel = channel, .number = ack});
+    defer(runner, (struct deferred){.kind = kind, .channel = channel, .number = ack});
 }
 
 void defer_unmute(struct channel *channel)
 {
-    defer(channel->instance,
+    defer(channel->runner,
           (struct deferred){.kind = DEFERRED_UNMUTE, .channel = channel, .number = channel->data->connections});
-    replication_end_group(channel->instance->replication);
+    replication_end_group(channel->runner->replication);
 }
 
 void defer_start(struct channel *source)
 {
-    replication_expedite(source->instance->replication);
-    defer(source->instance, (struct deferred){.kind = DEFERRED_START, .channel = source});
+    replication_expedite(source->runner->replication);
+    defer(source->runner, (struct deferred){.kind = DEFERRED_START, .channel = source});
 }
 
-bool instance_has_unacked(const struct instance *instance)
+bool runner_has_unacked(const struct runner *runner)
 {
-    return (primary_has_unacked(instance->replication) || journal_is_syncing(instance->replication)) &&
-           (!instance->is_member || instance->feed->deferred.committed < instance->member->last_record);
+    return (primary_has_unacked(runner->replication) || journal_is_syncing(runner->replication)) &&
+           (!runner->is_member || runner->feed->deferred.committed < runner->member->last_record);
 }
 
-bool instance_is_committed(const struct instance *instance)
+bool runner_is_committed(const struct runner *runner)
 {
-    const struct deferred_queue *queue = &instance->feed->deferred;
-    if (!instance->is_member) return queue->count == 0 && !instance_has_unacked(instance);
-    return !replication_is_deferring(instance->replication) || queue->committed >= instance->member->last_record;
+    const struct deferred_queue *queue = &runner->feed->deferred;
+    if (!runner->is_member) return queue->count == 0 && !runner_has_unacked(runner);
+    return !replication_is_deferring(runner->replication) || queue->committed >= runner->member->last_record;
 }
 
-void instance_respond(struct instance *instance, struct thread_task *response, int *result)
+void runner_respond(struct runner *runner, struct thread_task *response, int *result)
 {
-    if (!replication_is_deferring(instance->replication)) {
-        mailbox_post(instance->control, &response->item);
+    if (!replication_is_deferring(runner->replication)) {
+        mailbox_post(runner->control, &response->item);
         return;
     }
-    defer(instance, (struct deferred){.kind = DEFERRED_RESPONSE, .response = response, .result = result});
-    replication_end_group(instance->replication);
+    defer(runner, (struct deferred){.kind = DEFERRED_RESPONSE, .response = response, .result = result});
+    replication_end_group(runner->replication);
 }
 
 /* Reads the action at offset *at and advances *at. Returns false at the end of the queue. */
@@ -134,31 +134,31 @@ static void release_ack(struct channel *channel, const struct deferred *action)
         channel_acknowledge(channel, action->number);
 }
 
-static void run_action(struct instance *instance, const struct deferred *action)
+static void run_action(struct runner *runner, const struct deferred *action)
 {
     struct channel *channel = action->channel;
-    if (channel != NULL) channel->instance->member->has_commits = true;
+    if (channel != NULL) channel->runner->member->has_commits = true;
     switch (action->kind) {
     case DEFERRED_OUTPUT: channel_queue(channel)->uncommitted -= action->number; break;
     case DEFERRED_COMMIT: channel_commit(channel, action->number); break;
     case DEFERRED_ACK:
     case DEFERRED_DUPLICATE_ACK: release_ack(channel, action); break;
     case DEFERRED_UNMUTE: unmute(channel, action->number); break;
-    case DEFERRED_START: channel->instance->data->is_start_committed = true; break;
-    case DEFERRED_RESPONSE: mailbox_post(instance->control, &action->response->item); break;
+    case DEFERRED_START: channel->runner->data->is_start_committed = true; break;
+    case DEFERRED_RESPONSE: mailbox_post(runner->control, &action->response->item); break;
     }
 }
 
 bool deferred_release(struct feed *feed, uint64_t count)
 {
-    struct instance *instance = feed->instance;
+    struct runner *runner = feed->runner;
     struct deferred_queue *queue = &feed->deferred;
     struct deferred action;
-    bool is_too_late = instance_is_closing(instance) && instance->data->channels_open == 0;
+    bool is_too_late = runner_is_closing(runner) && runner->data->channels_open == 0;
     queue->committed = count;
     if (queue->count == 0 || is_too_late) return false;
     for (size_t at = queue->from; next_action(queue, &at, &action) && action.after <= count; queue->from = at) {
-        run_action(instance, &action);
+        run_action(runner, &action);
         queue->count--;
     }
     if (queue->from * 2 > queue->actions.length) {
@@ -175,13 +175,13 @@ bool deferred_regained_capacity(struct deferred_queue *queue)
     return true;
 }
 
-static bool is_forgotten(const struct deferred *action, const struct member *member, const struct instance *keep)
+static bool is_forgotten(const struct deferred *action, const struct member *member, const struct runner *keep)
 {
-    if (action->channel == NULL || action->channel->instance->member != member) return false;
-    return action->channel->instance != keep || action->kind == DEFERRED_OUTPUT;
+    if (action->channel == NULL || action->channel->runner->member != member) return false;
+    return action->channel->runner != keep || action->kind == DEFERRED_OUTPUT;
 }
 
-void deferred_forget(struct member *member, const struct instance *keep)
+void deferred_forget(struct member *member, const struct runner *keep)
 {
     struct deferred_queue *queue = &member->feed->deferred;
     OWNED(bytes_buffer) kept = {0};
@@ -193,31 +193,31 @@ void deferred_forget(struct member *member, const struct instance *keep)
     queue->count = (uint32_t)(kept.length / sizeof action);
 }
 
-void defer_queued_outputs(struct instance *instance)
+void defer_queued_outputs(struct runner *runner)
 {
-    for (uint32_t i = 0; replication_is_deferring(instance->replication) && i < instance->channels_count; i++) {
-        const struct output_queue *outputs = channel_queue(instance->channels[i]);
+    for (uint32_t i = 0; replication_is_deferring(runner->replication) && i < runner->channels_count; i++) {
+        const struct output_queue *outputs = channel_queue(runner->channels[i]);
         if (outputs != NULL)
-            defer_outputs(instance->channels[i], outputs->records.count - outputs->sent - outputs->uncommitted);
+            defer_outputs(runner->channels[i], outputs->records.count - outputs->sent - outputs->uncommitted);
     }
 }
 
-void deferred_continue(struct instance *instance)
+void deferred_continue(struct runner *runner)
 {
-    deferred_forget(instance->member, instance);
-    defer_queued_outputs(instance);
+    deferred_forget(runner->member, runner);
+    defer_queued_outputs(runner);
 }
 
-void deferred_close(struct instance *instance)
+void deferred_close(struct runner *runner)
 {
-    struct deferred_queue *queue = &instance->feed->deferred;
+    struct deferred_queue *queue = &runner->feed->deferred;
     struct deferred action;
     while (next_action(queue, &queue->from, &action)) {
         if (action.kind != DEFERRED_RESPONSE) continue;
         *action.result = ERR_BUSY;
-        mailbox_post(instance->control, &action.response->item);
+        mailbox_post(runner->control, &action.response->item);
     }
     bytes_buffer_free(&queue->actions);
-    feed_send_reports(instance->feed);
+    feed_send_reports(runner->feed);
     *queue = (struct deferred_queue){0};
 }

@@ -75,28 +75,27 @@ bool pending_output_read(struct bytes *in, struct connection_publication *out)
     return true;
 }
 
-/* ---- The queues of an instance ---- */
+/* ---- The queues of a runner ---- */
 
-static struct output_queue *add_queue(struct instance *instance, struct text connector)
+static struct output_queue *add_queue(struct runner *runner, struct text connector)
 {
-    struct output_queues *all = &instance->data->queues;
+    struct output_queues *all = &runner->data->queues;
     all->items = mem_realloc_array(all->items, all->count + 1, sizeof *all->items);
     all->items[all->count] = (struct output_queue){.connector = mem_strndup(connector.data, connector.length),
                                                    .successor = PROGRAM_NONE,
-                                                   .records.buffer = &instance->replication->buffer};
+                                                   .records.buffer = &runner->replication->buffer};
     return &all->items[all->count++];
 }
 
-void output_queues_create(struct instance *instance)
+void output_queues_create(struct runner *runner)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        (void)add_queue(instance, text_of(instance->channels[i]->name));
-    instance->data->queues.channels_count = instance->channels_count;
+    for (uint32_t i = 0; i < runner->channels_count; i++) (void)add_queue(runner, text_of(runner->channels[i]->name));
+    runner->data->queues.channels_count = runner->channels_count;
 }
 
-void output_queues_clear(struct instance *instance)
+void output_queues_clear(struct runner *runner)
 {
-    struct output_queues *all = &instance->data->queues;
+    struct output_queues *all = &runner->data->queues;
     for (uint32_t i = 0; i < all->count; i++) {
         struct output_queue *queue = &all->items[i];
         queue_free(&queue->records);
@@ -105,68 +104,68 @@ void output_queues_clear(struct instance *instance)
     }
 }
 
-void output_queues_free(struct instance *instance)
+void output_queues_free(struct runner *runner)
 {
-    struct output_queues *all = &instance->data->queues;
-    output_queues_clear(instance);
+    struct output_queues *all = &runner->data->queues;
+    output_queues_clear(runner);
     for (uint32_t i = 0; i < all->count; i++) free(all->items[i].connector);
     free(all->items);
 }
 
-struct output_queue *output_queue_find(const struct instance *instance, struct text connector)
+struct output_queue *output_queue_find(const struct runner *runner, struct text connector)
 {
-    const struct output_queues *all = &instance->data->queues;
-    for (uint32_t i = 0; i < instance->program->connectors_count; i++)
-        if (text_equal(instance->program->connectors[i].name, connector))
-            return &all->items[instance->channel_of_connector[i]];
+    const struct output_queues *all = &runner->data->queues;
+    for (uint32_t i = 0; i < runner->program->connectors_count; i++)
+        if (text_equal(runner->program->connectors[i].name, connector))
+            return &all->items[runner->channel_of_connector[i]];
     /* The group's dead letter connector need not occur in the program. */
     for (uint32_t i = 0; i < all->count; i++)
         if (text_is(connector, all->items[i].connector)) return &all->items[i];
     return NULL;
 }
 
-struct output_queue *output_queue_earlier(const struct instance *instance, struct text connector)
+struct output_queue *output_queue_earlier(const struct runner *runner, struct text connector)
 {
-    const struct instance *carrier = instance->feed->instance;
-    if (instance->member->number != RELEASE_0_3_FIRST_MEMBER || instance_queued_outputs(carrier) == 0) return NULL;
+    const struct runner *carrier = runner->feed->runner;
+    if (runner->member->number != RELEASE_0_3_FIRST_MEMBER || runner_queued_outputs(carrier) == 0) return NULL;
     struct output_queue *queue = output_queue_find(carrier, connector);
     return queue != NULL && queue->records.count > 0 ? queue : NULL;
 }
 
-struct output_queue *output_queue_named(struct instance *instance, struct text connector)
+struct output_queue *output_queue_named(struct runner *runner, struct text connector)
 {
-    struct output_queue *queue = output_queue_find(instance, connector);
-    if (queue == NULL) return add_queue(instance, connector);
-    return queue->successor != PROGRAM_NONE ? &instance->data->queues.items[queue->successor] : queue;
+    struct output_queue *queue = output_queue_find(runner, connector);
+    if (queue == NULL) return add_queue(runner, connector);
+    return queue->successor != PROGRAM_NONE ? &runner->data->queues.items[queue->successor] : queue;
 }
 
-struct channel *output_queue_channel(const struct instance *instance, const struct output_queue *queue)
+struct channel *output_queue_channel(const struct runner *runner, const struct output_queue *queue)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (channel_queue(instance->channels[i]) == queue) return instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (channel_queue(runner->channels[i]) == queue) return runner->channels[i];
     return NULL;
 }
 
-struct input_record output_queue_record(const struct instance *instance, const struct output_queue *queue,
+struct input_record output_queue_record(const struct runner *runner, const struct output_queue *queue,
                                         enum input_kind kind)
 {
-    size_t index = (size_t)(queue - instance->data->queues.items);
-    if (index < instance->data->queues.channels_count)
+    size_t index = (size_t)(queue - runner->data->queues.items);
+    if (index < runner->data->queues.channels_count)
         return (struct input_record){.kind = kind, .channel = (uint16_t)index};
     return (struct input_record){.kind = kind, .topic = text_of(queue->connector)};
 }
 
-struct output_queue *output_queue_of_record(const struct instance *instance, const struct input_record *record)
+struct output_queue *output_queue_of_record(const struct runner *runner, const struct input_record *record)
 {
-    const struct output_queues *all = &instance->data->queues;
-    if (record->topic.length > 0) return output_queue_find(instance, record->topic);
+    const struct output_queues *all = &runner->data->queues;
+    if (record->topic.length > 0) return output_queue_find(runner, record->topic);
     return record->channel < all->channels_count ? &all->items[record->channel] : NULL;
 }
 
-uint64_t instance_queued_outputs(const struct instance *instance)
+uint64_t runner_queued_outputs(const struct runner *runner)
 {
     uint64_t count = 0;
-    for (uint32_t i = 0; i < instance->data->queues.count; i++) count += instance->data->queues.items[i].records.count;
+    for (uint32_t i = 0; i < runner->data->queues.count; i++) count += runner->data->queues.items[i].records.count;
     return count;
 }
 
@@ -194,52 +193,52 @@ static void count_lost_inputs(struct feed *feed, struct bytes counts)
         if (feed_member(feed, number) != NULL) feed->members[number]->discards.inputs += messages;
 }
 
-bool instance_apply_discard(struct instance *instance, const struct input_record *record)
+bool runner_apply_discard(struct runner *runner, const struct input_record *record)
 {
-    struct output_queue *queue = output_queue_of_record(instance, record);
+    struct output_queue *queue = output_queue_of_record(runner, record);
     if (queue == NULL && record->channel != BACKLOG_QUEUE) return false;
-    const struct queue *records = queue == NULL ? &instance->feed->backlog.records : &queue->records;
+    const struct queue *records = queue == NULL ? &runner->feed->backlog.records : &queue->records;
     uint64_t from = record->position.offset, available = from < records->count ? records->count - from : 0;
     if (queue != NULL) {
         /* After an upgrade, the same inputs can give fewer outputs. */
         if (available > 0) queue_remove(&queue->records, from, record->number < available ? record->number : available);
-        instance->member->discards.outputs += record->number;
+        runner->member->discards.outputs += record->number;
     } else {
         if (from > records->count || record->number > available) return false;
-        backlog_remove(instance->feed, (struct queue_range){from, record->number});
-        count_lost_inputs(instance->feed, record->payload);
+        backlog_remove(runner->feed, (struct queue_range){from, record->number});
+        count_lost_inputs(runner->feed, record->payload);
     }
     return true;
 }
 
-void instance_log_discard(struct instance *instance, const struct input_record *record)
+void runner_log_discard(struct runner *runner, const struct input_record *record)
 {
-    instance_log(instance, *record);
-    INVARIANT(instance_apply_discard(instance, record));
-    instance->member->last_discard = instance->replication->records;
+    runner_log(runner, *record);
+    INVARIANT(runner_apply_discard(runner, record));
+    runner->member->last_discard = runner->replication->records;
 }
 
 void backlog_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix)
 {
     OWNED(bytes_buffer) counts = {0};
     backlog_count_losses(feed, range, &counts);
-    instance_log_discard(feed->instance, &(struct input_record){.kind = INPUT_DISCARD,
-                                                                .channel = BACKLOG_QUEUE,
-                                                                .position.offset = range.index,
-                                                                .number = range.count,
-                                                                .payload = bytes_buffer_view(&counts)});
+    runner_log_discard(feed->runner, &(struct input_record){.kind = INPUT_DISCARD,
+                                                            .channel = BACKLOG_QUEUE,
+                                                            .position.offset = range.index,
+                                                            .number = range.count,
+                                                            .payload = bytes_buffer_view(&counts)});
     EACH_READER (member, feed) {
         uint64_t messages;
         memcpy(&messages, counts.data + member->number * sizeof messages, sizeof messages);
-        if (messages == 0 || !instance_is_open(member->instance)) continue;
+        if (messages == 0 || !runner_is_open(member->runner)) continue;
         member->last_discard = feed->replication.records;
         member->is_touched = true;
-        member->instance->data->inputs_discarded += messages;
-        condition_observe(member->instance, CONDITION_INPUTS_LOST, fix, "%s", cause);
+        member->runner->data->inputs_discarded += messages;
+        condition_observe(member->runner, CONDITION_INPUTS_LOST, fix, "%s", cause);
     }
     /* The engine stops listening at the gap. The next clock reading queues the current states again. */
-    for (uint32_t i = 0; i < feed->instance->channels_count; i++)
-        feed->instance->channels[i]->data->listening.applied = PIPELINE_NOT_LISTENING;
+    for (uint32_t i = 0; i < feed->runner->channels_count; i++)
+        feed->runner->channels[i]->data->listening.applied = PIPELINE_NOT_LISTENING;
 }
 
 /* ---- Snapshots. A queue belongs to the name of its connector, so it follows that connector through updates. ---- */
@@ -254,10 +253,10 @@ void output_queue_write(const struct output_queue *queue, struct bytes_buffer *o
 }
 
 /* The outputs that the channel's session has numbered keep their numbers. Those of another connector follow. */
-static void add_outputs(struct instance *instance, struct text connector, uint64_t settled_number, struct queue *from)
+static void add_outputs(struct runner *runner, struct text connector, uint64_t settled_number, struct queue *from)
 {
-    struct output_queue *queue = output_queue_named(instance, connector);
-    bool is_removed = queue >= instance->data->queues.items + instance->data->queues.channels_count;
+    struct output_queue *queue = output_queue_named(runner, connector);
+    bool is_removed = queue >= runner->data->queues.items + runner->data->queues.channels_count;
     if (is_removed || settled_number + from->count == queue->settled_number) {
         queue->settled_number = settled_number;
         queue_concatenate(from, &queue->records);
@@ -265,20 +264,20 @@ static void add_outputs(struct instance *instance, struct text connector, uint64
     queue_concatenate(&queue->records, from);
 }
 
-void output_queues_take(struct instance *instance, struct instance *before)
+void output_queues_take(struct runner *runner, struct runner *before)
 {
     for (uint32_t i = 0; i < before->data->queues.count; i++) {
         struct output_queue *from = &before->data->queues.items[i];
         uint64_t removed = from->records.removed;
         if (from->records.count == 0) continue;
-        add_outputs(instance, text_of(from->connector), from->settled_number, &from->records);
-        struct output_queue *queue = output_queue_named(instance, text_of(from->connector));
+        add_outputs(runner, text_of(from->connector), from->settled_number, &from->records);
+        struct output_queue *queue = output_queue_named(runner, text_of(from->connector));
         queue->watch = from->watch;
         queue->records.removed = removed;
     }
 }
 
-bool output_queue_read(struct instance *instance, struct bytes in)
+bool output_queue_read(struct runner *runner, struct bytes in)
 {
     uint32_t length;
     uint64_t settled_number;
@@ -286,8 +285,8 @@ bool output_queue_read(struct instance *instance, struct bytes in)
     if (!bytes_take(&in, &length, sizeof length) || !bytes_cut(&in, length, &name) ||
         !bytes_take(&in, &settled_number, sizeof settled_number))
         return false;
-    struct queue loaded = {.buffer = &instance->replication->buffer};
+    struct queue loaded = {.buffer = &runner->replication->buffer};
     bool is_valid = queue_load(&loaded, in);
-    add_outputs(instance, text_slice((const char *)name.data, length), settled_number, &loaded);
+    add_outputs(runner, text_slice((const char *)name.data, length), settled_number, &loaded);
     return is_valid;
 }

@@ -20,28 +20,28 @@ struct resend_part {
 static void on_resent(void *self, const struct pipeline_output *output)
 {
     struct resend_part *part = self;
-    struct instance *instance = part->channel->instance;
+    struct runner *runner = part->channel->runner;
     struct connection_publication publication = {
         .payload = output->payload, .delivery = output->delivery, .traits = output->traits};
     part->outputs++;
     part->record.length = 0;
     pending_output_write(&part->record, &publication);
-    instance_log(instance, (struct input_record){.kind = INPUT_LETTER,
-                                                 .channel = (uint16_t)part->channel->index,
-                                                 .number = instance->data->logged_ms,
-                                                 .payload = bytes_buffer_view(&part->record)});
-    instance_publish(instance, part->channel->index, &publication);
+    runner_log(runner, (struct input_record){.kind = INPUT_LETTER,
+                                             .channel = (uint16_t)part->channel->index,
+                                             .number = runner->data->logged_ms,
+                                             .payload = bytes_buffer_view(&part->record)});
+    runner_publish(runner, part->channel->index, &publication);
 }
 
 /* Advances to the next `.to` of the channel, unless the round is at one. Returns false at the end of the program. */
 static bool find_sink(const struct channel *channel, struct alarm_resend *round)
 {
-    const struct instance *instance = channel->instance;
-    for (; round->stream < instance->program->streams_count; round->stream++, round->at = 0) {
-        const struct program_stream *stream = &instance->program->streams[round->stream];
+    const struct runner *runner = channel->runner;
+    for (; round->stream < runner->program->streams_count; round->stream++, round->at = 0) {
+        const struct program_stream *stream = &runner->program->streams[round->stream];
         for (; round->at < stream->operators_count; round->at++) {
             const struct program_operator *op = &stream->operators[round->at];
-            if (op->kind == OPERATOR_TO && instance->channel_of_connector[op->sink.connector] == channel->index)
+            if (op->kind == OPERATOR_TO && runner->channel_of_connector[op->sink.connector] == channel->index)
                 return true;
         }
     }
@@ -50,14 +50,14 @@ static bool find_sink(const struct channel *channel, struct alarm_resend *round)
 
 static void resend_part(struct channel *channel)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     struct alarm_resend *round = &channel->data->resend;
     struct resend_part part = {.channel = channel};
-    uint64_t now_ms = instance->data->logged_ms = timekeeping_peek(instance);
+    uint64_t now_ms = runner->data->logged_ms = timekeeping_peek(runner);
     for (uint32_t calls = 0; calls < RESEND_CALLS_MAX && part.outputs < RESEND_OUTPUTS; calls++) {
         round->is_active = find_sink(channel, round);
         if (!round->is_active) break;
-        if (!alarms_render(instance->pipeline, round->stream, round->at, now_ms, &round->position, on_resent, &part))
+        if (!alarms_render(runner->pipeline, round->stream, round->at, now_ms, &round->position, on_resent, &part))
             continue;
         round->at++;
         round->position = 0;
@@ -65,8 +65,8 @@ static void resend_part(struct channel *channel)
     bytes_buffer_free(&part.record);
     if (part.outputs == 0) return;
     round->last_number = output_queue_last_number(channel_queue(channel));
-    replication_flush(instance->replication);
-    instance_flush(instance);
+    replication_flush(runner->replication);
+    runner_flush(runner);
 }
 
 /* A sink that is down or slow thus has at most one part in its queue, and a busy one still gets the next part. */
@@ -74,7 +74,7 @@ static bool has_delivered_part(const struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
     struct alarm_resend *round = &channel->data->resend;
-    if (!instance_has_queues(channel->instance)) return !channel->class->sink->is_full(channel->data->connection);
+    if (!runner_has_queues(channel->runner)) return !channel->class->sink->is_full(channel->data->connection);
     /* A discard lowers the numbers. */
     if (round->last_number > output_queue_last_number(queue)) round->last_number = output_queue_last_number(queue);
     return queue->settled_number >= round->last_number;
@@ -84,7 +84,7 @@ static bool has_delivered_part(const struct channel *channel)
 static void resend_if_due(struct channel *channel)
 {
     struct alarm_resend *round = &channel->data->resend;
-    uint64_t now_ms = uv_now(&channel->instance->thread->loop), connections = channel->data->connections;
+    uint64_t now_ms = uv_now(&channel->runner->thread->loop), connections = channel->data->connections;
     if (!has_delivered_part(channel)) return;
     if (!round->is_active && (now_ms >= round->next_round_ms || round->connections != connections))
         *round = (struct alarm_resend){
@@ -94,11 +94,11 @@ static void resend_if_due(struct channel *channel)
     if (round->is_active) resend_part(channel);
 }
 
-void instance_resend_alarms(struct instance *instance)
+void runner_resend_alarms(struct runner *runner)
 {
-    if (!instance->program->has_alarms || instance->data->is_frozen || instance->member->is_converting) return;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = instance->channels[i];
+    if (!runner->program->has_alarms || runner->data->is_frozen || runner->member->is_converting) return;
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel *channel = runner->channels[i];
         if (!channel->is_retired && channel->data->phase == CHANNEL_READY &&
             connector_has_capability(text_of(channel->class->type), NULL, CONNECTOR_ALARMS))
             resend_if_due(channel);

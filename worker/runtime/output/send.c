@@ -8,17 +8,16 @@
 
 static bool serves_connector(const struct channel *channel, struct text name)
 {
-    const struct instance *instance = channel->instance;
-    for (uint32_t i = 0; i < instance->program->connectors_count; i++)
-        if (instance->channel_of_connector[i] == channel->first &&
-            text_equal(instance->program->connectors[i].name, name))
+    const struct runner *runner = channel->runner;
+    for (uint32_t i = 0; i < runner->program->connectors_count; i++)
+        if (runner->channel_of_connector[i] == channel->first && text_equal(runner->program->connectors[i].name, name))
             return true;
     return false;
 }
 
 static bool has_reader(const struct channel *channel, struct text topic)
 {
-    for (struct text rest = text_of(channel->instance->handoff.output_readers), item, name, filter; rest.length > 0;) {
+    for (struct text rest = text_of(channel->runner->handoff.output_readers), item, name, filter; rest.length > 0;) {
         (void)text_cut(rest, '\t', &item, &rest);
         if (!text_cut(item, ' ', &name, &filter)) return true; /* The item is "*". */
         if (topic_matches(filter, topic) && serves_connector(channel, name)) return true;
@@ -28,17 +27,17 @@ static bool has_reader(const struct channel *channel, struct text topic)
 
 void channel_publish(struct channel *channel, struct connection_publication *publication)
 {
-    struct instance *instance = channel->instance;
-    publication->has_reader = instance->handoff.output_readers != NULL && has_reader(channel, publication->topic);
-    if (UNLIKELY(instance->data->deliveries != NULL)) trace_delivery_on_publish(channel, publication);
+    struct runner *runner = channel->runner;
+    publication->has_reader = runner->handoff.output_readers != NULL && has_reader(channel, publication->topic);
+    if (UNLIKELY(runner->data->deliveries != NULL)) trace_delivery_on_publish(channel, publication);
     int rc = channel->data->connection == NULL ? ERR_CLOSED
                                                : channel->class->sink->publish(channel->data->connection, publication);
     if (rc == 0) {
         channel->data->published++;
-        channel->data->published_for = instance->data->cause;
+        channel->data->published_for = runner->data->cause;
         return;
     }
-    instance->data->errors_publish++;
+    runner->data->errors_publish++;
     channel_on_refused(channel, publication,
                        rc == ERR_CLOSED ? "the connection is closed"
                                         : "the topic is invalid or the payload is too large");
@@ -46,17 +45,17 @@ void channel_publish(struct channel *channel, struct connection_publication *pub
 
 /* ---- Discards ---- */
 
-static void discard(struct instance *instance, const struct output_queue *queue, struct queue_range range,
+static void discard(struct runner *runner, const struct output_queue *queue, struct queue_range range,
                     const char *cause, const char *fix)
 {
-    struct input_record record = output_queue_record(instance, queue, INPUT_DISCARD);
+    struct input_record record = output_queue_record(runner, queue, INPUT_DISCARD);
     record.position.offset = range.index;
     record.number = range.count;
-    instance_log_discard(instance, &record);
-    if (!instance_is_open(instance)) return;
-    instance->member->is_touched = true;
-    instance->data->outputs_discarded += range.count;
-    condition_observe(instance, CONDITION_OUTPUTS_LOST, fix, "connector %s: %s", queue->connector, cause);
+    runner_log_discard(runner, &record);
+    if (!runner_is_open(runner)) return;
+    runner->member->is_touched = true;
+    runner->data->outputs_discarded += range.count;
+    condition_observe(runner, CONDITION_OUTPUTS_LOST, fix, "connector %s: %s", queue->connector, cause);
 }
 
 static uint64_t committed_count(const struct output_queue *queue)
@@ -64,20 +63,19 @@ static uint64_t committed_count(const struct output_queue *queue)
     return queue->records.count - queue->uncommitted;
 }
 
-static bool is_memory_full(const struct instance *instance)
+static bool is_memory_full(const struct runner *runner)
 {
-    return instance->replication->buffer.memory_bytes > buffer_memory_limit(&instance->replication->buffer);
+    return runner->replication->buffer.memory_bytes > buffer_memory_limit(&runner->replication->buffer);
 }
 
-static bool is_buffer_full(const struct instance *instance)
+static bool is_buffer_full(const struct runner *runner)
 {
-    const struct buffer *buffer = &instance->replication->buffer;
-    return is_memory_full(instance) ||
-           buffer->memory_bytes + buffer->disk_bytes > instance->feed->instance->buffer_bytes;
+    const struct buffer *buffer = &runner->replication->buffer;
+    return is_memory_full(runner) || buffer->memory_bytes + buffer->disk_bytes > runner->feed->runner->buffer_bytes;
 }
 
 struct victim { /* A segment that may be discarded. */
-    struct instance *instance;
+    struct runner *runner;
     const struct output_queue *queue;
     struct queue_range range;
     uint64_t queue_bytes;
@@ -85,36 +83,36 @@ struct victim { /* A segment that may be discarded. */
     uint64_t large_bytes; /* The size of the large outputs in all queues. */
 };
 
-static unsigned victim_filter(const struct instance *instance)
+static unsigned victim_filter(const struct runner *runner)
 {
-    return is_memory_full(instance) ? QUEUE_IN_MEMORY : 0;
+    return is_memory_full(runner) ? QUEUE_IN_MEMORY : 0;
 }
 
-static void find_victim(struct instance *instance, struct victim *victim)
+static void find_victim(struct runner *runner, struct victim *victim)
 {
-    const struct output_queues *all = &instance->data->queues;
+    const struct output_queues *all = &runner->data->queues;
     for (const struct output_queue *queue = all->items; queue < all->items + all->count; queue++) {
         uint64_t first = queue->sent > SEND_WINDOW ? queue->sent : SEND_WINDOW;
         struct queue_range large =
-            queue_find_evictable(&queue->records, first, victim_filter(instance) | QUEUE_LARGE_RECORDS);
+            queue_find_evictable(&queue->records, first, victim_filter(runner) | QUEUE_LARGE_RECORDS);
         struct queue_range range =
-            large.count > 0 ? large : queue_find_evictable(&queue->records, first, victim_filter(instance));
+            large.count > 0 ? large : queue_find_evictable(&queue->records, first, victim_filter(runner));
         victim->large_bytes += queue_large_record_bytes(&queue->records);
         uint64_t bytes = range.count == 0 ? 0 : queue_bytes(&queue->records);
         if (range.index + range.count <= committed_count(queue) && bytes > victim->queue_bytes)
-            *victim = (struct victim){instance, queue, range, bytes, large.count > 0, victim->large_bytes};
+            *victim = (struct victim){runner, queue, range, bytes, large.count > 0, victim->large_bytes};
     }
 }
 
 /* Large outputs in a send window cannot be discarded. They may exceed the buffer instead of displacing small outputs,
- * but not by so much that instance_queues_have_capacity() stops the inputs. */
+ * but not by so much that runner_queues_have_capacity() stops the inputs. */
 static bool is_excess_tolerated(const struct feed *feed, uint64_t large_bytes)
 {
     const struct buffer *buffer = &feed->replication.buffer;
     uint64_t excess_max = buffer_memory_limit(buffer) / 2;
-    return !is_memory_full(feed->instance) &&
+    return !is_memory_full(feed->runner) &&
            buffer->memory_bytes + buffer->disk_bytes <=
-               feed->instance->buffer_bytes + (large_bytes < excess_max ? large_bytes : excess_max);
+               feed->runner->buffer_bytes + (large_bytes < excess_max ? large_bytes : excess_max);
 }
 
 /* Discards the oldest segment outside the send window from the largest queue, which may be the input backlog. Large
@@ -123,18 +121,18 @@ static bool evict(struct feed *feed)
 {
     struct victim victim = {0};
     EACH_MEMBER (member, feed)
-        if (member->instance != NULL) find_victim(member->instance, &victim);
+        if (member->runner != NULL) find_victim(member->runner, &victim);
     const struct queue *inputs = &feed->backlog.records;
-    struct queue_range oldest = queue_find_evictable(inputs, 0, victim_filter(feed->instance));
+    struct queue_range oldest = queue_find_evictable(inputs, 0, victim_filter(feed->runner));
     if (oldest.count > 0 && queue_bytes(inputs) > victim.queue_bytes) {
         backlog_discard(feed, oldest, "the buffer is full, so the oldest queued inputs were discarded",
                         "resume the pipeline, or raise its buffer");
         return true;
     }
-    /* A sink that keeps up frees the space of a burst soon. instance_queues_have_capacity limits the excess. */
-    if (victim.queue == NULL || (instance_is_open(victim.instance) && !victim.queue->watch.is_overdue)) return false;
+    /* A sink that keeps up frees the space of a burst soon. runner_queues_have_capacity limits the excess. */
+    if (victim.queue == NULL || (runner_is_open(victim.runner) && !victim.queue->watch.is_overdue)) return false;
     if (!victim.is_large && is_excess_tolerated(feed, victim.large_bytes)) return false;
-    discard(victim.instance, victim.queue, victim.range,
+    discard(victim.runner, victim.queue, victim.range,
             victim.is_large ? "the buffer is full, so the oldest large outputs were discarded"
                             : "the buffer is full, so the oldest queued outputs were discarded",
             "restore the sink, or raise the pipeline's buffer");
@@ -144,39 +142,39 @@ static bool evict(struct feed *feed)
 bool feed_limit_queues(struct feed *feed)
 {
     bool has_discarded = false;
-    while (UNLIKELY(is_buffer_full(feed->instance)) && !feed->instance->blocks_when_full && evict(feed))
+    while (UNLIKELY(is_buffer_full(feed->runner)) && !feed->runner->blocks_when_full && evict(feed))
         has_discarded = true;
     return has_discarded;
 }
 
-uint64_t output_queue_discard(struct instance *instance, struct output_queue *queue, uint64_t from)
+uint64_t output_queue_discard(struct runner *runner, struct output_queue *queue, uint64_t from)
 {
     if (from >= committed_count(queue)) return 0;
     struct queue_range range = {from, committed_count(queue) - from};
-    discard(instance, queue, range, "its queue was discarded on request", "inform the consumers of the results");
+    discard(runner, queue, range, "its queue was discarded on request", "inform the consumers of the results");
     if (queue->sent > from) queue->sent = from;
     return range.count;
 }
 
 /* Send windows and bursts can exceed the buffer. They stop the inputs only when they also exceed the memory limit. */
-bool instance_queues_have_capacity(const struct instance *instance)
+bool runner_queues_have_capacity(const struct runner *runner)
 {
-    if (LIKELY(!is_buffer_full(instance))) return true;
-    const struct instance *owner = instance->feed->instance;
-    const struct buffer *buffer = &instance->replication->buffer;
-    bool must_block = owner->blocks_when_full || is_memory_full(instance) ||
+    if (LIKELY(!is_buffer_full(runner))) return true;
+    const struct runner *owner = runner->feed->runner;
+    const struct buffer *buffer = &runner->replication->buffer;
+    bool must_block = owner->blocks_when_full || is_memory_full(runner) ||
                       buffer->memory_bytes + buffer->disk_bytes > owner->buffer_bytes + buffer_memory_limit(buffer);
-    instance->feed->was_full |= must_block;
+    runner->feed->was_full |= must_block;
     return !must_block;
 }
 
-bool instance_queues_regained_capacity(struct instance *instance)
+bool runner_queues_regained_capacity(struct runner *runner)
 {
-    if (LIKELY(!instance->feed->was_full)) return false;
-    instance->feed->was_full = false;
-    (void)feed_limit_queues(instance->feed);
-    replication_flush(instance->replication);
-    return instance_queues_have_capacity(instance);
+    if (LIKELY(!runner->feed->was_full)) return false;
+    runner->feed->was_full = false;
+    (void)feed_limit_queues(runner->feed);
+    replication_flush(runner->replication);
+    return runner_queues_have_capacity(runner);
 }
 
 /* ---- Deliveries ---- */
@@ -184,7 +182,7 @@ bool instance_queues_regained_capacity(struct instance *instance)
 static struct input_record settled_record(const struct channel *channel)
 {
     const uint64_t *hint = &channel->data->connection->recovery_hint;
-    struct input_record record = output_queue_record(channel->instance, channel_queue(channel), INPUT_SETTLED);
+    struct input_record record = output_queue_record(channel->runner, channel_queue(channel), INPUT_SETTLED);
     record.position.offset = channel->data->sink_state;
     record.number = channel_queue(channel)->settled_number;
     record.payload = bytes_of(hint, *hint == 0 ? 0 : sizeof *hint);
@@ -193,24 +191,24 @@ static struct input_record settled_record(const struct channel *channel)
 
 void channel_replicate_hint(const struct channel *channel)
 {
-    if (channel->instance->replication->primary == NULL || !channel->has_exactly_once_sink ||
+    if (channel->runner->replication->primary == NULL || !channel->has_exactly_once_sink ||
         channel->data->connection == NULL)
         return;
     struct input_record settled = settled_record(channel);
-    settled.member = channel->instance->member->number;
-    primary_replicate(channel->instance->replication, &settled);
-    replication_end_group(channel->instance->replication);
+    settled.member = channel->runner->member->number;
+    primary_replicate(channel->runner->replication, &settled);
+    replication_end_group(channel->runner->replication);
 }
 
 /* The delivery is logged before it is committed at the sink. Otherwise the standby would publish these outputs again
  * after a takeover. */
 void channel_settle_outputs(struct channel *channel)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     const struct connection *connection = channel->data->connection;
     struct output_queue *queue = channel_queue(channel);
-    if (queue == NULL || !instance->is_stateful) return;
-    if (!instance_has_queues(instance)) {
+    if (queue == NULL || !runner->is_stateful) return;
+    if (!runner_has_queues(runner)) {
         if (connection->outbox != NULL) channel_commit(channel, connection->outbox->settled_number);
         return;
     }
@@ -220,10 +218,10 @@ void channel_settle_outputs(struct channel *channel)
     output_queue_settle(queue, number);
     channel->data->sink_state = connection->sink_state;
     struct input_record settled = settled_record(channel);
-    instance_log(instance, settled);
-    bool is_deferred = replication_is_deferring(instance->replication);
+    runner_log(runner, settled);
+    bool is_deferred = replication_is_deferring(runner->replication);
     if (is_deferred) defer_commit(channel, queue->settled_number);
-    replication_flush(instance->replication);
+    replication_flush(runner->replication);
     if (!is_deferred) channel_commit(channel, queue->settled_number);
 }
 
@@ -233,15 +231,15 @@ static bool can_send(const struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
     return queue->sent < committed_count(queue) && channel->data->connection != NULL &&
-           channel->data->phase < CHANNEL_CLOSING && !channel->instance->data->leaves_backlog &&
-           !channel->instance->replication->is_journal_stalled &&
+           channel->data->phase < CHANNEL_CLOSING && !channel->runner->data->leaves_backlog &&
+           !channel->runner->replication->is_journal_stalled &&
            !channel->class->sink->is_full(channel->data->connection);
 }
 
 /* Returns false if the output must be read again later. */
 static bool send_next(struct channel *channel)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     struct output_queue *queue = channel_queue(channel);
     struct queue_record record;
     struct connection_publication output;
@@ -251,8 +249,8 @@ static bool send_next(struct channel *channel)
     if (rc != 0) {
         struct queue_range range = queue_rest_of_span(&queue->records, queue->sent);
         if (range.index + range.count > committed_count(queue)) return false;
-        discard(instance, queue, range, "a file of its queue is missing or damaged", DAMAGED_QUEUE_FIX);
-        replication_flush(instance->replication);
+        discard(runner, queue, range, "a file of its queue is missing or damaged", DAMAGED_QUEUE_FIX);
+        replication_flush(runner->replication);
         return true;
     }
     queue->sent++;
@@ -267,7 +265,7 @@ void channel_send(struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
     if (queue == NULL || queue->records.count == 0 ||
-        output_queue_earlier(channel->instance, text_of(channel->name)) != NULL)
+        output_queue_earlier(channel->runner, text_of(channel->name)) != NULL)
         return;
     while (can_send(channel) && send_next(channel)) continue;
     /* A refusal becomes a dead letter before it is settled. */

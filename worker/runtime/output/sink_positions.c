@@ -22,26 +22,26 @@ static bool replicate_change(const struct channel *channel, struct bytes now)
     while (same < before.length && same < now.length && before.data[same] == now.data[same]) same++;
     if (same == before.length && same == now.length) return false;
     INVARIANT(bytes_cut(&now, same, &prefix) && channel_restore_positions(channel, same, now));
-    struct input_record record = output_queue_record(channel->instance, channel_queue(channel), INPUT_SINK_POSITIONS);
+    struct input_record record = output_queue_record(channel->runner, channel_queue(channel), INPUT_SINK_POSITIONS);
     record.position.offset = same;
     record.payload = now;
-    instance_log(channel->instance, record);
+    runner_log(channel->runner, record);
     return true;
 }
 
 void channel_on_positions(void *self, struct bytes positions, uint64_t lost)
 {
     const struct channel *channel = self;
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     const struct connection *connection = channel->data->connection;
     /* The record is written together with the delivery that it describes. Otherwise a successor could count an output
      * as lost, and then resend it. */
     bool is_delivery_next = connection->outbox->settled > connection->settled;
-    if (replicate_change(channel, positions) && !is_delivery_next) replication_flush(instance->replication);
+    if (replicate_change(channel, positions) && !is_delivery_next) replication_flush(runner->replication);
     if (lost == 0) return;
-    instance->data->confirmed_lost += lost;
-    instance_publish_counts(instance);
-    log_event(EVENT_CONFIRMED_OUTPUTS_LOST, "pipeline=%s connector=%s count=%" PRIu64, log_quote(instance->label),
+    runner->data->confirmed_lost += lost;
+    runner_publish_counts(runner);
+    log_event(EVENT_CONFIRMED_OUTPUTS_LOST, "pipeline=%s connector=%s count=%" PRIu64, log_quote(runner->label),
               log_quote(channel->name), lost);
 }
 
@@ -55,13 +55,13 @@ void channel_write_positions(const struct channel *channel, struct bytes_buffer 
     bytes_buffer_append(out, channel->data->sink_positions.data, channel->data->sink_positions.length);
 }
 
-bool instance_add_positions(const struct instance *instance, struct bytes in)
+bool runner_add_positions(const struct runner *runner, struct bytes in)
 {
     uint32_t name_bytes;
     struct bytes name;
     if (!bytes_take(&in, &name_bytes, sizeof name_bytes) || !bytes_cut(&in, name_bytes, &name)) return false;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         if (channel->first == i && text_is(text_slice((const char *)name.data, name.length), channel->name))
             bytes_buffer_append(&channel->data->sink_positions, in.data, in.length);
     }

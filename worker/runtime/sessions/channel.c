@@ -1,6 +1,6 @@
 /* The lifecycle of a channel. Failed connection attempts are retried with exponential backoff and
  * jitter. After an established connection ends, the channel reconnects only when the control loop calls
- * instance_allow_reconnect. */
+ * runner_allow_reconnect. */
 #include <inttypes.h>
 
 #include "common/base/log.h"
@@ -37,13 +37,13 @@ static void channel_report(struct channel *channel, enum report_kind kind, enum 
     char **error = &channel->data->health.error;
     if (kind == REPORT_READY || kind == REPORT_DOWN || (kind == REPORT_SLOW && *error == NULL))
         mem_replace(error, kind == REPORT_READY ? NULL : text);
-    struct instance_report *report = mem_zalloc(sizeof *report);
+    struct runner_report *report = mem_zalloc(sizeof *report);
     report->is_worker_independent = is_worker_independent(channel, end);
     report->kind = kind;
     report->channel = channel;
     report->end = end;
     text_append_cstr(&report->text, text);
-    instance_report(channel->instance, report);
+    runner_report(channel->runner, report);
     fed_channels_update_all(channel);
 }
 
@@ -53,12 +53,12 @@ static bool channel_pass_breaker(struct channel *channel)
 {
     if (breaker_try_enter(&channel->data->breaker)) return true;
     channel->data->connection->recovery_hint = 0; /* The broker may restart with an older state. */
-    connect_permit_release(channel->instance->thread, &channel->data->permit);
+    connect_permit_release(channel->runner->thread, &channel->data->permit);
     channel_report(channel, REPORT_DOWN, CONNECTION_UNREACHABLE, breaker_reason(&channel->data->breaker));
     return false;
 }
 static void channel_probe(struct channel *channel);
-static void arm_timer(struct instance *instance);
+static void arm_timer(struct runner *runner);
 
 static void channel_connect(struct connect_permit *permit)
 {
@@ -69,16 +69,16 @@ static void channel_connect(struct connect_permit *permit)
         return;
     }
     /* Attempts that wait in a pool must not delay those of other connectors. */
-    if (channel->class->is_pool_responsive != NULL) connect_permit_release(channel->instance->thread, permit);
+    if (channel->class->is_pool_responsive != NULL) connect_permit_release(channel->runner->thread, permit);
     channel_enter(channel, CHANNEL_CONNECTING);
     channel->data->connection->probed_traits = channel_probed_traits(channel);
-    channel->data->slow_at_ms = uv_now(&channel->instance->thread->loop) + SLOW_MS + channel->class->connect_delay_ms;
+    channel->data->slow_at_ms = uv_now(&channel->runner->thread->loop) + SLOW_MS + channel->class->connect_delay_ms;
     OWNED(text_builder) why = {0};
     if (connector_params_check_files(&channel->params, &why) == 0)
         channel->class->connect(channel->data->connection);
     else
         channel_on_ended(channel, CONNECTION_REFUSED, text_builder_cstr(&why));
-    arm_timer(channel->instance);
+    arm_timer(channel->runner);
 }
 static void channel_check_slow(struct channel *channel, uint64_t now_ms)
 {
@@ -105,20 +105,20 @@ static void channel_check_slow(struct channel *channel, uint64_t now_ms)
 
 static void channel_request_connect(struct channel *channel)
 {
-    if (channel->data->connection->not_before_ms > uv_now(&channel->instance->thread->loop)) {
+    if (channel->data->connection->not_before_ms > uv_now(&channel->runner->thread->loop)) {
         channel->data->retry_at_ms = channel->data->connection->not_before_ms;
-        arm_timer(channel->instance);
+        arm_timer(channel->runner);
         return;
     }
     channel->data->retry_at_ms = 0;
-    connect_permit_request(channel->instance->thread, &channel->data->permit);
+    connect_permit_request(channel->runner->thread, &channel->data->permit);
 }
 static void on_timer(uv_timer_t *timer)
 {
-    struct instance *instance = timer->data;
-    uint64_t now_ms = uv_now(&instance->thread->loop);
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = instance->channels[i];
+    struct runner *runner = timer->data;
+    uint64_t now_ms = uv_now(&runner->thread->loop);
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel *channel = runner->channels[i];
         bool is_due = channel->data->retry_at_ms != 0 && channel->data->retry_at_ms <= now_ms;
         bool has_expired = channel->is_retired && now_ms > channel->data->retired_until_ms;
         if (is_due && has_expired && !channel_has_queued_outputs(channel))
@@ -127,21 +127,21 @@ static void on_timer(uv_timer_t *timer)
             channel_request_connect(channel);
         channel_check_slow(channel, now_ms);
     }
-    arm_timer(instance);
+    arm_timer(runner);
 }
-static void arm_timer(struct instance *instance)
+static void arm_timer(struct runner *runner)
 {
-    uint64_t now_ms = uv_now(&instance->thread->loop), at_ms = UINT64_MAX;
-    if (instance_is_closing(instance)) return; /* The close uses the timer for its own timeout. */
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    uint64_t now_ms = uv_now(&runner->thread->loop), at_ms = UINT64_MAX;
+    if (runner_is_closing(runner)) return; /* The close uses the timer for its own timeout. */
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         if (channel->data->retry_at_ms != 0 && channel->data->retry_at_ms < at_ms) at_ms = channel->data->retry_at_ms;
         if (channel->data->slow_at_ms != 0 && channel->data->slow_at_ms < at_ms) at_ms = channel->data->slow_at_ms;
     }
     if (at_ms == UINT64_MAX)
-        (void)uv_timer_stop(&instance->data->timer);
+        (void)uv_timer_stop(&runner->data->timer);
     else
-        (void)uv_timer_start(&instance->data->timer, on_timer, timer_wait_ms(at_ms, now_ms), 0);
+        (void)uv_timer_start(&runner->data->timer, on_timer, timer_wait_ms(at_ms, now_ms), 0);
 }
 /* Schedules a retry with exponential backoff. The delay is randomized between 50% and 100%, so that pipelines do not
  * retry in lockstep. */
@@ -149,9 +149,9 @@ static void channel_retry_later(struct channel *channel, uint32_t doublings, uin
 {
     uint64_t pause_ms = first_ms << (doublings > 16 ? 16 : doublings);
     if (pause_ms > max_ms) pause_ms = max_ms;
-    pause_ms = pause_ms / 2 + rng_below(&channel->instance->thread->rng, pause_ms / 2 + 1);
-    channel->data->retry_at_ms = uv_now(&channel->instance->thread->loop) + pause_ms;
-    arm_timer(channel->instance);
+    pause_ms = pause_ms / 2 + rng_below(&channel->runner->thread->rng, pause_ms / 2 + 1);
+    channel->data->retry_at_ms = uv_now(&channel->runner->thread->loop) + pause_ms;
+    arm_timer(channel->runner);
 }
 static void channel_retry_failed(struct channel *channel, enum connection_end end)
 {
@@ -181,21 +181,21 @@ static void channel_stop_probe(struct channel *channel)
     probe_drop(channel->data->probe);
     channel->data->probe = NULL;
     channel->data->retry_at_ms = 0;
-    connect_permit_release(channel->instance->thread, &channel->data->permit);
+    connect_permit_release(channel->runner->thread, &channel->data->permit);
 }
 /* Reconnects immediately, or with a backoff after short-lived connections. After a session takeover, the delay is at
  * least 1 s. */
 static void channel_reconnect(struct channel *channel)
 {
-    uint64_t now_ms = uv_now(&channel->instance->thread->loop),
+    uint64_t now_ms = uv_now(&channel->runner->thread->loop),
              pause_ms = takeover_watch_pause_ms(&channel->data->takeover);
     channel_stop_probe(channel);
     channel->data->permission = CONNECT_ALLOWED;
     channel->data->failures = 0;
     if (now_ms - channel->data->takeover.up_ms >= SETTLED_MS) channel->data->short_connections = 0;
     if (pause_ms > 0) {
-        channel->data->retry_at_ms = now_ms + pause_ms + rng_below(&channel->instance->thread->rng, pause_ms / 5 + 1);
-        arm_timer(channel->instance);
+        channel->data->retry_at_ms = now_ms + pause_ms + rng_below(&channel->runner->thread->rng, pause_ms / 5 + 1);
+        arm_timer(channel->runner);
     } else if (channel->data->short_connections > 0) {
         channel_retry_later(channel, channel->data->short_connections - 1, RETRY_FIRST_MS, RETRY_MAX_MS);
     } else {
@@ -203,11 +203,11 @@ static void channel_reconnect(struct channel *channel)
     }
     channel->data->short_connections++;
 }
-void instance_allow_reconnect(struct instance *instance)
+void runner_allow_reconnect(struct runner *runner)
 {
-    if (instance_is_closing(instance)) return;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = instance->channels[i];
+    if (runner_is_closing(runner)) return;
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel *channel = runner->channels[i];
         if (channel->data->permission != CONNECT_ALLOWED && channel->data->phase == CHANNEL_DOWN &&
             channel->data->connection != NULL)
             channel_reconnect(channel);
@@ -225,7 +225,7 @@ static void channel_log_takeover(struct channel *channel)
     uint64_t times = atomic_fetch_add_explicit(&channel->shared.takeovers, 1, memory_order_relaxed) + 1;
     log_event(
         EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s",
-        log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id), times,
+        log_quote(channel->runner->label), channel->name, log_quote(channel->data->session.id), times,
         log_quote("unless the pipeline has failed over, reserve the client id for the workers with a broker ACL"));
 }
 
@@ -234,20 +234,20 @@ void channel_report_if_finished(struct channel *channel)
 {
     bool is_open = channel->data->connection != NULL && channel->data->phase != CHANNEL_CLOSING;
     if (channel->is_retired && channel->data->drain == DRAIN_DONE && !is_open && !channel_has_queued_outputs(channel) &&
-        !channel->instance->member->cursor.is_behind)
+        !channel->runner->member->cursor.is_behind)
         channel_report(channel, REPORT_RETIRED_FINISHED, CONNECTION_LOST, "");
 }
 
 /* ---- Connection callbacks ---- */
 
-void instance_open_retired(struct instance *instance)
+void runner_open_retired(struct runner *runner)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         if (!channel->is_retired && (channel->data->phase != CHANNEL_READY || channel->data->is_new_address)) return;
     }
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel *channel = runner->channels[i];
         if (channel->is_retired && channel->data->drain != DRAIN_DONE && channel->data->connection == NULL &&
             channel->data->phase == CHANNEL_DOWN)
             channel_open(channel);
@@ -257,7 +257,7 @@ static void channel_ready(struct channel *channel)
 {
     if (channel->data->replaces_other_filter ||
         (channel->data->replaces_own_filter && !channel->data->connection->has_exchanged_filters))
-        log_event(EVENT_SUBSCRIPTION_REPLACED, "pipeline=%s connector=%s fix=%s", log_quote(channel->instance->label),
+        log_event(EVENT_SUBSCRIPTION_REPLACED, "pipeline=%s connector=%s fix=%s", log_quote(channel->runner->label),
                   channel->name,
                   log_quote("to keep counts exact, deploy streams with wider filters as a separate pipeline"));
     channel->data->replaces_own_filter = channel->data->replaces_other_filter = false;
@@ -266,17 +266,17 @@ static void channel_ready(struct channel *channel)
     channel->data->failures = 0;
     channel->data->slow_at_ms = 0;
     channel->data->has_session = channel->data->session.is_persistent;
-    connect_permit_release(channel->instance->thread, &channel->data->permit);
+    connect_permit_release(channel->runner->thread, &channel->data->permit);
     channel_report(channel, REPORT_READY, CONNECTION_LOST, "");
     if (channel->data->drain == DRAIN_UNSUBSCRIBED) channel->class->source->drain(channel->data->connection);
     listening_on_ready(channel);
     drops_watch(channel);
-    instance_open_retired(channel->instance);
+    runner_open_retired(channel->runner);
 }
 /* Subscribes to the current filters and unsubscribes from those of earlier versions. */
 void channel_subscribe(struct channel *channel)
 {
-    bool must_drain = channel->is_retired || channel->instance->data->phase == INSTANCE_DRAINING;
+    bool must_drain = channel->is_retired || channel->runner->data->phase == RUNNER_DRAINING;
     if (must_drain && channel->data->drain == DRAIN_NONE && channel->data->session.previous_filters_count > 0)
         channel->data->drain = DRAIN_UNSUBSCRIBED;
     if (channel->data->session.filters_count + channel->data->session.previous_filters_count == 0) {
@@ -299,8 +299,8 @@ static void channel_check_session(struct channel *channel, bool has_session)
 {
     if (channel->data->may_abandon_session && (!has_session || channel->data->is_other_broker))
         log_event(
-            EVENT_SESSION_ABANDONED, "pipeline=%s connector=%s client_id=%s fix=%s",
-            log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id),
+            EVENT_SESSION_ABANDONED, "pipeline=%s connector=%s client_id=%s fix=%s", log_quote(channel->runner->label),
+            channel->name, log_quote(channel->data->session.id),
             log_quote("to avoid losing messages, read from both brokers for a while before removing the old one"));
     channel->data->may_abandon_session = false;
     if (!has_session) source_session_set_in_session(&channel->data->session, false);
@@ -308,7 +308,7 @@ static void channel_check_session(struct channel *channel, bool has_session)
     channel->data->has_session = false;
     uint64_t times = atomic_fetch_add_explicit(&channel->shared.sessions_lost, 1, memory_order_relaxed) + 1;
     log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s",
-              log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id), times,
+              log_quote(channel->runner->label), channel->name, log_quote(channel->data->session.id), times,
               log_quote("enable session persistence at the broker, and set a session expiry longer than any outage"));
 }
 static void channel_skip_retired(struct channel *retired)
@@ -322,8 +322,8 @@ static void channel_skip_retired(struct channel *retired)
 static void channel_adopt_retired(struct channel *channel, bool has_session)
 {
     struct source_session *session = &channel->data->session;
-    for (uint32_t i = 0; channel->data->is_new_address && i < channel->instance->channels_count; i++) {
-        struct channel *retired = channel->instance->channels[i];
+    for (uint32_t i = 0; channel->data->is_new_address && i < channel->runner->channels_count; i++) {
+        struct channel *retired = channel->runner->channels[i];
         const struct source_session *old = &retired->data->session;
         if (!retired->is_retired || !channel_has_session_id(retired, text_of(session->id))) continue;
         if (!has_session && session->is_persistent && old->is_persistent) continue;
@@ -353,7 +353,7 @@ static void channel_check_delivery(struct channel *channel)
     if (requested <= granted || channel->data->has_logged_downgrade) return;
     channel->data->has_logged_downgrade = true;
     log_event(EVENT_INPUT_DOWNGRADED, "pipeline=%s connector=%s requested=%u granted=%u",
-              log_quote(channel->instance->label), channel->name, requested, granted);
+              log_quote(channel->runner->label), channel->name, requested, granted);
 }
 
 void channel_on_connected(void *self, bool has_session)
@@ -367,7 +367,7 @@ void channel_on_connected(void *self, bool has_session)
     if (channel->data->progress != NULL) channel->class->source->progress->on_connected(channel->data->progress);
     takeover_on_connected(channel);
     struct takeover_others others = channel_others(channel);
-    if (takeover_watch_on_up(&channel->data->takeover, &others, uv_now(&channel->instance->thread->loop)))
+    if (takeover_watch_on_up(&channel->data->takeover, &others, uv_now(&channel->runner->thread->loop)))
         channel_log_takeover(channel);
     breaker_on_response(&channel->data->breaker, true);
     if (channel->data->has_been_up) atomic_fetch_add_explicit(&channel->shared.reconnects, 1, memory_order_relaxed);
@@ -394,7 +394,7 @@ static void channel_on_disconnect(struct channel *channel, enum connection_end e
          * reconnects. */
         if (end == CONNECTION_PUBLISH_REJECTED && channel->data->short_connections > 1)
             channel->data->short_connections = 1;
-    } else if (takeover_watch_on_closed(&channel->data->takeover, &others, uv_now(&channel->instance->thread->loop)) ||
+    } else if (takeover_watch_on_closed(&channel->data->takeover, &others, uv_now(&channel->runner->thread->loop)) ||
                is_reported) {
         text_append_format(&cause, "; another client uses the client id %s", channel->data->session.id);
         channel_log_takeover(channel);
@@ -424,9 +424,9 @@ static void channel_on_recovery_probe(struct channel *channel, const char *error
     }
     breaker_on_response(&channel->data->breaker, false);
     if (channel->data->recovered_ms == 0) {
-        channel->data->recovered_ms = uv_now(&channel->instance->thread->loop);
+        channel->data->recovered_ms = uv_now(&channel->runner->thread->loop);
         channel->data->retry_at_ms = channel->data->recovered_ms + RECOVERY_DELAY_MS;
-        arm_timer(channel->instance);
+        arm_timer(channel->runner);
     } else {
         channel_report(channel, REPORT_RECOVERED, CONNECTION_LOST, "");
     }
@@ -473,7 +473,7 @@ static void channel_probe(struct channel *channel)
 {
     if (channel->class->source != NULL && channel->class->probe != NULL) {
         channel->data->probe =
-            channel_open_probe(channel, (struct probe_request){.loop = &channel->instance->thread->loop,
+            channel_open_probe(channel, (struct probe_request){.loop = &channel->runner->thread->loop,
                                                                .timeout_ms = PROBE_MS,
                                                                .on_result = on_probe_result,
                                                                .self = channel});
@@ -483,11 +483,11 @@ static void channel_probe(struct channel *channel)
         channel_report(channel, REPORT_RECOVERED, CONNECTION_LOST, "");
     }
 }
-void instance_await_brokers(struct instance *instance)
+void runner_await_brokers(struct runner *runner)
 {
-    if (instance_is_closing(instance)) return;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = instance->channels[i];
+    if (runner_is_closing(runner)) return;
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel *channel = runner->channels[i];
         if (channel->data->permission != CONNECT_WITHHELD || channel->data->phase != CHANNEL_DOWN ||
             channel->data->connection == NULL)
             continue;
@@ -499,7 +499,7 @@ void instance_await_brokers(struct instance *instance)
 void channel_on_ended(void *self, enum connection_end end, const char *reason)
 {
     struct channel *channel = self;
-    connect_permit_release(channel->instance->thread, &channel->data->permit);
+    connect_permit_release(channel->runner->thread, &channel->data->permit);
     if (channel->data->phase == CHANNEL_READY) source_session_set_in_session(&channel->data->session, true);
     channel_enter(channel, CHANNEL_DOWN);
     channel->data->slow_at_ms = 0;
@@ -516,7 +516,7 @@ void channel_on_ended(void *self, enum connection_end end, const char *reason)
 bool channel_on_filter_refused(void *self, size_t index, const char *reason)
 {
     const struct channel *channel = self;
-    if (!channel->instance->is_carrier || index >= channel->data->session.filters_count) return false;
+    if (!channel->runner->is_carrier || index >= channel->data->session.filters_count) return false;
     channel->data->session.filters[index].refusal = reason;
     return true;
 }
@@ -533,43 +533,42 @@ void channel_on_subscribed(struct channel *channel, int result, const char *reas
 /* ---- Opening and closing ---- */
 static int channel_make_connection(struct channel *channel, struct text_builder *why)
 {
-    struct instance *instance = channel->instance;
+    struct runner *runner = channel->runner;
     const struct output_queue *queue = channel_queue(channel);
     struct connection_options options = {.class = channel->class,
-                                         .thread = instance->thread,
+                                         .thread = runner->thread,
                                          .progress = channel->has_inputs ? channel->data->progress : NULL,
                                          .positions = bytes_buffer_view(&channel->data->sink_positions),
                                          .pending_outputs = queue == NULL ? 0 : queue->records.count,
                                          .params = &channel->params,
                                          .session_id = channel->data->session.id,
-                                         .workdir = instance->workdir,
-                                         .needs_headers = instance->program->reads_metadata || instance->is_carrier,
+                                         .workdir = runner->workdir,
+                                         .needs_headers = runner->program->reads_metadata || runner->is_carrier,
                                          .readers = channel->data->session.readers,
-                                         .awaits_predecessors = instance->reshard.phase == RUN_RESHARD_WAITING,
-                                         .epoch = instance->epoch,
-                                         .is_stateful = instance->is_stateful,
+                                         .awaits_predecessors = runner->reshard.phase == RUN_RESHARD_WAITING,
+                                         .epoch = runner->epoch,
+                                         .is_stateful = runner->is_stateful,
                                          .has_shared_filter = source_session_is_shared(&channel->data->session),
-                                         .saves_outputs = instance->is_stateful,
+                                         .saves_outputs = runner->is_stateful,
                                          .has_dead_letters = channel->outputs_dead_letter != NULL,
-                                         .has_batching_sink =
-                                             program_has_sink_with(instance->program, CONNECTOR_BATCHES),
+                                         .has_batching_sink = program_has_sink_with(runner->program, CONNECTOR_BATCHES),
                                          .name = channel->name,
                                          .stored_name = channel_stored_name(channel),
-                                         .label = instance->label,
+                                         .label = runner->label,
                                          .targets = &channel->targets,
                                          .has_at_least_once_sink = channel->has_at_least_once_sink,
                                          .has_exactly_once_sink = channel->has_exactly_once_sink,
                                          .stats = &channel->shared.stats,
-                                         .events = instance->data->channel_events,
+                                         .events = runner->data->channel_events,
                                          .self = channel};
     int rc = channel->class->open(&channel->data->connection, &options, why);
-    instance->data->channels_open += rc == 0;
+    runner->data->channels_open += rc == 0;
     return rc;
 }
 void channel_open(struct channel *channel)
 {
-    struct instance *instance = channel->instance;
-    channel->data->retired_until_ms = uv_now(&instance->thread->loop) + RETIRED_SESSION_MS;
+    struct runner *runner = channel->runner;
+    channel->data->retired_until_ms = uv_now(&runner->thread->loop) + RETIRED_SESSION_MS;
     OWNED(text_builder) why = {0};
     text_append_format(&why, "connector %s: ", channel->name);
     channel->data->channel = channel;
@@ -577,12 +576,11 @@ void channel_open(struct channel *channel)
     if (channel_make_connection(channel, &why) == 0) {
         const struct output_queue *queue = channel_queue(channel);
         channel->data->connection->recovery_hint = queue == NULL ? 0 : queue->recovery_hint;
-        channel->data->connection->is_state_reset =
-            instance->handoff.is_state_new || instance->handoff.is_state_outdated;
+        channel->data->connection->is_state_reset = runner->handoff.is_state_new || runner->handoff.is_state_outdated;
         channel->data->breaker = (struct breaker_member){.on_allowed = on_breaker_allowed,
                                                          .on_probe = on_breaker_probe,
                                                          .on_check_liveness = on_breaker_check_liveness};
-        breaker_join(&instance->thread->breakers, &channel->data->breaker, channel->data->connection->address);
+        breaker_join(&runner->thread->breakers, &channel->data->breaker, channel->data->connection->address);
         if (queue != NULL) takeover_resume_queue(channel);
         channel_request_connect(channel);
     } else {
@@ -600,7 +598,7 @@ void channel_close(struct channel *channel, enum connection_close how)
     channel_enter(channel, CHANNEL_CLOSING);
     /* If the channel is not allowed to reconnect, another worker may own the session. */
     bool may_send = channel->data->permission == CONNECT_ALLOWED || !channel->data->has_been_up;
-    channel->data->connection->has_successor = channel->instance->handoff.is_handed_over;
+    channel->data->connection->has_successor = channel->runner->handoff.is_handed_over;
     channel->class->close(channel->data->connection, may_send ? how : CONNECTION_ABANDON, CLOSE_TIMEOUT_MS);
 }
 void channel_close_retired(struct channel *channel, enum connection_close how)

@@ -1,5 +1,5 @@
 /* Passes the sessions of an earlier version of a pipeline to the next one, so that an update loses no queued input
- * or output. `before` is either the closed instance of that version or the result of session_record_read, which has no
+ * or output. `before` is either the closed runner of that version or the result of session_record_read, which has no
  * program. */
 #include "common/base/limits.h"
 #include "common/base/log.h"
@@ -9,12 +9,12 @@
 
 /* Returns the current channel with this session id, or NULL. Also returns NULL if the sources have several addresses.
  */
-static struct channel *channel_at_only_address(const struct instance *instance, struct text id)
+static struct channel *channel_at_only_address(const struct runner *runner, struct text id)
 {
     struct channel *found = NULL;
     uint32_t address = 0;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel *channel = runner->channels[i];
         if (!channel->has_inputs) continue;
         if (address != 0 && address != channel->data->session.address) return NULL;
         address = channel->data->session.address;
@@ -23,10 +23,10 @@ static struct channel *channel_at_only_address(const struct instance *instance, 
     return found;
 }
 
-static struct channel *add_retired(struct instance *instance, const struct channel *before)
+static struct channel *add_retired(struct runner *runner, const struct channel *before)
 {
     struct channel *channel =
-        channel_add(instance, before->class, connector_params_copy(&before->params), text_of(before->name));
+        channel_add(runner, before->class, connector_params_copy(&before->params), text_of(before->name));
     channel->data->session.id = mem_strdup(before->data->session.id);
     channel->data->session.address = before->data->session.address;
     channel->data->session.broker = before->data->session.broker;
@@ -38,13 +38,13 @@ static struct channel *add_retired(struct instance *instance, const struct chann
 
 /* Returns the channel that continues the session of `before`, or adds a retired channel. If both versions read from
  * one address, a new address is assumed to lead to the same broker. */
-static struct channel *channel_with_session(struct instance *instance, const struct channel *before)
+static struct channel *channel_with_session(struct runner *runner, const struct channel *before)
 {
     struct text id = text_of(before->data->session.id);
-    struct channel *found = instance_find_session(instance, id, before->data->session.address);
-    if (found == NULL && channel_at_only_address(before->instance, id) == before)
-        found = channel_at_only_address(instance, id);
-    return found != NULL ? found : add_retired(instance, before);
+    struct channel *found = runner_find_session(runner, id, before->data->session.address);
+    if (found == NULL && channel_at_only_address(before->runner, id) == before)
+        found = channel_at_only_address(runner, id);
+    return found != NULL ? found : add_retired(runner, before);
 }
 
 static bool has_filter(const struct channel *channel, const struct connection_filter *filter)
@@ -54,10 +54,10 @@ static bool has_filter(const struct channel *channel, const struct connection_fi
     return false;
 }
 
-static bool has_subscribed(const struct instance *instance, const struct connection_filter *filter)
+static bool has_subscribed(const struct runner *runner, const struct connection_filter *filter)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (has_filter(instance->channels[i], filter)) return true;
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (has_filter(runner->channels[i], filter)) return true;
     return false;
 }
 
@@ -71,7 +71,7 @@ static struct text topic_of(const struct connection_filter *filter)
 static bool has_queued_for(const struct channel *from, const struct connection_filter *filter)
 {
     const struct source_session *session = &from->data->session;
-    bool is_new = !has_subscribed(from->instance, filter);
+    bool is_new = !has_subscribed(from->runner, filter);
     for (const struct connection_filter *old = session->filters; old < session->filters + session->filters_count; old++)
         if (old->delivery > 0 &&
             (is_new ? from->class->source->sessions->filters_conflict(topic_of(old), topic_of(filter))
@@ -82,7 +82,7 @@ static bool has_queued_for(const struct channel *from, const struct connection_f
 
 /* Routes the messages that the session of `channel` queued for the filters of `from` to the current subscriptions that
  * continue them, even if those now use another channel. */
-static void inherit_queued(struct instance *next, const struct channel *channel, const struct channel *from)
+static void inherit_queued(struct runner *next, const struct channel *channel, const struct channel *from)
 {
     for (uint32_t k = 0; k < next->channels_count; k++) {
         const struct source_session *successor = &next->channels[k]->data->session;
@@ -93,11 +93,11 @@ static void inherit_queued(struct instance *next, const struct channel *channel,
 }
 
 /* Returns the first source channel with this broker, or else the first with this name, or NULL. */
-static const struct channel *find_source(const struct instance *instance, uint32_t broker, const char *name)
+static const struct channel *find_source(const struct runner *runner, uint32_t broker, const char *name)
 {
     const struct channel *named = NULL;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         if (channel->data->session.filters_count == 0) continue;
         if (channel->data->session.broker == broker) return channel;
         if (named == NULL && strcmp(channel->name, name) == 0) named = channel;
@@ -105,13 +105,13 @@ static const struct channel *find_source(const struct instance *instance, uint32
     return named;
 }
 
-static uint32_t broker_of(const struct instance *instance, const struct source_input *input)
+static uint32_t broker_of(const struct runner *runner, const struct source_input *input)
 {
-    return instance->channels[input->channel]->data->session.broker;
+    return runner->channels[input->channel]->data->session.broker;
 }
 
 /* Returns the input of `next` that has the place of an earlier version's input, or NULL. */
-static const struct source_input *find_input(const struct instance *next, const struct source_input *was)
+static const struct source_input *find_input(const struct runner *next, const struct source_input *was)
 {
     for (uint32_t i = 0; i < next->inputs_count; i++)
         if (next->inputs[i].index == was->index && strcmp(next->inputs[i].stream, was->stream) == 0)
@@ -120,7 +120,7 @@ static const struct source_input *find_input(const struct instance *next, const 
 }
 
 /* Finds a stream input that previously read from the broker `origin` and returns its new channel, or NULL. */
-static const struct channel *find_replacement_source(const struct instance *next, const struct instance *before,
+static const struct channel *find_replacement_source(const struct runner *next, const struct runner *before,
                                                      uint32_t origin)
 {
     for (uint32_t i = 0; i < before->inputs_count; i++) {
@@ -136,7 +136,7 @@ static const struct channel *find_replacement_source(const struct instance *next
  * 2. The same connector at its new address.
  * 3. The connector that the same streams now read from.
  * 4. A user of the same broker that the update adds. */
-static uint32_t origin_of(const struct instance *next, const struct instance *before, const struct channel *from)
+static uint32_t origin_of(const struct runner *next, const struct runner *before, const struct channel *from)
 {
     const struct channel *owner = find_source(before, from->origin, from->name);
     const struct channel *successor = find_source(next, from->origin, owner == NULL ? from->name : owner->name);
@@ -150,17 +150,17 @@ static uint32_t origin_of(const struct instance *next, const struct instance *be
     return successor == NULL ? from->origin : successor->data->session.broker;
 }
 
-static bool reads_broker(const struct instance *instance, const char *stream, uint32_t broker)
+static bool reads_broker(const struct runner *runner, const char *stream, uint32_t broker)
 {
-    for (uint32_t i = 0; i < instance->inputs_count; i++)
-        if (broker_of(instance, &instance->inputs[i]) == broker && strcmp(instance->inputs[i].stream, stream) == 0)
+    for (uint32_t i = 0; i < runner->inputs_count; i++)
+        if (broker_of(runner, &runner->inputs[i]) == broker && strcmp(runner->inputs[i].stream, stream) == 0)
             return true;
     return false;
 }
 
 /* The messages of a retired session follow the streams that moved to another broker. They must not reach the streams
  * that already read from that broker. */
-static void exclude_unmoved_sources(struct instance *next, const struct instance *before, const struct channel *retired)
+static void exclude_unmoved_sources(struct runner *next, const struct runner *before, const struct channel *retired)
 {
     if (retired->origin == retired->data->session.broker) return;
     for (uint32_t i = 0; i < next->inputs_count; i++) {
@@ -173,9 +173,9 @@ static void exclude_unmoved_sources(struct instance *next, const struct instance
 
 /* A stream that moves to another broker keeps its queue in the session of `from`, whatever else is subscribed on the
  * new broker. If that session was already retired, each stream keeps the access that it had. */
-static void include_moved_sources(struct instance *next, const struct channel *from, const struct channel *retired)
+static void include_moved_sources(struct runner *next, const struct channel *from, const struct channel *retired)
 {
-    const struct instance *before = from->instance;
+    const struct runner *before = from->runner;
     for (uint32_t i = 0; i < before->inputs_count; i++) {
         const struct source_input *was = &before->inputs[i], *input = find_input(next, was);
         if (input == NULL) continue;
@@ -192,13 +192,12 @@ static void include_moved_sources(struct instance *next, const struct channel *f
 
 /* Marks the channels that add a filter which overlaps `removed`, a filter of `from`. The broker briefly has both
  * subscriptions, and its two copies of a message look like two messages. */
-static void mark_overlaps(struct instance *next, const struct channel *from, const struct connection_filter *removed)
+static void mark_overlaps(struct runner *next, const struct channel *from, const struct connection_filter *removed)
 {
     for (uint32_t k = 0; k < next->channels_count; k++) {
         struct channel_data *data = next->channels[k]->data;
         if (data->session.broker != from->data->session.broker) continue;
-        const struct channel *was =
-            instance_find_session(from->instance, text_of(data->session.id), data->session.address);
+        const struct channel *was = runner_find_session(from->runner, text_of(data->session.id), data->session.address);
         for (uint32_t i = 0; i < data->session.filters_count; i++) {
             const struct connection_filter *added = &data->session.filters[i];
             bool is_own = was == from && added->topic_at == 0 && removed->topic_at == 0;
@@ -226,7 +225,7 @@ static void inherit_subscribed(struct channel *channel, const struct channel *fr
 }
 
 /* A direct pipeline has no snapshot that would continue its retained messages. */
-static void inherit_seen(const struct instance *next, const struct channel *from)
+static void inherit_seen(const struct runner *next, const struct channel *from)
 {
     OWNED(bytes_buffer) saved = {0};
     if (from->data->seen[SEEN_MESSAGES].phase != SEEN_RECEIVING) return;
@@ -234,11 +233,11 @@ static void inherit_seen(const struct instance *next, const struct channel *from
     (void)seen_read(next, bytes_buffer_view(&saved));
 }
 
-static void mark_new_addresses(struct instance *next, const struct instance *before)
+static void mark_new_addresses(struct runner *next, const struct runner *before)
 {
     for (uint32_t i = 0; i < next->channels_count; i++) {
         struct channel_data *data = next->channels[i]->data;
-        const struct channel *from = instance_find_session(before, text_of(data->session.id), data->session.address);
+        const struct channel *from = runner_find_session(before, text_of(data->session.id), data->session.address);
         data->is_other_broker |= from != NULL && from->is_retired && from->data->has_been_up;
         if (!next->channels[i]->is_retired)
             data->is_new_address |= from == NULL || from->is_retired || from->data->is_new_address;
@@ -247,7 +246,7 @@ static void mark_new_addresses(struct instance *next, const struct instance *bef
 
 /* Returns the channel that delivers the queue of a sink whose connector `next` does not have. A renamed connector keeps
  * the order of its outputs, unless exactly-once delivery ties them to the session of the old name. */
-static struct channel *channel_for_queue(struct instance *next, const struct channel *sink)
+static struct channel *channel_for_queue(struct runner *next, const struct channel *sink)
 {
     bool is_source = sink->data->session.filters_count + sink->data->session.previous_filters_count > 0;
     struct channel *session = is_source ? channel_with_session(next, sink) : NULL;
@@ -257,7 +256,7 @@ static struct channel *channel_for_queue(struct instance *next, const struct cha
 }
 
 /* The newest version with a sink provides its settings. A retired sink has a session record of its own. */
-static void inherit_sink(struct instance *next, const struct channel *sink)
+static void inherit_sink(struct runner *next, const struct channel *sink)
 {
     if (!sink->is_sink || sink->is_retired || output_queue_find(next, text_of(sink->name)) != NULL) return;
     struct channel *channel = channel_for_queue(next, sink);
@@ -273,9 +272,9 @@ static void inherit_sink(struct instance *next, const struct channel *sink)
     channel->data->retired_queue = (uint32_t)(queue - next->data->queues.items);
 }
 
-void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported)
+void runner_inherit(struct runner *next, const struct runner *before, uint64_t sessions_reported)
 {
-    uint64_t lost = instance_sessions_lost(before);
+    uint64_t lost = runner_sessions_lost(before);
     if (lost > sessions_reported && next->channels_count > 0)
         atomic_fetch_add_explicit(&next->channels[0]->shared.sessions_lost, lost - sessions_reported,
                                   memory_order_relaxed);
@@ -308,14 +307,14 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
     }
     for (uint32_t k = 0; k < before->channels_count; k++) inherit_sink(next, before->channels[k]);
     mark_new_addresses(next, before);
-    instance_set_origins(next);
+    runner_set_origins(next);
 }
 
 /* ---- Filters that a carrier widens ---- */
 
-uint32_t instance_filters_count(const struct instance *instance)
+uint32_t runner_filters_count(const struct runner *runner)
 {
-    return instance->inputs_count == 0 ? 0 : instance_source(instance)->data->session.filters_count;
+    return runner->inputs_count == 0 ? 0 : runner_source(runner)->data->session.filters_count;
 }
 
 static bool is_narrower(const struct connection_filter *filter, const char *wider)
@@ -323,21 +322,21 @@ static bool is_narrower(const struct connection_filter *filter, const char *wide
     return strcmp(filter->filter, wider) != 0 && topic_filter_covers(text_of(wider), text_of(filter->filter));
 }
 
-const char *instance_widened_filter(const struct instance *next, const struct instance *running, uint32_t index)
+const char *runner_widened_filter(const struct runner *next, const struct runner *running, uint32_t index)
 {
-    const char *filter = instance_source(next)->data->session.filters[index].filter;
-    for (uint32_t i = 0; i < instance_filters_count(running); i++)
-        if (is_narrower(&instance_source(running)->data->session.filters[i], filter)) return filter;
+    const char *filter = runner_source(next)->data->session.filters[index].filter;
+    for (uint32_t i = 0; i < runner_filters_count(running); i++)
+        if (is_narrower(&runner_source(running)->data->session.filters[i], filter)) return filter;
     return NULL;
 }
 
-void instance_refuse_filter(struct instance *next, const struct instance *running, uint32_t index, const char *reason)
+void runner_refuse_filter(struct runner *next, const struct runner *running, uint32_t index, const char *reason)
 {
-    struct channel_data *data = instance_source(next)->data;
+    struct channel_data *data = runner_source(next)->data;
     struct connection_filter refused = data->session.filters[index];
     data->session.filters[index] = data->session.filters[--data->session.filters_count];
-    for (uint32_t i = 0; i < instance_filters_count(running); i++) {
-        const struct connection_filter *old = &instance_source(running)->data->session.filters[i];
+    for (uint32_t i = 0; i < runner_filters_count(running); i++) {
+        const struct connection_filter *old = &runner_source(running)->data->session.filters[i];
         if (!is_narrower(old, refused.filter)) continue;
         struct connection_filter kept = refused;
         kept.filter = mem_strdup(old->filter);
@@ -346,7 +345,7 @@ void instance_refuse_filter(struct instance *next, const struct instance *runnin
     /* A session record of the running version has listed these filters as obsolete. */
     for (uint32_t i = 0; i < data->session.previous_filters_count;) {
         char **previous = &data->session.previous_filters[i];
-        if (!has_filter(instance_source(next), &(struct connection_filter){.filter = *previous})) {
+        if (!has_filter(runner_source(next), &(struct connection_filter){.filter = *previous})) {
             i++;
             continue;
         }
@@ -359,11 +358,11 @@ void instance_refuse_filter(struct instance *next, const struct instance *runnin
 
 /* ---- Stored sessions ---- */
 
-static void inherit_record(struct instance *next, const struct instance_spec *from, struct session_record record,
+static void inherit_record(struct runner *next, const struct runner_spec *from, struct session_record record,
                            bool has_run)
 {
     struct json *description;
-    struct instance *before = NULL;
+    struct runner *before = NULL;
     if (json_parse_bounded(&description, record.description, LIMIT_JSON_NODES_BATCH_MAX, NULL) == 0) {
         before = json_get(description, "source") != NULL
                      ? release_0_3_read_sessions(description, record.layout, *from, has_run)
@@ -372,8 +371,8 @@ static void inherit_record(struct instance *next, const struct instance_spec *fr
     }
     if (before != NULL) {
         before->is_retired = record.is_retired;
-        instance_inherit(next, before, 0);
-        instance_free(before);
+        runner_inherit(next, before, 0);
+        runner_free(before);
     } else if (has_run && !from->is_replay) {
         log_event(EVENT_SESSION_RECORD_UNREADABLE, "pipeline=%s fix=%s", log_quote(next->label),
                   log_quote("delete the obsolete sessions at the broker, or let them expire"));
@@ -381,38 +380,38 @@ static void inherit_record(struct instance *next, const struct instance_spec *fr
 }
 
 /* A retired session is drained even during a pause, so its inputs would be processed if they cannot be queued. */
-static int refuse_retired_sessions(struct instance **instance, struct text_builder *why)
+static int refuse_retired_sessions(struct runner **runner, struct text_builder *why)
 {
-    for (uint32_t i = 0; i < (*instance)->channels_count; i++) {
-        const struct channel *channel = (*instance)->channels[i];
+    for (uint32_t i = 0; i < (*runner)->channels_count; i++) {
+        const struct channel *channel = (*runner)->channels[i];
         if (!channel->is_retired || !channel->data->has_session) continue;
         text_append_format(why,
                            "connector %s: the update closes a broker session that queues messages for the paused "
                            "pipeline; resume the group or end the quarantine first",
                            channel->name);
-        instance_free(*instance);
-        *instance = NULL;
+        runner_free(*runner);
+        *runner = NULL;
         return ERR_BUSY;
     }
     return 0;
 }
 
-int instance_create_inheriting(struct instance **out, const struct instance_spec *from, struct text_builder *why)
+int runner_create_inheriting(struct runner **out, const struct runner_spec *from, struct text_builder *why)
 {
-    int rc = instance_create(out, from, why);
+    int rc = runner_create(out, from, why);
     if (rc != 0) return rc;
     struct text own = session_list_first((*out)->sessions).description, rest = text_of(from->spec->sessions);
     struct session_record record;
     for (bool is_first = true; session_list_next(&rest, &record); is_first = false)
         if (record.description.length > 0 && !text_equal(record.description, own))
             inherit_record(*out, from, record, record.is_retired || (is_first && from->spec->has_run));
-    return from->spec->is_group_paused && !instance_can_queue_inputs(*out) ? refuse_retired_sessions(out, why) : 0;
+    return from->spec->is_group_paused && !runner_can_queue_inputs(*out) ? refuse_retired_sessions(out, why) : 0;
 }
 
-bool instance_is_recorded(const struct instance *instance, const struct run_assignment *spec)
+bool runner_is_recorded(const struct runner *runner, const struct run_assignment *spec)
 {
     bool has_sinks = false;
-    for (uint32_t i = 0; i < instance->channels_count; i++) has_sinks |= instance->channels[i]->is_sink;
-    return (instance->inputs_count == 0 && !has_sinks) || instance_ran_last(instance, spec) ||
-           session_list_contains(spec->sessions, instance->sessions);
+    for (uint32_t i = 0; i < runner->channels_count; i++) has_sinks |= runner->channels[i]->is_sink;
+    return (runner->inputs_count == 0 && !has_sinks) || runner_ran_last(runner, spec) ||
+           session_list_contains(spec->sessions, runner->sessions);
 }

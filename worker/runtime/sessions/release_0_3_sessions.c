@@ -14,8 +14,8 @@ static struct connector_def read_connector(const struct json *connector, struct 
                                   count};
 }
 
-struct instance *release_0_3_read_sessions(const struct json *description, struct text layout,
-                                           struct instance_spec from, bool has_run)
+struct runner *release_0_3_read_sessions(const struct json *description, struct text layout, struct runner_spec from,
+                                         bool has_run)
 {
     OWNED(arena) arena = {0};
     OWNED(text_builder) why = {0};
@@ -36,6 +36,6 @@ struct instance *release_0_3_read_sessions(const struct json *description, struc
     spec.reshard = (struct run_reshard){0};
     spec.dead_letter = (struct run_dead_letter){0};
     from.spec = &spec;
-    struct instance *instance;
-    return instance_create(&instance, &from, &why) == 0 ? instance : NULL;
+    struct runner *runner;
+    return runner_create(&runner, &from, &why) == 0 ? runner : NULL;
 }

@@ -1,4 +1,4 @@
-/* Converts between the sessions of an instance and their stored description (common/catalog/session_list.h):
+/* Converts between the sessions of a runner and their stored description (common/catalog/session_list.h):
  *
  *     {"connectors": [{"name": "mq", "type": TYPE, "params": {"host": "broker"}}],
  *      "sessions": [{"connector": "mq", "tag": 0, "filters": [{"filter": "a/#", "topic_at": 0, "delivery": 1}]}],
@@ -19,11 +19,11 @@ static bool has_session(const struct channel *channel)
     return channel->has_inputs && !channel->is_fed;
 }
 
-static bool has_channel_named(const struct instance *instance, struct text connector)
+static bool has_channel_named(const struct runner *runner, struct text connector)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if ((has_session(instance->channels[i]) || instance->channels[i]->is_sink) &&
-            text_is(connector, instance->channels[i]->name))
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if ((has_session(runner->channels[i]) || runner->channels[i]->is_sink) &&
+            text_is(connector, runner->channels[i]->name))
             return true;
     return false;
 }
@@ -58,10 +58,10 @@ static void put_session(struct json_writer *w, const struct channel *channel)
     json_end_object(w);
 }
 
-static void put_input(struct json_writer *w, const struct instance *instance, const struct source_input *input)
+static void put_input(struct json_writer *w, const struct runner *runner, const struct source_input *input)
 {
     uint32_t session = 0;
-    for (uint32_t i = 0; i < input->channel; i++) session += instance->channels[i]->has_inputs;
+    for (uint32_t i = 0; i < input->channel; i++) session += runner->channels[i]->has_inputs;
     json_begin_object(w);
     json_field_cstr(w, "stream", input->stream);
     if (input->index != 0) json_field_u64(w, "index", input->index);
@@ -81,38 +81,36 @@ static void put_sink(struct json_writer *w, const struct channel *channel)
 }
 
 /* The group's dead letter connector need not occur in the program. */
-static void put_dead_letter_connector(struct json_writer *w, const struct instance *instance,
+static void put_dead_letter_connector(struct json_writer *w, const struct runner *runner,
                                       const struct run_assignment *spec)
 {
     const char *name = spec->dead_letter.connector;
-    for (uint32_t i = 0; name != NULL && i < instance->program->connectors_count; i++)
-        if (text_is(instance->program->connectors[i].name, name)) return;
+    for (uint32_t i = 0; name != NULL && i < runner->program->connectors_count; i++)
+        if (text_is(runner->program->connectors[i].name, name)) return;
     for (uint32_t i = 0; name != NULL && i < spec->connectors_count; i++)
         if (strcmp(spec->connectors[i].name, name) == 0) session_record_put_connector(w, &spec->connectors[i]);
 }
 
-void session_record_describe(struct text_builder *out, const struct instance *instance,
-                             const struct run_assignment *spec)
+void session_record_describe(struct text_builder *out, const struct runner *runner, const struct run_assignment *spec)
 {
-    const struct program *program = instance->program;
+    const struct program *program = runner->program;
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
     json_field_array(&w, "connectors");
     for (uint32_t i = 0; i < program->connectors_count; i++)
-        if (has_channel_named(instance, program->connectors[i].name)) put_connector(&w, &program->connectors[i]);
-    put_dead_letter_connector(&w, instance, spec);
+        if (has_channel_named(runner, program->connectors[i].name)) put_connector(&w, &program->connectors[i]);
+    put_dead_letter_connector(&w, runner, spec);
     json_end_array(&w);
     json_field_array(&w, "sessions");
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (has_session(instance->channels[i])) put_session(&w, instance->channels[i]);
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (has_session(runner->channels[i])) put_session(&w, runner->channels[i]);
     json_end_array(&w);
     json_field_array(&w, "inputs");
-    for (uint32_t i = 0; !instance->is_member && i < instance->inputs_count; i++)
-        put_input(&w, instance, &instance->inputs[i]);
+    for (uint32_t i = 0; !runner->is_member && i < runner->inputs_count; i++) put_input(&w, runner, &runner->inputs[i]);
     json_end_array(&w);
     json_field_array(&w, "sinks");
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i]->is_sink) put_sink(&w, instance->channels[i]);
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (runner->channels[i]->is_sink) put_sink(&w, runner->channels[i]);
     json_end_array(&w);
     json_end_object(&w);
 }
@@ -154,23 +152,23 @@ static bool read_filter(struct source_session *session, const struct json *filte
 }
 
 /* Returns NULL if this worker does not support the connector. */
-static struct channel *add_channel(struct instance *instance, const struct json *description, const char *name,
+static struct channel *add_channel(struct runner *runner, const struct json *description, const char *name,
                                    const char *secrets_dir)
 {
     const struct json *connector = find_connector(description, name);
     struct connector_params params = read_params(connector, secrets_dir);
     const struct connection_class *class =
         connector_class_find(text_of(json_text_or(connector, "type", "")), connector_param(&params, "client", NULL));
-    if (class != NULL) return channel_add(instance, class, params, text_of(name));
+    if (class != NULL) return channel_add(runner, class, params, text_of(name));
     connector_params_free(&params);
     return NULL;
 }
 
-static bool read_session(struct instance *instance, const struct json *description, const struct json *session,
+static bool read_session(struct runner *runner, const struct json *description, const struct json *session,
                          const char *secrets_dir)
 {
     const struct channel *channel =
-        add_channel(instance, description, json_text_or(session, "connector", ""), secrets_dir);
+        add_channel(runner, description, json_text_or(session, "connector", ""), secrets_dir);
     if (channel == NULL || channel->class->source == NULL) return false;
     struct source_session *read = &channel->data->session;
     read->tag = (uint32_t)json_u64_or(session, "tag", 0);
@@ -179,25 +177,25 @@ static bool read_session(struct instance *instance, const struct json *descripti
     return read->filters_count > 0;
 }
 
-static bool read_input(struct instance *instance, const struct json *input)
+static bool read_input(struct runner *runner, const struct json *input)
 {
     uint64_t session = json_u64_or(input, "session", 0);
-    if (session >= instance->channels_count) return false;
-    instance_add_input(instance, text_of(json_text_or(input, "stream", "")), (uint32_t)json_u64_or(input, "index", 0),
-                       (uint32_t)session, NULL);
+    if (session >= runner->channels_count) return false;
+    runner_add_input(runner, text_of(json_text_or(input, "stream", "")), (uint32_t)json_u64_or(input, "index", 0),
+                     (uint32_t)session, NULL);
     return true;
 }
 
 /* The queue of a sink that this worker does not support stays in the state without being drained. */
-static void read_sink(struct instance *instance, const struct json *description, const struct json *sink,
+static void read_sink(struct runner *runner, const struct json *description, const struct json *sink,
                       const char *secrets_dir)
 {
     const char *name = json_text_or(sink, "connector", "");
     struct channel *channel = NULL;
     struct text table;
-    for (uint32_t i = 0; channel == NULL && i < instance->channels_count; i++)
-        if (strcmp(instance->channels[i]->name, name) == 0) channel = instance->channels[i];
-    if (channel == NULL) channel = add_channel(instance, description, name, secrets_dir);
+    for (uint32_t i = 0; channel == NULL && i < runner->channels_count; i++)
+        if (strcmp(runner->channels[i]->name, name) == 0) channel = runner->channels[i];
+    if (channel == NULL) channel = add_channel(runner, description, name, secrets_dir);
     if (channel == NULL) return;
     channel->is_sink = true;
     channel->has_exactly_once_sink = json_bool_or(sink, "exactly_once", false);
@@ -205,20 +203,20 @@ static void read_sink(struct instance *instance, const struct json *description,
         if (json_as_text(at, &table) == 0) targets_add_table(&channel->targets, table, NULL, 0);
 }
 
-struct instance *session_record_read(const struct json *description, const struct instance_spec *from, bool has_run)
+struct runner *session_record_read(const struct json *description, const struct runner_spec *from, bool has_run)
 {
-    struct instance *instance = instance_create_empty(from);
+    struct runner *runner = runner_create_empty(from);
     bool is_valid = true;
     for (const struct json *at = json_first(json_get(description, "sessions")); at != NULL; at = json_next(at))
-        is_valid = is_valid && read_session(instance, description, at, from->secrets_dir);
+        is_valid = is_valid && read_session(runner, description, at, from->secrets_dir);
     for (const struct json *at = json_first(json_get(description, "inputs")); at != NULL; at = json_next(at))
-        is_valid = is_valid && read_input(instance, at);
+        is_valid = is_valid && read_input(runner, at);
     if (!is_valid) {
-        instance_free(instance);
+        runner_free(runner);
         return NULL;
     }
     for (const struct json *at = json_first(json_get(description, "sinks")); at != NULL; at = json_next(at))
-        read_sink(instance, description, at, from->secrets_dir);
-    instance_identify_sessions(instance, has_run);
-    return instance;
+        read_sink(runner, description, at, from->secrets_dir);
+    runner_identify_sessions(runner, has_run);
+    return runner;
 }

@@ -1,4 +1,4 @@
-/* Lists, removes and restores the active alarms of an instance. */
+/* Lists, removes and restores the active alarms of a runner. */
 #include "worker/runtime/state/alarms.h"
 
 #include "common/base/clock.h"
@@ -12,10 +12,10 @@
 #define CALLS_PER_SLICE 4u /* Each call of the engine takes about a millisecond. */
 
 /* The id omits the number of the shard, because a key can move to another one. */
-static uint64_t id_of(const struct instance *instance, const struct alarm_view *view)
+static uint64_t id_of(const struct runner *runner, const struct alarm_view *view)
 {
     struct text pipeline, replica;
-    (void)text_cut(text_of(instance->label), '#', &pipeline, &replica);
+    (void)text_cut(text_of(runner->label), '#', &pipeline, &replica);
     return text_hash(text_hash(text_hash(BYTES_HASH_SEED, pipeline), view->stream), view->key);
 }
 
@@ -68,7 +68,7 @@ static void put_event(struct json_writer *w, const struct alarm_view *view)
 
 static void put_name(struct json_writer *w, const struct alarm_listing *listing, const struct alarm_view *view)
 {
-    alarm_page_put_label(w, text_of(listing->instance->label));
+    alarm_page_put_label(w, text_of(listing->runner->label));
     json_field_text(w, "alarm", view->stream);
     json_field_u64(w, "line", view->line);
     json_put_key(w, "key");
@@ -119,7 +119,7 @@ static void count_alarm(struct alarm_listing *listing, struct text stream)
 static void on_listed(void *self, const struct alarm_view *view)
 {
     struct alarm_listing *listing = self;
-    struct alarm_rank rank = {clock_later(view->since_ms, 0), id_of(listing->instance, view)};
+    struct alarm_rank rank = {clock_later(view->since_ms, 0), id_of(listing->runner, view)};
     if (listing->is_second_pass) {
         if (alarm_page_wants(&listing->page, rank) && is_selected(listing, view, rank.id))
             add_alarm(listing, view, rank);
@@ -133,13 +133,13 @@ static void on_listed(void *self, const struct alarm_view *view)
 
 static void put_counts(struct alarm_listing *listing)
 {
-    const struct program *program = listing->instance->program;
+    const struct program *program = listing->runner->program;
     struct json_writer w = alarm_page_count_writer(&listing->page);
     for (const struct program_stream *s = program->streams; s < program->streams + program->streams_count; s++) {
         if (program_stream_alarm(s) == NULL) continue;
         const uint64_t *count = map_get(&listing->counts, s->name);
         json_begin_object(&w);
-        alarm_page_put_label(&w, text_of(listing->instance->label));
+        alarm_page_put_label(&w, text_of(listing->runner->label));
         json_field_text(&w, "alarm", s->name);
         json_field_u64(&w, "active", count == NULL ? 0 : *count);
         json_end_object(&w);
@@ -148,15 +148,15 @@ static void put_counts(struct alarm_listing *listing)
 
 enum alarm_progress alarm_listing_continue(struct alarm_listing *listing)
 {
-    const struct instance *instance = listing->instance;
-    if (instance->member->is_converting) return ALARMS_UNAVAILABLE;
-    /* The shards that replace a frozen instance list its alarms. */
-    if (instance->data->is_frozen && listing->position == 0 && !listing->is_second_pass) return ALARMS_LISTED;
+    const struct runner *runner = listing->runner;
+    if (runner->member->is_converting) return ALARMS_UNAVAILABLE;
+    /* The shards that replace a frozen runner list its alarms. */
+    if (runner->data->is_frozen && listing->position == 0 && !listing->is_second_pass) return ALARMS_LISTED;
     for (uint32_t i = 0; i < CALLS_PER_SLICE; i++) {
-        if (!alarms_list(instance->pipeline, &listing->position, on_listed, listing)) continue;
+        if (!alarms_list(runner->pipeline, &listing->position, on_listed, listing)) continue;
         if (listing->is_second_pass) return ALARMS_LISTED;
         put_counts(listing);
-        if (!listing->page.has_cursor) alarms_list_blind(instance->pipeline, on_blind, listing);
+        if (!listing->page.has_cursor) alarms_list_blind(runner->pipeline, on_blind, listing);
         if (listing->page.total == 0) return ALARMS_LISTED;
         alarm_page_keep_range(&listing->page);
         listing->is_second_pass = true;
@@ -176,7 +176,7 @@ void alarm_listing_free(struct alarm_listing *listing)
 /* ---- Removal ---- */
 
 struct search {
-    const struct instance *instance;
+    const struct runner *runner;
     uint64_t id;
     struct text_builder stream, key; /* Empty until the alarm is found. */
 };
@@ -184,66 +184,66 @@ struct search {
 static void on_searched(void *self, const struct alarm_view *view)
 {
     struct search *search = self;
-    if (search->key.length > 0 || id_of(search->instance, view) != search->id) return;
+    if (search->key.length > 0 || id_of(search->runner, view) != search->id) return;
     text_append(&search->stream, view->stream);
     text_append(&search->key, view->key);
 }
 
-void instance_apply_alarm_removal(struct instance *instance, const struct input_record *record)
+void runner_apply_alarm_removal(struct runner *runner, const struct input_record *record)
 {
-    instance->data->logged_ms = record->number;
-    activity_begin(&instance->data->owner);
-    (void)alarms_remove_key(instance->pipeline, record->topic,
+    runner->data->logged_ms = record->number;
+    activity_begin(&runner->data->owner);
+    (void)alarms_remove_key(runner->pipeline, record->topic,
                             text_slice((const char *)record->payload.data, record->payload.length), record->number);
     activity_end();
 }
 
-bool instance_remove_alarm(struct instance *instance, uint64_t id, uint64_t now_ms)
+bool runner_remove_alarm(struct runner *runner, uint64_t id, uint64_t now_ms)
 {
-    struct search search = {.instance = instance, .id = id};
-    bool is_done = instance->data->is_frozen;
+    struct search search = {.runner = runner, .id = id};
+    bool is_done = runner->data->is_frozen;
     for (uint64_t position = 0; !is_done && search.key.length == 0;)
-        is_done = alarms_list(instance->pipeline, &position, on_searched, &search);
+        is_done = alarms_list(runner->pipeline, &position, on_searched, &search);
     if (search.key.length == 0) return false;
     struct input_record record = {.kind = INPUT_ALARM_REMOVED,
                                   .number = now_ms,
                                   .topic = text_builder_view(&search.stream),
                                   .payload = bytes_of(search.key.data, search.key.length)};
-    instance_log(instance, record);
-    instance_apply_alarm_removal(instance, &record);
+    runner_log(runner, record);
+    runner_apply_alarm_removal(runner, &record);
     text_builder_free(&search.stream);
     text_builder_free(&search.key);
     return true;
 }
 
-void instance_end_alarms(struct instance *instance, const struct instance *next, uint64_t now_ms)
+void runner_end_alarms(struct runner *runner, const struct runner *next, uint64_t now_ms)
 {
-    if (!instance->program->has_alarms) return;
-    if (next != NULL && program_fingerprint(next->program) == program_fingerprint(instance->program)) return;
-    instance->data->logged_ms = now_ms;
-    activity_begin(&instance->data->owner);
-    (void)alarms_remove_edited(instance->pipeline, next == NULL ? NULL : next->pipeline, false);
+    if (!runner->program->has_alarms) return;
+    if (next != NULL && program_fingerprint(next->program) == program_fingerprint(runner->program)) return;
+    runner->data->logged_ms = now_ms;
+    activity_begin(&runner->data->owner);
+    (void)alarms_remove_edited(runner->pipeline, next == NULL ? NULL : next->pipeline, false);
     activity_end();
 }
 
-int instance_rewind(struct instance *instance, const struct input_record *record)
+int runner_rewind(struct runner *runner, const struct input_record *record)
 {
     /* The inputs in the backlog are not missing. */
-    uint64_t until_ms = instance->member->cursor.is_behind ? instance->member->cursor.time_ms : record->number;
-    return pipeline_restore_checkpoint(instance->pipeline, record->payload, until_ms);
+    uint64_t until_ms = runner->member->cursor.is_behind ? runner->member->cursor.time_ms : record->number;
+    return pipeline_restore_checkpoint(runner->pipeline, record->payload, until_ms);
 }
 
-int instance_restore_alarms(struct instance *instance, const struct input_record *record, bool must_log)
+int runner_restore_alarms(struct runner *runner, const struct input_record *record, bool must_log)
 {
-    struct pipeline *restored = pipeline_create_like(instance->pipeline);
+    struct pipeline *restored = pipeline_create_like(runner->pipeline);
     int rc = pipeline_replace_state(restored, record->payload);
     if (rc == 0) {
-        if (must_log) instance_log(instance, *record);
-        instance->data->logged_ms = record->number;
-        activity_begin(&instance->data->owner);
-        alarms_announce_restore(instance->pipeline, restored);
+        if (must_log) runner_log(runner, *record);
+        runner->data->logged_ms = record->number;
+        activity_begin(&runner->data->owner);
+        alarms_announce_restore(runner->pipeline, restored);
         activity_end();
     }
     pipeline_free(restored);
-    return rc == 0 ? instance_rewind(instance, record) : rc;
+    return rc == 0 ? runner_rewind(runner, record) : rc;
 }

@@ -1,4 +1,4 @@
-/* Lists the active alarms of an instance. */
+/* Lists the active alarms of a runner. */
 #pragma once
 
 #include "common/base/arena.h"
@@ -14,7 +14,7 @@ struct alarm_filter { /* See docs/reference/api/alarms.md. The strings may be NU
 };
 
 struct alarm_listing { /* Set the first three fields in a zeroed struct. */
-    struct instance *instance;
+    struct runner *runner;
     const struct alarm_filter *filter;
     struct alarm_page page;
     /* The remaining fields are private. */

@@ -157,29 +157,29 @@ static void replace_params(struct placeholders *all, struct connector_def *conne
 }
 
 /* Hashes everything that must be equal in the writer and the reader of a log. Returns 0 if the build fails. */
-static uint64_t replay_identity(struct instance_spec from, const struct run_assignment *assignment)
+static uint64_t replay_identity(struct runner_spec from, const struct run_assignment *assignment)
 {
     OWNED(text_builder) why = {0};
     OWNED(bytes_buffer) manifest = {0};
-    struct instance *instance;
+    struct runner *runner;
     from.spec = assignment;
     from.state_dir = NULL;
     from.is_replay = true;
-    if (instance_create(&instance, &from, &why) != 0) return 0;
-    state_manifest_write(&instance->program->manifest, &manifest);
-    uint64_t hash = bytes_hash(program_fingerprint(instance->program), manifest.data, manifest.length);
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct source_session *session = &instance->channels[i]->data->session;
+    if (runner_create(&runner, &from, &why) != 0) return 0;
+    state_manifest_write(&runner->program->manifest, &manifest);
+    uint64_t hash = bytes_hash(program_fingerprint(runner->program), manifest.data, manifest.length);
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct source_session *session = &runner->channels[i]->data->session;
         hash = bytes_hash(text_hash(hash, text_of(session->id)), &session->address, sizeof session->address);
     }
-    instance_free(instance);
+    runner_free(runner);
     return hash;
 }
 
 /* Returns the source for `copy`, whose connectors already have placeholders. A constant that a stream uses keeps its
  * value, because a replay would otherwise compute other results or refuse the state. */
 static const char *source_without_secrets(struct placeholders *all, const struct run_assignment *copy,
-                                          struct instance_spec from)
+                                          struct runner_spec from)
 {
     for (int keeps_globals = 0; keeps_globals <= 1; keeps_globals++) {
         OWNED(text_builder) source = {0};
@@ -200,7 +200,7 @@ static const char *source_without_secrets(struct placeholders *all, const struct
     return copy->source;
 }
 
-void copy_program_write(struct bytes_buffer *out, struct instance_spec from, const char *session_record)
+void copy_program_write(struct bytes_buffer *out, struct runner_spec from, const char *session_record)
 {
     OWNED(arena) arena = {0};
     OWNED(text_builder) sessions = {0};
@@ -249,7 +249,7 @@ bool copy_program_is_masked(struct bytes program)
     return codec.has_failed || codec.is_source_masked != 0;
 }
 
-void copy_program_append(struct bytes_buffer *out, struct instance_spec environment, struct bytes program)
+void copy_program_append(struct bytes_buffer *out, struct runner_spec environment, struct bytes program)
 {
     OWNED(arena) arena = {0};
     struct codec codec = {.in = program, .arena = &arena};
@@ -314,16 +314,16 @@ static void code_inheritance(struct codec *c, struct inheritance *all)
     all->channels = channels;
 }
 
-static struct inheritance inheritance_of(const struct instance *instance, struct arena *arena)
+static struct inheritance inheritance_of(const struct runner *runner, struct arena *arena)
 {
-    const struct output_queues *all = &instance->data->queues;
+    const struct output_queues *all = &runner->data->queues;
     uint32_t own = all->channels_count;
     struct removed_queue *queues = arena_zalloc(arena, all->count * sizeof *queues + 1);
-    struct retired_channel *channels = arena_zalloc(arena, instance->channels_count * sizeof *channels + 1);
+    struct retired_channel *channels = arena_zalloc(arena, runner->channels_count * sizeof *channels + 1);
     for (uint32_t i = own; i < all->count; i++)
         queues[i - own] = (struct removed_queue){all->items[i].connector, all->items[i].successor};
-    for (uint32_t i = own; i < instance->channels_count; i++) {
-        const struct channel *from = instance->channels[i];
+    for (uint32_t i = own; i < runner->channels_count; i++) {
+        const struct channel *from = runner->channels[i];
         channels[i - own] = (struct retired_channel){.type = from->class->type,
                                                      .client = from->class->client,
                                                      .name = from->name,
@@ -331,36 +331,35 @@ static struct inheritance inheritance_of(const struct instance *instance, struct
                                                      .address = from->data->session.address,
                                                      .queue = from->is_sink ? from->data->retired_queue : PROGRAM_NONE};
     }
-    return (struct inheritance){queues, all->count - own, channels, instance->channels_count - own};
+    return (struct inheritance){queues, all->count - own, channels, runner->channels_count - own};
 }
 
-void copy_program_store(const struct instance *instance)
+void copy_program_store(const struct runner *runner)
 {
     OWNED(arena) arena = {0};
-    struct codec codec = {.out = member_program(instance->member), .arena = &arena};
-    struct run_feed feed = {.id =
-                                instance->is_carrier || instance->is_member ? instance->replication->pipeline_id : NULL,
-                            .publishes_exactly_once = instance->publishes_exactly_once};
-    struct inheritance inheritance = inheritance_of(instance, &arena);
+    struct codec codec = {.out = member_program(runner->member), .arena = &arena};
+    struct run_feed feed = {.id = runner->is_carrier || runner->is_member ? runner->replication->pipeline_id : NULL,
+                            .publishes_exactly_once = runner->publishes_exactly_once};
+    struct inheritance inheritance = inheritance_of(runner, &arena);
     codec.out->length = 0;
-    bytes_buffer_append(codec.out, instance->assignment.data, instance->assignment.length);
+    bytes_buffer_append(codec.out, runner->assignment.data, runner->assignment.length);
     code_feed(&codec, &feed, &(const char *){NULL});
     code_inheritance(&codec, &inheritance);
-    pipeline_write_routes(instance->pipeline, codec.out);
+    pipeline_write_routes(runner->pipeline, codec.out);
 }
 
-static bool add_queue(struct instance *instance, const struct removed_queue *from, uint32_t queues_count)
+static bool add_queue(struct runner *runner, const struct removed_queue *from, uint32_t queues_count)
 {
-    if (output_queue_find(instance, text_of(from->connector)) != NULL) return false;
-    output_queue_named(instance, text_of(from->connector))->successor = from->successor;
+    if (output_queue_find(runner, text_of(from->connector)) != NULL) return false;
+    output_queue_named(runner, text_of(from->connector))->successor = from->successor;
     return from->successor == PROGRAM_NONE || from->successor < queues_count;
 }
 
-static bool add_channel(struct instance *instance, const struct retired_channel *from)
+static bool add_channel(struct runner *runner, const struct retired_channel *from)
 {
     const struct connection_class *class = connector_class_find(text_of(from->type), from->client);
-    if (class == NULL || (from->queue != PROGRAM_NONE && from->queue >= instance->data->queues.count)) return false;
-    struct channel *channel = channel_add(instance, class, (struct connector_params){0}, text_of(from->name));
+    if (class == NULL || (from->queue != PROGRAM_NONE && from->queue >= runner->data->queues.count)) return false;
+    struct channel *channel = channel_add(runner, class, (struct connector_params){0}, text_of(from->name));
     channel->is_retired = true;
     channel->is_sink = from->queue != PROGRAM_NONE;
     channel->data->retired_queue = from->queue;
@@ -369,20 +368,20 @@ static bool add_channel(struct instance *instance, const struct retired_channel 
     return true;
 }
 
-static bool read_inheritance(struct instance *instance, struct codec *c)
+static bool read_inheritance(struct runner *runner, struct codec *c)
 {
     struct inheritance all = {0};
     code_inheritance(c, &all);
-    uint32_t queues_count = instance->data->queues.count + all.queues_count;
+    uint32_t queues_count = runner->data->queues.count + all.queues_count;
     bool is_valid = !c->has_failed;
     for (uint32_t i = 0; is_valid && i < all.queues_count; i++)
-        is_valid = add_queue(instance, &all.queues[i], queues_count);
-    for (uint32_t i = 0; is_valid && i < all.channels_count; i++) is_valid = add_channel(instance, &all.channels[i]);
-    instance_set_origins(instance);
-    return is_valid && pipeline_read_routes(instance->pipeline, &c->in);
+        is_valid = add_queue(runner, &all.queues[i], queues_count);
+    for (uint32_t i = 0; is_valid && i < all.channels_count; i++) is_valid = add_channel(runner, &all.channels[i]);
+    runner_set_origins(runner);
+    return is_valid && pipeline_read_routes(runner->pipeline, &c->in);
 }
 
-int copy_program_build(struct instance **out, struct instance_spec environment, struct bytes program,
+int copy_program_build(struct runner **out, struct runner_spec environment, struct bytes program,
                        struct text_builder *why)
 {
     OWNED(arena) arena = {0};
@@ -395,10 +394,10 @@ int copy_program_build(struct instance **out, struct instance_spec environment, 
         environment.spec = &assignment;
         environment.is_replay = true;
         bool has_inheritance = codec.in.length > 0;
-        int rc = (has_inheritance ? instance_create : instance_create_inheriting)(out, &environment, why);
+        int rc = (has_inheritance ? runner_create : runner_create_inheriting)(out, &environment, why);
         if (rc == 0) copy_program_append(&(*out)->assignment, environment, bytes_of(program.data, assignment_bytes));
         if (rc != 0 || !has_inheritance || read_inheritance(*out, &codec)) return rc;
-        instance_free(*out);
+        runner_free(*out);
     }
     text_append_cstr(why, "the program of the log is malformed, or needs a connector that this worker lacks");
     return ERR_PROTOCOL;

@@ -1,4 +1,4 @@
-/* Encodes the program of a log, from which a standby or a journal replay builds its instance. The encoding consists of
+/* Encodes the program of a log, from which a standby or a journal replay builds its runner. The encoding consists of
  * the assignment, followed by its part in a shared feed, and by the retired channels and the routes that the primary
  * has inherited from earlier versions. The program in a snapshot with alarms has only the assignment. */
 #pragma once
@@ -8,18 +8,18 @@
 
 /* Appends the fields of from.spec that determine the engine and the channels. Secrets are replaced by placeholders,
  * because a replay does not connect. A secret in the source stays only if the state or the results depend on it, which
- * is logged. `session_record` is instance.sessions, or NULL if there is no program. May compile the program. */
-void copy_program_write(struct bytes_buffer *out, struct instance_spec from, const char *session_record);
+ * is logged. `session_record` is runner.sessions, or NULL if there is no program. May compile the program. */
+void copy_program_write(struct bytes_buffer *out, struct runner_spec from, const char *session_record);
 /* Appends an encoded program, and replaces the secrets that release 0.3 left in its source. */
-void copy_program_append(struct bytes_buffer *out, struct instance_spec environment, struct bytes program);
+void copy_program_append(struct bytes_buffer *out, struct runner_spec environment, struct bytes program);
 bool copy_program_is_masked(struct bytes program); /* True if copy_program_append would change nothing. */
 /* Decodes the assignment. Returns false if the bytes are malformed. *out points into `arena`. */
 bool copy_program_read(struct run_assignment *out, struct arena *arena, struct bytes in);
-/* Sets the program of the instance's log from instance.assignment. Call after the last instance_inherit. */
-void copy_program_store(const struct instance *instance);
-/* Builds an instance that can apply the records of a log with this program, but cannot connect. `environment` supplies
- * everything but the assignment. The errors are those of instance_create, and ERR_PROTOCOL. */
-MUST_CHECK int copy_program_build(struct instance **out, struct instance_spec environment, struct bytes program,
+/* Sets the program of the runner's log from runner.assignment. Call after the last runner_inherit. */
+void copy_program_store(const struct runner *runner);
+/* Builds a runner that can apply the records of a log with this program, but cannot connect. `environment` supplies
+ * everything but the assignment. The errors are those of runner_create, and ERR_PROTOCOL. */
+MUST_CHECK int copy_program_build(struct runner **out, struct runner_spec environment, struct bytes program,
                                   struct text_builder *why);
 /* Returns the member that a carrier of release 0.3 names (release_0_3.h), or NULL. */
 const char *copy_program_first_member(struct bytes program, struct arena *arena);

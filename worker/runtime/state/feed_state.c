@@ -1,6 +1,6 @@
 /* Serializes the members of a shared feed. Each has a struct member_head, followed by seven parts with a 64-bit length:
  * its id, name, fetched filters, retained messages, program, a part that only release 0.3 used, and the snapshot of its
- * instance. */
+ * runner. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
@@ -39,7 +39,7 @@ static void write_member(const struct member *member, struct bytes_buffer *out)
                                .has_missed_updates = member->has_missed_updates};
     bytes_buffer_append(out, &head, sizeof head);
     write_part(out, member->id, strlen(member->id));
-    struct text name = text_of(member->instance == NULL ? NULL : member->instance->name);
+    struct text name = text_of(member->runner == NULL ? NULL : member->runner->name);
     write_part(out, name.data, name.length);
     write_part(out, member->fetched, text_of(member->fetched).length);
     write_part(out, member_retained(member).data, member_retained(member).length);
@@ -47,19 +47,19 @@ static void write_member(const struct member *member, struct bytes_buffer *out)
     write_part(out, NULL, 0);
     write_part(out, NULL, 0);
     size_t begin = out->length;
-    if (member->instance != NULL) instance_write_state(member->instance, out);
+    if (member->runner != NULL) runner_write_state(member->runner, out);
     uint64_t length = out->length - begin;
     memcpy(out->data + begin - sizeof length, &length, sizeof length);
 }
 
-void feed_write_state(const struct instance *instance, struct bytes_buffer *out)
+void feed_write_state(const struct runner *runner, struct bytes_buffer *out)
 {
-    if (instance->is_carrier) {
+    if (runner->is_carrier) {
         size_t body_at = snapshot_begin_members(out);
-        EACH_READER (member, instance->feed) write_member(member, out);
+        EACH_READER (member, runner->feed) write_member(member, out);
         snapshot_end_members(out, body_at);
     }
-    instance_write_state(instance, out);
+    runner_write_state(runner, out);
 }
 
 /* ---- Reading ---- */
@@ -123,7 +123,7 @@ static int read_member(struct feed *feed, const struct stored_member *stored)
     if (stored->retained.length > 0)
         bytes_buffer_append(&member->retained, stored->retained.data, stored->retained.length);
     member->lacks_state = stored->earlier_state.length > 0;
-    return rc != 0 || member->instance == NULL ? rc : instance_read_state(member->instance, stored->snapshot, &ignored);
+    return rc != 0 || member->runner == NULL ? rc : runner_read_state(member->runner, stored->snapshot, &ignored);
 }
 
 static int read_members(struct feed *feed, struct bytes in)
@@ -134,17 +134,17 @@ static int read_members(struct feed *feed, struct bytes in)
     return rc;
 }
 
-int feed_read_snapshot(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
+int feed_read_snapshot(struct runner *runner, struct bytes in, struct text_builder *reset_streams)
 {
     struct bytes members;
-    bool has_members = !instance->is_member && snapshot_take_members(&in, &members);
-    if (!has_members) return instance->is_carrier ? ERR_CORRUPT : instance_read_state(instance, in, reset_streams);
-    bool is_cleared = instance->handoff.skips_engine_state;
-    feed_clear(instance->feed);
-    instance->handoff.skips_engine_state = true;
-    int rc = instance_read_state(instance, in, reset_streams);
-    instance->handoff.skips_engine_state = is_cleared;
-    if (rc == 0 && instance->is_carrier) rc = read_members(instance->feed, members);
-    if (rc != 0 || !instance->is_carrier) feed_clear(instance->feed);
+    bool has_members = !runner->is_member && snapshot_take_members(&in, &members);
+    if (!has_members) return runner->is_carrier ? ERR_CORRUPT : runner_read_state(runner, in, reset_streams);
+    bool is_cleared = runner->handoff.skips_engine_state;
+    feed_clear(runner->feed);
+    runner->handoff.skips_engine_state = true;
+    int rc = runner_read_state(runner, in, reset_streams);
+    runner->handoff.skips_engine_state = is_cleared;
+    if (rc == 0 && runner->is_carrier) rc = read_members(runner->feed, members);
+    if (rc != 0 || !runner->is_carrier) feed_clear(runner->feed);
     return rc;
 }

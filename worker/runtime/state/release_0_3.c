@@ -6,12 +6,12 @@
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/state/snapshot.h"
 
-void release_0_3_add_member(struct instance *carrier, struct bytes program, bool keeps_state)
+void release_0_3_add_member(struct runner *carrier, struct bytes program, bool keeps_state)
 {
     OWNED(arena) arena = {0};
     struct feed *feed = carrier->feed;
     const char *id = copy_program_first_member(program, &arena);
-    instance_drop_input(carrier);
+    runner_drop_input(carrier);
     if (id != NULL) {
         struct member *member = feed_add_member(feed, feed_unused_number(feed), text_of(id));
         cursor_start(&feed->own, clock_wall_ms());
@@ -29,9 +29,9 @@ bool release_0_3_is_complete(const struct feed *feed, struct text_builder *why)
     return false;
 }
 
-bool release_0_3_has_same_role(const struct instance *instance, struct bytes snapshot, struct text_builder *why)
+bool release_0_3_has_same_role(const struct runner *runner, struct bytes snapshot, struct text_builder *why)
 {
-    if (snapshot_take_members(&snapshot, &(struct bytes){0}) == instance->is_carrier) return true;
+    if (snapshot_take_members(&snapshot, &(struct bytes){0}) == runner->is_carrier) return true;
     text_append_cstr(why, "perun 0.3.0 moved a pipeline into a shared feed, and only one of the restored backup and "
                           "the stored state has that change");
     return false;
@@ -41,11 +41,11 @@ void release_0_3_describe_collisions(const struct feed *feed, struct text_builde
 {
     EACH_MEMBER (member, feed) {
         OWNED(text_builder) streams = {0};
-        if (member->instance == NULL || pipeline_take_collisions(member->instance->pipeline, &streams) == 0) continue;
+        if (member->runner == NULL || pipeline_take_collisions(member->runner->pipeline, &streams) == 0) continue;
         if (loss->length == 0)
             text_append_cstr(loss, "of keys both with and without quotes, only an active alarm or else the newer "
                                    "state was kept");
-        text_append_format(loss, "; %s: %s", member->instance->label, text_builder_cstr(&streams));
+        text_append_format(loss, "; %s: %s", member->runner->label, text_builder_cstr(&streams));
     }
 }
 
@@ -62,7 +62,7 @@ bool release_0_3_may_have_secrets(struct bytes state)
     return snapshot_alarm_program(state, &(uint64_t){0}, &program) && !copy_program_is_masked(program);
 }
 
-static void append_masked_snapshot(struct bytes_buffer *out, struct instance_spec environment, struct bytes snapshot)
+static void append_masked_snapshot(struct bytes_buffer *out, struct runner_spec environment, struct bytes snapshot)
 {
     OWNED(bytes_buffer) masked = {0};
     struct bytes program;
@@ -85,7 +85,7 @@ static void replace_part(struct bytes_buffer *out, const uint8_t **copied, struc
     *copied = part.data + part.length;
 }
 
-void release_0_3_append_masked(struct bytes_buffer *out, struct instance_spec environment, struct bytes state)
+void release_0_3_append_masked(struct bytes_buffer *out, struct runner_spec environment, struct bytes state)
 {
     struct bytes members;
     struct stored_place place;

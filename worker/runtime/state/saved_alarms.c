@@ -1,5 +1,5 @@
 /* Removes the alarms of a snapshot that the next program does not continue. Only the program that raised an alarm can
- * emit its `removed`, so the snapshot contains that program, and a temporary instance runs it. */
+ * emit its `removed`, so the snapshot contains that program, and a temporary runner runs it. */
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/engine/alarms.h"
@@ -8,36 +8,36 @@
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/state/snapshot.h"
 
-static void log_failure(const struct instance *next, const char *cause)
+static void log_failure(const struct runner *next, const char *cause)
 {
     log_event(EVENT_ALARMS_NOT_REMOVED, "pipeline=%s cause=%s fix=%s", log_quote(next->label), log_quote(cause),
               log_quote("end the alarms of the previous version at their sinks"));
 }
 
 /* The outputs get a series of their own, which is the same on every worker that loads this state. */
-static void start_series(struct instance *before, const struct instance *next, struct bytes state)
+static void start_series(struct runner *before, const struct runner *next, struct bytes state)
 {
     uint64_t seed = text_hash(program_fingerprint(next->program), text_of(next->pipeline_id));
     before->data->last_output_id = (struct output_id){.series = bytes_hash(seed, state.data, state.length)};
 }
 
-struct instance *saved_alarms_remove(struct instance *next, struct bytes snapshot, enum saved_state use)
+struct runner *saved_alarms_remove(struct runner *next, struct bytes snapshot, enum saved_state use)
 {
     OWNED(text_builder) why = {0};
-    struct instance *before;
+    struct runner *before;
     struct bytes program, state;
     uint64_t fingerprint;
     if (!snapshot_alarm_program(snapshot, &fingerprint, &program) ||
         (use != SAVED_STATE_RESET && fingerprint == program_fingerprint(next->program)) ||
         !snapshot_engine_state(snapshot, &state))
         return NULL;
-    struct instance_spec environment = next->feed->environment;
+    struct runner_spec environment = next->feed->environment;
     environment.state_dir = NULL; /* The program may come from another worker, so its pipeline id must name no file. */
     if (copy_program_build(&before, environment, program, &why) != 0) {
         log_failure(next, text_builder_cstr(&why));
         return NULL;
     }
-    instance_make_stateful(before);
+    runner_make_stateful(before);
     standby_start(before->replication);
     start_series(before, next, state);
     before->data->logged_ms = clock_wall_ms();
@@ -49,11 +49,11 @@ struct instance *saved_alarms_remove(struct instance *next, struct bytes snapsho
     activity_end();
     standby_stop(before->replication);
     if (rc == 0) return before;
-    instance_free(before); /* The caller fails to read the state too, and reports that. */
+    runner_free(before); /* The caller fails to read the state too, and reports that. */
     return NULL;
 }
 
-static void copy_outputs(struct instance *next, struct output_queue *from)
+static void copy_outputs(struct runner *next, struct output_queue *from)
 {
     struct text connector = text_of(from->connector);
     if (output_queue_find(next, connector) == NULL) {
@@ -72,20 +72,20 @@ static void copy_outputs(struct instance *next, struct output_queue *from)
     }
 }
 
-void saved_alarms_finish(struct instance *next, struct instance *before)
+void saved_alarms_finish(struct runner *next, struct runner *before)
 {
     if (before == NULL) return;
     const struct output_queues *queues = &before->data->queues;
     for (uint32_t i = 0; next != NULL && i < queues->count; i++)
         if (queues->items[i].records.count > 0) copy_outputs(next, &queues->items[i]);
     output_queues_clear(before);
-    instance_free(before);
+    runner_free(before);
 }
 
-void feed_import_share(struct instance *instance, struct bytes snapshot)
+void feed_import_share(struct runner *runner, struct bytes snapshot)
 {
-    const struct reshard *reshard = &instance->reshard;
+    const struct reshard *reshard = &runner->reshard;
     if (reshard->shares[reshard->imported].is_heir)
-        saved_alarms_finish(instance, saved_alarms_remove(instance, snapshot, SAVED_STATE_IMPORTED));
-    reshard_import(instance, snapshot);
+        saved_alarms_finish(runner, saved_alarms_remove(runner, snapshot, SAVED_STATE_IMPORTED));
+    reshard_import(runner, snapshot);
 }

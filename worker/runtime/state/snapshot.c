@@ -1,4 +1,4 @@
-/* Serializes the state of an instance as a sequence of sections. Each section has a kind, a version and a length, and
+/* Serializes the state of a runner as a sequence of sections. Each section has a kind, a version and a length, and
  * the section of the engine is the last. A checksum follows it. A snapshot with an unknown kind or version is refused.
  */
 #include "worker/runtime/state/snapshot.h"
@@ -8,7 +8,7 @@
 
 enum section_kind {
     SECTION_ENGINE = 0,
-    SECTION_OUTPUT_ID = 2, /* instance_data.last_output_id. */
+    SECTION_OUTPUT_ID = 2, /* runner_data.last_output_id. */
     SECTION_CHANNEL = 3, /* The session id and address, the last output number and the source's progress. */
     SECTION_UNVERIFIED = 4, /* Ignored. 0.3.0 writes it for a converted copy that has not run yet. */
     SECTION_SUSPENDED = 7, /* A struct suspended_head, then the session id, the topic, the headers and the payload. */
@@ -19,7 +19,7 @@ enum section_kind {
     SECTION_INJECTION_KEYS = 13, /* See injection_keys_write. */
     SECTION_DISCARDS = 14, /* A struct discard_totals, unless both are 0. */
     SECTION_MEMBERS = 15, /* Precedes the snapshot of a carrier, and has its own checksum. See feed_state.c. */
-    SECTION_ALARM_PROGRAM = 16, /* The program's fingerprint and instance.assignment, if it may have active alarms. */
+    SECTION_ALARM_PROGRAM = 16, /* The program's fingerprint and runner.assignment, if it may have active alarms. */
     SECTION_SEEN = 17, /* One for each open set of topics. See seen_topics.c. */
 };
 
@@ -146,12 +146,12 @@ static void write_keys(struct bytes_buffer *out, const struct injection_keys *ke
     end_section(out, body_at);
 }
 
-static void write_queues(struct bytes_buffer *out, const struct instance *instance)
+static void write_queues(struct bytes_buffer *out, const struct runner *runner)
 {
-    const struct output_queues *queues = &instance->data->queues;
-    const struct discard_totals *discards = &instance->member->discards;
+    const struct output_queues *queues = &runner->data->queues;
+    const struct discard_totals *discards = &runner->member->discards;
     bool is_any_behind = false;
-    if (!instance->is_member && discards->outputs + discards->inputs > 0)
+    if (!runner->is_member && discards->outputs + discards->inputs > 0)
         write_section(out, SECTION_DISCARDS, bytes_of(discards, sizeof *discards));
     for (uint32_t i = 0; i < queues->count; i++) {
         if (queues->items[i].records.count == 0) continue;
@@ -159,62 +159,61 @@ static void write_queues(struct bytes_buffer *out, const struct instance *instan
         output_queue_write(&queues->items[i], out);
         end_section(out, body_at);
     }
-    if (instance->is_member) return;
-    EACH_MEMBER (member, instance->feed) is_any_behind |= member->cursor.is_behind != 0;
+    if (runner->is_member) return;
+    EACH_MEMBER (member, runner->feed) is_any_behind |= member->cursor.is_behind != 0;
     if (!is_any_behind) return;
     size_t body_at = begin_section(out, SECTION_BACKLOG);
-    backlog_write(instance->feed, out);
+    backlog_write(runner->feed, out);
     end_section(out, body_at);
 }
 
-static void write_runtime(const struct instance *instance, bool has_queues, struct bytes_buffer *out)
+static void write_runtime(const struct runner *runner, bool has_queues, struct bytes_buffer *out)
 {
-    write_section(out, SECTION_OUTPUT_ID, bytes_of(&instance->data->last_output_id, sizeof(struct output_id)));
-    for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, instance->channels[i]);
-    if (has_queues) write_queues(out, instance);
-    for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, instance->channels[i]);
-    for (uint32_t i = 0; i < instance->channels_count; i++) write_positions(out, instance->channels[i]);
-    for (uint32_t i = 0; i < instance->channels_count; i++) write_seen(out, instance->channels[i]);
-    write_keys(out, &instance->data->injection_keys);
-    if (instance->is_stateful && instance->data->suspended.channel != NULL)
-        write_suspended(out, &instance->data->suspended);
+    write_section(out, SECTION_OUTPUT_ID, bytes_of(&runner->data->last_output_id, sizeof(struct output_id)));
+    for (uint32_t i = 0; i < runner->channels_count; i++) write_channel(out, runner->channels[i]);
+    if (has_queues) write_queues(out, runner);
+    for (uint32_t i = 0; i < runner->channels_count; i++) write_staged(out, runner->channels[i]);
+    for (uint32_t i = 0; i < runner->channels_count; i++) write_positions(out, runner->channels[i]);
+    for (uint32_t i = 0; i < runner->channels_count; i++) write_seen(out, runner->channels[i]);
+    write_keys(out, &runner->data->injection_keys);
+    if (runner->is_stateful && runner->data->suspended.channel != NULL) write_suspended(out, &runner->data->suspended);
 }
 
-static void write_alarm_program(struct bytes_buffer *out, const struct instance *instance)
+static void write_alarm_program(struct bytes_buffer *out, const struct runner *runner)
 {
-    if (!instance->program->has_alarms || !pipeline_has_state(instance->pipeline)) return;
-    uint64_t fingerprint = program_fingerprint(instance->program);
+    if (!runner->program->has_alarms || !pipeline_has_state(runner->pipeline)) return;
+    uint64_t fingerprint = program_fingerprint(runner->program);
     size_t body_at = begin_section(out, SECTION_ALARM_PROGRAM);
     bytes_buffer_append(out, &fingerprint, sizeof fingerprint);
-    bytes_buffer_append(out, instance->assignment.data, instance->assignment.length);
+    bytes_buffer_append(out, runner->assignment.data, runner->assignment.length);
     end_section(out, body_at);
 }
 
 /* Ends the snapshot that starts at the offset `begin`. */
-static void write_engine(struct bytes_buffer *out, const struct instance *instance, size_t begin)
+static void write_engine(struct bytes_buffer *out, const struct runner *runner, size_t begin)
 {
     size_t body_at = begin_section(out, SECTION_ENGINE);
-    pipeline_write_state(instance->pipeline, out);
+    pipeline_write_state(runner->pipeline, out);
     end_section(out, body_at);
     bytes_buffer_append_crc(out, begin);
 }
 
-static void write_state(const struct instance *instance, bool has_queues, struct bytes_buffer *out)
+static void write_state(const struct runner *runner, bool has_queues, struct bytes_buffer *out)
 {
     size_t begin = out->length;
-    write_runtime(instance, has_queues, out);
-    write_alarm_program(out, instance);
-    write_engine(out, instance, begin);
+    write_runtime(runner, has_queues, out);
+    write_alarm_program(out, runner);
+    write_engine(out, runner, begin);
 }
 
-void instance_write_state(const struct instance *instance, struct bytes_buffer *out)
+void runner_write_state(const struct runner *runner, struct bytes_buffer *out)
 {
-    write_state(instance, true, out);
+    write_state(runner, true, out);
 }
 
-void instance_write_state_without_queues(const struct instance *instance, struct bytes_buffer *out)
+void runner_write_state_without_queues(const struct runner *runner, struct bytes_buffer *out)
 {
-    write_state(instance, false, out);
+    write_state(runner, false, out);
 }
 
 /* ---- Reading ---- */
@@ -225,10 +224,10 @@ static bool load_progress(const struct channel *channel, struct bytes saved)
 }
 
 /* Gives the saved address to the first channel that has this session id and no saved data yet. */
-static void adopt_address(const struct instance *instance, struct text session_id, uint32_t address)
+static void adopt_address(const struct runner *runner, struct text session_id, uint32_t address)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel_data *data = instance->channels[i]->data;
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel_data *data = runner->channels[i]->data;
         if (data->has_own_snapshot || !text_is(session_id, data->session.id)) continue;
         data->session.address = address;
         return;
@@ -237,7 +236,7 @@ static void adopt_address(const struct instance *instance, struct text session_i
 
 /* Skips a session that this version of the pipeline does not use. If no current channel has the saved address,
  * the session may continue at any new address. */
-static bool read_channel(struct instance *instance, struct bytes body)
+static bool read_channel(struct runner *runner, struct bytes body)
 {
     uint32_t length, address;
     uint64_t number, sink_state;
@@ -247,12 +246,12 @@ static bool read_channel(struct instance *instance, struct bytes body)
         !bytes_take(&body, &sink_state, sizeof sink_state))
         return false;
     struct text session_id = text_slice((const char *)id.data, length);
-    if (instance->has_placeholders && instance_find_session(instance, session_id, address) == NULL)
-        adopt_address(instance, session_id, address);
-    const struct channel *owner = instance_find_session(instance, session_id, address);
+    if (runner->has_placeholders && runner_find_session(runner, session_id, address) == NULL)
+        adopt_address(runner, session_id, address);
+    const struct channel *owner = runner_find_session(runner, session_id, address);
     if (owner != NULL) owner->data->has_own_snapshot = true;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         bool may_continue = (owner == NULL || owner->is_retired) && !channel->data->has_own_snapshot &&
                             channel_has_session_id(channel, session_id);
         if (channel != owner && !may_continue) continue;
@@ -264,7 +263,7 @@ static bool read_channel(struct instance *instance, struct bytes body)
     return true;
 }
 
-static bool read_suspended(struct instance *instance, struct bytes body)
+static bool read_suspended(struct runner *runner, struct bytes body)
 {
     struct suspended_head head;
     struct bytes id, topic, headers;
@@ -277,22 +276,22 @@ static bool read_suspended(struct instance *instance, struct bytes body)
                                          .payload = body,
                                          .position.partition = (uint16_t)head.partition,
                                          .is_retained = head.is_retained != 0};
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = instance->channels[i];
-        if (instance->is_member ? channel->has_inputs
-                                : channel_has_session_id(channel, text_slice((const char *)id.data, id.length)))
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        struct channel *channel = runner->channels[i];
+        if (runner->is_member ? channel->has_inputs
+                              : channel_has_session_id(channel, text_slice((const char *)id.data, id.length)))
             channel_suspend(channel, &message, head.now_ms, head.bookmark);
     }
     return true;
 }
 
 /* Skips the result of a query that this version of the pipeline does not have. */
-static bool read_staged(const struct instance *instance, struct bytes body)
+static bool read_staged(const struct runner *runner, struct bytes body)
 {
     struct staged_head head;
     if (!bytes_take(&body, &head, sizeof head)) return false;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = instance->channels[i];
+    for (uint32_t i = 0; i < runner->channels_count; i++) {
+        const struct channel *channel = runner->channels[i];
         if (channel->targets.query != NULL && query_id(channel) == head.query_id &&
             !tables_restore_staged(channel, head.staging, 0, body))
             return false;
@@ -300,19 +299,19 @@ static bool read_staged(const struct instance *instance, struct bytes body)
     return true;
 }
 
-static bool read_section(struct instance *instance, enum section_kind kind, struct bytes body)
+static bool read_section(struct runner *runner, enum section_kind kind, struct bytes body)
 {
     switch (kind) {
-    case SECTION_OUTPUT_ID: return bytes_take(&body, &instance->data->last_output_id, sizeof(struct output_id));
-    case SECTION_QUEUE: return output_queue_read(instance, body);
-    case SECTION_BACKLOG: return !instance->is_member && backlog_load(instance->feed, body);
-    case SECTION_DISCARDS: return bytes_take(&body, &instance->member->discards, sizeof(struct discard_totals));
-    case SECTION_CHANNEL: return read_channel(instance, body);
-    case SECTION_SUSPENDED: return read_suspended(instance, body);
-    case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);
-    case SECTION_SINK_POSITIONS: return instance_add_positions(instance, body);
-    case SECTION_INJECTION_KEYS: return injection_keys_read(&instance->data->injection_keys, body);
-    case SECTION_SEEN: return seen_read(instance, body);
+    case SECTION_OUTPUT_ID: return bytes_take(&body, &runner->data->last_output_id, sizeof(struct output_id));
+    case SECTION_QUEUE: return output_queue_read(runner, body);
+    case SECTION_BACKLOG: return !runner->is_member && backlog_load(runner->feed, body);
+    case SECTION_DISCARDS: return bytes_take(&body, &runner->member->discards, sizeof(struct discard_totals));
+    case SECTION_CHANNEL: return read_channel(runner, body);
+    case SECTION_SUSPENDED: return read_suspended(runner, body);
+    case SECTION_STAGED: return runner->handoff.skips_engine_state || read_staged(runner, body);
+    case SECTION_SINK_POSITIONS: return runner_add_positions(runner, body);
+    case SECTION_INJECTION_KEYS: return injection_keys_read(&runner->data->injection_keys, body);
+    case SECTION_SEEN: return seen_read(runner, body);
     case SECTION_MEMBERS: return false;
     case SECTION_ENGINE:
     case SECTION_ALARM_PROGRAM:
@@ -321,9 +320,9 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     return true;
 }
 
-/* Reads the sections that precede the engine's state, and leaves that state in *in. If `instance` is NULL, the
+/* Reads the sections that precede the engine's state, and leaves that state in *in. If `runner` is NULL, the
  * sections are skipped. */
-static bool read_sections(struct instance *instance, struct bytes *in)
+static bool read_sections(struct runner *runner, struct bytes *in)
 {
     struct section_head head;
     struct bytes body;
@@ -332,20 +331,19 @@ static bool read_sections(struct instance *instance, struct bytes *in)
            head.version == versions[head.kind]) {
         if (head.kind == SECTION_ENGINE) return head.length == in->length;
         if (!bytes_cut(in, head.length, &body)) return false;
-        if (instance != NULL && !read_section(instance, (enum section_kind)head.kind, body)) return false;
+        if (runner != NULL && !read_section(runner, (enum section_kind)head.kind, body)) return false;
     }
     return false;
 }
 
 /* Clears the state that snapshot_inherit passes on, because reading it adds to the current state. */
-static void clear_inheritable(struct instance *instance)
+static void clear_inheritable(struct runner *runner)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        bytes_buffer_free(&instance->channels[i]->data->sink_positions);
-    injection_keys_clear(&instance->data->injection_keys);
+    for (uint32_t i = 0; i < runner->channels_count; i++) bytes_buffer_free(&runner->channels[i]->data->sink_positions);
+    injection_keys_clear(&runner->data->injection_keys);
 }
 
-void snapshot_copy_runtime(struct instance *instance, const struct instance *before)
+void snapshot_copy_runtime(struct runner *runner, const struct runner *before)
 {
     OWNED(bytes_buffer) sections = {0};
     struct section_head head;
@@ -353,16 +351,16 @@ void snapshot_copy_runtime(struct instance *instance, const struct instance *bef
     write_runtime(before, false, &sections);
     struct bytes in = bytes_buffer_view(&sections);
     while (bytes_take(&in, &head, sizeof head) && bytes_cut(&in, head.length, &body))
-        (void)read_section(instance, (enum section_kind)head.kind, body);
+        (void)read_section(runner, (enum section_kind)head.kind, body);
 }
 
-void snapshot_inherit(struct instance *instance, struct bytes snapshot, bool is_heir)
+void snapshot_inherit(struct runner *runner, struct bytes snapshot, bool is_heir)
 {
     struct section_head head;
     struct bytes body;
     while (bytes_take(&snapshot, &head, sizeof head) && bytes_cut(&snapshot, head.length, &body))
         if (head.kind == SECTION_INJECTION_KEYS || (head.kind == SECTION_SINK_POSITIONS && is_heir))
-            (void)read_section(instance, (enum section_kind)head.kind, body);
+            (void)read_section(runner, (enum section_kind)head.kind, body);
 }
 
 /* Returns the section's body, which is empty if the section is missing. */
@@ -376,26 +374,25 @@ static struct bytes find_section(struct bytes in, enum section_kind kind)
 }
 
 /* On error, the partially loaded state is discarded. */
-int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
+int runner_read_state(struct runner *runner, struct bytes in, struct text_builder *reset_streams)
 {
-    instance_drop_input(instance);
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        (void)tables_restore_staged(instance->channels[i], STAGED_NONE, 0, (struct bytes){0});
-    clear_inheritable(instance);
-    activity_begin(&instance->data->owner);
-    bool is_read = read_sections(instance, &in);
-    int rc = !is_read                                 ? ERR_CORRUPT
-             : instance->handoff.skips_engine_state   ? 0
-             : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
-                                                      : pipeline_read_state(instance->pipeline, in, reset_streams);
+    runner_drop_input(runner);
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        (void)tables_restore_staged(runner->channels[i], STAGED_NONE, 0, (struct bytes){0});
+    clear_inheritable(runner);
+    activity_begin(&runner->data->owner);
+    bool is_read = read_sections(runner, &in);
+    int rc = !is_read                               ? ERR_CORRUPT
+             : runner->handoff.skips_engine_state   ? 0
+             : pipeline_has_state(runner->pipeline) ? pipeline_replace_state(runner->pipeline, in)
+                                                    : pipeline_read_state(runner->pipeline, in, reset_streams);
     activity_end();
     if (rc == 0) return 0;
-    clear_inheritable(instance);
-    instance_drop_input(instance);
-    output_queues_clear(instance);
-    if (!instance->is_member) feed_clear(instance->feed);
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        (void)load_progress(instance->channels[i], (struct bytes){0});
+    clear_inheritable(runner);
+    runner_drop_input(runner);
+    output_queues_clear(runner);
+    if (!runner->is_member) feed_clear(runner->feed);
+    for (uint32_t i = 0; i < runner->channels_count; i++) (void)load_progress(runner->channels[i], (struct bytes){0});
     return rc;
 }
 
@@ -431,7 +428,7 @@ bool snapshot_alarm_program(struct bytes snapshot, uint64_t *fingerprint, struct
     return bytes_take(program, fingerprint, sizeof *fingerprint);
 }
 
-void snapshot_replace_engine(struct bytes snapshot, const struct instance *instance, struct bytes_buffer *out)
+void snapshot_replace_engine(struct bytes snapshot, const struct runner *runner, struct bytes_buffer *out)
 {
     struct section_head head;
     struct bytes body;
@@ -439,7 +436,7 @@ void snapshot_replace_engine(struct bytes snapshot, const struct instance *insta
     while (bytes_take(&snapshot, &head, sizeof head) && head.kind != SECTION_ENGINE &&
            bytes_cut(&snapshot, head.length, &body))
         write_section(out, (enum section_kind)head.kind, body);
-    write_engine(out, instance, begin);
+    write_engine(out, runner, begin);
 }
 
 void snapshot_replace_alarm_program(struct bytes snapshot, struct bytes program, struct bytes_buffer *out)

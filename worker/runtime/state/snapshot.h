@@ -1,4 +1,4 @@
-/* Reads parts of the result of instance_write_state. These functions do not verify the checksum. */
+/* Reads parts of the result of runner_write_state. These functions do not verify the checksum. */
 #pragma once
 
 #include "worker/runtime/runner.h"
@@ -6,16 +6,16 @@
 /* Finds the bytes for pipeline_import_share. Returns false if the snapshot is malformed. */
 bool snapshot_engine_state(struct bytes snapshot, struct bytes *out);
 bool snapshot_has_queued_records(struct bytes snapshot);
-/* Copies everything except the engine's state and the queues from the previous instance of a feed. */
-void snapshot_copy_runtime(struct instance *instance, const struct instance *before);
+/* Copies everything except the engine's state and the queues from the previous runner of a feed. */
+void snapshot_copy_runtime(struct runner *runner, const struct runner *before);
 /* Adds the state of a replaced shard that belongs to no partition key. Every successor needs the idempotency keys,
  * but only the heir takes the sink positions. The snapshot must have passed snapshot_engine_state. */
-void snapshot_inherit(struct instance *instance, struct bytes snapshot, bool is_heir);
+void snapshot_inherit(struct runner *runner, struct bytes snapshot, bool is_heir);
 
 /* Finds the program that wrote the snapshot, for copy_program_build. Returns false if it had no alarms to remove. */
 bool snapshot_alarm_program(struct bytes snapshot, uint64_t *fingerprint, struct bytes *program);
-/* Appends a copy that has the instance's engine state. The snapshot must have passed snapshot_engine_state. */
-void snapshot_replace_engine(struct bytes snapshot, const struct instance *instance, struct bytes_buffer *out);
+/* Appends a copy that has the runner's engine state. The snapshot must have passed snapshot_engine_state. */
+void snapshot_replace_engine(struct bytes snapshot, const struct runner *runner, struct bytes_buffer *out);
 /* Appends a copy that has another alarm program. The snapshot must have passed snapshot_engine_state. */
 void snapshot_replace_alarm_program(struct bytes snapshot, struct bytes program, struct bytes_buffer *out);
 

@@ -20,16 +20,15 @@ TEST(ack_waits_for_its_output_unless_the_sink_orders_them)
                                          .sink = &(struct sink_ops){.flush = flush, .orders_acks = orders_acks}};
         struct channel_data data = {.connection = &(struct connection){0}, .published = 1, .published_for = 1};
         struct channel channel = {.class = &class, .data = &data};
-        struct instance instance = {.channels = (struct channel *[]){&channel},
-                                    .channels_count = 1,
-                                    .data = &(struct instance_data){.cause = 1}};
-        channel.instance = &instance;
+        struct runner runner = {
+            .channels = (struct channel *[]){&channel}, .channels_count = 1, .data = &(struct runner_data){.cause = 1}};
+        channel.runner = &runner;
         acks = 0;
         channel_acknowledge(&channel, 7);
-        instance_release_acks(&instance);
+        runner_release_acks(&runner);
         CHECK_INT(acks, orders_acks);
         data.settled = 1;
-        instance_release_acks(&instance);
+        runner_release_acks(&runner);
         CHECK_INT(acks, 1);
         channel_drop_acks(&channel);
     }
@@ -41,17 +40,17 @@ TEST(inputs_without_an_ack_share_a_record_that_waits_for_all_their_outputs)
                                      .sink = &(struct sink_ops){.flush = flush}};
     struct channel_data data = {.connection = &(struct connection){0}, .published = 1, .published_for = 1};
     struct channel channel = {.class = &class, .data = &data};
-    struct instance instance = {
-        .channels = (struct channel *[]){&channel}, .channels_count = 1, .data = &(struct instance_data){.cause = 1}};
-    channel.instance = &instance;
+    struct runner runner = {
+        .channels = (struct channel *[]){&channel}, .channels_count = 1, .data = &(struct runner_data){.cause = 1}};
+    channel.runner = &runner;
     channel_acknowledge(&channel, ACK_NONE);
     size_t record_bytes = data.waiting_acks.length;
-    instance.data->cause = 2; /* The second input has no output. */
+    runner.data->cause = 2; /* The second input has no output. */
     channel_acknowledge(&channel, ACK_NONE);
-    instance_release_acks(&instance);
+    runner_release_acks(&runner);
     CHECK(record_bytes > 0 && data.waiting_acks.length == record_bytes);
     data.settled = 1;
-    instance_release_acks(&instance);
+    runner_release_acks(&runner);
     CHECK_INT(data.waiting_acks.length, 0);
     channel_drop_acks(&channel);
 }

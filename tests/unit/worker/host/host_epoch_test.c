@@ -20,7 +20,7 @@ static struct rig_start start_of(const struct broker *broker, uint64_t epoch)
     return (struct rig_start){.epoch = epoch, .source = PASS, .broker = broker};
 }
 
-TEST_EACH_CLIENT(higher_epoch_replaces_the_instance_and_lower_epoch_is_stale)
+TEST_EACH_CLIENT(higher_epoch_replaces_the_runner_and_lower_epoch_is_stale)
 {
     struct broker broker;
     struct rig rig;
@@ -42,7 +42,7 @@ TEST_EACH_CLIENT(higher_epoch_replaces_the_instance_and_lower_epoch_is_stale)
     CHECK_INT(rig.epoch, 5);
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out2") && peer_publish(&peer, "in", "{}"));
     CHECK_INT(receive_all(&peer, 1), 1);
-    CHECK(!host_stop(rig.host, "p1", 4, false)); /* A stop for an older epoch does not affect the new instance. */
+    CHECK(!host_stop(rig.host, "p1", 4, false)); /* A stop for an older epoch does not affect the new runner. */
     CHECK(host_stop(rig.host, "p1", 5, false));
     CHECK(rig_until_state(&rig, RUN_STOPPED));
     CHECK_INT(rig_start(&rig, &start), ERR_STALE); /* A stopped epoch cannot be restarted. */
@@ -346,9 +346,9 @@ TEST_EACH_CLIENT(update_that_adds_a_connector_keeps_the_existing_session)
     rig_close(&rig);
     broker_destroy(&broker);
 }
-/* Tests for a race. The draining instance removes its subscriptions on the data thread while its successor, which needs
+/* Tests for a race. The draining runner removes its subscriptions on the data thread while its successor, which needs
  * that list, is being built. */
-TEST(draining_instance_can_be_replaced)
+TEST(draining_runner_can_be_replaced)
 {
     struct broker broker;
     struct rig rig;
@@ -363,7 +363,7 @@ TEST(draining_instance_can_be_replaced)
     rig_close(&rig);
     broker_destroy(&broker);
 }
-/* The old instance has finished draining, but the host has not processed that report when the next epoch starts. */
+/* The old runner has finished draining, but the host has not processed that report when the next epoch starts. */
 TEST(late_drain_report_does_not_affect_the_successor)
 {
     struct broker broker;
@@ -380,7 +380,7 @@ TEST(late_drain_report_does_not_affect_the_successor)
     rig_close(&rig);
     broker_destroy(&broker);
 }
-/* Stop commands can be duplicated. A premature "stopped" report would let the next owner connect while this instance is
+/* Stop commands can be duplicated. A premature "stopped" report would let the next owner connect while this runner is
  * still sending acknowledgements. */
 TEST_EACH_CLIENT(repeated_stop_does_not_interrupt_closing)
 {
@@ -441,7 +441,7 @@ TEST(paused_pipeline_can_be_stopped_resumed_early_or_replaced)
     struct rig_start start = start_of(&broker, 1);
     start.is_paused = true;
     CHECK_INT(rig_start(&rig, &start), 0);
-    host_confirm(rig.host, "p1", 1); /* Resume the pipeline before its instance is built. */
+    host_confirm(rig.host, "p1", 1); /* Resume the pipeline before its runner is built. */
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     start.epoch = 2;
     CHECK_INT(rig_start(&rig, &start), 0); /* The lower epoch stops even though the higher epoch is paused. */

@@ -1,4 +1,4 @@
-/* Tests the transfer of pipeline state from one instance to the next. */
+/* Tests the transfer of pipeline state from one runner to the next. */
 #include "tests/unit/test.h"
 #include "tests/unit/worker/rig/rig.h"
 
@@ -48,9 +48,9 @@ TEST(savepoint_is_available_after_stop_and_blocks_earlier_epochs)
     CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), ERR_NOT_FOUND);
     start(&rig, 4, THREES);
     (void)inject(&rig, "{\"n\":1}");
-    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), ERR_BUSY); /* The instance is still running. */
+    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), ERR_BUSY); /* The runner is still running. */
     CHECK(host_stop(rig.host, "p1", 4, false));
-    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), ERR_BUSY); /* The instance is still closing. */
+    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), ERR_BUSY); /* The runner is still closing. */
     CHECK(rig_until_state(&rig, RUN_STOPPED));
     /* The savepoint of epoch 4 cannot substitute for the state of epoch 5. */
     CHECK_INT(read_savepoint(&rig, 5, 6, &chunk), ERR_NOT_FOUND);

@@ -7,7 +7,7 @@
 #define THREES "stream Threes = Ev.from(mq, topic: \"in\").window(3).aggregate(sum: sum(n)).to(mq, topic: \"out\")"
 #define PROGRAM "stream Twos = Ev.from(mq, topic: \"in\").window(2).aggregate(sum: sum(n)).to(mq, topic: \"out\")"
 
-static struct instance *create_instance(const char *source)
+static struct runner *create_runner(const char *source)
 {
     static const struct named_text params[] = {{"host", "127.0.0.1"}};
     static const struct connector_def mq = {.name = "mq", .type = "mqtt", .params = params, .params_count = 1};
@@ -18,12 +18,12 @@ static struct instance *create_instance(const char *source)
                                         .source = source,
                                         .connectors = &mq,
                                         .connectors_count = 1};
-    struct instance_spec spec = {.spec = &assignment, .worker_id = "w"};
-    struct instance *instance = NULL;
+    struct runner_spec spec = {.spec = &assignment, .worker_id = "w"};
+    struct runner *runner = NULL;
     OWNED(text_builder) why = {0};
-    INVARIANT(instance_create(&instance, &spec, &why) == 0);
-    instance->feed->read_state = feed_read_state;
-    return instance;
+    INVARIANT(runner_create(&runner, &spec, &why) == 0);
+    runner->feed->read_state = feed_read_state;
+    return runner;
 }
 static struct input_record message(uint16_t id, const char *payload)
 {
@@ -37,7 +37,7 @@ static struct input_record settled(uint64_t outputs)
 {
     return (struct input_record){.kind = INPUT_SETTLED, .number = outputs};
 }
-static void send_snapshot(struct instance *standby, const struct instance *primary)
+static void send_snapshot(struct runner *standby, const struct runner *primary)
 {
     OWNED(bytes_buffer) record = {0};
     OWNED(text_builder) why = {0};
@@ -50,7 +50,7 @@ static void send_snapshot(struct instance *standby, const struct instance *prima
     }
     CHECK_INT(applied, 1);
 }
-static int replicate(struct instance *standby, struct input_record record, uint64_t *applied)
+static int replicate(struct runner *standby, struct input_record record, uint64_t *applied)
 {
     OWNED(bytes_buffer) bytes = {0};
     OWNED(text_builder) why = {0};
@@ -59,25 +59,25 @@ static int replicate(struct instance *standby, struct input_record record, uint6
     INVARIANT((rc == 0) == (why.length == 0));
     return rc;
 }
-static bool read_output(const struct instance *instance, uint64_t index, struct connection_publication *out)
+static bool read_output(const struct runner *runner, uint64_t index, struct connection_publication *out)
 {
-    struct queue *records = &channel_queue(instance->channels[0])->records;
+    struct queue *records = &channel_queue(runner->channels[0])->records;
     struct queue_record record;
     return index < records->count && queue_read(records, index, &record) == 0 &&
            pending_output_read(&record.content, out);
 }
-static void check_buffered_outputs(const struct instance *instance, const char *expected)
+static void check_buffered_outputs(const struct runner *runner, const char *expected)
 {
     OWNED(text_builder) found = {0};
     struct connection_publication publication;
-    for (uint64_t i = 0; read_output(instance, i, &publication); i++)
+    for (uint64_t i = 0; read_output(runner, i, &publication); i++)
         text_append_format(&found, "%.*s ", (int)publication.payload.length, (const char *)publication.payload.data);
     CHECK_STR(text_builder_cstr(&found), expected);
 }
 
 TEST(standby_buffers_outputs_until_their_delivery_is_confirmed)
 {
-    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    struct runner *primary = create_runner(PROGRAM), *standby = create_runner(PROGRAM);
     uint64_t applied;
     send_snapshot(standby, primary);
     for (uint16_t i = 1; i <= 7; i++) CHECK_INT(replicate(standby, message(i, "{\"n\":1}"), &applied), 0);
@@ -87,13 +87,13 @@ TEST(standby_buffers_outputs_until_their_delivery_is_confirmed)
     CHECK(pipeline_has_state(standby->pipeline) == false);
     check_buffered_outputs(standby, "{\"event_type\":\"Twos\",\"timestamp\":\"1970-01-01T00:00:01.006Z\",\"sum\":2} "
                                     "{\"event_type\":\"Twos\",\"timestamp\":\"1970-01-01T00:00:01.008Z\",\"sum\":3} ");
-    instance_free(primary);
-    instance_free(standby);
+    runner_free(primary);
+    runner_free(standby);
 }
 
 TEST(outputs_keep_their_numbers_if_the_writer_of_the_log_had_more_of_them)
 {
-    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    struct runner *primary = create_runner(PROGRAM), *standby = create_runner(PROGRAM);
     struct connection_publication output;
     uint64_t applied;
     send_snapshot(standby, primary);
@@ -103,13 +103,13 @@ TEST(outputs_keep_their_numbers_if_the_writer_of_the_log_had_more_of_them)
     for (uint16_t i = 3; i <= 4; i++) CHECK_INT(replicate(standby, message(i, "{\"n\":1}"), &applied), 0);
     CHECK_INT(channel_queue(standby->channels[0])->settled_number, 3);
     CHECK(read_output(standby, 0, &output) && output.id.count == 4);
-    instance_free(primary);
-    instance_free(standby);
+    runner_free(primary);
+    runner_free(standby);
 }
 
 TEST(standby_applies_no_input_until_its_own_conversion_has_finished)
 {
-    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    struct runner *primary = create_runner(PROGRAM), *standby = create_runner(PROGRAM);
     OWNED(text_builder) why = {0};
     uint64_t applied;
     send_snapshot(standby, primary);
@@ -120,35 +120,35 @@ TEST(standby_applies_no_input_until_its_own_conversion_has_finished)
     standby->member->is_converting = false;
     CHECK_INT(standby_apply(standby->replication, (struct bytes){0}, &applied, &why), 0);
     CHECK(applied == 3 && pipeline_has_state(standby->pipeline));
-    instance_free(primary);
-    instance_free(standby);
+    runner_free(primary);
+    runner_free(standby);
 }
 
 TEST(unsent_outputs_wait_until_the_edit_is_committed)
 {
-    struct instance *empty = create_instance(PROGRAM), *instance = create_instance(PROGRAM);
-    struct replication *replication = instance->replication;
+    struct runner *empty = create_runner(PROGRAM), *runner = create_runner(PROGRAM);
+    struct replication *replication = runner->replication;
     uint64_t applied;
-    send_snapshot(instance, empty);
-    for (uint16_t i = 1; i <= 6; i++) CHECK_INT(replicate(instance, message(i, "{\"n\":1}"), &applied), 0);
+    send_snapshot(runner, empty);
+    for (uint16_t i = 1; i <= 6; i++) CHECK_INT(replicate(runner, message(i, "{\"n\":1}"), &applied), 0);
     standby_stop(replication);
-    struct output_queue *queue = channel_queue(instance->channels[0]);
+    struct output_queue *queue = channel_queue(runner->channels[0]);
     queue->sent = 1;
     replication->journal = (void *)&applied; /* Effects are deferred if there is a journal, which is not accessed. */
     replication->grouping = GROUPING_ON;
     replication->records = 10;
-    deferred_continue(instance);
+    deferred_continue(runner);
     replication->journal = NULL;
-    CHECK(deferred_release(instance->feed, 9) && queue->uncommitted == 2);
-    CHECK(deferred_release(instance->feed, 10) && queue->uncommitted == 0);
-    deferred_close(instance);
-    instance_free(empty);
-    instance_free(instance);
+    CHECK(deferred_release(runner->feed, 9) && queue->uncommitted == 2);
+    CHECK(deferred_release(runner->feed, 10) && queue->uncommitted == 0);
+    deferred_close(runner);
+    runner_free(empty);
+    runner_free(runner);
 }
 
 TEST(snapshot_preserves_pending_identities_and_continues_the_series)
 {
-    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    struct runner *primary = create_runner(PROGRAM), *standby = create_runner(PROGRAM);
     struct connection_publication output;
     char id[OUTPUT_ID_BYTES_MAX];
     uint64_t applied;
@@ -165,13 +165,13 @@ TEST(snapshot_preserves_pending_identities_and_continues_the_series)
         CHECK(read_output(standby, i, &output));
         CHECK_TEXT(output_id_format(output.id, id), expected[i]);
     }
-    instance_free(primary);
-    instance_free(standby);
+    runner_free(primary);
+    runner_free(standby);
 }
 
 TEST(new_snapshot_replaces_the_standby_state)
 {
-    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    struct runner *primary = create_runner(PROGRAM), *standby = create_runner(PROGRAM);
     uint64_t applied;
     send_snapshot(standby, primary);
     for (uint16_t i = 1; i <= 3; i++) CHECK_INT(replicate(standby, message(i, "{\"n\":1}"), &applied), 0);
@@ -179,14 +179,14 @@ TEST(new_snapshot_replaces_the_standby_state)
     send_snapshot(standby, primary);
     CHECK(!pipeline_has_state(standby->pipeline));
     check_buffered_outputs(standby, "");
-    instance_free(primary);
-    instance_free(standby);
+    runner_free(primary);
+    runner_free(standby);
 }
 
 TEST(standby_rejects_invalid_records_and_foreign_snapshots)
 {
-    struct instance *primary = create_instance(PROGRAM), *other = create_instance(THREES);
-    struct instance *standby = create_instance(PROGRAM);
+    struct runner *primary = create_runner(PROGRAM), *other = create_runner(THREES);
+    struct runner *standby = create_runner(PROGRAM);
     struct pipeline_result result;
     OWNED(bytes_buffer) state = {0};
     OWNED(text_builder) why = {0};
@@ -201,14 +201,14 @@ TEST(standby_rejects_invalid_records_and_foreign_snapshots)
     struct input_record unknown_channel = message(1, "{\"n\":1}");
     unknown_channel.channel = 7;
     CHECK_INT(replicate(standby, unknown_channel, &applied), ERR_PROTOCOL);
-    instance_free(primary);
-    instance_free(other);
-    instance_free(standby);
+    runner_free(primary);
+    runner_free(other);
+    runner_free(standby);
 }
 
 TEST(snapshot_counts_only_if_it_is_undamaged_and_has_all_undelivered_outputs)
 {
-    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    struct runner *primary = create_runner(PROGRAM), *standby = create_runner(PROGRAM);
     OWNED(bytes_buffer) snapshot = {0};
     OWNED(text_builder) why = {0};
     uint64_t applied;
@@ -223,10 +223,10 @@ TEST(snapshot_counts_only_if_it_is_undamaged_and_has_all_undelivered_outputs)
         snapshot.data[at] ^= 1;
     }
     send_snapshot(standby, primary);
-    CHECK(instance_queued_outputs(standby) > 0);
+    CHECK(runner_queued_outputs(standby) > 0);
     CHECK_INT(standby->replication->copy.version.index, 3);
-    instance_free(primary);
-    instance_free(standby);
+    runner_free(primary);
+    runner_free(standby);
 }
 
 TEST(truncated_and_oversized_records_are_detected)
